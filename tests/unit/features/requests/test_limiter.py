@@ -100,6 +100,23 @@ def test_the_limit_follows_a_change_of_the_capacity(before, after):
     assert model.goodput(20, 30) >= 0.9 * 4 / after
 
 
+@pytest.mark.parametrize(("workers", "cost"), [(1, 0.1), (4, 0.1), (20, 0.3)])
+@pytest.mark.parametrize("stall", [(0, 2), (0.15, 2), (3, 5), (3, 12)])
+@pytest.mark.parametrize("times", [0.8, 3])
+@pytest.mark.parametrize("is_set", [False, True])
+def test_an_instance_recovers_from_a_stall(is_set, workers, cost, stall, times):
+    start, end = stall
+    model = Model(
+        lambda rng, now: cost + (end - now if start <= now < end else 0),
+        workers,
+        workers * is_set,
+        is_adaptive=not is_set,
+    )
+    model.offer(times * workers / cost, 0, end + 15, 1)
+    model.run()
+    assert model.goodput(end + 7, end + 15) >= 0.9 * min(1, times) * workers / cost
+
+
 def test_callers_take_turns():
     queue = FairQueue()
     for item in ("a1", "a2", "a3", "b1", "b2"):

@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
+from mpreg_core.backoff import Backoff
 from mpreg_core.units import NS_PER_MS, NS_PER_S
 
 UNLIMITED = 1_000_000_000
@@ -45,6 +46,9 @@ STEP_MIN, STEP_MAX = 1.15, 2.0
 
 DOUBT_NS = 30 * NS_PER_S
 """For this long after a limit has proved useless, only a threat to the deadline causes another."""
+
+HUNG_NS = Backoff(NS_PER_S, 600 * NS_PER_S)
+"""For this long after the lowest limit has not ended the time-outs, they cause no other."""
 
 UNUSED_NS = 2 * NS_PER_S
 """A limit that is not reached for this long is lifted."""
@@ -118,7 +122,8 @@ class AdaptiveLimit:
         self.limit = UNLIMITED
         self.reached_ns = 0
         self._detector = QueueDetector()
-        self._late = 0  # time-outs in a row
+        self._late = self._late_ns = 0  # time-outs in a row, and the time of the first
+        self._hangs = self._hung_ns = 0
         self._in_time = 0  # the concurrency of the last request that met its deadline
         self._baseline_ns = self._budget_ns = 0.0
         self._round: deque[Sample] = deque(maxlen=ROUND_MAX)
@@ -129,7 +134,7 @@ class AdaptiveLimit:
     def on_sample(self, sample: Sample, budget_ns: int, active: int) -> None:
         """Count a request that had `budget_ns` for all its waits, and leaves `active` others behind."""
         self._progress_ns = sample.at_ns
-        if sample.took_ns < NEGLIGIBLE_NS:
+        if sample.took_ns < (budget_ns / 2 if sample.is_late else NEGLIGIBLE_NS):  # or it lost its time elsewhere
             return
         self._budget_ns += (budget_ns - self._budget_ns) / (ROUND_MIN if self._budget_ns else 1)
         if sample.is_late:
@@ -165,11 +170,12 @@ class AdaptiveLimit:
         expected = sample.took_ns * growth / self._budget_ns  # the latency of a new request, as a part of its budget
         point = self._detector.add(sample, is_urgent=expected > 1)
         self._late, self._in_time = (self._late + 1, self._in_time) if sample.is_late else (0, sample.in_flight)
+        self._late_ns = sample.at_ns if self._late == 1 else self._late_ns
         is_pressing = expected > 1 if sample.at_ns < self._doubt_ns else growth >= MORE or expected > 0.5
         if point is not None and not sample.is_late and growth > 1 and is_pressing:
             self._baseline_ns = self._detector.baseline_ns
             limit = point.concurrency * self._target_ns / point.latency_ns
-        elif self._late >= RUN_MAX and self._in_time >= 2 * LIMIT_MIN:
+        elif LONGER * growth > 1 and self._has_collapsed(sample):
             self._baseline_ns, limit, point = self._detector.baseline_ns, self._in_time / STEP_MAX, None
         else:
             return
@@ -177,6 +183,12 @@ class AdaptiveLimit:
             self._detector, self._late, self._in_time = QueueDetector(), 0, 0
             self.reached_ns, self._peak, self._evidence = sample.at_ns, point, point
             self._set(sample.at_ns, limit)
+
+    def _has_collapsed(self, sample: Sample) -> bool:
+        """Return True if all requests time out. If few ever succeeded at once, that must outlast a time-out."""
+        if self._late < RUN_MAX or sample.in_flight < ROUND_MIN or sample.at_ns < self._hung_ns:
+            return False
+        return self._in_time >= 2 * LIMIT_MIN or sample.at_ns - sample.took_ns > self._late_ns
 
     def _refutes(self, sample: Sample) -> bool:
         """Return True if a request among many more took no longer than those that seemed to have queued."""
@@ -201,8 +213,7 @@ class AdaptiveLimit:
         fitting = point.concurrency * self._target_ns / point.latency_ns
         is_lower = peak is not None and 2 * point.concurrency <= peak.concurrency
         if 2 * sum(it.is_late for it in self._round) > len(self._round):
-            self._peak = None
-            self._set(now_ns, limit / STEP_MAX if limit > LIMIT_MIN else UNLIMITED)  # else the load is not the cause
+            self._on_timeouts(now_ns)
         elif fitting >= min(limit, point.concurrency):
             is_used, self._peak = self.reached_ns >= self._round_ns and point.concurrency <= limit, None
             self._set(now_ns, min(STEP_MAX * limit, max(STEP_MIN * limit, fitting)) if is_used else limit)
@@ -221,6 +232,16 @@ class AdaptiveLimit:
             self._set(now_ns, int(max(limit / STEP_MAX, min(limit / STEP_MIN, fitting))))
         if peak is not None and point.concurrency < peak.concurrency and DIFFERENT * point.latency_ns < peak.latency_ns:
             self._evidence = None
+
+    def _on_timeouts(self, now_ns: int) -> None:
+        """End a round of time-outs. At the lowest limit, the load is not their cause, so the limit is lifted."""
+        self._peak = None
+        if self.limit > LIMIT_MIN:
+            self._set(now_ns, self.limit / STEP_MAX)
+        else:
+            self._hangs = self._hangs + 1 if self._hung_ns and now_ns - self._hung_ns < HUNG_NS.limit else 0
+            self._hung_ns = now_ns + HUNG_NS.delay(self._hangs)
+            self._set(now_ns, UNLIMITED)
 
     def _set(self, now_ns: int, limit: float) -> None:
         self.limit = min(UNLIMITED, max(LIMIT_MIN, ceil(limit)))

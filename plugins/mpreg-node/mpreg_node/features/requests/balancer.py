@@ -183,7 +183,7 @@ class BalancerPlan:
             others = (it for level in self.levels for it in level if it.backend not in (None, backend))
             return next((it for it in others if it.backend is not None and not it.backend.is_ejected), choice)
         if backend.active >= backend.room:
-            free = [it for it in self._level_of[at] if it.backend is not None and it.backend.limiter.has_room]
+            free = [it for it in self._level_of[at] if it.ramp >= choice.ramp and _has_room(it.backend, now_ns)]
             return choice if choice in free or not free else free[int(turn * 1e6) % len(free)]
         is_busy = backend.active and (backend.active > 1 or now_ns - backend.progress_ns > STALLED_NS)
         if is_busy and len(self._level_of[at]) > 1:
@@ -211,6 +211,10 @@ class BalancerPlan:
             if others:
                 return others[backend.skips % len(others)]
         return None
+
+
+def _has_room(backend: Backend | None, now_ns: int) -> bool:
+    return backend is not None and backend.limiter.has_room and not backend.is_skipped(now_ns)
 
 
 def _is_busier(

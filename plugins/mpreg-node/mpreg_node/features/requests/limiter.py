@@ -44,6 +44,7 @@ GROWTH_NS, GROWTH_SHARE, KNOWN_NS = 100 * NS_PER_MS, 0.125, 2 * NS_PER_S
 SAMPLE_NS, SAMPLES_MIN, SAMPLES_MAX = NS_PER_MS, 4, 64
 """Least time between two latency samples while no limit is reached, and the samples in the mean service time."""
 
+LATE_TIMES = 4
 SHED_CALLERS_MAX = 1_024
 RETRY_AFTER_MS_MIN, RETRY_AFTER_MS_MAX = 50, 5_000
 
@@ -197,6 +198,8 @@ class Limiter:
                 sample = Sample(now_ns, took_ns, in_flight, is_late)
                 self._adaptive.on_sample(sample, max(1, budget_ms) * NS_PER_MS, self._load.active)
             if self.limit != UNLIMITED:
+                if is_late:  # it needed longer; else requests would start ever later, and all time out
+                    took_ns = min(budget_ms * NS_PER_MS, round(LATE_TIMES * max(took_ns, self._service_ns)))
                 self._samples = min(SAMPLES_MAX, self._samples + 1)
                 self._gap_ns += (took_ns / max(in_flight, self.limit) - self._gap_ns) / self._samples
         self._update()
