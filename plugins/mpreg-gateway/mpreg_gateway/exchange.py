@@ -1,5 +1,6 @@
 """One request and its response on one connection to an instance. Both bodies stream concurrently."""
 
+import time
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -44,9 +45,15 @@ class Exchange:
     """Forwards a request whose `body` may still be arriving.
 
     `has_response` is true once the instance has sent a byte. `is_reusable`: its connection can take another request.
+    `uploaded_ns` is when the last part of such a body was sent, or 0. `left_s` is the time until the deadline.
     """
 
-    def __init__(self, client: Client, request: Routed, body: Body, upstream: Stream, options: GatewayOptions) -> None:
+    def __init__(
+        self, client: Client, request: Routed, body: Body, upstream: Stream, options: GatewayOptions, left_s: float
+    ) -> None:
+        self._left_s = left_s
+        self._timeout_s = left_s if body.is_complete else options.timeout  # each part of an upload restarts it
+        self.uploaded_ns = 0
         self._client = client
         self._request = request
         self._body = body
@@ -56,14 +63,14 @@ class Exchange:
         self._is_sent = self._waits_for_client = False
         self.has_response = self.is_reusable = False
 
-    async def run(self, start: bytes, on_response: Callable[[int], None]) -> None:
+    async def run(self, start: bytes, on_response: Callable[[Head], None]) -> None:
         """Send `start`, which is the head and the first part of the body, and relay all else.
 
-        `on_response` gets the final status. Raises `OSError` for a fault of the instance, and `RefusalError` or
+        `on_response` gets the final head. Raises `OSError` for a fault of the instance, and `RefusalError` or
         `ClientGoneError` for one of the client.
         """
         try:
-            await self._upstream.send(start, self._options.timeout)
+            await self._upstream.send(start, self._timeout_s)
         except (TimeoutError, RelayError, StaleError):
             raise
         except OSError:  # it may have responded early, and closed the connection
@@ -97,19 +104,23 @@ class Exchange:
                     await self._upstream.send(part, idle_s)
             except OSError:
                 return  # the response tells why
-        self._is_sent = True
+        self._is_sent, self.uploaded_ns = True, time.monotonic_ns()
 
-    async def _respond(self, on_response: Callable[[int], None]) -> None:
+    async def _respond(self, on_response: Callable[[Head], None]) -> None:
         client, request, idle_s = self._client, self._request.head, self._options.idle_timeout
         try:
-            response = await self._final_head()
+            if (stated_ms := self._request.timeout_ms) is None or stated_ms > 1000 * self._options.timeout:
+                response = await self._final_head()
+            else:
+                with anyio.fail_after(self._left_s):
+                    response = await self._final_head()
             body = Body(self._reader, response.length, as_chunks=response.length < 0 and request.is_modern)
             first = body.take()
         except RefusalError as error:
             if error.code == "client_timeout":
                 raise
             raise ConnectionError(f"sent an invalid response: {error}") from None
-        on_response(response.status)
+        on_response(response)
         client.status = response.status
         if response.status == 101:
             await self._switch(response)
@@ -140,7 +151,7 @@ class Exchange:
             while not reader.buffer or (data := reader.take_head(searched)) is None:
                 searched = len(reader.buffer)
                 try:
-                    more = await self._upstream.receive(self._options.timeout)
+                    more = await self._upstream.receive(self._timeout_s)
                 except TimeoutError:
                     if self._waits_for_client:
                         raise RefusalError("client_timeout", "the body did not arrive in time") from None

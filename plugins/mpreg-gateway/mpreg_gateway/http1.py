@@ -22,7 +22,16 @@ HOP_BY_HOP = frozenset((
     b"connection", b"keep-alive", b"proxy-authenticate", b"proxy-authorization", b"proxy-connection", b"te",
     b"transfer-encoding", b"upgrade",
 ))  # fmt: skip
-_NOTED = HOP_BY_HOP | {b"authorization", b"content-length", b"forwarded", b"host", b"traceparent"}
+TIMEOUT = b"x-mpreg-timeout-ms"
+_NOTED = HOP_BY_HOP | {
+    b"authorization",
+    b"content-length",
+    b"forwarded",
+    b"host",
+    b"retry-after",
+    b"traceparent",
+    TIMEOUT,
+}
 _ESSENTIAL = frozenset((b"content-length", b"host"))
 _NO_OPTIONS: frozenset[bytes] = frozenset()
 

@@ -9,17 +9,21 @@ import time
 from collections import Counter
 
 from anyio.abc import TaskGroup
+from msgspec import Struct
 
 from mpreg_client.wire.retries import Failure, Retry, decide_retry
-from mpreg_core import NoRouteError
+from mpreg_core import NoRouteError, UnavailableError
+from mpreg_core.units import NS_PER_MS, ns, seconds
 from mpreg_gateway.api import GatewayApi
 from mpreg_gateway.calls import Picked, Ticket
-from mpreg_gateway.dialer import base_url
+from mpreg_gateway.client_timeouts import ClientTimeouts
+from mpreg_gateway.dialer import BaseUrl, base_url
 from mpreg_gateway.exchange import Client, ClientGoneError, Exchange
-from mpreg_gateway.http1 import Body
+from mpreg_gateway.http1 import Body, Head
 from mpreg_gateway.options import GatewayOptions
 from mpreg_gateway.refusal import RefusalError
 from mpreg_gateway.rewrite import Routed
+from mpreg_gateway.search import SHEDS_MAX, Search
 from mpreg_gateway.streams import Stream, Streams
 from mpreg_gateway.tickets import Tickets
 from mpreg_gateway.tunnels import RelayError, StaleError, TunnelStream
@@ -29,34 +33,62 @@ from mpreg_node import Attempt, CounterKey, Result, RouteWaiter
 ATTEMPTS_MAX = 8
 IDEMPOTENT = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"))
 
+UPLOAD_NS = 50 * NS_PER_MS
+"""The limiter does not learn from a request whose upload took longer."""
+
+LATE_SHARE = 0.8
+"""A client that leaves after this part of its timeout has timed out."""
+
 DIRECT: CounterKey = "mpreg_gateway_requests_total", (("path", "direct"),)
 RELAYED: CounterKey = "mpreg_gateway_requests_total", (("path", "hubs"),)
 CUT_OFF: CounterKey = "mpreg_gateway_responses_cut_off_total", ()
 REPORTS_LOST: CounterKey = "mpreg_gateway_reports_lost_total", ()
 
 
+class Pending(Struct):
+    """A request that arrived at `began_ns`, with the `first` part of its body, which may be the whole."""
+
+    client: Client
+    request: Routed
+    body: Body
+    first: bytes
+    is_whole: bool
+    began_ns: int
+    timeout_ns: int
+
+    @property
+    def waited_ns(self) -> int:
+        return time.monotonic_ns() - self.began_ns
+
+    def start_for(self, url: BaseUrl, left_ns: int) -> bytes:
+        """Return the first bytes for an instance. Raises `RefusalError`."""
+        if left_ns < NS_PER_MS:
+            raise RefusalError("timeout", f"the request could not be sent within {seconds(self.timeout_ns):g} s")
+        return self.request.head_for(url, left_ns // NS_PER_MS) + self.first
+
+
 class HttpAttempt:
     """An attempt at this node (`local`) and at the hubs of its ticket. It ends at the response head, or a failure."""
 
     __slots__ = (
+        "exchange",
         "is_delivered",
         "is_last",
         "is_repeatable",
-        "is_timed",
         "local",
+        "pending",
         "proxy",
         "sent_ns",
         "ticket",
         "was_retried",
     )
 
-    def __init__(
-        self, proxy: "Proxy", local: Attempt, *, is_timed: bool, is_repeatable: bool, was_retried: bool
-    ) -> None:
+    def __init__(self, proxy: "Proxy", local: Attempt, pending: Pending, *, was_retried: bool) -> None:
         self.proxy = proxy
         self.local = local
-        self.is_timed = is_timed  # else its duration depends on the client's upload
-        self.is_repeatable = is_repeatable
+        self.pending = pending
+        self.exchange: Exchange | None = None
+        self.is_repeatable = pending.is_whole and pending.request.head.method in IDEMPOTENT
         self.was_retried = was_retried
         self.is_delivered = False
         self.is_last = False  # it timed out, or a part of the response has arrived
@@ -76,12 +108,15 @@ class HttpAttempt:
         )
         return decide_retry(failure)
 
-    def on_response(self, status: int) -> None:
+    def on_response(self, head: Head) -> None:
         """End with the instance's status. One of 4xx or 501 blames the request."""
-        if status >= 500 and status != 501:
+        status = head.status
+        if status == 429 or (status == 503 and b"retry-after" in head.noted):
+            self.local.end_overloaded()
+        elif status >= 500 and status != 501:
             self.end("error", f"it responded with {status}")
         else:
-            self.end("ok" if status < 400 and self.is_timed else "rejected")
+            self.end("ok" if status < 400 and self.pending.is_whole else "rejected")
 
     def end(self, result: Result | None, message: str = "") -> None:
         """Report the result to the breakers of this node and of the hubs. None says nothing about the instance."""
@@ -89,7 +124,15 @@ class HttpAttempt:
         if not local.is_open:
             return
         is_remote = ticket is not None and bool(ticket.breakers)
-        local.end(None if is_remote and result == "refused" else result, message)
+        pending, budget_ns, is_late = self.pending, 0, result == "timeout"
+        if result not in (None, "refused") and (exchange := self.exchange) is not None:
+            if pending.is_whole or 0 < exchange.uploaded_ns < self.sent_ns + UPLOAD_NS:
+                budget_ns = self.proxy.budget_ns(pending)
+            if result == "abandoned":
+                is_late = pending.waited_ns >= LATE_SHARE * budget_ns
+                budget_ns, result = budget_ns if is_late else 0, result if pending.is_whole else None
+        own = None if is_remote and result == "refused" else result
+        local.end(own, message, budget_ms=budget_ns // NS_PER_MS, is_late=is_late)
         if ticket is not None and is_remote and result is not None:
             took_ns = time.monotonic_ns() - self.sent_ns
             self.proxy.tickets.report(ticket, result, message, took_ns, is_sample=local.is_first)
@@ -109,14 +152,21 @@ class Proxy:
         self._counts = counts
         self._balancer = api.balancer
         self._waiter = RouteWaiter(api.access.node)
+        self._timeout_ns = ns(options.timeout)
+        self._client_timeouts = ClientTimeouts()
 
     async def forward(self, client: Client, request: Routed, body: Body) -> None:
         """Relay a request and its response. Raises `RefusalError` and `ClientGoneError`."""
-        first, began_ns = body.take(), time.monotonic_ns()
+        first, began_ns, timeout_ns = body.take(), time.monotonic_ns(), self._timeout_ns
+        if request.timeout_ms is not None:
+            timeout_ns = min(timeout_ns, request.timeout_ms * NS_PER_MS)
+        pending = Pending(client, request, body, first, body.is_complete, began_ns, timeout_ns)
         while True:
             try:
-                await self._dispatch(client, request, body, first)
+                await self._dispatch(pending)
             except RefusalError as refusal:
+                if refusal.code == "overloaded":
+                    self._client_timeouts.on_refusal(request.service, time.monotonic_ns())
                 if refusal.code == "no_route" and self.api.access.node.status().node.state == "draining":
                     raise RefusalError("unavailable", "this node is draining: use the gateway of another") from None
                 if not (refusal.code == "no_route" and await self._waiter.wait(request.service, began_ns)):
@@ -124,60 +174,120 @@ class Proxy:
             else:
                 self._waiter.on_response(request.service, began_ns)
                 return
+            finally:
+                if not client.status and client.stream.is_ended and request.timeout_ms is None:
+                    now_ns = time.monotonic_ns()
+                    self._client_timeouts.on_disconnect(request.service, client.peer[0], now_ns - began_ns, now_ns)
+
+    def budget_ns(self, pending: Pending) -> int:
+        """Return how long the client of a request is expected to wait in all."""
+        if pending.request.timeout_ms is not None:
+            return pending.timeout_ns
+        return min(
+            pending.timeout_ns, self._client_timeouts.timeout_ns(pending.request.service, pending.client.peer[0])
+        )
 
     def sweep(self, now: float) -> None:
         """Drop the connections, tickets and services that are no longer used."""
         self.upstreams.sweep(now)
         self.tickets.sweep(now)
         self._waiter.sweep()
+        self._client_timeouts.sweep(ns(now))
 
-    async def _dispatch(self, client: Client, request: Routed, body: Body, first: bytes) -> None:
+    async def _dispatch(self, pending: Pending) -> None:
         """Try one instance after the other. The error `no_route` means that none has received the request."""
-        is_whole = body.is_complete
-        is_repeatable, was_retried = is_whole and request.head.method in IDEMPOTENT, False
-        avoid: tuple[str, ...] = ()
-        refusal: RefusalError | None = None
-        for _ in range(ATTEMPTS_MAX):
+        search, was_retried = Search(), False
+        while len(search.failed) < ATTEMPTS_MAX and (local := self._claim(pending, search)) is not None:
+            attempt = HttpAttempt(self, local, pending, was_retried=was_retried)
             try:
-                local = self._balancer.begin(request.service, avoid)
-            except NoRouteError as error:
-                raise refusal or RefusalError("no_route", error.message) from None
-            pick = local.pick
-            attempt = HttpAttempt(self, local, is_timed=is_whole, is_repeatable=is_repeatable, was_retried=was_retried)
-            try:
-                if pick.endpoint:
-                    ticket: Ticket | Picked = Ticket(pick.service, pick.key, pick.endpoint, self._id)
-                else:
-                    ticket = await self.tickets.take(pick, avoid)
-                if isinstance(ticket, Picked):
-                    attempt.end("timeout" if ticket.is_timeout else None)
-                    avoid, refusal = (*avoid, pick.key), refusal or RefusalError("no_route", ticket.reason)
+                ticket = await self._ticket(attempt, search)
+                if ticket is None or not (local.has_slot or await self._wait(attempt, ticket, search)):
                     continue
                 attempt.ticket, attempt.sent_ns = ticket, time.monotonic_ns()
-                refusal = await self._try(attempt, client, request, body, first)
+                refusal = await self._try(attempt, ticket)
             except RefusalError:
                 attempt.end(None)
                 raise
             finally:
-                attempt.end("abandoned" if attempt.is_delivered and is_whole else None)
+                attempt.end("abandoned" if attempt.is_delivered else None)
             if refusal is None:
                 return
-            avoid, retry = (*avoid, ticket.key), attempt.retry()
-            if retry is Retry.OTHER_INSTANCE and self._balancer.may_retry(pick.service):
+            search.fail(ticket.key, refusal, is_delivered=attempt.is_delivered)
+            retry = attempt.retry()
+            if retry is Retry.OTHER_INSTANCE and self._balancer.may_retry(local.pick.service):
                 was_retried = True
             elif retry is not Retry.REROUTE:
-                break
-        assert refusal is not None
-        raise refusal
+                raise refusal
+        raise search.outcome()
 
-    async def _try(
-        self, attempt: HttpAttempt, client: Client, request: Routed, body: Body, first: bytes
-    ) -> RefusalError | None:
-        """Make one attempt. Return its failure, or None."""
-        ticket = attempt.ticket
-        assert ticket is not None
+    def _claim(self, pending: Pending, search: Search) -> Attempt | None:
+        """Pick the next backend, if one is left."""
+        while True:
+            if search.sheds < SHEDS_MAX:
+                try:
+                    local = self._balancer.claim(pending.request.service, search.avoid)
+                except NoRouteError as error:
+                    search.failure = search.failure or RefusalError("no_route", error.message)
+                else:
+                    local.is_first = not search.failed
+                    return local
+            if not search.begin_second_pass():
+                return None
+
+    async def _ticket(self, attempt: HttpAttempt, search: Search) -> Ticket | None:
+        """Return the instance of an attempt, or None if the request has to pick again."""
+        pick = attempt.local.pick
+        if pick.endpoint:
+            ticket: Ticket | Picked = Ticket(pick.service, pick.key, pick.endpoint, self._id)
+        else:
+            ticket = await self.tickets.take(pick, search.avoid, is_retry=bool(search.failed))
+        if isinstance(ticket, Picked):
+            if search.overloaded is None:
+                attempt.end("timeout" if ticket.is_timeout else None)
+                search.fail(pick.key, search.failure or RefusalError("no_route", ticket.reason), is_delivered=False)
+            else:
+                search.skip(pick.key)
+            return None
+        if search.needs_health and (pick.is_last_resort or ticket.is_last_resort):
+            search.skip(pick.key if pick.is_last_resort else ticket.key)
+            search.sheds += 1
+            return None
+        if not pick.endpoint:
+            attempt.local.claim_remote(ticket.service, ticket.key, ticket.concurrency)
+        return ticket
+
+    async def _wait(self, attempt: HttpAttempt, ticket: Ticket, search: Search) -> bool:
+        """Wait for a slot. Return False if the request has to pick again."""
+        pending, local = attempt.pending, attempt.local
+        budget_ns, waited_ns, caller = self.budget_ns(pending), pending.waited_ns, pending.client.peer[0]
         try:
-            start = request.head_for(base_url(ticket.endpoint)) + first
+            verdict, retry_after_s = await local.wait(
+                caller, seconds(waited_ns), seconds(max(0, budget_ns - waited_ns)), may_spill=not search.is_second_pass
+            )
+        except UnavailableError as error:
+            raise RefusalError("unavailable", error.message) from None
+        if pending.client.stream.is_ended:
+            raise ClientGoneError
+        if self.budget_ns(pending) < min(LATE_SHARE * budget_ns, 2 * pending.waited_ns):
+            verdict = "expired"  # it queued before its client's timeout was known
+        if verdict == "start" or verdict == "gone":
+            return verdict == "start"
+        why = f"instance {ticket.key} of {ticket.service!r} is at its limit; retry later, or add instances"
+        refusal = RefusalError("overloaded", why, retry_after_s=retry_after_s)
+        is_healthy = not (local.pick.is_last_resort or ticket.is_last_resort)
+        search.shed(ticket.key, refusal, is_busy=verdict == "busy", is_healthy=is_healthy)
+        if verdict == "expired":
+            raise search.outcome()
+        if search.sheds > 1 and not search.is_second_pass:
+            search.skip(*self._balancer.saturated(ticket.service))
+        return False
+
+    async def _try(self, attempt: HttpAttempt, ticket: Ticket) -> RefusalError | None:
+        """Make one attempt. Return its failure, or None."""
+        pending = attempt.pending
+        client, request = pending.client, pending.request
+        try:
+            url = base_url(ticket.endpoint)
         except ValueError as error:
             return self._failed(attempt, "refused", ConnectionError(f"has an invalid endpoint: {error}"))
         upstream: Stream | None = self.upstreams.reuse(ticket)
@@ -187,9 +297,11 @@ class Proxy:
                 upstream = upstream or await self.upstreams.connect(ticket)
             except ConnectionError as error:
                 return self._failed(attempt, "refused", error)
-            exchange = Exchange(client, request, body, upstream, self._options)
-            attempt.is_delivered = True
+            left_ns = pending.timeout_ns - pending.waited_ns
+            exchange = Exchange(client, request, pending.body, upstream, self._options, seconds(left_ns))
             try:
+                start = pending.start_for(url, left_ns)
+                attempt.exchange, attempt.is_delivered = exchange, True
                 await exchange.run(start, attempt.on_response)
             except StaleError:
                 attempt.is_delivered = False
@@ -217,7 +329,9 @@ class Proxy:
         assert attempt.ticket is not None
         why = error.strerror.lower() if error.strerror else str(error)
         if result == "timeout":
-            why = f"no response within {self._options.timeout:g} s"
+            why = f"no response within {seconds(attempt.pending.timeout_ns):g} s"
+            if attempt.pending.timeout_ns < self._timeout_ns:  # the client chose it, so only the latency counts
+                attempt.end("abandoned")
         attempt.end(None if isinstance(error, RelayError) else result, why)
         message = f"instance {attempt.ticket.key} of {attempt.ticket.service!r}: {why}"
         return RefusalError("timeout" if result == "timeout" else "bad_gateway", message)

@@ -1,6 +1,7 @@
 """The gateway's own error responses."""
 
 from http import HTTPStatus
+from math import ceil
 
 import msgspec
 
@@ -27,9 +28,10 @@ _CHALLENGES = {401: b"WWW-Authenticate: Bearer\r\n", 407: b'Proxy-Authenticate: 
 class RefusalError(Exception):
     """A request that gets no response from an application."""
 
-    def __init__(self, code: str, message: str, status: int = 0) -> None:
+    def __init__(self, code: str, message: str, status: int = 0, retry_after_s: float = 1.0) -> None:
         super().__init__(message)
         self.code = code
+        self.retry_after_s = max(1, ceil(retry_after_s))
         self.status = status or STATUS_OF[code]
 
     def response(self, *, has_body: bool, connection: bytes) -> bytes:
@@ -39,5 +41,5 @@ class RefusalError(Exception):
             f"HTTP/1.1 {self.status} {HTTPStatus(self.status).phrase}\r\nContent-Type: application/json\r\n"
             f"Content-Length: {len(body)}\r\nX-Content-Type-Options: nosniff\r\nX-Mpreg-Error: {self.code}\r\n"
         ).encode()
-        extra = b"Retry-After: 1\r\n" if self.status == 503 else _CHALLENGES.get(self.status, b"")
+        extra = b"Retry-After: %d\r\n" % self.retry_after_s if self.status == 503 else _CHALLENGES.get(self.status, b"")
         return b"".join((head, extra, connection, b"\r\n", body if has_body else b""))

@@ -8,7 +8,7 @@ from urllib.parse import unquote_to_bytes
 from mpreg_core import INTERNAL
 from mpreg_core.limits import NAME_CHARACTERS_MAX
 from mpreg_gateway.dialer import BaseUrl
-from mpreg_gateway.http1 import CHUNKED, Head, shown
+from mpreg_gateway.http1 import CHUNKED, TIMEOUT, Head, shown
 from mpreg_gateway.refusal import RefusalError
 
 GATEWAYS_MAX = 8
@@ -22,9 +22,12 @@ _BY = b"by=_mpreg"
 
 
 class Routed:
-    """A request for a service. `peer` is the client's address, and `scheme` that of the port. Raises `RefusalError`."""
+    """A request for a service. `peer` is the client's address, and `scheme` that of the port. Raises `RefusalError`.
 
-    __slots__ = ("_fields", "head", "is_websocket", "service", "target")
+    `timeout_ms` is the timeout that the client has stated, or None.
+    """
+
+    __slots__ = ("_fields", "head", "is_websocket", "service", "target", "timeout_ms")
 
     def __init__(self, head: Head, peer: str, scheme: bytes) -> None:
         noted, target = head.noted, head.target
@@ -43,6 +46,13 @@ class Routed:
             why = f"the request has passed {GATEWAYS_MAX} gateways: check the endpoints of {self.service!r}"
             raise RefusalError("loop", why)
         self._fields = _forwarded(peer, host, scheme)
+        self.timeout_ms: int | None = None
+        if TIMEOUT in noted:
+            digits = b",".join(noted[TIMEOUT])
+            if len(digits) > 18 or not digits.isdigit():
+                raise RefusalError("malformed", f"expected a whole number as {TIMEOUT.decode()}, got {shown(digits)}")
+            self.timeout_ms = int(digits)
+            head.drop((TIMEOUT,))
         traces = noted.get(b"traceparent", ())
         if len(traces) != 1 or not _TRACEPARENT.fullmatch(traces[0]):  # W3C Trace Context, section 4.3
             if traces:
@@ -56,9 +66,10 @@ class Routed:
         elif head.length == CHUNKED:
             self._fields += b"Transfer-Encoding: chunked\r\n"
 
-    def head_for(self, url: BaseUrl) -> bytes:
+    def head_for(self, url: BaseUrl, left_ms: int) -> bytes:
         """Return the head for an instance. Raises `RefusalError` if the path could leave the instance's base URL."""
         target = self.target
+        fields = b"%b%b: %d\r\n" % (self._fields, TIMEOUT, left_ms) if self.timeout_ms else self._fields
         if (url.path or url.query) and target != b"*":
             path, _, query = target.partition(b"?")
             if url.path and _PARENT_SEGMENT.search(unquote_to_bytes(path)):
@@ -66,7 +77,7 @@ class Routed:
             target = url.path + target
             if url.query:
                 target = b"%b%b?%b" % (url.path, path, b"&".join(filter(None, (url.query, query))))
-        return b"%b %b HTTP/1.1\r\n%b%b\r\n" % (self.head.method, target, b"".join(self.head.lines), self._fields)
+        return b"%b %b HTTP/1.1\r\n%b%b\r\n" % (self.head.method, target, b"".join(self.head.lines), fields)
 
 
 @lru_cache(maxsize=1_024)

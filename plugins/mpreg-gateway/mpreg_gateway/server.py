@@ -27,7 +27,7 @@ from mpreg_gateway.options import GatewayOptions
 from mpreg_gateway.proxy import CUT_OFF, DIRECT, RELAYED, REPORTS_LOST, Proxy
 from mpreg_gateway.refusal import STATUS_OF, RefusalError
 from mpreg_gateway.rewrite import Routed
-from mpreg_gateway.streams import SWEEP_S, SocketStream, Streams
+from mpreg_gateway.streams import HELD_PER_FREE, SWEEP_S, SocketStream, Streams
 from mpreg_node import Authentication, CounterKey
 
 _log = logging.getLogger(__name__)
@@ -82,9 +82,10 @@ class Server:
         self._authentication = Authentication(context) if context.authenticator is not None else None
         zeros = (DIRECT, RELAYED, CUT_OFF, REPORTS_LOST, DROPPED, *map(_errors, STATUS_OF))
         self._counts: Counter[CounterKey] = Counter(dict.fromkeys(zeros, 0))
-        self._proxy = Proxy(api, self.streams, port.tasks, options, self._counts)
         self._connections: set[anyio.CancelScope] = set()
         self._connections_max = connections_max(CONNECTIONS_MAX)
+        self._proxy = Proxy(api, self.streams, port.tasks, options, self._counts)
+        self._busy: dict[Client, str] = {}  # with the service of the request
         self._idle: dict[anyio.CancelScope, None] = {}  # those without a request, the longest first
 
     async def sweep(self) -> None:
@@ -182,12 +183,15 @@ class Server:
             )
             self._check(caller)
             body = Body(client.reader, head.length, as_chunks=head.length == CHUNKED)
+            self._check_share(client, request.service)
+            self._busy[client] = request.service
             stream.on_end = scope.cancel  # a client that leaves cancels its request
             api.in_flight += 1
             try:
                 await self._proxy.forward(client, request, body)
             finally:
                 api.in_flight -= 1
+                del self._busy[client]
                 stream.on_end = None
         except RefusalError as refusal:
             self._counts[_errors(refusal.code)] += 1
@@ -234,6 +238,16 @@ class Server:
             caller.require("operator", "a request through the gateway")
         except ForbiddenError as error:
             raise RefusalError("forbidden", error.message) from None
+
+    def _check_share(self, client: Client, service: str) -> None:
+        """Raise `RefusalError` if too many connections wait for a service. A caller with few of them has a reserve."""
+        free = self._connections_max - len(self._busy)
+        if len(self._busy) < HELD_PER_FREE * free:
+            return
+        callers = [it.peer[0] for it, wanted in self._busy.items() if wanted == service and not it.status]
+        if len(callers) + callers.count(client.peer[0]) >= 2 * HELD_PER_FREE * free:
+            why = f"{len(callers)} of the gateway's {self._connections_max} connections wait for {service!r}"
+            raise RefusalError("overloaded", f"{why}; retry later")
 
     def _note(self, audit: Audit, client: Client, head: Head, caller: Identity | None) -> None:
         """Audit a request. Its path begins with the host, and has no query."""

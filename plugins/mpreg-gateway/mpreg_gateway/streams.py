@@ -22,6 +22,9 @@ READ_BYTES = 64 * 1024
 
 SWEEP_S = 0.25
 
+HELD_PER_FREE = 8
+"""A service gets no more connections once it holds so many for each free one. Some are thus left for the others."""
+
 
 class Stream(Protocol):
     """A connection. Its calls raise `TimeoutError` after `timeout_s` without progress, and `OSError` if it breaks."""

@@ -85,13 +85,19 @@ class Resolver:
 
         async def resolve(pick: Pick, count: int) -> None:
             if pick.endpoint:
-                found = [Ticket(pick.service, pick.key, pick.endpoint, self._id, host, self._networks)] * count
+                ticket = Ticket(pick.service, pick.key, pick.endpoint, self._id, host, self._networks)
+                found = [structs.replace(ticket, concurrency=pick.concurrency)] * count
             else:
                 picked = await self.fetch(pick, count, avoid, timeout_s)
                 found = picked.tickets
                 reasons[0] = picked.reason or reasons[0]
             own = ((self._id, pick.service, pick.key),) if pick.is_tracked else ()
-            tickets[pick] = deque(structs.replace(it, breakers=(*own, *it.breakers)) for it in found)
+            tickets[pick] = deque(
+                structs.replace(
+                    it, breakers=(*own, *it.breakers), is_last_resort=it.is_last_resort or pick.is_last_resort
+                )
+                for it in found
+            )
 
         async with anyio.create_task_group() as tasks:
             for pick in dict.fromkeys(picks):
@@ -108,7 +114,9 @@ class Resolver:
 class Stock:
     """The tickets of one flow, each with its expiry, and the times of the flow's latest requests."""
 
-    def __init__(self) -> None:
+    def __init__(self, avoid: tuple[str, ...]) -> None:
+        self.avoid = avoid
+        self.expires = 0.0  # of the last fetch
         self.tickets: deque[tuple[float, Ticket]] = deque()
         self.requests: deque[float] = deque(maxlen=PICKS_MAX)
         self.waiting = 0
@@ -126,21 +134,28 @@ class Tickets:
         self._access = access
         self._tasks = tasks
         self._on_lost = on_lost
-        self._stocks: dict[tuple[str, RouteState | None], Stock] = {}
+        self._stocks: dict[tuple[str, RouteState | None, tuple[str, ...]], Stock] = {}
         self._outcomes: dict[str, list[Outcome]] = {}  # by node
 
-    async def take(self, pick: Pick, avoid: tuple[str, ...]) -> Ticket | Picked:
-        """Return a ticket of the pick's next hub, or its response without one. A retry gets a fresh one."""
-        if avoid:
+    async def take(self, pick: Pick, avoid: tuple[str, ...], *, is_retry: bool) -> Ticket | Picked:
+        """Return a ticket of the pick's next hub, or its response without one. A retry gets a fresh one.
+
+        The surplus of the instances in `avoid` has a stock of its own, which also remembers that there is no other.
+        """
+        if is_retry:
             picked = await self._resolver.fetch(pick, 1, avoid)
             return picked.tickets[0] if picked.tickets else picked
-        flow, now = (pick.to, pick.route), time.monotonic()
-        stock = self._stocks.get(flow) or self._stocks.setdefault(flow, Stock())
+        flow, now = (pick.to, pick.route, avoid), time.monotonic()
+        stock = self._stocks.get(flow) or self._stocks.setdefault(flow, Stock(avoid))
         stock.requests.append(now)
         while stock.requests[0] < now - TICKET_S / 2:
             stock.requests.popleft()
         while stock.tickets and stock.tickets[0][0] < now:
             stock.tickets.popleft()
+        if avoid and stock.failure is not None and not stock.tickets:
+            if stock.expires < now:
+                self._refill(stock, pick)
+            return stock.failure
         while not stock.tickets:
             stock.waiting += 1
             try:
@@ -161,8 +176,8 @@ class Tickets:
         return stock.fetched
 
     async def _fetch(self, stock: Stock, pick: Pick, fetched: anyio.Event) -> None:
-        picked = await self._resolver.fetch(pick, min(PICKS_MAX, max(stock.waiting, len(stock.requests))))
-        expires = time.monotonic() + TICKET_S
+        picked = await self._resolver.fetch(pick, min(PICKS_MAX, max(stock.waiting, len(stock.requests))), stock.avoid)
+        expires = stock.expires = time.monotonic() + TICKET_S
         stock.tickets.extend((expires, ticket) for ticket in picked.tickets)
         stock.failure, stock.fetched = None if picked.tickets else picked, None
         fetched.set()

@@ -20,7 +20,7 @@ from mpreg_core.limits import REQUEST_TIMEOUT_S_MAX
 from mpreg_core.sockets import connections_max
 from mpreg_gateway.calls import Close, Open, Read, Ticket, TunnelState, Write, ask, decode, encode
 from mpreg_gateway.dialer import CONNECT_S, HANDSHAKE_S, Dialer
-from mpreg_gateway.streams import SWEEP_S, SocketStream, Streams
+from mpreg_gateway.streams import HELD_PER_FREE, SWEEP_S, SocketStream, Streams
 from mpreg_node import FeatureAccess, LoadBalancer
 
 TUNNELS_MAX = 1_024
@@ -46,6 +46,7 @@ class HeldTunnel:
     """The hub's end of a tunnel. Only the node `origin` may use it."""
 
     origin: str
+    service: str
     stream: SocketStream
     idle_s: float
     used: float
@@ -60,7 +61,7 @@ class Tunnels:
         self._streams = Streams(start_soon, READ_BYTES)
         self._dialer = Dialer(self._streams)
         self._held: dict[str, HeldTunnel] = {}
-        self._opening = 0
+        self._opening: list[str] = []  # their services
         self._held_max = connections_max(TUNNELS_MAX)
 
     async def run(self) -> None:
@@ -87,15 +88,18 @@ class Tunnels:
         endpoint = self._balancer.endpoint_of(call.service, call.key)
         if not endpoint:
             return TunnelState(error="is no longer registered")
-        if len(self._held) + self._opening >= self._held_max:
+        if (free := self._held_max - len(self._held) - len(self._opening)) <= 0:
             raise OverloadedError(f"this hub relays {self._held_max} connections, which is the limit")
-        self._opening += 1
+        held = self._opening.count(call.service) + sum(it.service == call.service for it in self._held.values())
+        if held >= HELD_PER_FREE * free:
+            raise OverloadedError(f"this hub relays {held} connections to {call.service!r}, the limit for one service")
+        self._opening.append(call.service)
         try:
             stream = await self._dialer.connect(endpoint, self._allows)
         finally:
-            self._opening -= 1
+            self._opening.remove(call.service)
         name = secrets.token_hex(16)
-        self._held[name] = HeldTunnel(origin, stream, call.idle_s, time.monotonic())
+        self._held[name] = HeldTunnel(origin, call.service, stream, call.idle_s, time.monotonic())
         return TunnelState(name)
 
     async def _use(self, origin: str, call: Write | Read | Close) -> TunnelState:

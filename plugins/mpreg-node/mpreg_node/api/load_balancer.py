@@ -13,6 +13,7 @@ from mpreg_node.api.catalog_cache import MOVING_S
 from mpreg_node.api.running_node import RunningNode
 from mpreg_node.features.requests.breakers import Result
 from mpreg_node.features.requests.hold_policy import GONE_NS, LOST_NS, WAITS_NS
+from mpreg_node.features.requests.limiter import Verdict
 from mpreg_node.features.requests.picker import Pick, RouteState
 
 _RESULTS = (*get_args(Result), None)
@@ -21,13 +22,14 @@ _RESULTS = (*get_args(Result), None)
 class LoadBalancer:
     """The node's load balancer, for the listener `name`. It picks among HTTP endpoints and the hubs that lead to them.
 
-    `begin` and `may_retry` are for the listener's own requests. With the other methods, a plugin at a hub continues
-    the picks that its listeners began at other nodes.
+    With `continue_picks`, `record` and `endpoint_of`, a plugin at a hub continues the picks that its listeners began at
+    other nodes. The other methods are for the listener's own requests.
     """
 
     def __init__(self, node: NodeApi, name: str) -> None:
         assert isinstance(node, RunningNode)
         self._step = node.step
+        self._perform = node.perform
         self._name = name
 
     def begin(self, service: str, avoid: tuple[str, ...] = ()) -> "Attempt":
@@ -40,6 +42,19 @@ class LoadBalancer:
         if isinstance(begun, str):
             raise NoRouteError(begun)
         return Attempt(self, begun[0], begun[1], not avoid)
+
+    def claim(self, service: str, avoid: tuple[str, ...] = ()) -> "Attempt":
+        """As `begin`, but within the instance's concurrency limit: send nothing until the attempt `has_slot`."""
+        with self._step() as core:
+            found = core.picker.claim(self._name, service, avoid)
+        if isinstance(found, str):
+            raise NoRouteError(found)
+        return Attempt(self, found[0], found[1], not avoid, found[2])
+
+    def saturated(self, service: str) -> tuple[str, ...]:
+        """Return the keys of the instances that are known to have no room. The surplus of others may avoid them."""
+        with self._step() as core:
+            return core.picker.saturated(service)
 
     def may_retry(self, service: str) -> bool:
         """Take one retry from the service's budget. Call it before repeating a request that may have been delivered."""
@@ -69,35 +84,65 @@ class LoadBalancer:
 
 
 class Attempt:
-    """One attempt of a request, from `LoadBalancer.begin`. It counts as load of its backend until it ends.
+    """One attempt of a request, from `LoadBalancer.begin` or `claim`. It is load of its backend until it ends.
 
     As a context manager, it ends without a result if the block reports none. `is_first` is false for a retry.
     """
 
-    __slots__ = ("_balancer", "_number", "is_first", "is_open", "pick")
+    __slots__ = ("_balancer", "_number", "has_slot", "is_first", "is_open", "pick")
 
     pick: Pick
     is_first: bool
     is_open: bool
+    has_slot: bool
 
-    def __init__(self, balancer: LoadBalancer, number: int, pick: Pick, is_first: bool) -> None:
+    def __init__(self, balancer: LoadBalancer, number: int, pick: Pick, is_first: bool, has_slot: bool = True) -> None:
         self._balancer = balancer
         self._number = number
         self.pick = pick
         self.is_first = is_first
         self.is_open = True
+        self.has_slot = has_slot
 
-    def end(self, result: Result | None, message: str = "") -> None:
+    def claim_remote(self, service: str, key: str, concurrency: int) -> None:
+        """Name the instance behind the hub of a claim, as in the last hub's pick. This node keeps a limit for it."""
+        if self.is_open and not self.has_slot and not self.pick.endpoint:
+            with self._balancer._step() as core:
+                self.has_slot = core.picker.claim_remote(self._number, service, key, concurrency)
+
+    async def wait(self, caller: str, waited_s: float, left_s: float, *, may_spill: bool) -> tuple[Verdict, float]:
+        """Wait for a slot, in turn with other callers. Return the verdict, and the retry-after of a refusal in seconds.
+
+        `start`: it has a slot. `busy`: the wait is too long for a request that `may_spill` to another instance. `full`:
+        it is too long for the deadline. `expired`: too little time is left for any instance. `gone`: pick again.
+        """
+        if self.has_slot:
+            return "start", 0.0
+        verdict, retry_after_ms = await self._balancer._perform(
+            lambda core, answer: core.picker.wait(answer, self._number, caller, ns(waited_s), ns(left_s), may_spill)
+        )
+        self.has_slot = verdict == "start"
+        return verdict, retry_after_ms / 1000
+
+    def end(self, result: Result | None, message: str = "", *, budget_ms: int = 0, is_late: bool = False) -> None:
         """Report the result to the backend's circuit breaker. Only the first call counts.
 
-        None says nothing about the backend. Operators see `message` if the breaker opens.
+        None says nothing about the backend. Operators see `message` if the breaker opens. With `budget_ms`, the whole
+        timeout of the request, the limiter learns from the latency. The request `is_late` if it missed its deadline.
         """
         if result not in _RESULTS:
             raise InvalidInputError(f"expected one of {_RESULTS} as the result of an attempt, got {result!r:.80}")
         if self.is_open:
             self.is_open, balancer = False, self._balancer
             with balancer._step() as core:
-                core.picker.end(balancer._name, self._number, result, message, self.is_first)
+                core.picker.end(balancer._name, self._number, result, message, self.is_first, budget_ms, is_late)
+
+    def end_overloaded(self) -> None:
+        """Report that the instance has refused the request as overloaded. That is no failure."""
+        if self.is_open:
+            self.is_open = False
+            with self._balancer._step() as core:
+                core.picker.end_overloaded(self._balancer._name, self._number)
 
     def __enter__(self) -> Self:
         return self

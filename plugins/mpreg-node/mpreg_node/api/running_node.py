@@ -121,7 +121,7 @@ class RunningNode(Federation, NodeApi):
         self.plan = plan
         self.waits: Mapping[str, str] = {}
         self.stopping = anyio.Event()
-        self.step = driver.step
+        self.step, self.perform = driver.step, driver.perform
         self._driver = driver
         self._reload = reload
         self._core = driver.core.itself

@@ -4,10 +4,11 @@ It has no rules of its own. A pick is the first candidate that a request for the
 endpoint or a hub. `api/load_balancer.py` is the public interface.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import NamedTuple, TypeAlias
 
-from msgspec import structs
+from msgspec import Struct, structs
 
 from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_core.ids import NodeId
@@ -17,8 +18,10 @@ from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.requests.attempt import Attempt
 from mpreg_node.features.requests.breakers import Backend, Result
 from mpreg_node.features.requests.frames import FlowKey, RequestFrame
+from mpreg_node.features.requests.limiter import Verdict, Waiter
 from mpreg_node.features.requests.locator import Locator
 from mpreg_node.features.requests.next_hop import next_hop
+from mpreg_node.features.requests.remote_limits import RemoteInstance, RemoteLimits
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import TimerQueue
@@ -35,7 +38,8 @@ RouteState: TypeAlias = RequestFrame
 class Pick(NamedTuple):
     """The backend `key` of a service: an `endpoint` registered here, or the next hub `to`, which gets `route`.
 
-    `is_tracked`: the backend has a circuit breaker at this node.
+    `is_tracked`: the backend has a circuit breaker at this node. `concurrency` is the limit that the endpoint has
+    registered, or 0. A backend that `is_last_resort` is degraded or ejected.
     """
 
     service: str
@@ -44,6 +48,17 @@ class Pick(NamedTuple):
     endpoint: str = ""
     to: str = ""
     route: RouteState | None = None
+    concurrency: int = 0
+    is_last_resort: bool = False
+
+
+class Claim(Struct):
+    """An attempt of a listener, and its claim to a slot of `instance`. It has one once `in_flight` is set."""
+
+    attempt: Attempt
+    instance: Backend | RemoteInstance | None = None
+    waiter: Waiter | None = None
+    in_flight: int = 0
 
 
 class Picker(Feature):
@@ -57,15 +72,26 @@ class Picker(Feature):
         self._directory = directory
         self._locator = locator
         self._breakers = self._locator.planner.breakers
-        self._attempts: dict[int, Attempt] = {}
+        self._claims: dict[int, Claim] = {}
+        self._remote = RemoteLimits(self._breakers.limiters)
         self._number = 0
         self._probes: TimerQueue[Backend] = TimerQueue(self._release_probes)
         self._names: dict[str, str] = {}  # the services with capital letters, by their lower case
         self._names_version = self._names_due_ns = -1
-        self.timed = (self._probes,)
+        self.timed = (self._probes, self._remote.timers)
 
     def begin(self, client: str, service: str, avoid: tuple[str, ...]) -> tuple[int, Pick] | str:
         """Start an attempt at the best backend that is not in `avoid`. Return its number, or why there is none."""
+        found = self.claim(client, service, avoid)
+        if isinstance(found, str):
+            return found
+        number, pick, has_slot = found
+        if pick.endpoint and not has_slot:
+            self._start(self._claims[number])
+        return number, pick
+
+    def claim(self, client: str, service: str, avoid: tuple[str, ...]) -> tuple[int, Pick, bool] | str:
+        """As `begin`, but within the instance's limit. Also return whether the attempt has a slot."""
         state = self._state
         if state.draining and not avoid:
             return f"{state.id} is draining"
@@ -74,13 +100,103 @@ class Picker(Feature):
             return found
         pick, backend = found
         self._number += 1
-        attempt = self._attempts[self._number] = Attempt(client, state.now_ns, backend)
-        attempt.begin()
-        return self._number, pick
+        attempt = Attempt(client, state.now_ns, backend)
+        claim = self._claims[self._number] = Claim(attempt, backend if pick.endpoint else None)
+        if not pick.endpoint:
+            attempt.begin()
+        elif backend is None or backend.active < backend.room:
+            self._start(claim)
+            return self._number, pick, True
+        return self._number, pick, False
 
-    def end(self, client: str, number: int, result: Result | None, message: str, is_sample: bool) -> None:
-        """End an attempt. Without a `result`, it says nothing about the backend. A retry is no unbiased sample."""
-        self._attempts.pop(number).end(self._breakers, (self._state.id, client) if is_sample else None, result, message)
+    def claim_remote(self, number: int, service: str, key: str, concurrency: int) -> bool:
+        """Name the instance behind the hub of an attempt. Return whether the attempt has a slot."""
+        claim = self._claims[number]
+        instance = claim.instance = self._remote.use(service, key, concurrency)
+        if instance.active < instance.room:
+            self._start(claim)
+        return claim.in_flight > 0
+
+    def wait(
+        self, answer: Callable[[object], None], number: int, caller: str, waited_ns: int, left_ns: int, may_spill: bool
+    ) -> None:
+        """Queue an attempt for a slot. `answer` gets the verdict and the retry-after in ms."""
+        claim, now_ns = self._claims[number], self._state.now_ns
+        assert claim.instance is not None
+        limiter, resume = claim.instance.limiter, partial(self._resume, claim, answer)
+        if isinstance(claim.instance, Backend) and len(claim.instance.service.backends) == 1:
+            may_spill = False
+        if may_spill and limiter.would_refuse:
+            resume("busy")
+        elif limiter.has_slot:
+            resume("start")
+        else:
+            who = claim.attempt.id, caller
+            claim.waiter = Waiter(limiter, who, now_ns - waited_ns, now_ns + left_ns, may_spill, resume)
+            if shed := limiter.enqueue(claim.waiter):
+                resume(shed)
+
+    def saturated(self, service: str) -> tuple[str, ...]:
+        """Return the keys of the instances that have a queue at this node, or are at their known capacity."""
+        health, limiters = self._breakers.services.get(service), {}
+        if health is not None:
+            limiters = {key: it.limiter for key, it in health.backends.items() if it.windows is not None}
+        limiters.update((key, it.limiter) for key, it in self._remote.of(service).items())
+        return tuple(key for key, it in limiters.items() if it.queue or it.would_refuse)
+
+    def end(
+        self,
+        client: str,
+        number: int,
+        result: Result | None,
+        message: str,
+        is_sample: bool,
+        budget_ms: int = 0,
+        is_late: bool = False,
+    ) -> None:
+        """End an attempt. Without a `result`, it says nothing about the backend. A retry is no unbiased sample.
+
+        The limiter learns from the latency of an attempt that has a `budget_ms`.
+        """
+        claim, state = self._claims.pop(number), self._state
+        attempt, instance = claim.attempt, claim.instance
+        is_due = instance is not None and state.now_ns >= instance.limiter.sample_ns
+        if claim.waiter is not None:
+            claim.waiter.limiter.cancel(claim.waiter)
+        if attempt.in_flight:
+            attempt.end(self._breakers, (state.id, client) if is_sample else None, result, message)
+        if instance is None or not claim.in_flight:
+            return
+        if instance is not attempt.backend:
+            instance.active -= 1
+        if is_due:
+            limiter = instance.limiter
+            limiter.on_end(attempt.sent_ns, budget_ms, claim.in_flight, is_sample=budget_ms > 0, is_late=is_late)
+            if not instance.room:
+                limiter.drain()
+
+    def end_overloaded(self, client: str, number: int) -> None:
+        """End an attempt that its instance has refused as overloaded."""
+        instance = self._claims[number].instance
+        self.end(client, number, None, "", False)
+        if instance is not None:
+            instance.limiter.on_refusal()
+
+    def _start(self, claim: Claim) -> None:
+        attempt, instance = claim.attempt, claim.instance
+        attempt.sent_ns = self._state.now_ns
+        if instance is None or instance is attempt.backend:
+            attempt.begin()
+            claim.in_flight = attempt.in_flight
+        else:
+            claim.in_flight = instance.active = instance.active + 1
+
+    def _resume(self, claim: Claim, answer: Callable[[object], None], verdict: Verdict) -> None:
+        assert claim.instance is not None
+        claim.waiter = None
+        if verdict == "start":
+            self._start(claim)
+        answer((verdict, claim.instance.limiter.retry_after_ms))
 
     def may_retry(self, service: str) -> bool:
         """Take one retry from the service's budget. A node that only has a default route has no budget to keep."""
@@ -123,8 +239,14 @@ class Picker(Feature):
             if candidate.key in avoid:
                 continue
             backend, local = candidate.backend, candidate.local
+            is_tracked = backend is not None
+            is_last = (
+                candidate.is_last_resort and backend is not None and (backend.state != "half_open" or backend.is_probed)
+            )
             if local is not None and local.endpoint.startswith(("http://", "https://")):
-                return Pick(service, local.key, backend is not None, local.endpoint), backend
+                return Pick(
+                    service, local.key, is_tracked, local.endpoint, "", None, local.concurrency, is_last
+                ), backend
             is_remote = local is None and candidate.target is not None
             hop = next_hop(self._state, flow, candidate, frozenset(avoid)) if is_remote else None
             if isinstance(hop, str):
@@ -134,7 +256,7 @@ class Picker(Feature):
             else:
                 to = hop.member.id
                 route = RequestFrame.of(client, hop.flow, RequestEnvelope(b"", 0, client), path, hops_left=hops_left)
-                return Pick(service, candidate.key or to, backend is not None, to=to, route=route), backend
+                return Pick(service, candidate.key or to, is_tracked, "", to, route, 0, is_last), backend
         if has_others:
             return f"no healthy instance of {service!r} has an HTTP endpoint"
         return self._locator.why_not(flow, reason)
