@@ -5,7 +5,8 @@ from mpreg_gateway.refusal import RefusalError
 SHEDS_MAX = 6
 """Instances without room after which a pass ends."""
 
-SKIPPED_MAX = 128
+SKIPPED_MAX = 64
+"""Half of the backends that a `PickCall` may avoid."""
 
 
 class Search:

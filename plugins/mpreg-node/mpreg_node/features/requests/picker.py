@@ -169,7 +169,7 @@ class Picker(Feature):
             return
         if instance is not attempt.backend:
             instance.active -= 1
-        if is_due:
+        if is_due or instance.active > 2 * claim.in_flight:  # while a backlog grows, each sample counts
             limiter = instance.limiter
             limiter.on_end(attempt.sent_ns, budget_ms, claim.in_flight, is_sample=budget_ms > 0, is_late=is_late)
             if not instance.room:
