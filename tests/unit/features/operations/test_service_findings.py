@@ -170,7 +170,7 @@ def test_a_service_that_fails_most_requests_is_reported_until_it_answers_or_is_i
     register(fed, "l-us-1", "a", "orders", "rare", "sometimes")
     fed.world.run(2)
     answer(fed, "l-us-1", "orders", "a", *["ok"] * 20, *["error"] * 80)
-    answer(fed, "l-us-1", "rare", "a", *["error"] * 19)
+    answer(fed, "l-us-1", "rare", "a", *["error"] * 16, "ok", "error", "error")
     answer(fed, "l-us-1", "sometimes", "a", *["ok", "ok", "error"] * 30)
     (finding,) = until_all_know(fed, ("service_failing", "orders"))
     assert finding.what == "service orders fails 80 % of its requests at l-us-1"
