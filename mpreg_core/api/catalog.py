@@ -1,10 +1,10 @@
 """The catalog: the services of the federation and their instances, as any node lists them."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from math import exp2
 from typing import Literal, get_args
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from mpreg_core.api.clusters import Coordinates
 
@@ -22,10 +22,42 @@ BUCKETS_PER_DOUBLING = 4
 """The resolution of latency histograms: a percentile is right within 10 %."""
 
 
+class Concurrency(Struct, frozen=True):
+    """The concurrency limit of an instance and its use, or the sum for a service.
+
+    - `kind`: `set` by the instance, `adaptive`, or `none`. Instances of different kinds are `mixed`.
+    - `limit`: the most requests at once. None if there is no limit, or an adaptive one has not been needed.
+    - `in_flight`, `waiting`: the requests that run now, and those in the queue.
+    - `queue_ms`: the mean time that requests waited before they started.
+    - `declined_rate`: requests per second that the handler or application itself refused as overloaded.
+    """
+
+    kind: Literal["set", "adaptive", "none", "mixed"]
+    limit: int | None
+    in_flight: int = 0
+    waiting: int = 0
+    queue_ms: float = 0.0
+    declined_rate: float = 0.0
+
+
+class Overload(Struct, frozen=True):
+    """The requests for a service that found an instance full. Each counts once, however many instances it tried.
+
+    - `refused_rate`: those per second whose caller got `overloaded`.
+    - `moved_rate`: those per second that another instance took.
+    - `cross_region_share`: the fraction of all requests that moved to another region.
+    """
+
+    refused_rate: float
+    moved_rate: float
+    cross_region_share: float
+
+
 class Traffic(Struct, frozen=True, omit_defaults=True):
     """The requests of the last 30 to 60 seconds. `rate` and `error_rate` are per second.
 
     `latencies` is their histogram, as pairs of a bucket and a count. Bucket `b` begins at `2 ** (b / 4)` microseconds.
+    `concurrency` is None at a node of 0.2.0. Only a service has `overload`, and only if an instance was full.
     """
 
     rate: float
@@ -33,6 +65,8 @@ class Traffic(Struct, frozen=True, omit_defaults=True):
     p50_ms: float | None
     p99_ms: float | None
     latencies: tuple[tuple[int, int], ...] = ()
+    concurrency: Concurrency | None = None
+    overload: Overload | None = None
 
 
 NO_TRAFFIC = Traffic(0.0, 0.0, None, None)
@@ -78,6 +112,14 @@ class Instance(Struct, frozen=True, kw_only=True):
         """True if it is healthy, and not ejected."""
         return self.status == "healthy" and self.breaker not in ("open", "half_open")
 
+    def steady(self, rtt_ms: float | None = None) -> "Instance":
+        """Return it without the figures that change with its traffic, which must not wake a watch.
+
+        :meta private:
+        """
+        output = "" if self.is_failing else self.output
+        return structs.replace(self, traffic=NO_TRAFFIC, load=0.0, rtt_ms=rtt_ms, is_failing=False, output=output)
+
 
 class Service(Struct, frozen=True):
     """A service with its instances: the available ones first, and of these the nearest first.
@@ -118,9 +160,27 @@ def traffic_of(rate: float, error_rate: float, latencies: Iterable[tuple[int, in
 
 def sum_traffic(parts: Iterable[Traffic]) -> Traffic:
     """The traffic of several instances together."""
+    parts = list(parts)
     busy = [part for part in parts if part.latencies]
     rate, error_rate = sum(part.rate for part in busy), sum(part.error_rate for part in busy)
-    return traffic_of(rate, error_rate, (bucket for part in busy for bucket in part.latencies)) if busy else NO_TRAFFIC
+    total = traffic_of(rate, error_rate, (bucket for part in busy for bucket in part.latencies)) if busy else NO_TRAFFIC
+    return structs.replace(total, concurrency=_sum_concurrency(parts))
+
+
+def _sum_concurrency(parts: Sequence[Traffic]) -> Concurrency | None:
+    known = [part.concurrency for part in parts if part.concurrency is not None]
+    if not known or len(parts) == 1:
+        return known[0] if known else None
+    limits = [it.limit for it in known if it.limit is not None]
+    waited_ms = sum(part.rate * part.concurrency.queue_ms for part in parts if part.concurrency is not None)
+    return Concurrency(
+        known[0].kind if all(it.kind == known[0].kind for it in known) else "mixed",
+        sum(limits) if len(limits) == len(known) else None,
+        sum(it.in_flight for it in known),
+        sum(it.waiting for it in known),
+        round(waited_ms / (sum(part.rate for part in parts) or 1), 3),
+        round(sum(it.declined_rate for it in known), 3),
+    )
 
 
 def _percentile_ms(histogram: tuple[tuple[int, int], ...], share: float) -> float | None:

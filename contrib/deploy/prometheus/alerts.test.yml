@@ -158,6 +158,10 @@ tests:
       - {series: 'mpreg_services{job="mpreg", scope="federation", status="degraded"}', values: 0x5 2x30}
       - {series: 'mpreg_breakers_open{instance="a", reason="slow"}', values: 0x5 2x30}
       - {series: 'mpreg_service_requests_total{service="pay"}', values: 0+100x35}
+      - {series: 'mpreg_service_shed_total{service="pay", outcome="refused"}', values: 0x5 0+60x20 1200x9}
+      - {series: 'mpreg_service_shed_total{service="pay", outcome="cross_region"}', values: 0x5 0+120x20 2400x9}
+      - {series: 'mpreg_service_shed_total{service="mail", outcome="moved"}', values: 0+600x35}
+      - {series: 'mpreg_service_shed_total{service="mail", outcome="refused"}', values: 0x17 900x17}
       - {series: 'mpreg_service_errors_total{service="pay"}', values: 0x5 0+50x30}
       - {series: 'mpreg_service_requests_total{service="mail"}', values: 0+100x35}
       - {series: 'mpreg_service_errors_total{service="mail"}', values: 0+1x35}
@@ -194,3 +198,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: a, outcome: over_budget}
             exp_annotations: {summary: "a refuses retries: too many requests fail"}
+      - eval_time: 20m
+        alertname: MpregServiceOverloaded
+        exp_alerts:
+          - exp_labels: {severity: warning, service: pay}
+            exp_annotations: {summary: "pay is overloaded: 3 requests a second are refused or leave their region"}
+      - {eval_time: 30m, alertname: MpregServiceOverloaded}

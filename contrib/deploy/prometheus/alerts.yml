@@ -68,6 +68,11 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.service }} fail"}
+      - alert: MpregServiceOverloaded
+        expr: sum by (service) (rate(mpreg_service_shed_total{outcome!="moved"}[2m])) > 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.service }} is overloaded: {{ $value | humanize }} requests a second are refused or leave their region"}
       - alert: MpregRetryBudgetSpent
         expr: rate(mpreg_request_retries_total{outcome="over_budget"}[5m]) > 0
         for: 10m

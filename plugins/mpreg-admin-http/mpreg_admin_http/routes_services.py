@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Annotated
 
-from msgspec import Meta, Struct, json, structs
+from msgspec import Meta, Struct, json
 
 from mpreg_admin_http.call import Call
 from mpreg_admin_http.messages import Input, Name, Nothing
@@ -114,7 +114,9 @@ async def service(call: Call[InstancesQuery, Nothing]) -> ServiceAnswer:
         status=statuses.pop() if len(statuses) == 1 else "degraded",
         available=sum(each.available for each in page.services),
         total=sum(each.total for each in page.services),
-        traffic=sum_traffic(each.traffic for each in page.services),
+        traffic=page.services[0].traffic
+        if len(page.services) == 1
+        else sum_traffic(it.traffic for it in page.services),
         instances=[instance for each in page.services for instance in each.instances],
         unreachable=list(page.unreachable),
     )
@@ -157,7 +159,7 @@ async def _watch(call: Call[InstancesQuery, Nothing] | Call[NamedQuery, Nothing]
 
 def _steady(service: Service) -> object:
     """Return a service without its volatile parts: traffic, load, round trips, and the order that follows from them."""
-    instances = (structs.replace(it, traffic=NO_TRAFFIC, load=0.0, rtt_ms=None) for it in service.instances)
+    instances = (it.steady() for it in service.instances)
     return service.status, service.total, sorted(instances, key=lambda it: (it.id, it.node, it.breaker))
 
 

@@ -19,6 +19,8 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
 
 TRAFFIC = ("REQ/S", "ERR/S", "P50", "P99")
+LIMITS = ("LIMIT", "ACTIVE", "WAITING", "QUEUE TIME")
+OVERLOAD = ("REFUSED/S", "MOVED/S", "LEFT REGION")
 
 
 @watchable
@@ -104,10 +106,10 @@ class Reader:
         return page["services"][0] | {"unreachable": page["unreachable"]}
 
 
-def draw_services(answer: Answer) -> Rows:
-    """A row per service."""
-    return Rows(
-        ("SERVICE", "STATUS", "AVAILABLE", "REGIONS", *TRAFFIC),
+def draw_services(answer: Answer) -> "RenderableType":
+    """A row per service, and a second table of those that have reached a limit."""
+    rows = Rows(
+        ("SERVICE", "STATUS", "AVAILABLE", "REGIONS", *TRAFFIC, "LIMIT"),
         (
             (
                 service["name"],
@@ -115,13 +117,21 @@ def draw_services(answer: Answer) -> Rows:
                 f"{service['available']}/{service['total']}",
                 ", ".join(dict.fromkeys(instance["region"] for instance in service["instances"])),
                 *_traffic(service["traffic"]),
+                _limits(service["traffic"])[0],
             )
             for service in answer["services"]
         ),
         right=("AVAILABLE", *TRAFFIC),
         fold=("REGIONS",),
-        drop=("P50", "REGIONS", "P99"),
+        drop=("P50", "LIMIT", "REGIONS", "P99"),
     )
+    full = [
+        (it["name"], *_limits(it["traffic"]), *_overload(it["traffic"]))
+        for it in answer["services"]
+        if _was_full(it["traffic"])
+    ]
+    limits = Rows(("SERVICE", *LIMITS, *OVERLOAD), full, right=(*LIMITS[1:], *OVERLOAD), drop=("ACTIVE", "MOVED/S"))
+    return stack(rows, limits) if full else rows
 
 
 def draw_instances(answer: Answer) -> "RenderableType":
@@ -155,7 +165,17 @@ def draw_instances(answer: Answer) -> "RenderableType":
         drop=("TAGS", "P50", "NODE", "RTT", "P99", "ERR/S", "REQ/S"),
     )
     notes = [clean(f"{instance[first]}: {note}") for instance in instances for note in _notes(instance)]
-    return stack(head, rows, *([Text("\n".join(notes))] if notes else []))
+    if answer.get("traffic", {}).get("overload"):
+        refused, moved, left = _overload(answer["traffic"])
+        head.append(f"\nOverload: {refused}/s refused, {moved}/s moved on, {left} of all requests left their region")
+    limited = [
+        (it[first], *_limits(it["traffic"]), f"{it['traffic']['concurrency']['declined_rate']:.1f}")
+        for it in instances
+        if it["traffic"].get("concurrency")
+    ]
+    columns = ("SERVICE" if is_id else "INSTANCE", *LIMITS, "DECLINED/S")
+    limits = [Rows(columns, limited, right=columns[2:])] if limited else []
+    return stack(head, rows, *limits, *([Text("\n".join(notes))] if notes else []))
 
 
 def state_of(instance: Answer) -> str:
@@ -175,6 +195,24 @@ def _notes(instance: Answer) -> list[str]:
     if instance["breaker"] != "closed":
         notes.append(f"breaker {instance['breaker'].replace('_', '-')}: {instance['breaker_reason']}")
     return notes
+
+
+def _was_full(traffic: Answer) -> bool:
+    concurrency = traffic.get("concurrency") or {}
+    return bool(traffic.get("overload") or concurrency.get("waiting") or concurrency.get("queue_ms"))
+
+
+def _limits(traffic: Answer) -> tuple[str, ...]:
+    if not (it := traffic.get("concurrency")):
+        return ("-",) * len(LIMITS)
+    limit = f"{it['limit']} {it['kind']}" if it["limit"] else it["kind"]
+    return limit, str(it["in_flight"]), str(it["waiting"]), millis(it["queue_ms"] or None)
+
+
+def _overload(traffic: Answer) -> tuple[str, ...]:
+    if not (it := traffic.get("overload")):
+        return ("-",) * len(OVERLOAD)
+    return f"{it['refused_rate']:.1f}", f"{it['moved_rate']:.1f}", f"{100 * it['cross_region_share']:.1f} %"
 
 
 def _traffic(traffic: Answer) -> tuple[str, ...]:

@@ -4,9 +4,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Self
 
 import anyio
-from msgspec import structs
 
-from mpreg_core.api.catalog import NO_TRAFFIC, Service
+from mpreg_core.api.catalog import Service
 from mpreg_core.errors import MpregError, NotFoundError
 
 POLL_S = 0.5
@@ -51,5 +50,5 @@ class ServiceWatch:
 
 def _fingerprint(service: Service) -> object:
     """Return a service without its traffic, load and round-trip times, which change all the time."""
-    steady = (structs.replace(it, traffic=NO_TRAFFIC, load=0.0, rtt_ms=None) for it in service.instances)
+    steady = (it.steady() for it in service.instances)
     return service.name, service.status, service.total, sorted(steady, key=lambda it: (it.id, it.node, it.breaker))

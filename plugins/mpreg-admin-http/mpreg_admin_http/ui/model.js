@@ -135,4 +135,4 @@ export function tally(nodes, by) {
 export const sorted = (counts) => ORDER.filter((state) => counts[state]).map((state) => [state, counts[state]]);
 
 /** True if the `where` of a finding is a service. A node may have the same name. */
-export const isOfService = ({ kind }) => ["no_healthy_instance", "served_from_far_away", "service_degraded", "service_failing", "breaker_open"].includes(kind);
+export const isOfService = ({ kind }) => ["no_healthy_instance", "served_from_far_away", "service_degraded", "service_failing", "service_overloaded", "breaker_open"].includes(kind);

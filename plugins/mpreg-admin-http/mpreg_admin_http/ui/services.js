@@ -7,7 +7,7 @@ const PAGE = 25;
 const INSTANCES_MAX = 50; // so many more instances of a service come with each click
 const SUMMED_UP = "mpreg.other";
 const TYPING_MS = 250;
-const FIGURES = ["req/s", "errors/s", "p50", "p99"]; // labels for a narrow screen, where the table has no head
+const FIGURES = ["req/s", "errors/s", "p50", "p99", "in flight / limit", "queue time", "refused/s", "left region"]; // labels for a narrow screen, where the table has no head
 const ORDER = ["unhealthy", "unknown", "degraded", "healthy"];
 const LOOKS = { healthy: "good", degraded: "warning", unknown: "warning", unhealthy: "critical", ejected: "critical" };
 
@@ -111,7 +111,7 @@ export class Services {
     const more = el("button", { type: "button", class: "link" });
     toggle.addEventListener("click", showing((shown) => (shown ? 0 : INSTANCES_MAX)));
     more.addEventListener("click", showing((shown) => shown + INSTANCES_MAX));
-    return el("tbody", {}, el("tr", {}, el("th", { scope: "row" }, toggle)), el("tr", { class: "instance" }, el("td", { colspan: 8 }, more)));
+    return el("tbody", {}, el("tr", {}, el("th", { scope: "row" }, toggle)), el("tr", { class: "instance" }, el("td", { colspan: 4 + FIGURES.length }, more)));
   }
 
   #fill(body, { status, available, total, traffic, instances, shown }) {
@@ -156,8 +156,19 @@ function instanceRow(instance) {
 
 const word = (status) => el("td", { class: `word ${LOOKS[status] ?? ""}` }, status);
 
-function figures({ rate, error_rate: errors, p50_ms: p50, p99_ms: p99 }) {
+function figures({ rate, error_rate: errors, p50_ms: p50, p99_ms: p99, concurrency, overload }) {
   const ms = (value) => `${value.toFixed(value < 10 ? 1 : 0)} ms`;
   const texts = p50 == null ? ["–", "–", "–", "–"] : [rate.toFixed(1), errors.toFixed(1), ms(p50), ms(p99)];
-  return texts.map((text, at) => el("td", { class: at === 1 && errors ? "number critical" : "number", "data-label": FIGURES[at] }, text));
+  const { kind, limit, in_flight: inFlight, waiting, queue_ms: queue, declined_rate: declined } = concurrency ?? {};
+  const { refused_rate: refused, moved_rate: moved, cross_region_share: left } = overload ?? {};
+  const note = (text) => (text ? el("p", { class: "quiet" }, text) : null);
+  const cells = [
+    ...texts.map((text) => [text]),
+    [kind ? `${inFlight} / ${limit ?? kind}` : "–", note(limit && kind)],
+    [queue ? ms(queue) : "–", note(waiting && `${waiting} waiting`)],
+    [refused?.toFixed(1) ?? "–", note(moved && `${moved.toFixed(1)} moved on`), note(declined && `${declined.toFixed(1)} declined`)],
+    [left ? `${(100 * left).toFixed(1)} %` : "–"],
+  ];
+  const bad = { "errors/s": errors, "refused/s": refused };
+  return FIGURES.map((label, at) => el("td", { class: bad[label] ? "number critical" : "number", "data-label": label }, ...cells[at]));
 }

@@ -2,12 +2,15 @@
 
 from collections.abc import Collection, Sequence
 
+from msgspec import structs
+
 from mpreg_client.wire.catalog import CatalogCall
-from mpreg_core.api.catalog import INSTANCE_STATUSES, Catalog, Instance, InstanceStatus, Service, sum_traffic
+from mpreg_core.api.catalog import INSTANCE_STATUSES, Catalog, Instance, InstanceStatus, Overload, Service, sum_traffic
 from mpreg_core.errors import InvalidInputError, NotFoundError, UnavailableError, did_you_mean
 from mpreg_core.ids import Region
 from mpreg_core.limits import NAME_CHARACTERS_MAX
 from mpreg_node.api.instance_fetch import SERVICES_MAX, Gathered
+from mpreg_node.features.operations.service_reports import ServiceReport
 from mpreg_node.features.registry.selection import CallerLocation
 
 NAMED_MAX = 12
@@ -29,7 +32,13 @@ def check_call(call: CatalogCall) -> None:
             raise InvalidInputError(f"expected a tag as NAME or NAME=VALUE, got {tag!r:.80}", where="tags")
 
 
-def catalog_of(call: CatalogCall, found: Gathered, caller: CallerLocation, regions: Collection[Region]) -> Catalog:
+def catalog_of(
+    call: CatalogCall,
+    found: Gathered,
+    caller: CallerLocation,
+    regions: Collection[Region],
+    reports: Sequence[ServiceReport] = (),
+) -> Catalog:
     """`regions` are those of the federation. Raises `NotFoundError`, or `UnavailableError` if that is not certain."""
     by_service: dict[str, list[Instance]] = {}
     for instance in once_each(found.instances):
@@ -50,6 +59,11 @@ def catalog_of(call: CatalogCall, found: Gathered, caller: CallerLocation, regio
         for tag in call.tags:
             _check_known("tag", tag.partition("=")[0], {name for instance in instances for name in instance.tags})
     services = (_service(name, caller.rank(each), call) for name, each in sorted(by_service.items()))
+    shed: dict[str, list[ServiceReport]] = {}
+    for report in reports:
+        if call.name in ("", report.service) and (report.refused or report.moved or report.cross_region):
+            shed.setdefault(report.service, []).append(report)
+    services = (_with_overload(it, shed[it.name]) if it.name in shed else it for it in services)
     is_kept = bool(call.name)  # a named service is listed with its status, also if no instance passes the filters
     return Catalog(tuple(it for it in services if it.instances or is_kept), found.next, unreachable)
 
@@ -82,6 +96,14 @@ def _service(name: str, instances: Sequence[Instance], call: CatalogCall) -> Ser
         status = "unknown" if "unknown" in statuses else "unhealthy"
     traffic = sum_traffic(instance.traffic for instance in instances)
     return Service(name, status, available, len(instances), traffic, tuple(it for it in instances if _passes(it, call)))
+
+
+def _with_overload(service: Service, reports: Sequence[ServiceReport]) -> Service:
+    refused, left = sum(it.refused for it in reports), sum(it.cross_region for it in reports)
+    moved = left + sum(it.moved for it in reports)
+    share = left / (refused + max(moved, service.traffic.rate))
+    overload = Overload(round(refused, 3), round(moved, 3), round(share, 3))
+    return structs.replace(service, traffic=structs.replace(service.traffic, overload=overload))
 
 
 def _passes(instance: Instance, call: CatalogCall) -> bool:

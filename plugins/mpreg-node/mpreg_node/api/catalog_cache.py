@@ -23,7 +23,7 @@ from anyio.abc import TaskGroup
 from msgspec import Struct, structs
 
 from mpreg_client.wire.services import CATALOG_LOCATION
-from mpreg_core.api.catalog import NO_TRAFFIC, Instance
+from mpreg_core.api.catalog import Instance
 from mpreg_core.api.clusters import Coordinates
 from mpreg_core.api.members import Status
 from mpreg_core.api.node import NodeApi
@@ -418,9 +418,7 @@ def _updated(
     for key, instance in sorted({(it.id, it.node): it for it in map(_without_drain, found)}.items()):
         last = known.get(key)
         rtt_ms = last.rtt_ms if last is not None and _is_noise(last.rtt_ms, instance.rtt_ms) else instance.rtt_ms
-        steady = structs.replace(instance, traffic=NO_TRAFFIC, load=0.0, rtt_ms=rtt_ms)
-        if steady.is_failing:  # a part of its traffic
-            steady = structs.replace(steady, is_failing=False, output="")
+        steady = instance.steady(rtt_ms)
         instances.append(steady)
         earlier = before.indexes[key] if before is not None and last is not None else Indexes(index, index)
         indexes[key] = earlier if steady == last else Indexes(earlier.created, index)

@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from msgspec import structs
 
-from mpreg_core.api.catalog import Instance, InstanceStatus, sum_traffic
+from mpreg_core.api.catalog import NO_TRAFFIC, Instance, InstanceStatus, Traffic, sum_traffic
 from mpreg_core.api.clusters import Candidate, Coordinates
 from mpreg_core.ids import ZONE, NodeId
 from mpreg_core.names import BODY, PARTS
@@ -15,6 +15,7 @@ from mpreg_node.features.registry.instances import LocalInstance
 from mpreg_node.features.registry.selection import CallerLocation
 from mpreg_node.features.requests.breakers import Backend
 from mpreg_node.features.requests.frames import FlowKey
+from mpreg_node.features.requests.limiter import concurrency_of
 from mpreg_node.wire.directory_rows import InstanceGroup
 
 OUTSIDE = "in no region of its failover policy"
@@ -47,14 +48,21 @@ def _instance(core: NodeCore, service: str, entries: Sequence[LocalInstance]) ->
             capacity=registered.capacity,
             check=registered.check,
         )
+    instance = structs.replace(instance, traffic=sum_traffic(_traffic(core, service, it) for it in entries))
     backends = [backend for local in entries if (backend := breakers.find(service, local.key)) is not None]
     if not backends:
         return instance
-    instance = structs.replace(instance, traffic=sum_traffic(it.traffic(core.state.now_ns) for it in backends))
     failures = [it.why_failing(core.state.now_ns) for it in backends]
     if all(failures) and instance.status == "healthy" and not any(it.is_ejected for it in backends):
         instance = structs.replace(instance, is_failing=True, output=failures[0])
     return behind(instance, min(backends, key=lambda it: (it.is_ejected, it.state != "closed")), core.state.id)
+
+
+def _traffic(core: NodeCore, service: str, local: LocalInstance) -> Traffic:
+    backend = core.requests.locator.planner.breakers.find(service, local.key)
+    if backend is not None:
+        return backend.traffic(core.state.now_ns)
+    return structs.replace(NO_TRAFFIC, concurrency=concurrency_of(local.concurrency, is_adaptive=local.is_adaptive))
 
 
 def _described(core: NodeCore, service: str, local: LocalInstance) -> Instance:

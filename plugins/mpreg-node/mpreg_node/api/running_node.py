@@ -76,6 +76,7 @@ from mpreg_node.api.views import NodeViews, all_members, read_decree
 from mpreg_node.api.vitals import counters, health
 from mpreg_node.features.messages.unclaimed import Taken
 from mpreg_node.features.node_core import NodeCore
+from mpreg_node.features.operations.feature import Operations
 from mpreg_node.features.requests.request_state import Outcome
 from mpreg_node.features.spec import OPERATIONS, missing
 from mpreg_node.kernel.context import CounterKey
@@ -482,7 +483,9 @@ class RunningNode(Federation, NodeApi):
         found = await self.fetcher.gather(GatherCall(name) if name else GatherCall(after=after, limit=limit))
         regions = {hub.region for hub in self._state.summaries().values()}
         regions.update(entry.member.region for stack in self._state.lowest_first() for entry in stack.table)
-        return catalog_of(call, found, caller_of(self._core), regions)
+        operations = self._core.plugin_features.get("operations")
+        reports = operations.findings.reports() if isinstance(operations, Operations) else ()
+        return catalog_of(call, found, caller_of(self._core), regions, reports)
 
     async def fetch_hubs(self) -> Sequence[HubView]:
         hubs, parent = self.hubs(), self._core.uplink.hub

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from mpreg_admin_http.traffic import TrafficAnswer
 from mpreg_core import (
     Cluster,
+    Concurrency,
     Coordinates,
     Decision,
     FindingView,
@@ -329,7 +330,7 @@ def test_of_thousands_of_services_the_sick_ones_come_first_and_the_others_by_pag
 @pytest.mark.slow
 def test_a_service_shows_its_traffic_checks_and_breakers_as_text(node, served, page):
     show(node)
-    busy = Traffic(12.0, 1.5, 2.2, 2.2, ((44, 50), (68, 2)))
+    busy = Traffic(12.0, 1.5, 2.2, 2.2, ((44, 50), (68, 2)), Concurrency("adaptive", None, 3, 0, 40.0))
     ejected = {"breaker": "open", "breaker_reason": HOSTILE, "check": HOSTILE, "output": HOSTILE}
     node.instances = [
         *(instance(HOSTILE, f"i{number}") for number in range(59)),
@@ -339,7 +340,19 @@ def test_a_service_shows_its_traffic_checks_and_breakers_as_text(node, served, p
         page.open(running.url)
         page.wait(f"{SERVICES}.length")
         row = page.text("#services tbody tr").split("\t")
-        assert row == [HOSTILE, "degraded", "59/60", "eu", "12.0", "1.5", "2.2 ms", "143 ms"]
+        assert row == [
+            HOSTILE,
+            "degraded",
+            "59/60",
+            "eu",
+            "12.0",
+            "1.5",
+            "2.2 ms",
+            "143 ms",
+            "3 / adaptive",
+            "40 ms",
+            *"\N{EN DASH}" * 2,
+        ]
         click(page, "#services tbody button")
         first = page.text("#services .instance")
         assert (first.count(HOSTILE), "breaker open" in first, "ejected" in first) == (7, True, True)

@@ -53,6 +53,11 @@ ADVICE: dict[str, tuple[str, str]] = {
         "Read the logs of the instances, which `mpreg services NAME` lists. Look for a cause that they share: a "
         "database, a new release, or a caller that sends bad payloads.",
     ),
+    "service_overloaded": (
+        "Its instances are at their limits. The surplus takes longer in another region, or fails with `overloaded`.",
+        "Add instances near the callers, or send less. `mpreg services NAME` shows the limits and queues. If the "
+        "instances have capacity to spare, raise their `concurrency`. If they have become slower, read their logs.",
+    ),
     "breaker_open": (
         "That node sends the requests to other instances, if there are any.",
         "Read the log of the instance, and test the network path to it. The breaker closes after a successful probe.",

@@ -26,6 +26,8 @@ class FailingServices:
         self._breakers = context.requests.locator.planner.breakers
         self._waiting: list[str] = []
         self._found: dict[str, Finding] = {}
+        self.instances: dict[str, int] = {}
+        """The number of instances that fail all their requests, for each service of which none here works."""
 
     def look(self) -> Iterable[Finding]:
         """The findings as of now."""
@@ -34,6 +36,7 @@ class FailingServices:
             self._waiting = [name for name in dict.fromkeys((*self._found, *suspects)) if not name.startswith(PARTS)]
         turn, self._waiting = self._waiting[:JUDGED_MAX], self._waiting[JUDGED_MAX:]
         for service in turn:
+            self.instances.pop(service, None)
             held, found = self._found.pop(service, None), self._judge(service)
             if found is not None:
                 self._found[service] = replace(found, since_ms=(held or found).since_ms)
@@ -46,6 +49,8 @@ class FailingServices:
             return None
         scored = {backend for caller in health.failing.values() for backend, it in caller.evidence.items() if it.score}
         requests, errors, goes_on = 0, 0.0, False
+        failures: dict[str, str] = {}
+        is_working = False
         for backend in health.backends.values():
             traffic = backend.traffic(state.now_ns)
             if traffic.rate and not backend.is_ejected:
@@ -53,7 +58,15 @@ class FailingServices:
                 requests += count
                 errors += count * traffic.error_rate / traffic.rate
                 goes_on = goes_on or backend in scored
-        if not goes_on or requests < REQUESTS_MIN or errors <= SHARE_MIN * requests:
+                if why := backend.why_failing(state.now_ns):
+                    failures[backend.name] = why
+                is_working = is_working or (not why and traffic.rate > traffic.error_rate)
+        if failures and not is_working:
+            self.instances[service] = len(failures)
+        if goes_on and requests >= REQUESTS_MIN and errors > SHARE_MIN * requests:
+            what = f"service {service} fails {100 * errors / requests:.0f} % of its requests at {state.id}"
+        elif service in self.instances:
+            what = f"service {service} fails all its requests at {state.id}: {': '.join(min(failures.items()))}"
+        else:
             return None
-        what = f"service {service} fails {100 * errors / requests:.0f} % of its requests at {state.id}"
         return Finding("service_failing", service, shortened(what), state.wall_ms)

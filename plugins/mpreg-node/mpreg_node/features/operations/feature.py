@@ -37,7 +37,7 @@ class Operations(Feature):
         self.requests = context.requests
         self._context = context
         self.services = ServiceFindings(context)
-        self.findings = Findings(context, self.services.look)
+        self.findings = Findings(context, self.services.look, lambda: self.services.reports)
         self.remote = RemoteDiagnosis(context.state, self.findings)
         self.checkups = Checkups(context.state)
         self.overflows = Overflows(context.state)
@@ -93,7 +93,7 @@ class Operations(Feature):
         """Return the counts of nodes and services, by health."""
         nodes, healthy = self.census.count()
         census = {("federation_nodes_total", ()): float(nodes), ("federation_nodes_healthy", ()): float(healthy)}
-        return dict(self.services.gauges()) | census
+        return dict(self.services.gauges(self.findings.reports())) | census
 
 
 def _is_changing(stack: PoolStack) -> bool:

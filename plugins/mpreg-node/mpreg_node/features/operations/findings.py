@@ -26,6 +26,7 @@ from mpreg_node.features.operations.moved_nodes import (
     run_version_of,
     seen_later,
 )
+from mpreg_node.features.operations.service_reports import REPORTS_MAX, ServiceReport, merged
 from mpreg_node.features.shared.notices import Notice, Notices, is_present
 from mpreg_node.features.spec import FeatureContext
 from mpreg_node.kernel.feature import Feature
@@ -74,6 +75,7 @@ OF_SERVICES = {
     "served_from_far_away": (3, "served only from other regions"),
     "service_degraded": (3, "degraded"),
     "service_failing": (3, "failing most requests"),
+    "service_overloaded": (3, "overloaded"),
     "breaker_open": (3, "with an open circuit breaker"),
 }
 """The kinds whose `where` is a service: how many have a finding of their own, and the words for the rest."""
@@ -100,6 +102,7 @@ class FindingsNotice(Notice, frozen=True, array_like=True):
 
     findings: Annotated[tuple[Finding, ...], Meta(max_length=FINDINGS_PER_NOTICE_MAX)] = ()
     seen: Annotated[tuple[Sighting, ...], Meta(max_length=FINDINGS_PER_NOTICE_MAX)] = ()
+    reports: Annotated[tuple[ServiceReport, ...], Meta(max_length=REPORTS_MAX)] = ()
 
 
 class ReceivedFindings(NamedTuple):
@@ -109,16 +112,22 @@ class ReceivedFindings(NamedTuple):
 
 
 class Findings(Feature):
-    """Collects, merges and publishes findings. `services` returns those about services.
+    """Collects, merges and publishes findings. `services` returns those about services, and `reports` the figures.
 
     `own` are the findings about this node and its neighbours. `remote` are those of a higher hub, while this node has
     no hub.
     """
 
-    def __init__(self, context: FeatureContext, services: Callable[[], tuple[Finding, ...]]) -> None:
+    def __init__(
+        self,
+        context: FeatureContext,
+        services: Callable[[], tuple[Finding, ...]],
+        reports: Callable[[], Iterable[ServiceReport]],
+    ) -> None:
         self._state = state = context.state
         self._context = context
         self._services = services
+        self._reports = reports
         self._of_services: tuple[Finding, ...] = ()
         self.own: tuple[Finding, ...] = ()
         self.remote: tuple[Finding, ...] = ()
@@ -163,6 +172,14 @@ class Findings(Feature):
             found.pop(("quorum_at_risk", pool), None)  # it may count the voters of an earlier configuration
         return _causes_first(found)
 
+    def reports(self) -> tuple[ServiceReport, ...]:
+        """Return the reports of all nodes about services."""
+        return self._with_own(notice for stack in self._state.lowest_first() for notice in self._received(stack))
+
+    def _with_own(self, notices: Iterable[FindingsNotice]) -> tuple[ServiceReport, ...]:
+        others = (it for notice in notices for it in notice.reports if it.node != self._state.id)
+        return merged(chain(others, self._reports()))
+
     def _received(self, stack: PoolStack) -> list[FindingsNotice]:
         """Return the notices of a pool's present members."""
         return [received.record for node, received in self._notices.of(stack).items() if is_present(stack, node)]
@@ -194,11 +211,13 @@ class Findings(Feature):
         for stack in stacks:
             others = [other for other in stacks if other is not stack]
             mark_as_left(stack, self._seen(failed_in(stack), others, stacks))
-            beyond = [received.record.findings for received in self._notices.beyond(stack, is_present)]
+            beyond = [received.record for received in self._notices.beyond(stack, is_present)]
             here = [*self._lost(), *self._in_pools(others), *self.own, *self._of_services]
-            found = _fair_selection(here, [self.remote, *beyond])
+            found = _fair_selection(here, [self.remote, *(notice.findings for notice in beyond)])
             seen = self._seen(self._called_dead(stack), others, others)[:FINDINGS_PER_NOTICE_MAX]
-            self._notices.tell(stack, partial(FindingsNotice, findings=found, seen=seen))
+            self._notices.tell(
+                stack, partial(FindingsNotice, findings=found, seen=seen, reports=self._with_own(beyond))
+            )
 
     def _called_dead(self, stack: PoolStack) -> dict[NodeId, RunVersion]:
         """Return the nodes that any member of a pool reports as dead."""

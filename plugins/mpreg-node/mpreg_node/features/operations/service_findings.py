@@ -1,4 +1,4 @@
-"""Findings about services: no healthy instance, served only from far away, degraded, failing, an open breaker.
+"""Findings about services: no healthy instance, served only from far away, degraded, failing, overloaded, ejected.
 
 The first three come from hubs that know all instances (`service_index.py`). A service has at most one of them. Each
 node reports its own circuit breakers and errors, because no other node may have seen the failures.
@@ -13,8 +13,11 @@ from msgspec.structs import replace
 from mpreg_core import NS_PER_MS, NS_PER_S, PARTS
 from mpreg_node.features.operations.failing_services import FailingServices
 from mpreg_node.features.operations.findings import Finding, listed, shortened, summed_up
+from mpreg_node.features.operations.overloaded_services import overload_findings, overload_metrics
 from mpreg_node.features.operations.service_index import ServiceIndex, counts_of
+from mpreg_node.features.operations.service_reports import ServiceReport, merged
 from mpreg_node.features.requests.breakers import Backend
+from mpreg_node.features.requests.overload_counts import SHED_OUTCOMES
 from mpreg_node.features.spec import FeatureContext
 from mpreg_node.kernel.context import CounterKey
 from mpreg_node.wire.directory_rows import InstanceGroup
@@ -24,6 +27,9 @@ SETTLE_NS = 1_500 * NS_PER_MS
 
 REWORD_NS = 5 * NS_PER_S
 """Least interval between text updates of the same findings, because each goes to all nodes."""
+
+REPORT_NS = 2 * NS_PER_S
+"""Interval between updates of this node's reports."""
 
 LAGGING_NS = 15 * NS_PER_S
 CUT_NS = 300 * NS_PER_S
@@ -56,7 +62,8 @@ class ServiceFindings:
         self._failing = FailingServices(context)
         self._problems: dict[str, PendingFinding] = {}
         self._published: dict[tuple[str, str], Finding] = {}
-        self._worded_ns = 0
+        self.reports: tuple[ServiceReport, ...] = ()
+        self._worded_ns = self._reported_ns = 0
         self._cuts, self._cut_until_ns = 0.0, 0
 
     def _on_service(self, service: str, groups: Sequence[InstanceGroup]) -> None:
@@ -86,13 +93,24 @@ class ServiceFindings:
         self.index.check_breakers(ejected)
         now_ns, published = self._state.now_ns, self._published
         settled = (finding for problem in self._problems.values() if (finding := problem.at(now_ns)) is not None)
+        of_traffic = (*self._failing.look(), *overload_findings(self._state, self._breakers.overload))
+        if now_ns - self._reported_ns >= REPORT_NS:
+            self._breakers.overload.expire(now_ns)
+            self.reports, self._reported_ns = merged(self._reports()), now_ns
         found = {}
-        for each in summed_up((*settled, *self._open_breakers(ejected), *self._failing.look(), *self._outdated())):
+        for each in summed_up((*settled, *self._open_breakers(ejected), *of_traffic, *self._outdated())):
             held = published.get((each.kind, each.where), each)
             found[each.kind, each.where] = replace(each, since_ms=held.since_ms)
         if found.keys() != published.keys() or (found != published and now_ns - self._worded_ns >= REWORD_NS):
             self._published, self._worded_ns = found, now_ns
         return tuple(self._published.values())
+
+    def _reports(self) -> Iterator[ServiceReport]:
+        state, shed, failing = self._state, self._breakers.overload.services, self._failing.instances
+        for name in (*shed, *failing):
+            refused, moved, left = (shed[name].rate(state.now_ns, it) if name in shed else 0.0 for it in SHED_OUTCOMES)
+            if refused or moved or left or name in failing:
+                yield ServiceReport(state.id, name, refused, moved, left, failing.get(name, 0))
 
     def _ejected(self) -> list[Backend]:
         return [it for it in self._breakers.tripped() if it.is_ejected and not it.service.name.startswith(PARTS)]
@@ -122,9 +140,10 @@ class ServiceFindings:
             what = f"{state.id} has more clients and services than fit into the record that it sends to its hub"
             yield Finding("service_record_cut", state.id, what, state.wall_ms)
 
-    def gauges(self) -> Iterator[tuple[CounterKey, float]]:
-        """Those of the index, and this node's open circuit breakers."""
-        yield from self.index.gauges()
+    def gauges(self, reports: Sequence[ServiceReport]) -> Iterator[tuple[CounterKey, float]]:
+        """Those of the index and of overload, and this node's open circuit breakers."""
+        yield from self.index.gauges(reports)
+        yield from overload_metrics(self._state.now_ns, self._breakers)
         by_reason = Counter(backend.reason.partition(":")[0] for backend in self._ejected())
         for reason in REASONS:
             yield ("mpreg_breakers_open", (("reason", reason),)), by_reason[reason]

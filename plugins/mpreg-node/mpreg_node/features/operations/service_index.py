@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from mpreg_core import BODY, NS_PER_MS, PARTS
 from mpreg_core.units import NEVER_NS
 from mpreg_node.features.operations.findings import OTHER_SERVICES
+from mpreg_node.features.operations.service_reports import ServiceReport
 from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.requests.breakers import Backend
 from mpreg_node.features.shared.notices import is_present
@@ -46,6 +47,10 @@ class Counts(NamedTuple):
         if self.healthy == sum(self):
             return "healthy"
         return "degraded" if self.healthy or self.degraded else "unhealthy"
+
+    def degrade(self, count: int) -> "Counts":
+        """Return the counts with so many healthy instances as degraded."""
+        return self._replace(healthy=self.healthy - count, degraded=self.degraded + count)
 
 
 def counts_of(groups: Sequence[InstanceGroup]) -> Counts:
@@ -174,16 +179,28 @@ class ServiceIndex:
             self._services[counts.status][service] = counts
         self._total = Counts(*(total + new - old for total, new, old in zip(self._total, counts, before, strict=True)))
 
-    def gauges(self) -> Iterator[tuple[CounterKey, float]]:
+    def _with_failing(self, reports: Iterable[ServiceReport]) -> tuple[dict[str, dict[str, Counts]], Counts]:
+        """Return the services by status and the total, with instances that fail all their requests as degraded."""
+        by_status, total = {status: dict(services) for status, services in self._services.items()}, self._total
+        for it in reports:
+            if it.failing and (self._knows_all or it.node == self._state.id):
+                counts = by_status["healthy"].pop(it.service, None) or by_status["degraded"].get(it.service)
+                if counts is not None:
+                    failing = min(it.failing, counts.healthy)
+                    by_status["degraded"][it.service], total = counts.degrade(failing), total.degrade(failing)
+        return by_status, total
+
+    def gauges(self, reports: Iterable[ServiceReport]) -> Iterator[tuple[CounterKey, float]]:
         """Services and instances by status. The worst services have series of their own, and the rest is summed up."""
         scope = "federation" if self._knows_all else "node"
         labelled: dict[str, Counts] = {}
-        for status, services in self._services.items():
+        by_status, instances = self._with_failing(reports)
+        for status, services in by_status.items():
             yield ("mpreg_services", (("scope", scope), ("status", status))), len(services)
             labelled.update((name, services[name]) for name in nsmallest(LABELLED_MAX - len(labelled), services))
-        columns = zip(self._total, *labelled.values(), strict=True)
+        columns = zip(instances, *labelled.values(), strict=True)
         labelled[OTHER_SERVICES] = Counts(*(total - sum(parts) for total, *parts in columns))
-        for status, count in zip(Counts._fields, self._total, strict=True):
+        for status, count in zip(Counts._fields, instances, strict=True):
             yield ("mpreg_instances", (("scope", scope), ("status", status))), count
         for name, counts in labelled.items():
             for status, count in zip(Counts._fields, counts, strict=True):

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from math import floor, inf, log2
 from typing import Literal, TypeAlias
 
-from msgspec import Struct, field
+from msgspec import Struct, field, structs
 
 from mpreg_core.api.catalog import BUCKETS_PER_DOUBLING, NO_TRAFFIC, BreakerState, Traffic, traffic_of
 from mpreg_core.backoff import Backoff
@@ -32,6 +32,7 @@ from mpreg_node.features.requests.outliers import (
     SCORE_TO_EJECT,
     OutlierDetector,
 )
+from mpreg_node.features.requests.overload_counts import WINDOW_NS, OverloadCounts
 from mpreg_node.features.requests.slow_start import SLOW_START_NS, ramp
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import TimerQueue
@@ -82,16 +83,17 @@ FORGET_NS = 60 * NS_PER_S
 RETRY_SHARE, RETRIES_PER_S, RETRIES_MAX = 0.2, 10.0, 100.0
 """The retry budget: a fifth of the requests, and ten a second in any case (Finagle's defaults)."""
 
-WINDOW_NS = 30 * NS_PER_S
 LATENCY_SMOOTHING = 0.125
 REASON_CHARACTERS_MAX = 200
 
 
 class TrafficWindow(Struct):
-    """Error count and latency histogram of one backend since `began_ns`."""
+    """Errors, declines, total queue time and latency histogram of one backend since `began_ns`."""
 
     began_ns: int
     errors: int = 0
+    declines: int = 0
+    waited_ns: int = 0
     latencies: defaultdict[int, int] = field(default_factory=lambda: defaultdict(int))
 
 
@@ -171,15 +173,33 @@ class Backend:
     def is_skipped(self, now_ns: int) -> bool:
         return self.skips > 0 and now_ns < self.skipped_until_ns
 
+    def window(self, now_ns: int) -> TrafficWindow:
+        """Return the current traffic window of a local instance."""
+        assert self.windows is not None
+        if now_ns - self.windows[1].began_ns >= WINDOW_NS:
+            self.windows = self.windows[1], TrafficWindow(now_ns)
+        return self.windows[1]
+
+    def on_wait(self, now_ns: int, waited_ns: int) -> None:
+        self.window(now_ns).waited_ns += waited_ns
+
+    def on_decline(self, now_ns: int) -> None:
+        self.window(now_ns).declines += 1
+
     def traffic(self, now_ns: int) -> Traffic:
-        """Return the request rate, error rate and latencies of a local instance."""
+        """Return the request rate, error rate, latencies and concurrency of a local instance."""
         windows = [window for window in self.windows or () if now_ns - window.began_ns < 2 * WINDOW_NS]
         latencies = [bucket for window in windows for bucket in window.latencies.items()]
-        if not latencies:
+        if self.windows is None:
             return NO_TRAFFIC
-        span_s = max(1.0, (now_ns - windows[0].began_ns) / NS_PER_S)
-        errors = sum(window.errors for window in windows)
-        return traffic_of(sum(count for _, count in latencies) / span_s, errors / span_s, latencies)
+        span_s = max(1.0, (now_ns - windows[0].began_ns) / NS_PER_S) if windows else 1.0
+        requests, errors = sum(count for _, count in latencies), sum(window.errors for window in windows)
+        concurrency = structs.replace(
+            self.limiter.concurrency(),
+            queue_ms=round(sum(window.waited_ns for window in windows) / (requests + self.active or 1) / NS_PER_MS, 3),
+            declined_rate=round(sum(window.declines for window in windows) / span_s, 3),
+        )
+        return structs.replace(traffic_of(requests / span_s, errors / span_s, latencies), concurrency=concurrency)
 
 
 class ServiceHealth:
@@ -281,6 +301,7 @@ class CircuitBreakers:
         self._rng = state.stream("balancer")
         self.services: dict[str, ServiceHealth] = {}
         self.limiters = Limiters(state)
+        self.overload = OverloadCounts()
         self.due: TimerQueue[Backend] = TimerQueue(self._on_deadline)
 
     def backend(self, service: str, key: str, name: str, *, is_local: bool) -> Backend:
@@ -292,7 +313,7 @@ class CircuitBreakers:
         if backend is None:
             windows = (TrafficWindow(now_ns), TrafficWindow(now_ns)) if is_local else None
             backend = health.backends[key] = Backend(health, key, name, now_ns, windows)
-            backend.limiter = Limiter(self.limiters, backend)
+            backend.limiter = Limiter(self.limiters, backend, backend if is_local else None)
         backend.used_ns = now_ns
         return backend
 
@@ -324,7 +345,7 @@ class CircuitBreakers:
         if backend.windows is not None:
             window = backend.windows[1]
             if now_ns - window.began_ns >= WINDOW_NS:
-                backend.windows = window, (window := TrafficWindow(now_ns))
+                window = backend.window(now_ns)
             window.latencies[floor(BUCKETS_PER_DOUBLING * log2(took_ns // 1000 or 1))] += 1
             if result in _FAILED:
                 window.errors += 1

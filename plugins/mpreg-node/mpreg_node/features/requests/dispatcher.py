@@ -97,6 +97,9 @@ class Dispatcher:
             attempt = self._take_shortcut(pending, candidate, hop) or self._forward(pending, candidate, hop)
         attempt.begin(len(pending.envelope.payload))
         pending.attempts += (attempt,)
+        if pending.spillover is not None:
+            is_abroad = candidate.region not in ("", self._state.settings.region)
+            pending.spillover.on_attempt(candidate.key or attempt.to, is_abroad=is_abroad)
         if pending.idempotent:  # no other request may get a second attempt while this one runs
             attempt.limit_probe(pending.deadline_ns)
             self._set_timer(pending)

@@ -14,6 +14,7 @@ from mpreg_core.ids import PoolTier
 from mpreg_core.limits import HOPS_MAX, PATH_NODES_MAX, RELAYS_MAX
 from mpreg_core.names import Name
 from mpreg_node.features.requests.limiter import Shed
+from mpreg_node.features.requests.overload_counts import Spilled
 
 
 class Waypoint(Struct, frozen=True, array_like=True, gc=False):
@@ -166,6 +167,7 @@ class ReplyFrame(Struct, frozen=True, array_like=True, tag=2, kw_only=True, gc=F
     - `is_transient`: a node has no route, but had one a moment ago. The first node may hold the request.
     - `is_from_handler`: the error is one that a handler raised, perhaps of a request of its own. The route is healthy.
     - `shed`: the instances are at their limits, as `Shed` says. The route is healthy.
+    - `spilled`: an instance was full, and another one took the request, as `ShedOutcome` says.
     """
 
     id: Name
@@ -182,6 +184,7 @@ class ReplyFrame(Struct, frozen=True, array_like=True, tag=2, kw_only=True, gc=F
     is_transient: bool = False
     is_from_handler: bool = False
     shed: Shed = ""
+    spilled: Spilled = ""
 
     @property
     def reason(self) -> Reason | None:

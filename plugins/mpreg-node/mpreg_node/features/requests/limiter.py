@@ -17,6 +17,7 @@ from typing import Literal, Protocol, TypeAlias
 
 from msgspec import Struct
 
+from mpreg_core.api.catalog import Concurrency
 from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.features.requests.adaptive_limit import UNLIMITED, AdaptiveLimit, Sample
 from mpreg_node.features.requests.fair_queue import FairQueue
@@ -57,6 +58,14 @@ class Load(Protocol):
     is_gone: bool
 
 
+class Meter(Protocol):
+    """Records a limiter's queue times, and the refusals of its backend."""
+
+    def on_wait(self, now_ns: int, waited_ns: int) -> None: ...
+
+    def on_decline(self, now_ns: int) -> None: ...
+
+
 class Waiter(Struct, eq=False):
     """A request that needs a slot. It `may_spill` if it has another choice.
 
@@ -69,6 +78,7 @@ class Waiter(Struct, eq=False):
     deadline_ns: int
     may_spill: bool
     resume: Callable[[Verdict], None]
+    queued_ns: int = 0
 
 
 class Limiters:
@@ -90,7 +100,8 @@ class Limiters:
 class Limiter:
     """Decides whether a request starts at a backend, waits for it, or is shed. It has no limit until `configure`."""
 
-    def __init__(self, limiters: Limiters, load: Load) -> None:
+    def __init__(self, limiters: Limiters, load: Load, meter: Meter | None = None) -> None:
+        self._meter = meter
         self.state, self._timers, self._load = limiters.state, limiters.timers, load
         self.limit = self._ceiling = UNLIMITED
         self.queue: FairQueue[Waiter] = FairQueue()
@@ -129,10 +140,20 @@ class Limiter:
         """The time in which the backend ends the requests that it has."""
         return retry_after_ms(self._gap_ns * (self._load.active + len(self.queue)))
 
+    def concurrency(self) -> Concurrency:
+        """Return the limit and its use, for the catalog."""
+        limit = 0 if self.limit == UNLIMITED else self.limit
+        return concurrency_of(limit, self._load.active, len(self.queue), is_adaptive=self._adaptive is not None)
+
     # refusals of the backend itself
 
-    def on_refusal(self) -> None:
-        """Note that the backend has refused a request as overloaded. That attempt must have ended."""
+    def on_refusal(self, *, is_decline: bool = True) -> None:
+        """Note that the backend has refused a request as overloaded. That attempt must have ended.
+
+        It `is_decline` if the handler or application itself said so.
+        """
+        if is_decline and self._meter is not None:
+            self._meter.on_decline(self.state.now_ns)
         self._capacity, self._refused_ns = self._load.active, self.state.now_ns
         self._update()
 
@@ -167,6 +188,7 @@ class Limiter:
         self._timers.set(waiter, now_ns + patience_ns)
         if not self.queue:
             self._timers.set(self, now_ns + SHORT_NS)
+        waiter.queued_ns = now_ns
         self.queue.add(waiter.caller, waiter)
         self._update()
         return ""
@@ -222,6 +244,8 @@ class Limiter:
             elif self._slack_ns(waiter) <= 0:
                 self.expire(waiter)
             else:
+                if self._meter is not None:
+                    self._meter.on_wait(now_ns, now_ns - waiter.queued_ns)
                 waiter.resume("start")
         while self.queue and self._is_hopeless(last := self.queue.last()):
             self.expire(last)
@@ -303,6 +327,11 @@ class Limiter:
     def _update(self) -> None:
         self.limit = self._ceiling if self._adaptive is None else min(self._ceiling, self._adaptive.limit)
         self._load.room = 0 if self.queue else min(self.limit, self._capacity) if self.has_refused else self.limit
+
+
+def concurrency_of(limit: int, in_flight: int = 0, waiting: int = 0, *, is_adaptive: bool) -> Concurrency:
+    """Describe a limit; 0 is none."""
+    return Concurrency("adaptive" if is_adaptive else "set" if limit else "none", limit or None, in_flight, waiting)
 
 
 def retry_after_ms(wait_ns: float) -> int:

@@ -51,6 +51,8 @@ class Candidate(Struct, frozen=True):
     key: str = ""
     backend: Backend | None = None
     is_last_resort: bool = False
+    region: str = ""
+    """Empty if it is not known."""
 
 
 class Shares(NamedTuple):
@@ -341,7 +343,9 @@ class Locator:
         else:
             sent = self._narrowed(flow, choice, demand)
             found = Candidate(sent, choice.target, is_known=choice.is_known, key=choice.key, backend=backend)
-        return structs.replace(found, is_last_resort=not choice.weight or backend is None or backend.is_ejected)
+        return structs.replace(
+            found, region=choice.region, is_last_resort=not choice.weight or backend is None or backend.is_ejected
+        )
 
     def _narrowed(self, flow: FlowKey, choice: BackendChoice, demand: Demand) -> FlowKey:
         """Return the key with this node's choice filled in for the next hop."""

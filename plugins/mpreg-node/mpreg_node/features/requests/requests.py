@@ -158,7 +158,8 @@ class Requests(Feature):
         if pending.id in self._pending:  # a member guessed the next id of this node
             self._cancel(self._pending[pending.id])
         if why := self.admission.enter(pending):
-            deliver_reply(self._state, pending, self.log.add(pending, self._overloaded(pending, why), len(self)))
+            error = self._count_shed(pending, self._overloaded(pending, why))
+            deliver_reply(self._state, pending, self.log.add(pending, error, len(self)))
             return
         if pending.hedge_ms and not pending.idempotent:
             pending.hedge_ms = 0
@@ -415,7 +416,7 @@ class Requests(Feature):
             keys = (attempt.to, backend.key) if backend is not None else (attempt.to,)
             pending.spill(error, *keys, is_healthy=backend is None or not backend.is_ejected)
         if backend is not None and pending.spillover is not None:
-            backend.limiter.on_refusal()
+            backend.limiter.on_refusal(is_decline=bool(error.shed) and attempt.to == HERE)
 
     # timers
 
@@ -494,6 +495,8 @@ class Requests(Feature):
                     attempt.end(self._breakers, pending.sample, "abandoned")
         if reply.code:
             reply = self._annotated(pending, reply, was_retried=by is not None and pending.error is not None)
+        if reply.code or reply.spilled or pending.spillover is not None:
+            reply = self._count_shed(pending, reply)
         if reply.code not in ROUTE_ERRORS:
             self._hold_policy.on_served(pending.flow)
         stay_ns, trace = 0, pending.envelope.trace
@@ -503,6 +506,16 @@ class Requests(Feature):
         if (reply.code or stay_ns >= SLOW_NS or (trace and trace[-1] in SAMPLED)) and not pending.bounces(reply):
             reply = self.log.add(pending, reply, len(self))
         deliver_reply(self._state, pending, reply)
+
+    def _count_shed(self, pending: PendingRequest, reply: ReplyFrame) -> ReplyFrame:
+        """Mark the reply to a request that has moved on. Its first node counts that, or its refusal."""
+        spillover, has_run = pending.spillover, reply.delivered or not reply.code
+        if spillover is not None and spillover.spilled and has_run:
+            reply = structs.replace(reply, spilled=spillover.destination(self._state, reply))
+        is_refused = reply.code == outcomes.FULL.code and not has_run
+        if (reply.spilled or is_refused) and pending.previous is None and not pending.bounces(reply):
+            self._breakers.overload.add(self._state.now_ns, pending.flow.service, reply.spilled or "refused")
+        return reply
 
     def _annotated(self, pending: PendingRequest, error: ReplyFrame, *, was_retried: bool) -> ReplyFrame:
         """Add to an error what earlier hops need for their own decisions."""
