@@ -85,7 +85,13 @@ def test_the_tables_fit_80_columns_and_say_what_is_wrong(elsewhere):
     assert " ".join(lines[-2]) == "cat-1: breaker half-open: errors: boom"
     assert "\x1b" not in "".join(lines[-1])
     lines = drawn(services.draw_services({"services": [answer | {"traffic": traffic}]}))
-    assert lines[1] == ["cat.pay", "degraded", "1/2", "eu", "1234.5", "2.0", "1.50", "ms", "250", "ms"]
+    assert lines[1] == ["cat.pay", "degraded", "1/2", "eu", "1234.5", "2.0", "1.50", "ms", "250", "ms", "-"]
+    concurrency = {"kind": "adaptive", "limit": 6, "in_flight": 5, "waiting": 4, "queue_ms": 30.0}
+    overload = {"refused_rate": 1.0, "moved_rate": 2.0, "cross_region_share": 0.25}
+    answer["traffic"] = traffic | {"concurrency": concurrency, "overload": overload}
+    lines = drawn(services.draw_services({"services": [answer]}))
+    assert "cat.pay 6 adaptive 4 30 ms 1.0 2.0 25.0 %" in map(" ".join, lines)
+    assert " ".join(drawn(services.draw_instances(answer))[1]).startswith("Overload: 1.0/s refused, 2.0/s moved on")
 
 
 def test_all_pages_are_read_and_silent_nodes_are_named(cli, canned):
