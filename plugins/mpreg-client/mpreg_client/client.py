@@ -281,7 +281,7 @@ class Client(Federation):
         :param hedge: after so many seconds without a reply, also send the request to a second instance. Needs
             `idempotent`.
         :param trace: a W3C `traceparent`. The default is that of the current OpenTelemetry span.
-        :param inherit_deadline: in a handler, shorten `timeout` to the time that the handler has left.
+        :param inherit_deadline: in a handler or a task that it awaits, shorten `timeout` to the time that it has left.
         :returns: a `Reply`, or a value of the type `reply`.
         :raises NoRouteError: there is no healthy instance, or the route broke.
         :raises RequestTimeoutError: no reply arrived before the deadline.

@@ -1,5 +1,6 @@
 """Handlers under load, in a client and in a node: deadlines, slots, declines and nested requests."""
 
+import asyncio
 import threading
 import time
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
@@ -121,6 +122,7 @@ async def test_requests_inherit_the_deadline_while_the_handler_runs(node, kind):
 
     async def outer(request):
         tasks.start_soon(outlives)
+        tasks.start_soon(ask, "background")
         await ask("opted out", inherit_deadline=False)
         async with anyio.create_task_group() as children:
             children.start_soon(ask, "child")
@@ -136,11 +138,51 @@ async def test_requests_inherit_the_deadline_while_the_handler_runs(node, kind):
         await it.serve("left", left)
         await it.serve("outer", outer)
         await tries(it, "outer", timeout=0.7)
-        await until(lambda: len(seen) == 4)
+        await until(lambda: len(seen) == 5)
         assert 0 < seen.pop("child") <= 0.7
         assert min(seen.values()) > 50
         async with it.lock("l", timeout=10):
             pass
+
+
+@anywhere
+@pytest.mark.parametrize("anyio_backend", ["asyncio"])
+async def test_only_the_tasks_that_a_handler_awaits_inherit(node, kind, anyio_backend):
+    inherits, background, loop = {}, set(), asyncio.get_running_loop()
+
+    async def ask(name):
+        inherits[name] = await it.request("left", None, timeout=200, reply=float) <= 30
+
+    async def group(name):
+        async with asyncio.TaskGroup() as children:
+            children.create_task(ask(name))
+
+    async def outer(request):
+        background.add(task := asyncio.create_task(group("background")))
+        task.add_done_callback(background.discard)
+        await asyncio.gather(ask("gather"), group("nested"), asyncio.wait_for(ask("wait_for"), 60))
+        await asyncio.create_task(ask("task"))
+        await asyncio.wait([asyncio.create_task(ask("wait"))])
+        await asyncio.to_thread(lambda: asyncio.run_coroutine_threadsafe(ask("thread"), loop).result())
+        await to_thread.run_sync(anyio.from_thread.run, ask, "from_thread")
+        await asyncio.shield(ask("shield"))
+        await task
+
+    async with program(node, kind) as it:
+        await it.serve("left", left)
+        await it.serve("outer", outer)
+        await it.request("outer", None, timeout=30)
+    assert {name for name in inherits if not inherits[name]} == {"background", "shield"}
+
+
+async def test_a_sync_client_in_a_thread_of_a_handler_inherits(node):
+    async def outer(request):
+        return await to_thread.run_sync(partial(client.request, "left", None, timeout=200, reply=float))
+
+    async with (runner := node("g", "global", "us")) as hub, sync_client(runner) as client:
+        await hub.serve("left", left)
+        await hub.serve("outer", outer)
+        assert await hub.request("outer", None, timeout=30, reply=float) <= 30
 
 
 @pytest.mark.parametrize("blocked", ["instance", "hub"])

@@ -11,6 +11,7 @@ from typing import Any
 
 import anyio
 
+from mpreg_client.runtime.awaiters import current_task
 from mpreg_client.runtime.calls import EXPIRED, Ran
 from mpreg_client.runtime.nesting import ExpiredError, RunningCall, running_call
 from mpreg_client.traces import trace_id_of
@@ -75,7 +76,7 @@ async def outcome_of(
     Only the node's own services do one thing each, so their errors say whether it took effect.
     `DeclinedError` is the handler's own word that it did nothing: no request raises it.
     """
-    running_call.set(running := RunningCall(deadline_s))
+    running_call.set(running := RunningCall(deadline_s, current_task()))
     try:
         payload = decode_payload(envelope.payload)
         given = await handler(
@@ -101,7 +102,7 @@ async def outcome_of(
         details = ErrorDetails(was_retried=running.was_retried(error)).encode()
         return "handler_failed", details, sendable(f"the handler of {service} raised {in_words(error)}"), True
     finally:
-        running.is_over = True
+        running.is_over, running.task = True, None
     try:
         answer = encode_payload(given)
     except InvalidInputError as error:

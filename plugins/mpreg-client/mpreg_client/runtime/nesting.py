@@ -7,6 +7,7 @@ from contextvars import ContextVar
 import anyio
 from msgspec import Struct
 
+from mpreg_client.runtime.awaiters import is_awaited_by
 from mpreg_core.errors import MpregError, OverloadedError, RequestError, RequestTimeoutError
 from mpreg_core.names import INTERNAL, PARTS
 
@@ -19,12 +20,16 @@ class RunningCall(Struct, gc=False):
     """A call whose handler has started. Its tasks and threads share this through their context."""
 
     deadline_s: float
+    task: object = None
+    """The task of an async handler, while it runs."""
     is_over: bool = False
     has_failed_request: bool = False
 
     def timeout_for(self, service: str, timeout_s: float) -> float:
         """Return the timeout of a nested request. Raises `RequestTimeoutError` if no time is left."""
         if isinstance(sys.exception(), anyio.get_cancelled_exc_class()):  # the handler cleans up
+            return timeout_s
+        if self.task is not None and not is_awaited_by(self.task):  # background work may outlive the handler
             return timeout_s
         left_s = self.deadline_s - time.monotonic()
         if left_s <= 0:
@@ -65,11 +70,13 @@ def parent_of(service: str) -> RunningCall | None:
     return None if call is None or call.is_over or str(service).startswith((INTERNAL, PARTS)) else call
 
 
-def raise_if_expired() -> None:
-    """Raise `ExpiredError` if the deadline of the current call has passed."""
+def enter_thread() -> None:
+    """Note that the current call goes on in a thread. Raises `ExpiredError` if its deadline has passed."""
     call = running_call.get()
-    if call is not None and call.deadline_s <= time.monotonic():
-        raise ExpiredError
+    if call is not None:
+        call.task = None
+        if call.deadline_s <= time.monotonic():
+            raise ExpiredError
 
 
 def _was_load(error: MpregError) -> bool:

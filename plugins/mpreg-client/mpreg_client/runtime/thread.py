@@ -22,7 +22,7 @@ from anyio import to_thread
 
 from mpreg_client.client import Client
 from mpreg_client.runtime.green import Outcome, greenlet_starter, join_threads, start_thread, unpatched
-from mpreg_client.runtime.nesting import raise_if_expired
+from mpreg_client.runtime.nesting import enter_thread
 from mpreg_client.runtime.portal import ClosedError, Portal, Task, elsewhere
 from mpreg_core.errors import InvalidInputError, MpregError
 
@@ -182,7 +182,7 @@ def in_worker(handler: Callable[[Any], T]) -> Callable[[Any], Awaitable[T]]:
     limiter = cache(partial(anyio.CapacityLimiter, inf))  # made in the event loop; `Slots` limit the threads
 
     def run(payload: Any) -> T:
-        raise_if_expired()
+        enter_thread()
         _runs_handler.set(True)
         return handler(payload)
 
