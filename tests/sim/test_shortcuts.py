@@ -141,6 +141,17 @@ def test_an_only_instance_that_fails_runs_each_request_once_and_keeps_its_shortc
     assert len(planet.calls) < 210
 
 
+@pytest.mark.parametrize("others", [("l-eu-2", "l-eu-3"), ("l-eu-2", "l-eu-2"), ("l-ap-1", "l-ap-2")])
+def test_the_tree_retries_a_handlers_error_at_one_other_instance(planet, others):
+    planet.place("l-eu-1", *others)
+    for _ in range(6):
+        assert {len(path) for path in paths(steady(planet, 1, rate=31))} == {2}
+        planet.world.run(0.2)
+        replies = more(planet, 0.1, rate=10, idempotent=True, payload=lambda number: b"0")
+        assert finished(planet, replies, 1) == {"handler_failed": 1}
+        assert len(planet.calls) == len(planet.shares()) == 2
+
+
 def test_behind_a_firewall_the_tree_carries_on_until_it_opens(planet):
     planet.place("l-eu-1")
     cut(planet, *DIRECT)

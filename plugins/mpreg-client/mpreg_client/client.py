@@ -339,7 +339,7 @@ class Client(Federation):
     ) -> Answer:
         """Send a request over a shortcut. If that fails and a retry is safe, the client's own hub routes it.
 
-        After a handler's error, another upstream is preferred: the hub might choose the same instance again.
+        After a handler's error, another upstream is preferred. If no other handler runs, that error is raised.
         """
         upstreams = flow.upstreams
         errors: list[Answer] = []
@@ -378,14 +378,16 @@ class Client(Federation):
             raise failure
         request = structs.replace(request, number=self._attached.pending.new_number(), budget_ms=left_ms, scope=None)
         others = [it for it in upstreams if it is not upstream and it.path.state == "up" and it.path.link is not None]
+        if is_of_handler := delivered and not attempt.is_of_route:
+            request = structs.replace(request, is_retry=True, failed_at=errors[0].where if errors else "")
         try:
-            if others and delivered and not attempt.is_of_route:
+            if others and is_of_handler:
                 other = min(others, key=lambda it: (it.score, it.active))
-                return await self._by_shortcut(
-                    structs.replace(request, scope=other.scope, is_retry=True), flow, other, now_ns
-                )
+                return await self._by_shortcut(structs.replace(request, scope=other.scope), flow, other, now_ns)
             answer = await self._outcome(request, left_ms / 1000 + SPARE_S, again=request.idempotent)
         except MpregError as error:
+            if is_of_handler and error.definite:
+                raise failure from None
             error.definite = error.definite and failure.definite
             raise
         return answer

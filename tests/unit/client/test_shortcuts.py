@@ -203,6 +203,23 @@ async def test_a_request_that_fails_everywhere_is_retried_by_one_layer(node, is_
         assert made.calls.total() == (1 if is_nested else 2)
 
 
+async def test_with_one_upstream_the_tree_retries_at_one_other_instance(node):
+    async def fail(name, request):
+        raise MpregError("broken")
+
+    async with region(node, "a", "b") as made:
+        for _ in range(3):
+            made.act = None
+            await direct(made)
+            flow = made.client._attached.shortcuts.flows["pay"]
+            flow.use([it for it in flow.upstreams if it.hub == "a"])
+            made.act = fail
+            made.calls.clear()
+            with pytest.raises(MpregError, match="broken"):
+                await made.client.request("pay", None, idempotent=True)
+            assert made.calls == {"a": 1, "b": 1}
+
+
 async def test_an_only_instance_that_is_overloaded_gets_each_request_once(node):
     async def overloaded(name, request):
         raise OverloadedError("later")

@@ -78,7 +78,8 @@ class ClientRequest(Struct, frozen=True, array_like=True, tag=2, gc=False):
     """A request; `Answer` follows within `budget_ms`.
 
     With a `scope`, the request takes a shortcut: the hub serves it from there, or refuses it at once. If it
-    `is_retry`, a handler has already failed it. `deadline_ns` is its deadline on the hub's monotonic clock, or 0.
+    `is_retry`, a handler has already failed it, and the instances of the node `failed_at` do not get it again.
+    `deadline_ns` is its deadline on the hub's monotonic clock, or 0.
     """
 
     number: int
@@ -92,6 +93,7 @@ class ClientRequest(Struct, frozen=True, array_like=True, tag=2, gc=False):
     scope: InstanceScope | None = None
     deadline_ns: int = 0
     is_retry: bool = False
+    failed_at: Name = ""
 
     @staticmethod
     def of(

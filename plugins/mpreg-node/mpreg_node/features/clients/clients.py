@@ -219,7 +219,8 @@ class Clients(Feature):
             number=request.number,
             may_spill=request.scope is not None,
         )
-        pending.is_retry = request.is_retry
+        if request.is_retry:
+            pending.is_retry, pending.failed_at = True, request.failed_at
         self._requests.admit(pending)
 
     def _on_ping(self, session: ClientSession, ping: Ping) -> None:

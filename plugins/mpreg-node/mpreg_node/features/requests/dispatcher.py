@@ -60,10 +60,10 @@ class Dispatcher:
         avoid, reason, is_surplus = pending.path + pending.tried, "", False
         for candidate in self._locator.candidates(flow, caller):
             backend = candidate.backend
-            if candidate.key in avoid or (pending.error is not None and backend is None):
+            if candidate.key in avoid or (pending.is_retry and not self._takes_retry(pending, candidate)):
                 if flow.beyond_pool and candidate.key in pending.path and not candidate.is_last_resort:
                     is_surplus = True  # the local hub before has healthy instances
-                continue  # after a handler's error, only another known instance will do
+                continue
             if candidate.is_last_resort and _is_spared(pending, backend, is_surplus=is_surplus):
                 continue
             if candidate.target is None and pending.previous is not None and self._state.refuses(flow.service):
@@ -84,6 +84,12 @@ class Dispatcher:
             return self.dispatch(pending)
         self._set_timer(pending)
         return pending.refusal(self._state.id, outcomes.NO_WAY, self._locator.why_not(flow, reason))
+
+    def _takes_retry(self, pending: PendingRequest, candidate: Candidate) -> bool:
+        """Return True if a candidate leads to another instance than the one whose handler has failed."""
+        if pending.failed_at:
+            return candidate.target is not None or pending.failed_at != self._state.id
+        return pending.error is None or candidate.backend is not None
 
     def _start(self, pending: PendingRequest, candidate: Candidate) -> str:
         """Start an attempt. Return why the candidate has no route, or an empty string."""
@@ -248,6 +254,7 @@ class Dispatcher:
             route=route,
             is_shortcut=pending.is_shortcut or is_shortcut,
             may_spill=may_spill,
+            failed_at=pending.failed_at,
         )
         self._state.send_to((to,), REQUEST_CHANNEL, "routing", frame)
 

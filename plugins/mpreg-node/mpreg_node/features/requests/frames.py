@@ -76,6 +76,7 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
     - `route`: the receiver only relays the request, over these hubs (source routing).
     - `is_shortcut`: this copy has taken a shortcut, so any other one is later.
     - `may_spill`: an earlier hop has another candidate, so the request is refused if it would wait long.
+    - `failed_at`: the node whose handler failed it after a shortcut. The instances there do not get it again.
     """
 
     id: Name
@@ -102,6 +103,7 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
     route: Annotated[tuple[Waypoint, ...], Meta(max_length=PATH_NODES_MAX)] = ()
     is_shortcut: bool = False
     may_spill: bool = False
+    failed_at: Name = ""
 
     @staticmethod
     def of(
@@ -119,12 +121,13 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
         route: tuple[Waypoint, ...] = (),
         is_shortcut: bool = False,
         may_spill: bool = False,
+        failed_at: str = "",
     ) -> "RequestFrame":
         """Return the frame that carries an envelope to the next hop, with the budget that is left."""
         return RequestFrame(
             id, flow.service, it.payload, path, hops_left, budget_ms, idempotent, flow.node, flow.instance, flow.hub,
             flow.region, flow.climb, flow.policy, hedge_ms, is_hedge, it.client, it.trace, flow.served_in, flow.zone,
-            flow.beyond_pool, is_retry, route, is_shortcut, may_spill,
+            flow.beyond_pool, is_retry, route, is_shortcut, may_spill, failed_at,
         )  # fmt: skip
 
     def envelope(self) -> RequestEnvelope:

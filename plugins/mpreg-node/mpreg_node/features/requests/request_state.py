@@ -62,6 +62,7 @@ class PendingRequest(Struct):
     is_shortcut: bool = False
     route: tuple[Waypoint, ...] = ()
     may_spill: bool = False
+    failed_at: NodeId = ""
 
     sample: Caller | None = None
     """The caller, while the outcomes are a fair sample for outlier detection."""

@@ -208,7 +208,7 @@ class Requests(Feature):
         answered = self.answered.get(state.now_ns, frame.id)
         if frame.service == PROBE and not frame.route:
             answered = ReplyFrame(id=frame.id, code="", payload=frame.payload, where=state.id, path=())
-        if answered is not None:
+        if answered is not None and frame.failed_at != state.id:
             send_back(self._state, source, endpoint, answered)
             return
         known = self._pending.get(frame.id)
@@ -231,11 +231,12 @@ class Requests(Feature):
             endpoint=endpoint,
             hops_left=(frame.hops_left if frame.hops_left < HOPS_MAX else HOPS_MAX) - 1,
             is_hedge=frame.is_hedge,
-            is_retry=frame.is_retry,
             is_shortcut=frame.is_shortcut,
             route=frame.route,
             may_spill=frame.may_spill,
         )
+        if frame.is_retry:
+            pending.is_retry, pending.failed_at = True, frame.failed_at
         if known is not None or state.id in frame.path:
             refused = outcomes.NO_WAY, "routing loop: the request already passed this node"
         elif frame.hops_left <= 0:
@@ -270,7 +271,7 @@ class Requests(Feature):
         if attempt.shortcut is not None:
             self._report_to_flow(attempt, reply)
             attempt.shortcut[1].path.is_heard = True
-        else:
+        elif not pending.failed_at:  # that node refuses it, which is no fault of the route
             self._report_to_router(
                 attempt, ok=bool(reply.shed) or route_error not in ("no_route", "timeout", "overloaded")
             )
@@ -391,6 +392,8 @@ class Requests(Feature):
         health = attempt.backend.service if attempt.backend is not None else None
         if retry is Retry.OTHER_INSTANCE:
             pending.error, pending.is_retry, pending.sample = error, True, None
+        elif retry is Retry.REROUTE and error.delivered and not is_of_route:  # the tree retries after a shortcut
+            pending.error, pending.is_retry, pending.sample, pending.failed_at = error, True, None, error.where
         if retry is Retry.NEVER or (retry is Retry.OTHER_INSTANCE and not self._breakers.may_retry(health)):
             return False
         if not pending.close(attempt, error):
@@ -465,7 +468,7 @@ class Requests(Feature):
         """Hold the request if the hold policy expects a route soon. Return True if it is held."""
         is_final = refusal.reason is Reason.DRAINING and (pending.previous is not None or pending.flow.node is not None)
         is_final = is_final or bool(pending.route) or pending.is_from_shortcut  # its sender decides
-        is_final = is_final or pending.spillover is not None or pending.error is not None
+        is_final = is_final or pending.spillover is not None or pending.error is not None or bool(pending.failed_at)
         wait_ns = None if is_final else self._hold_policy.wait_ns(pending)
         if wait_ns is None:
             return False
