@@ -518,6 +518,7 @@ class Client(Federation):
         try:
             await self._done(lambda number: structs.replace(offer, number=number), timeout, again=True)
         except BaseException:
+            self._serving.withdraw(service)
             self._serving.remove(service)
             attached.put(Offer(0, service, False))  # the hub may have taken the offer
             raise
@@ -533,8 +534,11 @@ class Client(Federation):
             await client.stop_serving("greet")
         """
         check_texts(service=service)
-        self._serving.remove(service)
-        await self._done(lambda number: Offer(number, service, False), timeout, again=False)
+        self._serving.withdraw(service)
+        try:
+            await self._done(lambda number: Offer(number, service, False), timeout, again=False)
+        finally:
+            self._serving.remove(service)
 
     # calls of the hub's internal services (`wire/services.py`); those that change nothing fail over to the next hub
 

@@ -120,12 +120,14 @@ class HubConnection:
         """Withdraw all services, and wait at most `within_s` for the running handlers."""
         services = self._serving.for_new_work
         for service in services:
-            self._serving.remove(service)
+            self._serving.withdraw(service)
         with anyio.move_on_after(within_s):
             if services and self.link is not None:
                 for service in services:
                     self.link.put(Offer(0, service, False))
                 await self._heard(self.link)
+            for service in services:
+                self._serving.remove(service)
             while any(map(len, self._calls.values())):
                 await anyio.sleep(FINISH_POLL_S)
 

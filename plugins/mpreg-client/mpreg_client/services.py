@@ -28,7 +28,7 @@ class ServiceTable:
     @property
     def for_new_work(self) -> tuple[str, ...]:
         """The names without those that take the parts of open bodies, which must stay reachable during a drain."""
-        return tuple(service for service in self._served if not service.startswith(PARTS))
+        return tuple(service for service in self.offers if not service.startswith(PARTS))
 
     def add(self, offer: Offer, handler: Handler) -> None:
         """Add a service. It replaces an earlier handler of the same name."""
@@ -37,10 +37,15 @@ class ServiceTable:
         slots.resize(offer.concurrency, is_adaptive=offer.is_adaptive, default=CLIENT_CALLS_MAX)
         self.offers[offer.service] = offer
 
+    def withdraw(self, service: str) -> None:
+        """Offer a service no more. Its handler takes the calls that the hub has queued, until `remove`."""
+        if self.offers.pop(service, None) is not None:
+            self._slots[service].drain()
+
     def remove(self, service: str) -> None:
-        """Remove a service."""
-        self._served.pop(service, None)
-        self.offers.pop(service, None)
+        """Remove the handler of a withdrawn service, unless it is offered again."""
+        if service not in self.offers:
+            self._served.pop(service, None)
 
     def take(self, call: Call, calls: HandlerPool, link: Link) -> None:
         """Run a call that came on `link`, and send its result there as soon as the send buffer has room."""

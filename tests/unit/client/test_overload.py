@@ -185,6 +185,32 @@ async def test_a_sync_client_in_a_thread_of_a_handler_inherits(node):
         assert await hub.request("outer", None, timeout=30, reply=float) <= 30
 
 
+@pytest.mark.parametrize("how", ["client", "embedded", "closing client"])
+async def test_an_only_instance_that_stops_serves_its_queue_within_its_limit(node, how):
+    running, peaks = set(), []
+
+    async def work(request):
+        running.add(request.id)
+        peaks.append(len(running))
+        await until(lambda: "s" not in core.registry.served)
+        await anyio.lowlevel.checkpoint()
+        running.remove(request.id)
+
+    async with (
+        (runner := node("g", "global", "us")) as hub,
+        anyio.create_task_group() as tasks,
+        Client(port_of(runner)) as client,
+    ):
+        core, server = hub._driver.core.itself, hub if how == "embedded" else client
+        await server.serve("s", work, concurrency=2)
+        for _ in range(20):
+            tasks.start_soon(partial(hub.request, "s", None, timeout=20))
+        await until(lambda: len(core.requests) >= 20 and len(running) == 2)
+        if how != "closing client":
+            await server.stop_serving("s")
+    assert (len(peaks), max(peaks)) == (20, 2)
+
+
 @pytest.mark.parametrize("blocked", ["instance", "hub"])
 async def test_time_in_a_socket_buffer_counts(node, blocked):
     started = []

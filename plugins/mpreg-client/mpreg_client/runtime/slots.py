@@ -1,7 +1,8 @@
 """The handler slots of one service in a program: a bulkhead.
 
 The node limits the calls that it sends, so a slot is usually free. It is not if a thread still runs after its call has
-timed out, if two hubs send calls during a failover, or if the hub is of an older release.
+timed out, if two hubs send calls during a failover, if the hub is of an older release, or if the node passes its queue
+on because the service is withdrawn.
 """
 
 from math import inf
@@ -29,6 +30,10 @@ class Slots:
         self.limit = concurrency or default
         self._wait_share = 0.0 if not concurrency else 1.0 if is_adaptive else 0.5
         self._hand_over()
+
+    def drain(self) -> None:
+        """Let calls wait until their deadline: the service is withdrawn, and they have no other instance."""
+        self._wait_share = 1.0
 
     def try_acquire(self) -> bool:
         """Take a slot if one is free."""

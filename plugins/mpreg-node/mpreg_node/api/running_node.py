@@ -77,6 +77,7 @@ from mpreg_node.api.vitals import counters, health
 from mpreg_node.features.messages.unclaimed import Taken
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.operations.feature import Operations
+from mpreg_node.features.registry.instances import HANDLER
 from mpreg_node.features.requests.request_state import Outcome
 from mpreg_node.features.spec import OPERATIONS, missing
 from mpreg_node.kernel.context import CounterKey
@@ -337,7 +338,9 @@ class RunningNode(Federation, NodeApi):
     async def stop_serving(self, service: str, *, timeout: float = 5.0) -> None:
         check_texts(service=service)
         with self._driver.step() as core:
+            core.requests.flush(service, HANDLER)
             core.registry.unserve(service)
+        self._driver.handlers.drain(service)
 
     async def publish(
         self,

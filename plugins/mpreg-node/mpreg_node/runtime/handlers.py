@@ -43,6 +43,11 @@ class Handlers:
         self._by_name[service] = Served(handler)
         self._slots.setdefault(service, Slots()).resize(concurrency)
 
+    def drain(self, service: str) -> None:
+        """Note that a service is withdrawn."""
+        if service in self._slots:
+            self._slots[service].drain()
+
     def start(self, invoke: Invoke) -> None:
         """Run the handler, or post the request to the application's endpoint."""
         served = self._by_name.get(invoke.service)

@@ -251,6 +251,7 @@ class Clients(Feature):
         if offer.until_further_notice:
             self._services.offer(session, offer)
         else:
+            self._requests.flush(offer.service, str(session.source))
             self._services.withdraw(session, offer.service)
         send_to_client(self._state, session.source, Done(offer.number))
 

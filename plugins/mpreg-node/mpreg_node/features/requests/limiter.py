@@ -193,6 +193,15 @@ class Limiter:
         self._update()
         return ""
 
+    def flush(self, *, has_others: bool) -> None:
+        """Start the waiters that have no other choice, whatever the limit. The others stay in the queue."""
+        for waiter in [self.queue.pop() for _ in range(len(self.queue))]:
+            if has_others and waiter.may_spill:
+                self.queue.add(waiter.caller, waiter)
+            else:
+                self._timers.cancel(waiter)
+                waiter.resume("start")
+
     def on_gone(self) -> None:
         """Send the waiters of a backend that is gone elsewhere."""
         if self.queue:

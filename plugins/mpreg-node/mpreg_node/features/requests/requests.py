@@ -173,6 +173,11 @@ class Requests(Feature):
         elif (refusal := self.dispatcher.dispatch(pending)) is not None and not self._hold(pending, refusal):
             self._finish(pending, pending.error or refusal)
 
+    def flush(self, service: str, key: str) -> None:
+        """Pass its queue to a program that is about to withdraw a service. Its own slots keep its `concurrency`."""
+        if (backend := self._breakers.find(service, key)) is not None:
+            backend.limiter.flush(has_others=len(backend.service.backends) > 1)
+
     def is_open(self, request_id: str) -> bool:
         """Return True until the request has ended."""
         return request_id in self._pending
