@@ -248,6 +248,10 @@ def _labels() -> dict[str, set[str]]:
     }
     labels["mpreg_plugin_info"] = {"name", "distribution", "version"}
     labels |= {name: {"service"} for name in service_metrics.HELP}
+    of_instances = ("declines_per_second", "queue_seconds", "requests_in_flight", "requests_waiting")
+    labels |= {f"mpreg_service_{name}": {"service"} for name in of_instances}
+    labels["mpreg_service_concurrency_limit"] = {"service", "kind"}
+    labels["mpreg_service_shed_total"] = {"service", "outcome"}
     sources = (ROOT / "plugins/mpreg-node").rglob("*.py")
     for path in (*sorted(sources), Path(observed.__file__)):
         source = path.read_text(encoding="utf-8")

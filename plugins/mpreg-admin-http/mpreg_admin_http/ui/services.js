@@ -7,7 +7,7 @@ const PAGE = 25;
 const INSTANCES_MAX = 50; // so many more instances of a service come with each click
 const SUMMED_UP = "mpreg.other";
 const TYPING_MS = 250;
-const FIGURES = ["req/s", "errors/s", "p50", "p99", "in flight / limit", "queue time", "refused/s", "left region"]; // labels for a narrow screen, where the table has no head
+const FIGURES = ["req/s", "errors/s", "p50", "p99"]; // labels for a narrow screen, where the table has no head
 const ORDER = ["unhealthy", "unknown", "degraded", "healthy"];
 const LOOKS = { healthy: "good", degraded: "warning", unknown: "warning", unhealthy: "critical", ejected: "critical" };
 
@@ -111,7 +111,7 @@ export class Services {
     const more = el("button", { type: "button", class: "link" });
     toggle.addEventListener("click", showing((shown) => (shown ? 0 : INSTANCES_MAX)));
     more.addEventListener("click", showing((shown) => shown + INSTANCES_MAX));
-    return el("tbody", {}, el("tr", {}, el("th", { scope: "row" }, toggle)), el("tr", { class: "instance" }, el("td", { colspan: 4 + FIGURES.length }, more)));
+    return el("tbody", {}, el("tr", {}, el("th", { scope: "row" }, toggle)), el("tr", { class: "instance" }, el("td", { colspan: 8 }, more)));
   }
 
   #fill(body, { status, available, total, traffic, instances, shown }) {
@@ -121,6 +121,7 @@ export class Services {
     const regions = [...new Set(instances.map(({ region }) => region))].join(", ");
     first.append(word(status), el("td", { class: "number" }, `${available}/${total}`), el("td", { class: "regions" }, regions), ...figures(traffic));
     first.querySelector("button").setAttribute("aria-expanded", shown > 0);
+    if (traffic.concurrency || traffic.overload) last.before(el("tr", { class: "limits" }, el("td", { colspan: 8 }, limits(traffic))));
     last.before(...worstFirst(instances, shown).map(instanceRow));
     last.hidden = !shown || instances.length <= shown;
     last.querySelector("button").textContent = count(Math.max(instances.length - shown, 0), "more instance");
@@ -147,6 +148,7 @@ function instanceRow(instance) {
     {},
     el("b", {}, id),
     el("p", { class: "quiet" }, about.join(" · ")),
+    traffic.concurrency ? limits(traffic) : null,
     check ? el("p", { class: "quiet" }, `check ${check}`) : null,
     output ? el("p", {}, output) : null,
     breaker !== "closed" ? el("p", {}, `breaker ${breaker.replace("_", "-")}: ${reason}`) : null,
@@ -156,19 +158,26 @@ function instanceRow(instance) {
 
 const word = (status) => el("td", { class: `word ${LOOKS[status] ?? ""}` }, status);
 
-function figures({ rate, error_rate: errors, p50_ms: p50, p99_ms: p99, concurrency, overload }) {
-  const ms = (value) => `${value.toFixed(value < 10 ? 1 : 0)} ms`;
-  const texts = p50 == null ? ["–", "–", "–", "–"] : [rate.toFixed(1), errors.toFixed(1), ms(p50), ms(p99)];
+const ms = (value) => `${value.toFixed(value < 10 ? 1 : 0)} ms`;
+
+/** The concurrency limit and its use, without the figures that are 0. */
+function limits({ concurrency, overload }) {
   const { kind, limit, in_flight: inFlight, waiting, queue_ms: queue, declined_rate: declined } = concurrency ?? {};
   const { refused_rate: refused, moved_rate: moved, cross_region_share: left } = overload ?? {};
-  const note = (text) => (text ? el("p", { class: "quiet" }, text) : null);
-  const cells = [
-    ...texts.map((text) => [text]),
-    [kind ? `${inFlight} / ${limit ?? kind}` : "–", note(limit && kind)],
-    [queue ? ms(queue) : "–", note(waiting && `${waiting} waiting`)],
-    [refused?.toFixed(1) ?? "–", note(moved && `${moved.toFixed(1)} moved on`), note(declined && `${declined.toFixed(1)} declined`)],
-    [left ? `${(100 * left).toFixed(1)} %` : "–"],
+  const parts = [
+    kind && (limit ? `limit ${limit} (${kind})` : `limit: ${kind}`),
+    inFlight && `${inFlight} in flight`,
+    waiting && `${waiting} waiting`,
+    queue && `queue time ${ms(queue)}`,
+    declined && `${declined.toFixed(1)}/s declined`,
+    refused && `${refused.toFixed(1)}/s refused`,
+    moved && `${moved.toFixed(1)}/s moved on`,
+    left && `${(100 * left).toFixed(1)} % left the region`,
   ];
-  const bad = { "errors/s": errors, "refused/s": refused };
-  return FIGURES.map((label, at) => el("td", { class: bad[label] ? "number critical" : "number", "data-label": label }, ...cells[at]));
+  return el("p", { class: refused ? "critical" : left ? "warning" : "quiet" }, parts.filter(Boolean).join(" · "));
+}
+
+function figures({ rate, error_rate: errors, p50_ms: p50, p99_ms: p99 }) {
+  const texts = p50 == null ? ["–", "–", "–", "–"] : [rate.toFixed(1), errors.toFixed(1), ms(p50), ms(p99)];
+  return texts.map((text, at) => el("td", { class: at === 1 && errors ? "number critical" : "number", "data-label": FIGURES[at] }, text));
 }

@@ -340,19 +340,8 @@ def test_a_service_shows_its_traffic_checks_and_breakers_as_text(node, served, p
         page.open(running.url)
         page.wait(f"{SERVICES}.length")
         row = page.text("#services tbody tr").split("\t")
-        assert row == [
-            HOSTILE,
-            "degraded",
-            "59/60",
-            "eu",
-            "12.0",
-            "1.5",
-            "2.2 ms",
-            "143 ms",
-            "3 / adaptive",
-            "40 ms",
-            *"\N{EN DASH}" * 2,
-        ]
+        assert row == [HOSTILE, "degraded", "59/60", "eu", "12.0", "1.5", "2.2 ms", "143 ms"]
+        assert page.text("#services .limits p") == "limit: adaptive · 3 in flight · queue time 40 ms"
         click(page, "#services tbody button")
         first = page.text("#services .instance")
         assert (first.count(HOSTILE), "breaker open" in first, "ejected" in first) == (7, True, True)
