@@ -45,6 +45,9 @@ GROWTH_NS, GROWTH_SHARE, KNOWN_NS = 100 * NS_PER_MS, 0.125, 2 * NS_PER_S
 SAMPLE_NS, SAMPLES_MIN, SAMPLES_MAX = NS_PER_MS, 4, 64
 """Least time between two latency samples while no limit is reached, and the samples in the mean service time."""
 
+FAST_SHARE = 0.02
+"""Samples are only skipped while requests take less than this share of their time."""
+
 LATE_TIMES = 4
 SHED_CALLERS_MAX = 1_024
 RETRY_AFTER_MS_MIN, RETRY_AFTER_MS_MAX = 50, 5_000
@@ -236,7 +239,7 @@ class Limiter:
         self._update()
         if self.queue:
             self._timers.set(self, now_ns)
-        elif self.limit == self._ceiling:
+        elif self.limit == self._ceiling and (now_ns - sent_ns < budget_ms * NS_PER_MS * FAST_SHARE or not is_sample):
             self.sample_ns = now_ns + SAMPLE_NS
 
     def drain(self) -> None:
