@@ -19,7 +19,6 @@ from mpreg_core.contracts.members import Speaks
 from mpreg_core.errors import UnavailableError
 from mpreg_core.frames.codec import FrameEncoder, MessageDecoder, decode_frame, encode_frame
 from mpreg_core.names import Endpoint
-from mpreg_core.units import NS_PER_MS
 from mpreg_node.builtin.operations.plugin import mpreg_features
 from mpreg_node.features.messages.records import Deliver, InterestRecord, MessageRecord, message_item
 from mpreg_node.features.registry.registry import ServiceRecord
@@ -117,10 +116,11 @@ def test_requests_over_the_bound_are_refused_as_overloaded(fed, monkeypatch):
 
 
 def test_a_full_node_whose_requests_stay_long_is_asked_again_after_a_few_seconds(fed, monkeypatch):
-    monkeypatch.setattr(room, "REQUESTS_PENDING_MAX", 0)
-    core = fed.world.nodes["c-us-1-1"].core
-    core.requests._stay_ns = 60_000 * NS_PER_MS
+    monkeypatch.setattr(room, "REQUESTS_PENDING_MAX", 1)
+    fed.world.nodes["g"].handling_s["mpreg.echo"] = 60
     answers = []
+    step(fed, "c-us-1-1", lambda core: core.requests.ask(answers.append, "mpreg.echo", b"1", 60 * 10**9, node="g"))
+    fed.world.run(6)
     step(fed, "c-us-1-1", lambda core: core.requests.ask(answers.append, "mpreg.echo", b"1", 10**9))
     (done,) = answers
     assert done.reply.retry_after_ms == RETRY_AFTER_MS_MAX

@@ -72,6 +72,7 @@ class HandlerPool:
         self._deadlines.add(number, timeout_s)
         self._queued.append((number, call, run, ended, time.monotonic() + timeout_s, slots or self._unlimited))
         if not self._waking:
+            self._busy_s = 0.0  # the event loop has had its turn
             self._wake()
 
     def on_busy(self, took_s: float) -> None:

@@ -11,6 +11,7 @@ from mpreg_client.runtime.slots import Slots
 from mpreg_client.wire.outcomes import NOT_SERVED
 from mpreg_core.api.messages import Handler
 from mpreg_core.errors import UnavailableError
+from mpreg_core.names import INTERNAL
 from mpreg_core.units import seconds
 from mpreg_node.features.spec import missing_service
 from mpreg_node.kernel.actions import CheckHealth, Invoke
@@ -57,9 +58,9 @@ class Handlers:
             run = partial(self.callers.post, invoke)
         elif served is not None:
             slots, deadline_s = self._slots[invoke.service], seconds(invoke.deadline_ns)
-            run = partial(
-                served.run, invoke.call, invoke.service, invoke.envelope(), invoke.path, deadline_s, self._calls.on_busy
-            )
+            run = partial(served.run, invoke.call, invoke.service, invoke.envelope(), invoke.path, deadline_s)
+            if not invoke.service.startswith(INTERNAL):  # pauses would split the batches of writes
+                run = partial(run, self._calls.on_busy)
         elif not self._by_name:  # every node serves something as soon as it has started
             message = "the node has just started, and serves nothing yet; retry"
             self._handled(invoke.call, UnavailableError.code, b"", message, False)

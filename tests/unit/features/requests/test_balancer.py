@@ -76,8 +76,10 @@ def test_a_full_region_keeps_a_part(pay, load, kept):
 
 def test_a_region_that_has_nowhere_to_spill_keeps_all(pay):
     names = pay.place("l-us-1", "l-us-2", load=3.0)
+    went_up = []
+    pay.core("r-us").requests.admit = went_up.append
     assert pay.stream("l-us-1", 2) == pytest.approx(dict.fromkeys(names, 0.5), abs=0.02)
-    assert pay.core("r-us").requests._stay_ns == 0, "no request went up for nothing"
+    assert went_up == []
 
 
 def test_a_degraded_instance_is_the_last_resort(pay):

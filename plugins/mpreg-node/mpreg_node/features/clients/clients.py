@@ -205,20 +205,13 @@ class Clients(Feature):
         else:
             flow = FlowKey(request.service, *self._registry.split_target(request.target, request.service))
         request_id = session.requests[request.number] = self._requests.new_id()
+        envelope, hedge_ms = request.envelope(session.name), request.hedge_ms if request.hedge_ms > 0 else 0
         pending = PendingRequest(
-            request_id,
-            flow,
-            request.envelope(session.name),
-            path=(state.id,),
-            started_ns=now_ns,
-            deadline_ns=deadline_ns,
-            idempotent=request.idempotent,
-            hedge_ms=request.hedge_ms if request.hedge_ms > 0 else 0,
-            host=source.host,
-            client=session,
-            number=request.number,
-            may_spill=request.scope is not None,
-        )
+            request_id, flow, envelope, (state.id,), now_ns, deadline_ns, request.idempotent, hedge_ms, source.host,
+            session, request.number,
+        )  # fmt: skip
+        if request.scope is not None:
+            pending.may_spill = True
         if request.is_retry:
             pending.is_retry, pending.failed_at = True, request.failed_at
         self._requests.admit(pending)

@@ -41,6 +41,8 @@ class Attempt(Struct):
     instance: str = ""
     """The id of the local client or application. Empty for this node's own handler."""
     client: ConnectedClient | None = None
+    budget_ms: int = 0
+    """The time that the request had when it reached this node. 0 if the limiter is not to learn from it."""
     to: NodeId = HERE
     pool: PoolId = ""
     """The pool whose router chose the next hop `to`."""
@@ -49,8 +51,6 @@ class Attempt(Struct):
     shortcut: tuple[HubFlow, HubUpstream] | None = None
     expires_ns: int = 0
     """The per-try deadline of a probe, or 0."""
-    budget_ms: int = 0
-    """The time that the request had when it reached this node. 0 if the limiter is not to learn from it."""
     in_flight: int = 0
     """The attempts at the backend when this one began, itself included."""
 

@@ -160,7 +160,7 @@ class BalancerPlan:
         health = self.health
         if health is None:
             return None
-        turn = health.turn = (health.turn + GOLDEN) % 1
+        turn = health.turn = (health.turn + GOLDEN) % 1.0
         if self._only is not None and not health.failing:
             return self._only
         for choice in self._probes:

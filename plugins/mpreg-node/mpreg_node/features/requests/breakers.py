@@ -346,7 +346,7 @@ class CircuitBreakers:
             window = backend.windows[1]
             if now_ns - window.began_ns >= WINDOW_NS:
                 window = backend.window(now_ns)
-            window.latencies[floor(BUCKETS_PER_DOUBLING * log2(took_ns // 1000 or 1))] += 1
+            window.latencies[floor(log2(took_ns // 1000 or 1) * BUCKETS_PER_DOUBLING)] += 1
             if result in _FAILED:
                 window.errors += 1
         peers_ns = 0.0
@@ -354,7 +354,8 @@ class CircuitBreakers:
             baseline_ns = health.baseline_ns(backend, now_ns)
             peers_ns = baseline_ns if took_ns > SLOW_TIMES * baseline_ns + SLOW_MARGIN_NS else 0.0
         if result == "ok":
-            backend.latency_ns += (took_ns - backend.latency_ns) * (LATENCY_SMOOTHING if backend.latency_ns else 1)
+            mean_ns = backend.latency_ns or took_ns
+            backend.latency_ns = mean_ns - (mean_ns - took_ns) * LATENCY_SMOOTHING
             backend.refusals, backend.progress_ns = 0, now_ns
             if not (peers_ns or health.failing or health.waiting or health.rejecting) and backend.state == "closed":
                 return

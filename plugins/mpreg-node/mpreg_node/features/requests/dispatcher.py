@@ -179,9 +179,7 @@ class Dispatcher:
             client, budget_ms = self._clients[candidate.key], (pending.deadline_ns - state.now_ns) // NS_PER_MS
             call = Call.of(pending.id, service, pending.envelope, pending.path, budget_ms, pending.deadline_ns)
             state.send_to((client.source,), CLIENT_CHANNEL, "routing", call)
-            return Attempt(
-                pending.id, state.now_ns, candidate.backend, local.id, client, budget_ms=pending.envelope.budget_ms
-            )
+            return Attempt(pending.id, state.now_ns, candidate.backend, local.id, client, pending.envelope.budget_ms)
         instance, url = (local.id, local.endpoint) if local is not None and local.endpoint else ("", "")
         invoke = Invoke.of(
             pending.id, service, pending.envelope, pending.path, pending.deadline_ns, url, idempotent=pending.idempotent

@@ -158,7 +158,7 @@ class Hop(Struct, frozen=True, array_like=True, gc=False):
     to: Name = ""
 
 
-class ReplyFrame(Struct, frozen=True, array_like=True, tag=2, kw_only=True, gc=False):
+class ReplyFrame(Struct, frozen=True, array_like=True, tag=2, gc=False):
     """A reply, sent back along the request's path. `code` is empty for a success, else an error code.
 
     - `where` is the node that served the request or gave up. `instance` is the client or application that

@@ -42,11 +42,11 @@ REPLY_NS = 50 * NS_PER_MS
 GROWTH_NS, GROWTH_SHARE, KNOWN_NS = 100 * NS_PER_MS, 0.125, 2 * NS_PER_S
 """A known capacity grows by this share, at least 1, in each `GROWTH_NS`. It is forgotten after `KNOWN_NS`."""
 
-SAMPLE_NS, SAMPLES_MIN, SAMPLES_MAX = NS_PER_MS, 4, 64
-"""Least time between two latency samples while no limit is reached, and the samples in the mean service time."""
+SAMPLES_MIN, SAMPLES_MAX = 4, 64
+"""Samples in the mean service time."""
 
-FAST_SHARE = 0.02
-"""Samples are only skipped while requests take less than this share of their time."""
+FAST_SHARE, SAMPLE_SHARE = 0.02, 0.002
+"""While requests take less than `FAST_SHARE` of their budget, samples are `SAMPLE_SHARE` of it apart."""
 
 LATE_TIMES = 4
 SHED_CALLERS_MAX = 1_024
@@ -225,22 +225,22 @@ class Limiter:
 
     def on_end(self, sent_ns: int, budget_ms: int, in_flight: int, *, is_sample: bool, is_late: bool) -> None:
         """Note the end of an attempt that began as one of `in_flight`. It `is_late` if it missed its deadline."""
-        now_ns = self.state.now_ns
+        now_ns, budget_ns = self.state.now_ns, budget_ms * NS_PER_MS
         if is_sample:
             took_ns = now_ns - sent_ns or 1
             if self._adaptive is not None:
                 sample = Sample(now_ns, took_ns, in_flight, is_late)
-                self._adaptive.on_sample(sample, max(1, budget_ms) * NS_PER_MS, self._load.active)
+                self._adaptive.on_sample(sample, budget_ns, self._load.active)
             if self.limit != UNLIMITED:
                 if is_late:  # it needed longer; else requests would start ever later, and all time out
-                    took_ns = min(budget_ms * NS_PER_MS, round(LATE_TIMES * max(took_ns, self._service_ns)))
+                    took_ns = min(budget_ns, round(LATE_TIMES * max(took_ns, self._service_ns)))
                 self._samples = min(SAMPLES_MAX, self._samples + 1)
                 self._gap_ns += (took_ns / max(in_flight, self.limit) - self._gap_ns) / self._samples
         self._update()
         if self.queue:
             self._timers.set(self, now_ns)
-        elif self.limit == self._ceiling and (now_ns - sent_ns < budget_ms * NS_PER_MS * FAST_SHARE or not is_sample):
-            self.sample_ns = now_ns + SAMPLE_NS
+        elif self.limit == self._ceiling and (now_ns - sent_ns < FAST_SHARE * budget_ns or not budget_ns):
+            self.sample_ns = now_ns + max(NS_PER_MS, round(SAMPLE_SHARE * budget_ns))
 
     def drain(self) -> None:
         """Give the free slots to waiters. Those that can no longer meet their deadline are refused."""
@@ -300,7 +300,8 @@ class Limiter:
         return self._samples >= SAMPLES_MAX / 2 and self._would_miss(last, len(self.queue) - self.limit)
 
     def _wait_ns(self, position: int) -> float:
-        return (position + max(0, self._load.active - self.limit)) * self._gap_ns
+        """Return the expected wait. Requests from before the limit hardly count: many of them will time out."""
+        return (position + min(self.limit, max(0, self._load.active - self.limit))) * self._gap_ns
 
     def _slack_ns(self, waiter: Waiter) -> float:
         return waiter.deadline_ns - self.state.now_ns - self._needed_ns(waiter)

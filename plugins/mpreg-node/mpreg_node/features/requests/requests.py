@@ -8,6 +8,7 @@ loop. If a route has just disappeared, the request is held until there is a new 
 """
 
 from collections.abc import Callable, Iterator, Mapping
+from itertools import islice
 from typing import Any
 
 from msgspec import structs
@@ -65,7 +66,7 @@ HOP_RESERVE_NS = 2 * NS_PER_MS
 ROUTE_ERRORS = frozenset(("no_route", "overloaded", "unavailable", "timeout"))
 """Errors that blame the route, unless a handler raised them."""
 
-STAYS_COUNTED = 256
+OLDEST_SEEN = 16
 
 
 class Requests(Feature):
@@ -84,7 +85,6 @@ class Requests(Feature):
         self.admission = AdmissionControl(self.on_deadline)
         self._pending = self.admission.pending
         self._hold_policy = hold_policy
-        self._stay_ns = 0.0  # moving average of the time that requests spend here
         self._id_pattern = f"{state.id.replace('%', '%%')}/{state.settings.started_ms:x}/%x"
         self._number = 0
         self.log = RequestLog(state)
@@ -296,16 +296,7 @@ class Requests(Feature):
         pending = self._pending.get(call)
         if pending is None or not pending.attempts or (attempt := pending.attempts[-1]).to != HERE:
             return  # the request has ended, or is elsewhere: no attempt follows one that is open here
-        reply = ReplyFrame(
-            id=call,
-            code=code,
-            payload=payload,
-            where=self._state.id,
-            path=pending.path,
-            message=message,
-            delivered=delivered,
-            instance=attempt.instance,
-        )
+        reply = ReplyFrame(call, code, payload, self._state.id, pending.path, message, delivered, 0, attempt.instance)
         if code or client:
             details = details_of(payload)
             reply = structs.replace(reply, retry_after_ms=details.retry_after_ms, was_retried=details.was_retried)
@@ -485,8 +476,10 @@ class Requests(Feature):
     # completion
 
     def _overloaded(self, pending: PendingRequest, why: str) -> ReplyFrame:
-        """Return an `overloaded` error. Its retry-after is the average time that requests spend here."""
-        return pending.refusal(self._state.id, outcomes.FULL, why, retry_after_ms(self._stay_ns))
+        """Return an `overloaded` error. Its retry-after is the time for which the oldest requests have been here."""
+        now_ns, oldest = self._state.now_ns, islice(self.admission, OLDEST_SEEN)
+        stay_ns = min((now_ns - it.started_ns for it in oldest if it.flow.service not in WAITS), default=0)
+        return pending.refusal(self._state.id, outcomes.FULL, why, retry_after_ms(stay_ns))
 
     def _unsent(self, pending: PendingRequest, attempt: Attempt, why: str) -> ReplyFrame:
         if not why:
@@ -501,17 +494,16 @@ class Requests(Feature):
             for attempt in pending.attempts:
                 if attempt is not by:
                     attempt.end(self._breakers, pending.sample, "abandoned")
+        flow, trace = pending.flow, pending.envelope.trace
         if reply.code:
             reply = self._annotated(pending, reply, was_retried=by is not None and pending.error is not None)
-        if reply.code or reply.spilled or pending.spillover is not None:
+            reply = self._count_shed(pending, reply)
+        elif reply.spilled or pending.spillover is not None:
             reply = self._count_shed(pending, reply)
         if reply.code not in ROUTE_ERRORS:
-            self._hold_policy.on_served(pending.flow)
-        stay_ns, trace = 0, pending.envelope.trace
-        if pending.flow.service not in WAITS:
-            stay_ns = self._state.now_ns - pending.started_ns
-            self._stay_ns += (stay_ns - self._stay_ns) / STAYS_COUNTED
-        if (reply.code or stay_ns >= SLOW_NS or (trace and trace[-1] in SAMPLED)) and not pending.bounces(reply):
+            self._hold_policy.on_served(flow)
+        is_slow = self._state.now_ns - pending.started_ns >= SLOW_NS and flow.service not in WAITS
+        if (reply.code or is_slow or (trace and trace[-1] in SAMPLED)) and not pending.bounces(reply):
             reply = self.log.add(pending, reply, len(self))
         deliver_reply(self._state, pending, reply)
 
