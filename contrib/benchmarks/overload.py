@@ -220,7 +220,11 @@ async def neighbours(kind: str) -> dict[str, float]:
     ):
         below = await offer(sender(one), 0.8, SECONDS, is_random=True)
         _, quiet = await asyncio.gather(offer(sender(one), 10, SECONDS), offer(sender(other), 0.2, SECONDS))
-    return {"succeed at 0.8 times, random, %": succeeded(below), "quiet beside 10 times: succeed, %": succeeded(quiet)}
+    return {
+        "succeed at 0.8 times, random, %": succeeded(below),
+        "quiet beside 10 times: succeed, %": succeeded(quiet),
+        "quiet beside 10 times, after 2 s, %": succeeded([it for it in quiet if it.at_s >= TIMEOUT_S]),
+    }
 
 
 async def regions(kind: str) -> dict[str, float]:

@@ -166,6 +166,7 @@ class Proxy:
                 await self._dispatch(pending)
             except RefusalError as refusal:
                 if refusal.code == "overloaded":
+                    self._balancer.count_shed(request.service, None)
                     self._client_timeouts.on_refusal(request.service, time.monotonic_ns())
                 if refusal.code == "no_route" and self.api.access.node.status().node.state == "draining":
                     raise RefusalError("unavailable", "this node is draining: use the gateway of another") from None
@@ -211,6 +212,8 @@ class Proxy:
             finally:
                 attempt.end("abandoned" if attempt.is_delivered else None)
             if refusal is None:
+                if search.first_full and search.first_full != ticket.key:
+                    self._balancer.count_shed(ticket.service, local.pick)
                 return
             search.fail(ticket.key, refusal, is_delivered=attempt.is_delivered)
             retry = attempt.retry()

@@ -21,6 +21,7 @@ class Search:
     failure: RefusalError | None = None
     needs_health = is_second_pass = False
     sheds = 0
+    first_full = ""
     _full: tuple[str, ...] = ()
     _has_busy = _is_delivered = False
 
@@ -37,7 +38,7 @@ class Search:
     def shed(self, key: str, refusal: RefusalError, *, is_busy: bool, is_healthy: bool) -> None:
         """Note that an instance has no room. The second pass returns to one that `is_busy`."""
         self.overloaded, self.needs_health = self.overloaded or refusal, self.needs_health or is_healthy
-        self.sheds += 1
+        self.sheds, self.first_full = self.sheds + 1, self.first_full or key
         self.skip(key)
         if is_busy:
             self._has_busy = True

@@ -61,6 +61,14 @@ class LoadBalancer:
         with self._step() as core:
             return core.picker.may_retry(service)
 
+    def count_shed(self, service: str, moved_to: Pick | None) -> None:
+        """Count, for operators, a request that found its first instance full. It went elsewhere, or was refused."""
+        with self._step() as core:
+            if moved_to is None:
+                core.picker.count_shed(service, "refused")
+            else:
+                core.picker.count_shed(service, "cross_region" if moved_to.is_abroad else "moved")
+
     def continue_picks(self, route: RouteState, count: int, avoid: tuple[str, ...] = ()) -> list[Pick]:
         """Pick the backends of `count` requests for which another node has picked this hub. Raises `NoRouteError`."""
         with self._step() as core:

@@ -30,6 +30,10 @@ async def blocked(it, **more):
     return app
 
 
+def shed_at(node):
+    return node.api._driver.core.itself.requests.locator.planner.breakers.overload.services["slow"].totals
+
+
 async def send(it, target="/"):
     api, client = it.gateway.api.feature("gateway"), await it.client()
     before = api.in_flight
@@ -46,6 +50,7 @@ async def test_a_request_waits_for_a_slot_until_its_deadline_or_its_disconnect(s
         await gone.stream.aclose()
         got = await it.ask("slow", fields="X-Mpreg-Timeout-Ms: 300\r\n")
         assert (got.status, got.values("x-mpreg-error"), got.values("retry-after")) == (503, ["overloaded"], ["1"])
+        assert shed_at(it.gateway) == {"refused": 1}
         if path == "own":
             with pytest.raises(OverloadedError):
                 await it.hub.api.request("slow", None, timeout=0.5)
@@ -69,6 +74,7 @@ async def test_the_surplus_goes_to_another_region(site, is_at_hub):
         await send(it)
         await until(lambda: app.requests)
         assert (await it.ask("slow", "POST", body=b"once")).body == b"far"
+        await until(lambda: shed_at(it.gateway) == {"cross_region": 1})
         assert len(app.requests) == 1
 
 

@@ -21,6 +21,7 @@ from mpreg_node.features.requests.frames import FlowKey, RequestFrame
 from mpreg_node.features.requests.limiter import Verdict, Waiter
 from mpreg_node.features.requests.locator import Locator
 from mpreg_node.features.requests.next_hop import next_hop
+from mpreg_node.features.requests.overload_counts import ShedOutcome
 from mpreg_node.features.requests.remote_limits import RemoteInstance, RemoteLimits
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.state import NodeState
@@ -39,7 +40,7 @@ class Pick(NamedTuple):
     """The backend `key` of a service: an `endpoint` registered here, or the next hub `to`, which gets `route`.
 
     `is_tracked`: the backend has a circuit breaker at this node. `concurrency` is the limit that the endpoint has
-    registered, or 0. A backend that `is_last_resort` is degraded or ejected.
+    registered, or 0. A backend that `is_last_resort` is degraded or ejected. One that `is_abroad` is in another region.
     """
 
     service: str
@@ -50,6 +51,7 @@ class Pick(NamedTuple):
     route: RouteState | None = None
     concurrency: int = 0
     is_last_resort: bool = False
+    is_abroad: bool = False
 
 
 class Claim(Struct):
@@ -198,6 +200,10 @@ class Picker(Feature):
             self._start(claim)
         answer((verdict, claim.instance.limiter.retry_after_ms))
 
+    def count_shed(self, service: str, outcome: ShedOutcome) -> None:
+        """Count a request that found its first instance full."""
+        self._breakers.overload.add(self._state.now_ns, self._spelled(service), outcome)
+
     def may_retry(self, service: str) -> bool:
         """Take one retry from the service's budget. A node that only has a default route has no budget to keep."""
         return self._breakers.may_retry(self._breakers.services.get(service))
@@ -256,7 +262,8 @@ class Picker(Feature):
             else:
                 to = hop.member.id
                 route = RequestFrame.of(client, hop.flow, RequestEnvelope(b"", 0, client), path, hops_left=hops_left)
-                return Pick(service, candidate.key or to, is_tracked, "", to, route, 0, is_last), backend
+                is_abroad = candidate.region not in ("", self._state.settings.region)
+                return Pick(service, candidate.key or to, is_tracked, "", to, route, 0, is_last, is_abroad), backend
         if has_others:
             return f"no healthy instance of {service!r} has an HTTP endpoint"
         return self._locator.why_not(flow, reason)
