@@ -21,8 +21,6 @@ class MpregError(Exception):
     :ivar retryable: the same call may succeed later.
     :ivar retry_after_s: seconds to wait before a retry, or 0 if unknown.
     :ivar definite: the call certainly had no effect. If False, its outcome is unknown.
-    :ivar status: the HTTP status, if the error is the response of a registered application. Else 0.
-    :ivar body: the body of that response: a JSON value, text or bytes. None if it is empty.
 
     Example::
 
@@ -36,8 +34,6 @@ class MpregError(Exception):
     retryable = False
     definite = True
     retry_after_s = 0.0
-    status = 0
-    body: Any = None
 
     def __init__(self, message: str, *, where: str = "", definite: bool | None = None) -> None:
         super().__init__(message)
@@ -143,10 +139,16 @@ class DeclinedError(OverloadedError):
 
 
 class HandlerError(RequestError):
-    """The service's handler ran and raised an error. Only the service knows whether it changed anything."""
+    """The service's handler ran and raised an error. Only the service knows whether it changed anything.
+
+    :ivar status: the HTTP status, if the error is the response of a registered application. Else 0.
+    :ivar body: the body of that response: a JSON value, text or bytes. None if it is empty.
+    """
 
     code = "handler_failed"
     retryable = False
+    status = 0
+    body: Any = None
 
 
 class ApplicationOverloadedError(OverloadedError, HandlerError):

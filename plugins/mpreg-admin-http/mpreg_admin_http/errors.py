@@ -6,7 +6,7 @@ from collections.abc import Mapping
 import msgspec
 from starlette.responses import Response
 
-from mpreg_core import MpregError
+from mpreg_core import HandlerError, MpregError
 
 STATUS_OF: Mapping[str, int] = {
     "invalid": 400,
@@ -67,7 +67,7 @@ def error_body(error: MpregError) -> bytes:
         "retryable": error.retryable,
         "definite": error.definite,
     }
-    if error.status:
+    if isinstance(error, HandlerError) and error.status:
         detail |= {"status": error.status, "body_base64" if isinstance(error.body, bytes) else "body": error.body}
         if error.retry_after_s:
             detail["retry_after_s"] = error.retry_after_s

@@ -80,6 +80,7 @@ from mpreg_core.api.state import (
 )
 from mpreg_core.errors import (
     ConfigError,
+    HandlerError,
     InvalidInputError,
     MpregError,
     NotFoundError,
@@ -359,7 +360,8 @@ class Client(Federation):
             upstream.release()
         now_ns, code, delivered = (
             time.monotonic_ns(),
-            effective_code(failure.code, failure.status),
+        status = failure.status if isinstance(failure, HandlerError) else 0
+            effective_code(failure.code, status),
             not failure.definite,
         )
         flow.on_error(upstream, now_ns, code, delivered=delivered)

@@ -108,7 +108,7 @@ def error_in(answer: Answer | Done, hub: str) -> MpregError:
         retry_after_ms=answer.retry_after_ms,
         kind=ApplicationOverloadedError if is_busy else None,
     )
-    if details.status:
+    if details.status and isinstance(error, HandlerError):
         error.status = details.status
         with suppress(HandlerError):  # the error stands without a malformed body
             error.body = decode_payload(details.body)

@@ -129,15 +129,16 @@ class Callers:
 
 
 def _details(error: MpregError) -> ErrorDetails:
+    status = error.status if isinstance(error, HandlerError) else 0
     return ErrorDetails(
         retry_after_ms=round(min(RETRY_AFTER_MS_MAX, max(0, error.retry_after_s * MS_PER_S))),
-        was_retried=effective_code(error.code, error.status) != error.code,  # for hubs that do not read the status
-        status=error.status,
-        body=_encoded_body(error) if error.status else b"",
+        was_retried=effective_code(error.code, status) != error.code,  # for hubs that do not read the status
+        status=status,
+        body=_encoded_body(error) if isinstance(error, HandlerError) and status else b"",
     )
 
 
-def _encoded_body(error: MpregError) -> bytes:
+def _encoded_body(error: HandlerError) -> bytes:
     """Return the body as a payload, or its beginning as text if it is too large for one."""
     try:
         body = encode_payload(error.body)

@@ -261,11 +261,9 @@ def test_a_code_that_a_handler_invents_reaches_the_caller_and_no_metric(desk):
     assert ended == {(("outcome", "handler_failed"),): 3}
 
 
-def test_a_full_node_says_after_how_long_its_requests_have_made_room(desk, monkeypatch):
-    for _ in range(1_500):
-        desk.is_asked("r-us", arriving(service="mpreg.echo", budget_ms=1_000))
-        desk.now_ns += 700 * NS_PER_MS
-        desk.does(lambda requests: requests.on_handled("x", "not_found", b"", "", delivered=False))
+def test_a_full_node_says_for_how_long_its_requests_stay(desk, monkeypatch):
+    desk.is_asked("r-us", replace(arriving(service="mpreg.echo", budget_ms=1_000), id="earlier"))
+    desk.now_ns += 700 * NS_PER_MS
     monkeypatch.setattr(room, "REQUESTS_PENDING_MAX", 0)
     ((_, reply),) = desk.is_asked("r-us", arriving())
     assert (reply.code, reply.retry_after_ms) == ("overloaded", pytest.approx(700, abs=5))

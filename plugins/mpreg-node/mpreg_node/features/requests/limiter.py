@@ -240,7 +240,8 @@ class Limiter:
         if self.queue:
             self._timers.set(self, now_ns)
         elif self.limit == self._ceiling and (now_ns - sent_ns < FAST_SHARE * budget_ns or not budget_ns):
-            self.sample_ns = now_ns + max(NS_PER_MS, round(SAMPLE_SHARE * budget_ns))
+            is_baseline = in_flight < SAMPLES_MIN < self._load.active
+            self.sample_ns = now_ns + max(NS_PER_MS, 0 if is_baseline else round(SAMPLE_SHARE * budget_ns))
 
     def drain(self) -> None:
         """Give the free slots to waiters. Those that can no longer meet their deadline are refused."""

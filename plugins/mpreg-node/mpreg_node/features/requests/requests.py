@@ -197,6 +197,9 @@ class Requests(Feature):
         """
         pending = self._pending.get(cancel.id)
         if pending is not None and pending.previous == source and pending.deadline_ns > self._state.now_ns + JITTER_NS:
+            if pending.envelope.trace:  # for `mpreg trace`
+                error = pending.refusal(self._state.id, outcomes.NO_ANSWER, f"{source} stopped waiting for the reply")
+                self.log.add(pending, error, len(self))
             self._cancel(pending)
 
     def _cancel(self, pending: PendingRequest) -> None:
