@@ -35,6 +35,8 @@ async def check_grpc(network: Network, address: str) -> str:
     stream = await network.connect(parts.hostname or "", parts.port or 0, alpn="h2" if is_tls else "")
     try:
         status = health_status(*await _response(http, stream))
+    except anyio.EndOfStream:
+        return "expected a gRPC response, but the server closed the connection; check the port, and grpc:// or grpcs://"
     finally:
         await anyio.aclose_forcefully(stream)
     return "" if status == "SERVING" else f"expected SERVING, got {status}"

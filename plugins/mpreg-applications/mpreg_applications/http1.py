@@ -14,10 +14,12 @@ from anyio.abc import ByteStream, SocketAttribute
 from mpreg_applications.network import BROKEN, Network
 
 HEAD_BYTES_MAX = 100 * 1024
+CODINGS_MAX = 5
 FAILED = (*BROKEN, h11.RemoteProtocolError)
 """The errors of an exchange."""
 
-_IN_TARGET = "".join(it for it in punctuation if it not in '"<>')
+_IN_QUERY = "".join(it for it in punctuation if it not in '"<>')
+_IN_PATH = "".join(it for it in _IN_QUERY if it not in "`{}")
 _Selector = getattr(selectors, "PollSelector", selectors.SelectSelector)
 
 
@@ -28,7 +30,9 @@ class Url:
         parts = urlsplit(address)
         self._is_tls = parts.scheme == "https"
         self._host, self._port = parts.hostname or "", parts.port or (443 if self._is_tls else 80)
-        self.target = quote((parts.path or "/") + (parts.query and f"?{parts.query}"), safe=_IN_TARGET)
+        self.target = quote(_without_dot_segments(parts.path), safe=_IN_PATH)
+        if "?" in address.partition("#")[0]:
+            self.target += f"?{quote(parts.query, safe=_IN_QUERY)}"
         authority = parts.netloc.rpartition("@")[2].lower().removesuffix(":443" if self._is_tls else ":80")
         self.headers = {"Host": authority, "Accept": "*/*", "Accept-Encoding": "gzip", "User-Agent": "mpreg"}
         if parts.username or parts.password:
@@ -48,6 +52,7 @@ class Connection:
         self._http = h11.Connection(h11.CLIENT, HEAD_BYTES_MAX)
         self.status = 0
         self.headers: dict[str, str] = {}
+        self._codings: list[str] = []
 
     async def request(self, method: str, headers: dict[str, str], content: bytes = b"") -> None:
         """Send a request, and read the head of its response."""
@@ -60,17 +65,22 @@ class Connection:
             pass
         self.status = event.status_code
         self.headers = {name.decode(): value.decode("latin-1") for name, value in event.headers}
+        codings = b",".join(value for name, value in event.headers if name == b"content-encoding").lower()
+        self._codings = [it.decode() for it in map(bytes.strip, codings.split(b",")) if it in (b"gzip", b"deflate")]
 
     async def read(self, bytes_max: int) -> bytes:
         """Return the body of the response. Of a longer one, return only somewhat more than `bytes_max`."""
-        is_compressed = self.headers.get("content-encoding", "").lower() in ("gzip", "deflate")
-        body, inflater = bytearray(), zlib.decompressobj(zlib.MAX_WBITS | 32) if is_compressed else None
-        while len(body) <= bytes_max and isinstance(event := await self._next_event(), h11.Data):
-            if inflater is None:
-                body += event.data
-            elif not inflater.eof:
-                body += inflater.decompress(event.data, bytes_max + 1)
-        return bytes(body)
+        if len(self._codings) > CODINGS_MAX:
+            raise h11.RemoteProtocolError(f"expected at most {CODINGS_MAX} content codings, got {len(self._codings)}")
+        limit = 2 * bytes_max if self._codings else bytes_max  # compression can enlarge a body
+        received = bytearray()
+        while len(received) <= limit and isinstance(event := await self._next_event(), h11.Data):
+            received += event.data
+        body = bytes(received)
+        for coding in reversed(self._codings):
+            if len(body) <= limit:
+                body = _inflate(body, coding, limit + 1)
+        return body
 
     async def _next_event(self) -> object:
         while (event := self._http.next_event()) is h11.NEED_DATA:
@@ -101,3 +111,23 @@ class Connection:
     async def aclose(self) -> None:
         """Close the connection, without waiting for the server."""
         await anyio.aclose_forcefully(self._stream)
+
+
+def _without_dot_segments(path: str) -> str:
+    segments: list[str] = []
+    for segment in path.split("/")[1:]:
+        if segment == "..":
+            del segments[-1:]
+        elif segment != ".":
+            segments.append(segment)
+    return "/" + "/".join(segments)
+
+
+def _inflate(body: bytes, coding: str, bytes_max: int) -> bytes:
+    try:
+        return zlib.decompressobj(zlib.MAX_WBITS | 32).decompress(body, bytes_max)
+    except zlib.error as error:
+        if coding == "deflate":  # some servers omit the zlib header
+            with suppress(zlib.error):
+                return zlib.decompressobj(-zlib.MAX_WBITS).decompress(body, bytes_max)
+        raise h11.RemoteProtocolError(f"expected a body in {coding}, as Content-Encoding says: {error}") from error

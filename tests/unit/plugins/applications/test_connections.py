@@ -142,3 +142,16 @@ async def test_a_connection_that_the_application_closed_while_idle_is_not_used()
         app.stream.extra(anyio.abc.SocketAttribute.raw_socket).shutdown(socket.SHUT_WR)
         assert await app.post() == ("", True)
         assert app.connections == 2
+
+
+async def test_a_grpc_check_says_that_the_server_closed_the_connection():
+    async def hang_up(stream):
+        async with stream:
+            await stream.receive()
+
+    async with await anyio.create_tcp_listener(local_host=HOST) as listener, anyio.create_task_group() as tasks:
+        tasks.start_soon(listener.serve, hang_up)
+        port = listener.extra(anyio.abc.SocketAttribute.local_port)
+        error = await caller.ApplicationCaller(()).check(f"grpc://{HOST}:{port}")
+        tasks.cancel_scope.cancel()
+    assert "the server closed the connection" in error

@@ -4,6 +4,7 @@ import gzip
 import socket
 import subprocess
 import sys
+import zlib
 from contextlib import asynccontextmanager
 
 import anyio
@@ -261,3 +262,39 @@ async def test_credentials_queries_interim_responses_and_compression_work():
 def test_the_first_request_imports_no_large_library():
     code = "import sys, mpreg_applications.caller; assert not {'httpcore2', 'h2', 'trio'} & {*sys.modules}"
     subprocess.run([sys.executable, "-c", code], check=True)
+
+
+@pytest.mark.parametrize(
+    ("path", "target"),
+    [("/../a/./b", "/a/b"), ("/../..", "/"), ("//{a}`/?{b}/..", "/orders//%7Ba%7D%60/?{b}/.."), ("?#a", "/orders?")],
+)
+async def test_the_path_of_an_endpoint_is_normalized_and_its_query_is_not(path, target):
+    async with server() as (url, received):
+        await post(url + path)
+    assert received[0].split()[1].decode() == target
+
+
+async def post_for_encoded(codings, body):
+    head = b"".join(b"Content-Encoding: %s\r\n" % it for it in codings)
+    async with server(raw=b"HTTP/1.0 200 OK\r\n%s\r\n%s" % (head, body)) as (url, _):
+        return await post(url)
+
+
+@pytest.mark.parametrize(
+    ("codings", "body"),
+    [
+        ([b"deflate"], zlib.compress(b"[1]")),
+        ([b"deflate"], zlib.compress(b"[1]", wbits=-zlib.MAX_WBITS)),
+        ([b"deflate, GZIP"], gzip.compress(zlib.compress(b"[1]", wbits=-zlib.MAX_WBITS))),
+        ([b"gzip", b"identity"], gzip.compress(b"[1]")),
+    ],
+    ids=["deflate", "raw deflate", "two codings", "two headers"],
+)
+async def test_every_content_coding_is_undone(codings, body):
+    assert await post_for_encoded(codings, body) == ("", b"[1]", "")
+
+
+async def test_a_compressed_response_that_is_corrupt_or_too_large_is_an_error():
+    assert "expected a body in gzip" in (await post_for_encoded([b"gzip"], b"[1]"))[2]
+    large = gzip.compress(gzip.compress(bytes(4 * REQUEST_BYTES_MAX), compresslevel=0))
+    assert "expected a response of at most" in (await post_for_encoded([b"gzip, gzip"], large))[2]
