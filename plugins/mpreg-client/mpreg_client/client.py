@@ -360,8 +360,7 @@ class Client(Federation):
             upstream.release()
         now_ns, code, delivered = (
             time.monotonic_ns(),
-        status = failure.status if isinstance(failure, HandlerError) else 0
-            effective_code(failure.code, status),
+            effective_code(failure.code, failure.status if isinstance(failure, HandlerError) else 0),
             not failure.definite,
         )
         flow.on_error(upstream, now_ns, code, delivered=delivered)
