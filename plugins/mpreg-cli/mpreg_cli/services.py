@@ -179,9 +179,12 @@ def draw_instances(answer: Answer) -> "RenderableType":
 
 
 def state_of(instance: Answer) -> str:
-    """The status of an instance or of a candidate of `discover`, or `ejected` if only its circuit breaker is open."""
-    is_ejected = instance["status"] == "healthy" and instance.get("breaker") in ("open", "half_open")
-    return "ejected" if is_ejected else str(instance["status"])
+    """The status of an instance or of a candidate of `discover`. A healthy one is judged by its requests, too."""
+    if instance["status"] != "healthy":
+        return str(instance["status"])
+    if instance.get("breaker") in ("open", "half_open"):
+        return "ejected"
+    return "degraded" if instance.get("is_failing") else "healthy"
 
 
 def endpoints(instance: Answer) -> str | None:

@@ -114,3 +114,10 @@ def test_a_watch_outlives_its_service():
 
     answers, read = [{"instances": [1]}], services.Reader("pay", {})
     assert [read(Node())["instances"] for _ in range(2)] == [[1], []]
+
+
+def test_an_instance_that_fails_all_its_requests_is_not_shown_as_healthy():
+    failing = {"status": "healthy", "is_failing": True}
+    assert services.state_of(failing) == "degraded"
+    assert services.state_of(failing | {"breaker": "open"}) == "ejected"
+    assert services.state_of(failing | {"status": "unhealthy"}) == "unhealthy"
