@@ -2,7 +2,7 @@
 
 The offset of the hub's clock lies between two bounds (Cristian's algorithm). A timestamp was taken before it arrived,
 and after the ping that it answers was sent. The tightest bounds are kept, and they widen with the possible drift. Each
-conversion uses the bound that makes the deadline later, so no request expires early.
+conversion uses the bound that makes the deadline later, so no request expires early while both clocks run.
 """
 
 from math import inf

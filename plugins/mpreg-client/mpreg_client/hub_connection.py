@@ -42,7 +42,7 @@ from mpreg_client.wire.frames import (
     Subscribe,
     Took,
 )
-from mpreg_client.wire.outcomes import HUB_LOST, error_at, error_of
+from mpreg_client.wire.outcomes import HUB_LOST, TIME_SPENT, error_at, error_of
 from mpreg_client.write_order import HubClock
 from mpreg_core.api.messages import Message
 from mpreg_core.api.state import Scope
@@ -217,6 +217,8 @@ class HubConnection:
                     self._retry_at_next_hub(message.number)
                 else:
                     self.pending.answer(message)
+                    if message.code == TIME_SPENT.code and not message.delivered:
+                        link.ping()  # this machine may have been suspended, which changes the clock offset
             elif isinstance(message, Call):
                 self._serving.take(message, calls, link)
             elif isinstance(message, Done):

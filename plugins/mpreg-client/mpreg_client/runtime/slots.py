@@ -9,7 +9,7 @@ from math import inf
 
 import anyio
 
-from mpreg_core.limits import CLIENT_CALLS_MAX
+from mpreg_core.limits import CLIENT_CALLS_MAX, REQUESTS_PENDING_MAX
 
 
 class Slots:
@@ -18,7 +18,7 @@ class Slots:
     def __init__(self) -> None:
         self.limit: float = inf
         self._wait_share = 0.0  # of the time that a call has left
-        self._taken = 0
+        self._taken, self._waiting_max = 0, CLIENT_CALLS_MAX
         self._waiting: dict[anyio.Event, None] = {}
 
     def resize(self, concurrency: int, *, is_adaptive: bool = False, default: float = inf) -> None:
@@ -33,7 +33,7 @@ class Slots:
 
     def drain(self) -> None:
         """Let calls wait until their deadline: the service is withdrawn, and they have no other instance."""
-        self._wait_share = 1.0
+        self._wait_share, self._waiting_max = 1.0, REQUESTS_PENDING_MAX
 
     def try_acquire(self) -> bool:
         """Take a slot if one is free."""
@@ -44,7 +44,7 @@ class Slots:
 
     async def wait(self, left_s: float) -> bool:
         """Wait for a slot after `try_acquire` has failed. Return True if it is taken."""
-        if not self._wait_share or len(self._waiting) >= CLIENT_CALLS_MAX:
+        if not self._wait_share or len(self._waiting) >= self._waiting_max:
             return False
         granted = anyio.Event()
         self._waiting[granted] = None

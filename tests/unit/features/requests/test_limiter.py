@@ -66,6 +66,14 @@ def test_a_burst_that_finishes_in_time_is_refused_nothing(limit, rate):
     assert model.most <= limit.get("concurrency", UNLIMITED)
 
 
+def test_a_cheap_burst_is_not_judged_by_a_costly_one():
+    model = Model(lambda rng, now: 1 if now < 5 else 0.005, 1, 1, is_adaptive=False)
+    model.offer(1000, 0, 0.0045, 10)
+    model.offer(100_000, 5.1, 5.101, 5)
+    model.run()
+    assert share(model.calls, "ok") == 1
+
+
 WITHOUT_QUEUE = {
     "slow": COSTS["equal"](4),
     "bimodal": COSTS["bimodal"](0.5),

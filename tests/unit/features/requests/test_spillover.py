@@ -115,3 +115,19 @@ def test_the_surplus_probes_an_ejected_instance_abroad(pay):
     pay.stream("l-us-1", 5, rate=70, timeout_s=2)
     pay.stream("l-us-1", 4, rate=70, timeout_s=2)
     assert pay.outcomes == {"ok": 280}
+
+
+@pytest.mark.parametrize("hub", ["l-us-1", "l-eu-1"])
+def test_waiting_requests_move_to_an_instance_that_has_room_later(pay, hub):
+    pay.takes(*place(pay, "l-us-1"), 4)
+    replies = pay.start("l-us-1", 0.1, rate=600, timeout_s=5)
+    pay.world.run(0.3)
+    place(pay, hub)
+    pay.world.run(5)
+    assert (Counter(it.code for it in replies), len(pay.calls)) == ({"": 60}, 60)
+
+
+def test_waiting_requests_leave_an_instance_that_is_ejected(pay):
+    broken, _ = place(pay, "l-us-1", "l-us-1")
+    pay.codes[broken] = "handler_failed"
+    assert pay.stream("l-us-1", 0.1, rate=1600, timeout_s=5)[broken] < 0.2

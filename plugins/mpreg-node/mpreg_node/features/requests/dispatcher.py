@@ -13,7 +13,7 @@ from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_MS
 from mpreg_node.features.requests.admission import AdmissionControl
 from mpreg_node.features.requests.attempt import HERE, Attempt, ConnectedClient
-from mpreg_node.features.requests.breakers import Backend
+from mpreg_node.features.requests.breakers import Backend, Caller
 from mpreg_node.features.requests.frames import CancelFrame, FlowKey, ReplyFrame, RequestFrame, Waypoint
 from mpreg_node.features.requests.limiter import Shed, Verdict, Waiter
 from mpreg_node.features.requests.locator import Candidate, Locator
@@ -121,15 +121,26 @@ class Dispatcher:
         if pending.attempts:  # a hedged request would only add to the load
             return "busy"
         caller, resume = (pending.path[0], pending.envelope.client), partial(self._resume, pending, candidate)
-        waiter = Waiter(limiter, caller, pending.started_ns, pending.deadline_ns, has_choice, resume)
+        elsewhere = partial(self._has_room_elsewhere, pending, backend, caller)
+        waiter = Waiter(limiter, caller, pending.started_ns, pending.deadline_ns, has_choice, resume, elsewhere)
         if not (shed := limiter.enqueue(waiter)):
             pending.waiter = waiter
         return shed
+
+    def _has_room_elsewhere(self, pending: PendingRequest, backend: Backend, caller: Caller) -> bool:
+        """Return True if a request that has settled for a long wait at a backend may now do better at another."""
+        if pending.is_retry or pending.waiter is None or (pending.waiter.may_spill and not backend.is_ejected):
+            return False
+        others = (it for it in self._locator.candidates(pending.flow, caller) if it.key not in pending.path)
+        healthy = (it.backend for it in others if it.backend is not None and not it.is_last_resort)
+        return any(it is not backend and (backend.is_ejected or it.limiter.has_room) for it in healthy)
 
     def _resume(self, pending: PendingRequest, candidate: Candidate, verdict: Verdict) -> None:
         pending.waiter = None
         if verdict == "busy" or verdict == "full":
             self._shed(pending, candidate, verdict)
+        if verdict == "gone" and not pending.is_retry:
+            pending.tried, pending.spillover, pending.has_spilled = (), None, False
         if verdict == "expired":
             pending.deadline_ns = self._state.now_ns
             self._shed(pending, candidate, "full")

@@ -2,9 +2,13 @@
 
 from collections import OrderedDict
 from collections.abc import Hashable
+from itertools import islice
 from typing import Generic, TypeVar
 
 Item = TypeVar("Item", bound=Hashable)
+
+SCANNED_MAX = 64
+"""With more callers, `position` is an upper bound, and `last` looks at only so many."""
 
 
 class FairQueue(Generic[Item]):
@@ -24,7 +28,9 @@ class FairQueue(Generic[Item]):
     def position(self, caller: Hashable) -> int:
         """Return the turn that a new item of the caller would have. The next turn is 1."""
         rounds = self.count(caller) + 1
-        return 1 + (len(self._queues) if rounds == 1 else sum(min(len(it), rounds) for it in self._queues.values()))
+        if len(self._queues) > SCANNED_MAX:
+            return 1 + min(self._length, rounds * len(self._queues))
+        return 1 + sum(min(len(it), rounds) for it in self._queues.values())
 
     def oldest(self, caller: Hashable) -> Item:
         """Return the first item of a caller that has one."""
@@ -32,7 +38,7 @@ class FairQueue(Generic[Item]):
 
     def last(self) -> Item:
         """Return an item of the last round. The queue must not be empty."""
-        longest = max(self._queues.values(), key=len)
+        longest = max(islice(reversed(self._queues.values()), SCANNED_MAX), key=len)
         return next(reversed(longest))
 
     def add(self, caller: Hashable, item: Item) -> None:

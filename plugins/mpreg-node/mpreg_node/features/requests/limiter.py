@@ -28,7 +28,7 @@ Shed: TypeAlias = Literal["", "busy", "full"]
 """Why a backend does not take a request, or empty. One that is `busy` would, if nobody else does."""
 
 Verdict: TypeAlias = Literal["start", "busy", "full", "expired", "gone"]
-"""The end of a wait. `expired`: too little time is left for any backend. `gone`: the instance has left."""
+"""The end of a wait. `expired`: too little time is left for any backend. `gone`: the request must search anew."""
 
 SHORT_NS, SPILL_NS = 100 * NS_PER_MS, NS_PER_S
 """A wait is short up to `SHORT_NS`, or one request for each slot. No request with another choice waits `SPILL_NS`."""
@@ -47,6 +47,9 @@ SAMPLES_MIN, SAMPLES_MAX = 4, 64
 
 FAST_SHARE, SAMPLE_SHARE = 0.02, 0.002
 """While requests take less than `FAST_SHARE` of their budget, samples are `SAMPLE_SHARE` of it apart."""
+
+MOVED_MAX = 256
+"""Waiters that may leave for another backend in each `SHORT_NS`."""
 
 LATE_TIMES = 4
 SHED_CALLERS_MAX = 1_024
@@ -81,6 +84,7 @@ class Waiter(Struct, eq=False):
     deadline_ns: int
     may_spill: bool
     resume: Callable[[Verdict], None]
+    has_room_elsewhere: Callable[[], bool] = bool
     queued_ns: int = 0
 
 
@@ -112,7 +116,7 @@ class Limiter:
         """`on_end` need not be called before this time."""
         self._adaptive: AdaptiveLimit | None = None
         self._gap_ns, self._samples = 0.0, 0  # the mean time between two free slots, since the queue formed
-        self._waited_ns = 0
+        self._waited_ns = self._rebalance_ns = 0
         self._shed_callers: dict[Hashable, int] = {}  # with the time of the last refusal, the oldest first
         self._shed_from_ns = self._shed_ns = 0
         self._capacity, self._refused_ns = UNLIMITED, 0
@@ -201,6 +205,8 @@ class Limiter:
         for waiter in [self.queue.pop() for _ in range(len(self.queue))]:
             if has_others and waiter.may_spill:
                 self.queue.add(waiter.caller, waiter)
+            elif waiter.deadline_ns <= self.state.now_ns:
+                self.expire(waiter)
             else:
                 self._timers.cancel(waiter)
                 waiter.resume("start")
@@ -236,6 +242,8 @@ class Limiter:
                     took_ns = min(budget_ns, round(LATE_TIMES * max(took_ns, self._service_ns)))
                 self._samples = min(SAMPLES_MAX, self._samples + 1)
                 self._gap_ns += (took_ns / max(in_flight, self.limit) - self._gap_ns) / self._samples
+        if not (self._load.active or self.queue or self._shed_callers):
+            self._samples = 0  # the next burst may be of another kind
         self._update()
         if self.queue:
             self._timers.set(self, now_ns)
@@ -249,6 +257,8 @@ class Limiter:
         if self.queue:
             self._note_wait()
         self._review()
+        if now_ns >= self._rebalance_ns and not (load.is_gone or self._is_standing):
+            self._rebalance()
         while self.queue and (load.active < self.limit or load.is_gone):
             waiter = self.queue.pop()
             self._timers.cancel(waiter)
@@ -265,6 +275,18 @@ class Limiter:
         if self.queue:
             self._timers.set(self, now_ns + SHORT_NS)
         self._update()
+
+    def _rebalance(self) -> None:
+        """Let the last waiters search again, while other backends have room by now."""
+        self._rebalance_ns = self.state.now_ns + SHORT_NS
+        for _ in range(min(len(self.queue), MOVED_MAX)):
+            last, length = self.queue.last(), len(self.queue)
+            if self.state.now_ns - last.queued_ns < SHORT_NS or not last.has_room_elsewhere():
+                return
+            self.cancel(last)
+            last.resume("gone")
+            if not 0 < len(self.queue) < length:
+                return
 
     def _objection(self, waiter: Waiter) -> Shed:
         caller, position = waiter.caller, self.queue.position(waiter.caller)
