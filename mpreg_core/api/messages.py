@@ -41,7 +41,7 @@ Payload: TypeAlias = Value | bytes
 """A payload as a program sends it. Objects are sent as JSON."""
 
 
-class Request(Struct, frozen=True):
+class Request(Struct, frozen=True, dict=True):
     """The argument of a handler.
 
     - `caller`: the node at which the request originated. `path` are the nodes from there to this one.
@@ -61,7 +61,8 @@ class Request(Struct, frozen=True):
     @property
     def left_s(self) -> float:
         """Seconds until the caller stops waiting, or 0 after that. A streamed body has no deadline: it is infinite."""
-        return inf
+        time_left = vars(self).get("time_left")  # no field: it would count in equality and encodings
+        return inf if time_left is None else float(time_left())
 
 
 class Reply(Struct, frozen=True):

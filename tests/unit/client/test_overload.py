@@ -12,7 +12,7 @@ import pytest
 from anyio import to_thread
 from real_nodes import port_of, until
 
-from mpreg_client import Client, sync
+from mpreg_client import Client, Request, sync
 from mpreg_client.runtime.calls import HandlerPool
 from mpreg_client.runtime.handler_call import Served, outcome_of
 from mpreg_client.runtime.slots import Slots
@@ -307,3 +307,11 @@ async def test_only_one_of_three_layers_retries(node, how):
         for number in range(3):
             await tries(hub, "a", number, idempotent=True)
             assert 1 <= runs.count(number) <= 2
+
+
+async def test_the_deadline_is_no_field_of_a_request():
+    async def handle(request):
+        return [request == Request("1", "pay", 1, "a", ("a",)), request.left_s]
+
+    _, reply, *_ = await outcome_of(handle, "1", "pay", RequestEnvelope(b"1", 0), ("a",), 0.0)
+    assert reply == b"[true,0.0]"

@@ -134,7 +134,11 @@ function before(text) {
   return points.length ? String.fromCodePoint(...points.slice(0, -1), Math.max(points.at(-1) - 1, 0), 0x10ffff) : "";
 }
 
-const stateOf = ({ status, breaker }) => (status === "healthy" && ["open", "half_open"].includes(breaker) ? "ejected" : status);
+function stateOf({ status, breaker, is_failing }) {
+  if (status !== "healthy") return status;
+  if (["open", "half_open"].includes(breaker)) return "ejected";
+  return is_failing ? "degraded" : status;
+}
 
 /** The catalog has the instances that are not available last, where a long list would hide them. */
 const worstFirst = (instances, most) =>

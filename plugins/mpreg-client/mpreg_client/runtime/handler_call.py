@@ -28,17 +28,6 @@ from mpreg_core.sockets import running_asyncio_loop
 logger = logging.getLogger("mpreg.handlers")
 
 
-class TimedRequest(Request, frozen=True):
-    """A request with a deadline, by `time.monotonic`."""
-
-    deadline_s: float = inf
-
-    @property
-    def left_s(self) -> float:
-        """Seconds until the caller stops waiting, or 0 after that."""
-        return max(0.0, self.deadline_s - time.monotonic())
-
-
 class Served:
     """A handler, and the context in which it was given.
 
@@ -79,9 +68,9 @@ async def outcome_of(
     running_call.set(running := RunningCall(deadline_s, current_task()))
     try:
         payload = decode_payload(envelope.payload)
-        given = await handler(
-            TimedRequest(call, service, payload, path[0], path, envelope.client, envelope.trace, deadline_s)
-        )
+        request = Request(call, service, payload, path[0], path, envelope.client, envelope.trace)
+        vars(request)["time_left"] = lambda: max(0.0, deadline_s - time.monotonic())
+        given = await handler(request)
     except ExpiredError:
         return EXPIRED
     except RefusedPayloadError as error:

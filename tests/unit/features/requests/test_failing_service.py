@@ -1,8 +1,11 @@
 """The catalog lists a service that fails all its requests as degraded. Its instances stay available."""
 
 import pytest
+from played import ME
+from played_requests import RequestHub, attempts_in
 from services import Services
 
+from mpreg_client.wire.frames import ClientRequest
 from mpreg_node.api.catalog import CatalogCall, _service
 from mpreg_node.api.discovery import instances_here
 
@@ -43,3 +46,12 @@ def test_rejections_and_the_bad_payloads_of_one_caller_leave_it_healthy(pay):
     pay.codes = dict.fromkeys(pay.at, "not_found")
     pay.stream("r-us", 4)
     assert listed(pay).status == "healthy"
+
+
+def test_an_idle_instance_that_declines_everything_is_failing(federation):
+    hub, seen = RequestHub(federation), []
+    for number, code in enumerate(["overloaded"] * 3 + [""], 1):
+        ((to, call),) = attempts_in(hub.says(ME, ClientRequest(number, "mine", b"1", 1000)))
+        hub.ends(to, call, code, delivered=not code)
+        seen += [it.is_failing for it in instances_here(hub.core, "mine")]
+    assert seen == [False, False, True, False]

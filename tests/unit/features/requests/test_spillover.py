@@ -87,7 +87,7 @@ def test_waiting_requests_leave_an_instance_that_is_gone(pay):
     (first,) = place(pay, "l-us-1")
     replies = pay.start("l-us-1", 0.1, rate=800, timeout_s=5)
     pay.world.run(0.2)
-    (second,) = place(pay, "l-us-2")
+    (second,) = place(pay, "l-us-2", status="degraded")
     pay.world.command("l-us-1", lambda core: core.registrations.deregister(first))
     since_ns = pay.world.now_ns + 1
     pay.world.run(4)

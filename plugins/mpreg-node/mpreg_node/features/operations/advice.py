@@ -35,7 +35,7 @@ ADVICE: dict[str, tuple[str, str]] = {
         "another machine does not take over an application that has a loopback address.",
     ),
     "no_healthy_instance": (
-        "Requests to the service fail.",
+        "Requests to the service fail, unless its policy is to fail open.",
         "Fix or start an instance: `mpreg services` shows each with its health check. If one is permanently gone, "
         "`mpreg clusters deregister ID` clears this finding. If the node that lost it has failed, restart that node.",
     ),

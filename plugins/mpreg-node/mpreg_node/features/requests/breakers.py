@@ -358,6 +358,7 @@ class CircuitBreakers:
             backend.latency_ns = mean_ns - (mean_ns - took_ns) * LATENCY_SMOOTHING
             backend.refusals, backend.progress_ns = 0, now_ns
             if not (peers_ns or health.failing or health.waiting or health.rejecting) and backend.state == "closed":
+                backend.failures = None
                 return
         elif result == "rejected":
             backend.refusals, backend.progress_ns = 0, now_ns

@@ -419,6 +419,8 @@ class Requests(Feature):
             pending.spill(error, *keys, is_healthy=backend is None or not backend.is_ejected)
         if backend is not None and pending.spillover is not None:
             backend.limiter.on_refusal(is_decline=bool(error.shed) and attempt.to == HERE)
+            if error.shed and attempt.to == HERE and not backend.active:
+                backend.on_failure(self._state.now_ns, f"it refuses although it is idle: {error.message}")
 
     # timers
 
