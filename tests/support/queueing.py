@@ -20,6 +20,7 @@ class Call:
     took: float = 0.0
     sent_ns: int = 0
     in_flight: int = 0
+    repeats_until: float = 0.0
 
 
 class Model:
@@ -46,6 +47,11 @@ class Model:
             start += self.rng.expovariate(rate) if is_random else 1 / rate
         self.calls += calls
         return calls
+
+    def work(self, start, end, timeout, caller="a"):
+        """Schedule a worker, which sends its next request when the last one has ended."""
+        if start < end:
+            self.offer(1, start, start + 0.5, timeout, caller)[0].repeats_until = end
 
     def run(self):
         timers = self.limiters.timers
@@ -98,6 +104,7 @@ class Model:
         if not call.code:
             call.code, call.took = code, seconds(self.now_ns) - call.at
             self.active -= 1
+            self.work(seconds(self.now_ns) + 0.001, call.repeats_until, call.timeout, call.caller)
             if self.now_ns >= self.limiter.sample_ns:
                 budget_ms = round(1000 * call.timeout)
                 self.limiter.on_end(call.sent_ns, budget_ms, call.in_flight, is_sample=True, is_late=code != "ok")

@@ -3,6 +3,7 @@
 import pytest
 from queueing import COSTS, Model, share
 
+from mpreg_core.units import ns
 from mpreg_node.features.requests.adaptive_limit import UNLIMITED
 from mpreg_node.features.requests.fair_queue import FairQueue
 
@@ -64,6 +65,62 @@ def test_a_burst_that_finishes_in_time_is_refused_nothing(limit, rate):
     model.run()
     assert share(model.calls, "ok") == 1
     assert model.most <= limit.get("concurrency", UNLIMITED)
+
+
+@each_limit
+def test_workers_whose_requests_all_fit_are_refused_nothing(limit):
+    model = pool(**limit)
+    for caller in "a" * 120 + "b" * 15 + "c" * 15:
+        model.work(0, 30, 5, caller)
+    model.run()
+    assert share(model.calls, "ok") == 1
+
+
+def test_workers_that_start_one_by_one_do_not_stay_limited():
+    model, limits = pool(), []
+    for number in range(60):
+        model.work(number / 60, 10, 5)
+    for at in (1, 8):
+        model.at(ns(at), lambda: limits.append(model.limiter.limit))
+    model.run()
+    assert limits[0] < 20 < limits[1] == UNLIMITED
+
+
+def test_long_polls_that_time_out_do_not_block_other_requests():
+    model = Model(lambda rng, now: 0 if now % 0.25 == 0 else 60)
+    for _ in range(50):
+        model.work(0.1, 20, 2, "poller")
+    others = model.offer(4, 0, 20, 1)
+    model.run()
+    assert share(others, "ok") == 1
+
+
+def test_a_limit_under_which_nothing_ends_is_doubled():
+    model, limits = Model(lambda rng, now: 0.1 if now < 3 else 20, 4), []
+    model.offer(120, 0, 6, 30)
+    for at in (3.5, 5.9):
+        model.at(ns(at), lambda: limits.append(model.limiter.limit))
+    model.run()
+    assert 2 * limits[0] <= limits[1] < UNLIMITED
+
+
+def test_a_known_capacity_grows_and_is_forgotten():
+    model, seen = pool(), []
+    model.active = 2
+    model.limiter.on_refusal()
+    for at, model.active in ((0, 1), (0, 2), (0.1, 2), (0.1, 3), (1.9, 100), (2, 100)):
+        model.now_ns = ns(at)
+        seen.append(model.limiter.would_refuse)
+    assert seen == [False, True, False, True, True, False]
+
+
+@each_limit
+def test_requests_with_short_deadlines_do_not_evict_a_burst_that_fits(limit):
+    model = pool(**limit)
+    burst = model.offer(200, 0, 3, 30)
+    model.offer(10, 3, 6, 1)
+    model.run()
+    assert share(burst, "ok") == 1
 
 
 def test_a_cheap_burst_is_not_judged_by_a_costly_one():

@@ -51,16 +51,20 @@ HUNG_NS = Backoff(NS_PER_S, 600 * NS_PER_S)
 """For this long after the lowest limit has not ended the time-outs, they cause no other."""
 
 UNUSED_NS = 2 * NS_PER_S
-"""A limit that is not reached for this long is lifted."""
+"""A limit that is not needed for this long is lifted."""
 
 
 class Sample(Struct, frozen=True, gc=False):
-    """A request that began as one of `in_flight`, and ended `at_ns`. It `is_late` if it missed its deadline."""
+    """A request that began as one of `in_flight`, and ended `at_ns`. It `is_late` if it missed its deadline.
+
+    It left a `backlog` of requests, running or waiting.
+    """
 
     at_ns: int
     took_ns: int
     in_flight: int
     is_late: bool
+    backlog: int
 
 
 class OperatingPoint(NamedTuple):
@@ -76,7 +80,10 @@ class OperatingPoint(NamedTuple):
 
 
 class QueueDetector:
-    """Detects a queue: one request after the other takes longer than requests did at half its concurrency."""
+    """Detects a queue: one request after the other takes longer than requests did at half its concurrency.
+
+    The backlog must have grown since. That of a single burst, or of workers that wait for their replies, limits itself.
+    """
 
     def __init__(self) -> None:
         self._levels: dict[int, deque[Sample]] = {}  # two for each doubling of the concurrency
@@ -86,7 +93,7 @@ class QueueDetector:
     @property
     def baseline_ns(self) -> float:
         """The latency at the lowest concurrency."""
-        return self._mean_ns(sorted(self._levels), 3)
+        return _mean_ns(self._first(sorted(self._levels), 3))
 
     def add(self, sample: Sample, *, is_urgent: bool) -> OperatingPoint | None:
         """Return the point of the requests that show a queue. Their latency must still rise, unless it `is_urgent`."""
@@ -95,34 +102,42 @@ class QueueDetector:
         if samples is None or sample.at_ns - sample.took_ns - samples[-1].at_ns > STALE_NS:
             samples = self._levels[level] = deque(maxlen=RUN_MAX)
         samples.append(sample)
-        ratio = sample.took_ns / (self._mean_ns(range(level - 2, 0, -1), needed - 2) or sample.took_ns)
-        if ratio <= LONGER:
+        lower = self._first(range(level - 2, 0, -1), needed - 2)
+        if not lower or sample.took_ns <= LONGER * _mean_ns(lower):
             self._run.clear()
             return None
         if not self._run:
             self._first_ns = sample.took_ns
         self._run.append(sample)
-        is_rising = sample.took_ns > LONGER * self._first_ns or (is_urgent and sample.took_ns < 2 * self.baseline_ns)
-        return OperatingPoint.of(self._run) if is_rising and len(self._run) >= needed else None
+        is_rising = sample.took_ns > LONGER * self._first_ns or (
+            is_urgent and sample.took_ns < 2 * LONGER * self.baseline_ns
+        )
+        is_growing = sample.backlog > LONGER * max(it.backlog for it in lower)
+        return OperatingPoint.of(self._run) if is_rising and is_growing and len(self._run) >= needed else None
 
-    def _mean_ns(self, levels: Iterable[int], count: int) -> float:
-        """Return the mean latency of the first levels that have `count` samples together, or 0 without any."""
-        latencies: list[int] = []
+    def _first(self, levels: Iterable[int], count: int) -> list[Sample]:
+        """Return the samples of the first levels that have `count` together."""
+        samples: list[Sample] = []
         for level in levels:
-            latencies += [it.took_ns for it in self._levels.get(level, ())]
-            if len(latencies) >= count:
+            samples += self._levels.get(level, ())
+            if len(samples) >= count:
                 break
-        return sum(latencies) / max(1, len(latencies))
+        return samples
+
+
+def _mean_ns(samples: Collection[Sample]) -> float:
+    return sum(it.took_ns for it in samples) / len(samples)
 
 
 class AdaptiveLimit:
-    """The `limit` of one instance, or `UNLIMITED`. Its user sets `reached_ns` whenever a request has to wait."""
+    """The `limit` of one instance, or `UNLIMITED`. Its user sets `needed_ns` while the limit is needed."""
 
     def __init__(self) -> None:
         self.limit = UNLIMITED
-        self.reached_ns = 0
+        self.needed_ns = 0
         self._detector = QueueDetector()
         self._late = self._late_ns = 0  # time-outs in a row, and the time of the first
+        self._replied_ns = self._timeout_ns = 0
         self._hangs = self._hung_ns = 0
         self._in_time = 0  # the concurrency of the last request that met its deadline
         self._baseline_ns = self._budget_ns = 0.0
@@ -134,6 +149,10 @@ class AdaptiveLimit:
     def on_sample(self, sample: Sample, budget_ns: int, active: int) -> None:
         """Count a request that had `budget_ns` for all its waits, and leaves `active` others behind."""
         self._progress_ns = sample.at_ns
+        if sample.is_late:
+            self._timeout_ns = sample.at_ns
+        else:
+            self._replied_ns = sample.at_ns
         if sample.took_ns < (budget_ns / 2 if sample.is_late else NEGLIGIBLE_NS):  # or it lost its time elsewhere
             return
         self._budget_ns += (budget_ns - self._budget_ns) / (ROUND_MIN if self._budget_ns else 1)
@@ -149,13 +168,18 @@ class AdaptiveLimit:
                 self._adjust(sample.at_ns)
 
     def review(self, now_ns: int, active: int) -> None:
-        """Lift a limit that is unused. Double one under which nothing ends: handlers may wait for queued requests."""
+        """Lift a limit that is not needed.
+
+        If nothing ends, handlers may wait for queued requests. The limit is then lifted, or doubled while more arrive.
+        """
         if self.limit == UNLIMITED:
             return
-        if now_ns - self.reached_ns > UNUSED_NS + self._target_ns:
+        if now_ns - self.needed_ns > UNUSED_NS + self._target_ns:
             self._set(now_ns, UNLIMITED)
-        elif active < self.limit:
+        elif active < self.limit or self._timeout_ns > self._replied_ns:
             self._progress_ns = now_ns
+        elif now_ns - max(self._progress_ns, self.needed_ns) > self._target_ns:
+            self._set(now_ns, UNLIMITED)
         elif now_ns - self._progress_ns > 4 * self._target_ns:
             self._set(now_ns, STEP_MAX * self.limit)
 
@@ -181,14 +205,15 @@ class AdaptiveLimit:
             return
         if active > limit:
             self._detector, self._late, self._in_time = QueueDetector(), 0, 0
-            self.reached_ns, self._peak, self._evidence = sample.at_ns, point, point
+            self.needed_ns, self._peak, self._evidence = sample.at_ns, point, point
             self._set(sample.at_ns, limit)
 
     def _has_collapsed(self, sample: Sample) -> bool:
         """Return True if all requests time out. If few ever succeeded at once, that must outlast a time-out."""
         if self._late < RUN_MAX or sample.in_flight < ROUND_MIN or sample.at_ns < self._hung_ns:
             return False
-        return self._in_time >= 2 * LIMIT_MIN or sample.at_ns - sample.took_ns > self._late_ns
+        sent_ns = sample.at_ns - sample.took_ns
+        return sent_ns > self._replied_ns and (self._in_time >= 2 * LIMIT_MIN or sent_ns > self._late_ns)
 
     def _refutes(self, sample: Sample) -> bool:
         """Return True if a request among many more took no longer than those that seemed to have queued."""
@@ -215,7 +240,7 @@ class AdaptiveLimit:
         if 2 * sum(it.is_late for it in self._round) > len(self._round):
             self._on_timeouts(now_ns)
         elif fitting >= min(limit, point.concurrency):
-            is_used, self._peak = self.reached_ns >= self._round_ns and point.concurrency <= limit, None
+            is_used, self._peak = point.concurrency <= limit <= self._round[-1].backlog + 1, None
             self._set(now_ns, min(STEP_MAX * limit, max(STEP_MIN * limit, fitting)) if is_used else limit)
         elif self._is_useless(point):
             self._doubt_ns = now_ns + DOUBT_NS

@@ -8,7 +8,7 @@ from typing import Generic, TypeVar
 Item = TypeVar("Item", bound=Hashable)
 
 SCANNED_MAX = 64
-"""With more callers, `position` is an upper bound, and `last` looks at only so many."""
+"""With more callers, `position` is an upper bound, and `heads` and `last` look at only so many."""
 
 
 class FairQueue(Generic[Item]):
@@ -35,6 +35,10 @@ class FairQueue(Generic[Item]):
     def oldest(self, caller: Hashable) -> Item:
         """Return the first item of a caller that has one."""
         return next(iter(self._queues[caller]))
+
+    def heads(self) -> list[Item]:
+        """Return the first item of each caller."""
+        return [next(iter(it)) for it in islice(self._queues.values(), SCANNED_MAX)]
 
     def last(self) -> Item:
         """Return an item of the last round. The queue must not be empty."""

@@ -51,6 +51,9 @@ FAST_SHARE, SAMPLE_SHARE = 0.02, 0.002
 MOVED_MAX = 256
 """Waiters that may leave for another backend in each `SHORT_NS`."""
 
+USABLE_SHARE = 0.9
+"""The part of a budget that estimates may plan with."""
+
 LATE_TIMES = 4
 SHED_CALLERS_MAX = 1_024
 RETRY_AFTER_MS_MIN, RETRY_AFTER_MS_MAX = 50, 5_000
@@ -117,6 +120,7 @@ class Limiter:
         self._adaptive: AdaptiveLimit | None = None
         self._gap_ns, self._samples = 0.0, 0  # the mean time between two free slots, since the queue formed
         self._waited_ns = self._rebalance_ns = 0
+        self._backlog = 0  # when the limit was last needed
         self._shed_callers: dict[Hashable, int] = {}  # with the time of the last refusal, the oldest first
         self._shed_from_ns = self._shed_ns = 0
         self._capacity, self._refused_ns = UNLIMITED, 0
@@ -181,12 +185,13 @@ class Limiter:
         """Queue a request that has no slot, or return why not."""
         now_ns = self.state.now_ns
         if not self.queue and now_ns - self._waited_ns > SPILL_NS + self._service_ns:
-            self._samples = 0  # earlier requests may have been of another kind
-        self._note_wait()
+            self._samples = self._backlog = 0  # earlier requests may have been of another kind
+        self._waited_ns, self.sample_ns = now_ns, 0
         calm_ns = max(STANDING_NS, self._service_ns)
         if now_ns - self._shed_ns > (calm_ns + SPILL_NS if self.queue else calm_ns):
             self._shed_callers.clear()
-        if shed := self._objection(waiter):
+        self._note_demand(waiter, shed := self._objection(waiter))
+        if shed:
             if shed == "full":
                 self._note_shed(waiter)
             return shed
@@ -235,12 +240,13 @@ class Limiter:
         if is_sample:
             took_ns = now_ns - sent_ns or 1
             if self._adaptive is not None:
-                sample = Sample(now_ns, took_ns, in_flight, is_late)
+                sample = Sample(now_ns, took_ns, in_flight, is_late, self._load.active + len(self.queue))
                 self._adaptive.on_sample(sample, budget_ns, self._load.active)
             if self.limit != UNLIMITED:
                 if is_late:  # it needed longer; else requests would start ever later, and all time out
                     took_ns = min(budget_ns, round(LATE_TIMES * max(took_ns, self._service_ns)))
-                self._samples = min(SAMPLES_MAX, self._samples + 1)
+                is_biased = in_flight > 2 * self.limit  # of the requests from before the limit, the slow ones are left
+                self._samples = min(SAMPLES_MIN if is_biased else SAMPLES_MAX, self._samples + 1)
                 self._gap_ns += (took_ns / max(in_flight, self.limit) - self._gap_ns) / self._samples
         if not (self._load.active or self.queue or self._shed_callers):
             self._samples = 0  # the next burst may be of another kind
@@ -255,12 +261,12 @@ class Limiter:
         """Give the free slots to waiters. Those that can no longer meet their deadline are refused."""
         now_ns, load = self.state.now_ns, self._load
         if self.queue:
-            self._note_wait()
+            self._waited_ns = now_ns
         self._review()
         if now_ns >= self._rebalance_ns and not (load.is_gone or self._is_standing):
             self._rebalance()
         while self.queue and (load.active < self.limit or load.is_gone):
-            waiter = self.queue.pop()
+            waiter = self._next()
             self._timers.cancel(waiter)
             if load.is_gone:
                 waiter.resume("gone")
@@ -270,8 +276,6 @@ class Limiter:
                 if self._meter is not None:
                     self._meter.on_wait(now_ns, now_ns - waiter.queued_ns)
                 waiter.resume("start")
-        while self.queue and self._is_hopeless(last := self.queue.last()):
-            self.expire(last)
         if self.queue:
             self._timers.set(self, now_ns + SHORT_NS)
         self._update()
@@ -298,7 +302,7 @@ class Limiter:
             length = max(1.0, min(max(short, STANDING_LENGTH_MIN), slack_ns / 2 / self._gap_ns))
             was_shed = self.state.now_ns - self._shed_callers.get(caller, -(UNLIMITED**2)) < SPILL_NS + self._service_ns
             if was_shed and position > length and self.queue.count(caller):
-                self._trim(caller, length)
+                self._trim(caller, length, waiter.deadline_ns)
                 return "full"
             if wait_ns > slack_ns / 2 and position > 2:
                 return "full"
@@ -306,9 +310,9 @@ class Limiter:
             return "full"
         return "busy" if waiter.may_spill and (position > short or wait_ns > min(SPILL_NS, slack_ns / 2)) else ""
 
-    def _trim(self, caller: Hashable, length: float) -> None:
-        """Refuse the oldest requests of a caller, which queued before the queue was a standing one."""
-        while self.queue.count(caller) > 1.5 * length:
+    def _trim(self, caller: Hashable, length: float, deadline_ns: int) -> None:
+        """Refuse the oldest requests of a caller, from before the standing queue, unless they have more time."""
+        while self.queue.count(caller) > 1.5 * length and self.queue.oldest(caller).deadline_ns <= deadline_ns:
             self.queue.discard(caller, oldest := self.queue.oldest(caller))
             self._timers.set(oldest, self.state.now_ns)
 
@@ -318,9 +322,20 @@ class Limiter:
             return False
         return self._wait_ns(position) > self._slack_ns(waiter) * (1 + 2 / sqrt(self._samples))
 
-    def _is_hopeless(self, last: Waiter) -> bool:
-        """Return True if the last waiter is to leave. That needs more samples: the first of a burst are often slow."""
-        return self._samples >= SAMPLES_MAX / 2 and self._would_miss(last, len(self.queue) - self.limit)
+    def _next(self) -> Waiter:
+        """Remove and return the waiter whose turn it is.
+
+        Turns alone could make a large caller late although all requests fit. So while they do, the earliest
+        deadline goes first once a request has spent half of its time.
+        """
+        heads, now_ns = self.queue.heads(), self.state.now_ns
+        first = min(heads, key=lambda it: it.deadline_ns)
+        is_aged = any(now_ns - it.since_ns > it.deadline_ns - now_ns for it in heads)
+        fits = self._wait_ns(len(self.queue)) + self._service_ns < USABLE_SHARE * (first.deadline_ns - first.since_ns)
+        if self._shed_callers or not (is_aged and fits):
+            return self.queue.pop()
+        self.queue.discard(first.caller, first)
+        return first
 
     def _wait_ns(self, position: int) -> float:
         """Return the expected wait. Requests from before the limit hardly count: many of them will time out."""
@@ -331,7 +346,9 @@ class Limiter:
 
     def _needed_ns(self, waiter: Waiter) -> float:
         """Return the time that a request must have left at its start. It may be cheaper than the others."""
-        return min(self._service_ns, (waiter.deadline_ns - waiter.since_ns) * (0.9 if self._is_standing else 0.5))
+        return min(
+            self._service_ns, (waiter.deadline_ns - waiter.since_ns) * (USABLE_SHARE if self._is_standing else 0.5)
+        )
 
     @property
     def _service_ns(self) -> float:
@@ -341,10 +358,12 @@ class Limiter:
     def _is_standing(self) -> bool:
         return bool(self._shed_callers) and self._shed_ns - self._shed_from_ns >= STANDING_NS
 
-    def _note_wait(self) -> None:
-        self._waited_ns, self.sample_ns = self.state.now_ns, 0
-        if self._adaptive is not None and self._adaptive.limit <= self._ceiling:
-            self._adaptive.reached_ns = self.state.now_ns
+    def _note_demand(self, waiter: Waiter, shed: Shed) -> None:
+        """Keep an adaptive limit while requests are shed, or their backlog grows or nears the deadline."""
+        backlog, now_ns = self._load.active + len(self.queue), self.state.now_ns
+        is_long = backlog * self._gap_ns > (waiter.deadline_ns - waiter.since_ns) / 2
+        if self._adaptive is not None and (shed or is_long or backlog > self._backlog):
+            self._adaptive.needed_ns, self._backlog = now_ns, backlog
 
     def _note_shed(self, waiter: Waiter) -> None:
         callers, self._shed_ns = self._shed_callers, self.state.now_ns
