@@ -256,9 +256,9 @@ def drawn(found: Found) -> str:
     """Return the plot of goodput against offered load."""
     names = list(dict.fromkeys(name for _, name in found))
     series = [[(load, median(found[f"goodput at {load} times, %", name])) for load in LOADS] for name in names]
-    plot = lines(series, "times the capacity", "% goodput", by_decades=True)
+    plot = lines(series, "\N{MULTIPLICATION SIGN} capacity", "% goodput", by_decades=True)
     legend = "".join(
-        f'<text x="540" y="{70 + 16 * row}" style="fill:{COLOURS[row]}">{name}</text>' for row, name in enumerate(names)
+        f'<text x="500" y="{70 + 16 * row}" style="fill:{COLOURS[row]}">{name}</text>' for row, name in enumerate(names)
     )
     style = "<style>text{font:12px sans-serif;fill:#666}.axis{stroke:#999}</style>"
     return f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 640 200">{style}{plot}{legend}</svg>\n'
@@ -284,7 +284,7 @@ def main() -> None:
     for (figure, name), values in sorted(found.items()):
         print(f"{figure:42} {name:14} {median(values):6.1f}")
     if arguments.plot:
-        PICTURE.write_text(drawn(found))
+        PICTURE.write_text(drawn(found), encoding="utf-8")
 
 
 if __name__ == "__main__":

@@ -5,7 +5,7 @@ A request that finds no free slot waits in a fair queue, which is bounded by the
 - If the request can go elsewhere, the wait must be short. Else the backend is `busy`.
 - Otherwise it may wait as long as it can still meet its deadline, so a burst is absorbed. Else the backend is `full`.
 - If requests keep being refused, the queue is a standing one, and only adds latency (CoDel, as in Maurer 2015, "Fail at
-  Scale"). The callers that were refused then get a short wait only, until the queue has emptied.
+  Scale"). The callers that are refused often then get a short wait only, until the queue has emptied.
 
 A backend may also refuse requests itself: it is another hub, or its handler declines. The number of requests that it
 had in flight then is its known capacity, which grows again with time. The surplus tries other backends first.
@@ -55,7 +55,10 @@ USABLE_SHARE = 0.9
 """The part of a budget that estimates may plan with."""
 
 LATE_TIMES = 4
-SHED_CALLERS_MAX = 1_024
+
+SHEDS_MIN, SHED_CALLERS_MAX = 8, 1_024
+"""Refusals after which a caller counts as a cause of the overload, and the callers that are tracked."""
+
 RETRY_AFTER_MS_MIN, RETRY_AFTER_MS_MAX = 50, 5_000
 
 
@@ -121,7 +124,7 @@ class Limiter:
         self._gap_ns, self._samples = 0.0, 0  # the mean time between two free slots, since the queue formed
         self._waited_ns = self._rebalance_ns = 0
         self._backlog = 0  # when the limit was last needed
-        self._shed_callers: dict[Hashable, int] = {}  # with the time of the last refusal, the oldest first
+        self._shed_callers: dict[Hashable, tuple[int, int]] = {}  # refusals, and the time of the last; the oldest first
         self._shed_from_ns = self._shed_ns = 0
         self._capacity, self._refused_ns = UNLIMITED, 0
 
@@ -300,11 +303,10 @@ class Limiter:
         short = max(self.limit, SHORT_NS / self._gap_ns)
         if self._is_standing:
             length = max(1.0, min(max(short, STANDING_LENGTH_MIN), slack_ns / 2 / self._gap_ns))
-            was_shed = self.state.now_ns - self._shed_callers.get(caller, -(UNLIMITED**2)) < SPILL_NS + self._service_ns
-            if was_shed and position > length and self.queue.count(caller):
+            if self._sheds_of(caller) >= SHEDS_MIN and position > length and self.queue.count(caller):
                 self._trim(caller, length, waiter.deadline_ns)
                 return "full"
-            if wait_ns > slack_ns / 2 and position > 2:
+            if position > max(2, slack_ns / 2 / self._gap_ns):
                 return "full"
         elif self._would_miss(waiter, position):
             return "full"
@@ -365,12 +367,18 @@ class Limiter:
         if self._adaptive is not None and (shed or is_long or backlog > self._backlog):
             self._adaptive.needed_ns, self._backlog = now_ns, backlog
 
+    def _sheds_of(self, caller: Hashable) -> int:
+        """Return the length of a caller's current run of refusals."""
+        sheds, last_ns = self._shed_callers.get(caller, (0, 0))
+        return sheds if self.state.now_ns - last_ns < SPILL_NS + self._service_ns else 0
+
     def _note_shed(self, waiter: Waiter) -> None:
         callers, self._shed_ns = self._shed_callers, self.state.now_ns
         if not callers:
             self._shed_from_ns = self._shed_ns
+        sheds = self._sheds_of(waiter.caller) + 1
         callers.pop(waiter.caller, None)
-        callers[waiter.caller] = self._shed_ns
+        callers[waiter.caller] = sheds, self._shed_ns
         if len(callers) > SHED_CALLERS_MAX:
             del callers[next(iter(callers))]
 
