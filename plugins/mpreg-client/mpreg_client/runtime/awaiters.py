@@ -14,15 +14,15 @@ from typing import Any
 
 from anyio.abc import TaskGroup
 
-from mpreg_core.sockets import running_asyncio_loop
-
 
 def current_task() -> Any:
     """Return the running task of asyncio or Trio, or None."""
-    if (loop := running_asyncio_loop()) is not None:
-        return asyncio.current_task(loop)
     try:
-        return sys.modules["trio"].lowlevel.current_task()
+        task = asyncio.current_task()
+    except RuntimeError:
+        task = None
+    try:
+        return task or sys.modules["trio"].lowlevel.current_task()
     except (KeyError, RuntimeError):
         return None
 
