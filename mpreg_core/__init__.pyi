@@ -5,11 +5,11 @@ Type checkers read this file, and `__init__.py` finds in it where each name is. 
 
 from mpreg_core.api.catalog import NO_TRAFFIC as NO_TRAFFIC
 from mpreg_core.api.catalog import Catalog as Catalog
+from mpreg_core.api.catalog import Concurrency as Concurrency
 from mpreg_core.api.catalog import Instance as Instance
 from mpreg_core.api.catalog import InstanceStatus as InstanceStatus
-from mpreg_core.api.catalog import Service as Service
-from mpreg_core.api.catalog import Concurrency as Concurrency
 from mpreg_core.api.catalog import Overload as Overload
+from mpreg_core.api.catalog import Service as Service
 from mpreg_core.api.catalog import Traffic as Traffic
 from mpreg_core.api.catalog import sum_traffic as sum_traffic
 from mpreg_core.api.clusters import Candidate as Candidate

@@ -15,11 +15,11 @@ from mpreg_client.signals import until_stopped as until_stopped
 from mpreg_client.tls import tls_context as tls_context
 from mpreg_client.watch import Watch as Watch
 from mpreg_core.api.catalog import Catalog as Catalog
+from mpreg_core.api.catalog import Concurrency as Concurrency
 from mpreg_core.api.catalog import Instance as Instance
 from mpreg_core.api.catalog import InstanceStatus as InstanceStatus
-from mpreg_core.api.catalog import Service as Service
-from mpreg_core.api.catalog import Concurrency as Concurrency
 from mpreg_core.api.catalog import Overload as Overload
+from mpreg_core.api.catalog import Service as Service
 from mpreg_core.api.catalog import Traffic as Traffic
 from mpreg_core.api.clusters import Candidate as Candidate
 from mpreg_core.api.clusters import Cluster as Cluster
