@@ -23,6 +23,11 @@ FAILING = (
     "print(len(f.wait([f.ThreadPoolExecutor().submit(c.request, 'worse', 1) for _ in range(25)]).done)); "
     "c.__exit__(None, None, None)"
 )
+OVERLOADING = (
+    "import concurrent.futures as f, mpreg_client.sync as s, time; c = s.Client('127.0.0.1:8084').__enter__(); "
+    "c.serve('busy', lambda _: time.sleep(0.2), concurrency=1); print('serving busy', flush=True); "
+    "p = f.ThreadPoolExecutor(40); [(p.submit(c.request, 'busy', 1, timeout=1), time.sleep(0.03)) for _ in range(3000)]"
+)
 
 PROVOKED_BY = {
     "cannot reach": ["mpreg members --api http://127.0.0.9:8080"],
@@ -70,6 +75,7 @@ PROVOKED_BY = {
     ],
     "service ... has no": ["mpreg clusters register down --service down --status unhealthy # down", "mpreg doctor"],
     "service ... fails": ["mpreg serve worse -- false &", f'python -c "{FAILING}" # 25', "mpreg doctor"],
+    "service ... is overloaded": [f'python -c "{OVERLOADING}" &', "mpreg doctor"],
     "handler_failed": ["mpreg serve bad -- false &", "mpreg request bad 1"],
     "timeout": ["mpreg serve slow -- sleep 3 &", "mpreg request slow 1 --timeout 0.5"],
     "no hub answers in": [f'python -c "{CLIENT}"'],
