@@ -2,7 +2,7 @@
 
 Messages of nodes are MessagePack, often with more MessagePack inside. Payloads of programs lie in there as bytes: JSON
 text, or a marker and raw bytes. So no list of message types is needed. Names, times and message numbers stay as they
-are, and so does all that a node publishes about itself and its pools.
+are, and so does all that a node publishes about itself and its pools, except the errors of programs that it quotes.
 """
 
 import io
@@ -25,7 +25,7 @@ from mpreg_recorder.serialization import Freezer, thaw
 OWN = re.compile(r"(s/\w/)?[^/]*/mpreg\.")
 """The path of a key that the nodes themselves write, and also the item that has the key. They read its value."""
 
-OF_NODES = frozenset("cfhimn")
+OF_NODES = frozenset("chimn")
 """The topics of items that nodes publish about themselves, their hubs, services and subscriptions."""
 
 CHANGES = ("add", "remove")
@@ -53,6 +53,15 @@ HEADS = {
 ERROR = "message"
 """The field of a reply that has the text of an error. It may be a program's own."""
 
+ERRORS = (ERROR, "doubt", "why")
+"""The fields of structs that have such a text."""
+
+QUOTED = re.compile(r"\b((?:errors|rejections|although it is idle): )(.+?)(\)?)\Z", re.DOTALL)
+"""An error in the reason of a circuit breaker. Findings, events and the catalog repeat it, some in parentheses."""
+
+WORDS = {(2, 1): 3, (2, 4): 4, (2, 9): 6, (1, 2): 6}
+"""Channel and tag of a message -> position of a client's token, or of the text of a program's error."""
+
 
 class Pseudonymizer:
     """Keyed pseudonyms. `numbers` maps hashes over real values to those over their pseudonyms.
@@ -74,6 +83,10 @@ class Pseudonymizer:
         """Return a pseudonym of letters, by default as long as the text in bytes."""
         data = text.encode(errors="surrogatepass")
         return self.noise(data, size).translate(LETTERS).decode()
+
+    def quoted(self, text: str) -> str:
+        """Pseudonymize the error that a node's own text quotes, if any."""
+        return QUOTED.sub(lambda found: found[1] + self.word(found[2]) + found[3], text)
 
     def value(self, value: Any) -> Any:
         """Pseudonymize a JSON value. True, false and null stay, and so do numbers that JSON lacks."""
@@ -135,15 +148,29 @@ class Pseudonymizer:
         """Pseudonymize a decoded MessagePack value."""
         if type(value) is bytes:
             return self.content(value, own=own)
+        if type(value) is str:
+            return self.quoted(value)
+        match value:
+            case [int(), int(channel), str(), [int(tag), *_] as body, *rest] if (channel, tag) in WORDS:  # a frame
+                return [*value[:3], self.body(channel, body), *self.message(rest)]
         if isinstance(value, list | tuple):
             if is_item(value):
                 return self.item(value)
             own = own or any(map(is_own, value))
             return type(value)(self.message(each, own=own) for each in value)
         if type(value) is dict:
+            if type(value.get(ERROR)) is str:
+                value = value | {ERROR: self.word(value[ERROR])}
             is_set = "" in value  # it stands beside the elements
             return {self._name(name, is_set): self.message(each, own=own) for name, each in value.items()}
         return value
+
+    def body(self, channel: int, body: Any) -> Any:
+        """Pseudonymize the decoded body of a frame."""
+        place = WORDS.get((channel, body[0])) if isinstance(body, list) and body else None
+        if place is not None and place < len(body) and type(body[place]) is str:
+            body = [*body[:place], self.word(body[place]), *body[place + 1 :]]
+        return self.message(body)
 
     def _name(self, name: Any, is_set: bool) -> Any:
         """The elements of a set are names in a mapping, and so are the paths of the fields of a map."""
@@ -223,8 +250,11 @@ class Pseudonymizer:
             if type(argument) is bytes:
                 found = self.content(argument, own=is_own(names[-1]))
                 yield at, begin + len(argument), b"B" + len(found).to_bytes(4, "little") + found
-            elif before == ERROR or argument in self.secrets:
-                yield begin, begin + len(argument.encode(errors="surrogatepass")), self.word(argument).encode()
+                continue
+            text = self.word(argument) if before == ERROR or argument in self.secrets else self.quoted(argument)
+            if text != argument:
+                found = text.encode(errors="surrogatepass")
+                yield begin, begin + len(found), found
 
 
 class _Freezer(Freezer):
@@ -235,7 +265,7 @@ class _Freezer(Freezer):
         self._pseudonymizer = pseudonymizer
 
     def reducer_override(self, value: Any) -> Any:
-        """Reduce an object with pseudonyms in its `VALUES` fields, and without the secrets in its options."""
+        """Reduce an object with pseudonyms in its `VALUES` and `ERRORS` fields, and no secrets in its options."""
         kind = type(value)
         if isinstance(options := getattr(value, "options", None), Struct):
             self._pseudonymizer.secrets.update(secrets_in(options))
@@ -249,6 +279,9 @@ class _Freezer(Freezer):
             for name in VALUES
             if name in names and "value" in names
         }
+        if isinstance(value, Struct):
+            texts = {name: getattr(value, name) for name in ERRORS if name in names}
+            changed |= {name: self._pseudonymizer.word(text) for name, text in texts.items() if type(text) is str}
         if "options" in names and type(value.options) is dict:
             changed["options"] = redact(value.options)
         if not changed or is_own(f"/{getattr(value, 'key', '')}"):

@@ -20,9 +20,6 @@ from mpreg_recorder.recording import Recording
 from mpreg_recorder.replay import Replay
 from mpreg_recorder.serialization import thaw
 
-WORDS = {(2, 1): 3, (2, 4): 4, (1, 2): 6}
-"""Channel and tag of a message -> position of a client's token, or of the text of a program's error."""
-
 OF_NODES = "mpreg."
 """Prefix of the built-in services of every node."""
 
@@ -138,10 +135,7 @@ class _Run:
             version, channel, source, body, *position = msgpack.decode(frame)
         except (msgspec.MsgspecError, ValueError, TypeError):
             return pseudonymizer.noise(frame)
-        place = WORDS.get((channel, body[0])) if isinstance(body, list) and body else None
-        if place is not None and place < len(body):
-            body[place] = pseudonymizer.word(body[place])
-        original, body = body, pseudonymizer.message(body)
+        original, body = body, pseudonymizer.body(channel, body)
         if self._is_of_nodes(channel, original):  # the bytes are no program's: nodes must be able to read them
             body = [
                 MARKED + pseudonymizer.content(each[1:]) if type(each) is bytes and each[:1] == MARKED else other

@@ -7,11 +7,18 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from msgspec import json, msgpack
 
+from mpreg_client.wire.error_details import ErrorDetails
 from mpreg_core.api.state import StateEntry
+from mpreg_core.frames.codec import CLIENT_CHANNEL
+from mpreg_node.builtin.operations.tracing import RequestResult
 from mpreg_node.crdt.keys import full_key
 from mpreg_node.crdt.store import StateStore
 from mpreg_node.crdt.value import encode_value
+from mpreg_node.features.operations.findings import Finding
+from mpreg_node.features.requests.frames import ReplyFrame
 from mpreg_node.features.swap.record import Pick
+from mpreg_node.kernel.item_store import make_item
+from mpreg_node.wire.channels import REQUEST_CHANNEL
 from mpreg_recorder.pseudonymizer import Pseudonymizer
 from mpreg_recorder.serialization import freeze, thaw
 from mpreg_transport_nats.options import NatsOptions
@@ -84,6 +91,31 @@ def test_the_text_of_an_error_and_a_known_secret_are_hidden_in_a_frozen_node():
     node = {"message": "no customer PLANTED", "name": "us-1", "options": ["PLANTED-password", "us-1"]}
     hidden = thaw(pseudonymizer.frozen(freeze(node)))
     assert (hidden["name"], hidden["options"][1], "PLANTED" in str(hidden)) == ("us-1", "us-1", False)
+
+
+REPLY = ReplyFrame("1", "handler_failed", ErrorDetails(body=b'"PLANTED"').encode(), "us-1", ("us-1",), "PLANTED-ü")
+
+
+@pytest.mark.parametrize(
+    "held",
+    [
+        pytest.param(REPLY, id="a reply"),
+        pytest.param(msgpack.encode((1, REQUEST_CHANNEL, "us-1", REPLY)), id="an unsent frame for a node"),
+        pytest.param(msgpack.encode((1, CLIENT_CHANNEL, "us-1", REPLY.answer(1))), id="an unsent frame for a client"),
+        pytest.param(msgpack.encode(RequestResult(message="PLANTED", where="us-1")), id="the result of a trace"),
+    ],
+)
+def test_an_error_loses_its_text_and_its_body_but_not_its_node(held):
+    hidden = str(thaw(PSEUDONYMIZER.frozen(freeze(held))))
+    assert ("PLANTED" in hidden, "us-1" in hidden) == (False, True)
+
+
+def test_a_finding_quotes_the_pseudonym_that_the_reply_has():
+    def item(message):
+        finding = Finding("service_failing", "a", f"its last 8 requests failed (errors: {message})", 1)
+        return msgpack.encode(make_item("f/us-1", msgpack.encode([finding]), "us-1", 1, 0))
+
+    assert PSEUDONYMIZER.content(item("PLANTED\nü")) == item(PSEUDONYMIZER.word("PLANTED\nü"))
 
 
 def test_the_answer_to_a_question_of_a_node_still_has_its_number():

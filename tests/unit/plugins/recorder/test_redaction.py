@@ -4,13 +4,16 @@ from contextlib import suppress
 
 import anyio
 import pytest
+from msgspec import structs
 from real_nodes import until
 
 from mpreg_client import Client
+from mpreg_core import DeclinedError, InvalidInputError, MpregError
 from mpreg_recorder import ring
 from mpreg_recorder.recording import read
 from mpreg_recorder.redaction import redact
 from mpreg_recorder.replay import Replay
+from mpreg_recorder.serialization import freeze
 
 PLANTED = "PLANTED"
 """Part of every value that the programs of these tests use. No name of a node, a service or a key has it."""
@@ -92,6 +95,10 @@ def everything(recording):
     return recording.frozen + b"".join(segment.entries for segment in recording.segments)
 
 
+def leaks(data):
+    return [data[max(0, at - 60) : at + 30] for at in [data.find(b"PLANTED")] if at >= 0]
+
+
 def secrets_of(recording):
     """The keys with which the node's pools seal datagrams."""
     replay = Replay(recording.frozen)
@@ -107,9 +114,40 @@ async def test_a_copy_has_no_secret_and_no_payload_and_replays(recordings):
         assert (whole.count(b"PLANTED") > 5, len(keys := secrets_of(recording)) > 0) == (True, True)
         copy, steps, others = redact(recording, b"a secret")
         found = everything(copy)
-        assert [found[at - 60 : at + 30] for at in [found.find(b"PLANTED")] if at >= 0] == []
+        assert leaks(found) == []
         assert [key for key in keys if key in found] == []
         replay = Replay(copy.frozen)
         replay.run(copy.segments)
         print(steps, others)
         assert (replay.differs_ns, others < steps / 20) == (None, True)
+
+
+@pytest.mark.slow_except_first
+@pytest.mark.anyio
+@pytest.mark.parametrize("error", [ValueError, DeclinedError, InvalidInputError])
+async def test_no_snapshot_has_the_error_of_a_handler_or_a_quote_of_it(node, error):
+    async def broken(request):
+        raise error("PLANTED-error")
+
+    top = node("g", "global", "world")
+    async with top as g, node("r", "regional", "us", above=top) as r:
+        await until(r.ready)
+        async with Client(r.status().node.routing) as one, Client(r.status().node.routing) as other:
+            await one.serve("mixed", broken)
+            await other.serve("mixed", echo)
+            await one.serve("broken", broken)
+            while PLANTED not in str(await g.services()):  # the catalog quotes the circuit breakers
+                for service in ("mixed", "broken") * 5:
+                    with suppress(MpregError):
+                        await g.request(service, None, idempotent=True)
+                await anyio.sleep(0.05)
+            recordings = [await recording_of(each, is_late=False) for each in (g, r)]
+    for recording in recordings:
+        assert leaks(everything(redact(recording, b"a secret").recording)) == []
+        replay = Replay(recording.frozen)
+        steps = (step for step in replay.steps(recording.segments) if PLANTED in str(step.arguments))
+        snapshots = [freeze(replay.core) for _ in steps]
+        assert leaks(snapshots[-1]) != []
+        for frozen in snapshots[:3] + snapshots[-3:]:
+            later = structs.replace(recording, frozen=frozen, segments=[])
+            assert leaks(redact(later, b"a secret").recording.frozen) == []
