@@ -113,6 +113,7 @@ options are read in the same way, but have no variables.
 | text | A number keeps its spelling: `rack: 12`, `version: 1.10`. Quote `yes`, `no`, `on` and `off`, except in tags. |
 | path | `~` and `$NAME` are expanded in `*_file` and `*_dir`. If the literal path exists, it is used, with a warning. |
 | variable | `${NAME}`, `${NAME:-default}`, `${A:-${B}}`, `${NAME:?message}`. An unset one needs a default. |
+| file beside the configuration | `${MPREG_CONFIG_DIR}/node.pem`. A relative path begins at the working directory. |
 
 These are used as they are written, with a warning:
 

@@ -79,11 +79,12 @@ def write(certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey, cert_f
     """Write both as PEM, the key with owner-only access. Raises `OSError`; never overwrites (`FileExistsError`)."""
     if cert_file.exists():
         raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(cert_file))
-    with open(key_file, "xb", opener=_owner_only) as file:
+    with open(key_file, "xb", opener=owner_only) as file:
         file.write(key_pem(key))
     with open(cert_file, "xb") as file:
         file.write(certificate.public_bytes(serialization.Encoding.PEM))
 
 
-def _owner_only(path: str, flags: int) -> int:
+def owner_only(path: str, flags: int) -> int:
+    """An `opener` that creates a file with mode 600."""
     return os.open(path, flags, 0o600)

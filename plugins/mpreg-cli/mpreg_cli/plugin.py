@@ -33,6 +33,7 @@ COMMANDS = (
     CommandSpec(
         "subscribe", "Subscribe to a topic pattern, and print its messages.", "mpreg_cli.subscribe:command", SERVE
     ),
+    CommandSpec("init", "Write the files of a new, secured federation.", "mpreg_cli.init.command:command", OPERATE),
     CommandSpec("drain", "Stop a node from taking new requests.", "mpreg_cli.drain:command", OPERATE),
     CommandSpec("resume", "Undo a drain.", "mpreg_cli.resume:command", OPERATE),
     CommandSpec("shutdown", "Drain a node, and stop it.", "mpreg_cli.shutdown:command", OPERATE),

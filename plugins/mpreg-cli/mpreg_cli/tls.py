@@ -1,16 +1,14 @@
 """`mpreg tls`: an authority for a federation, and the certificates of its nodes and clients. No node is asked."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
+from mpreg_cli.ca_defaults import CA_CERT, CA_DAYS, CA_KEY, CERT_DAYS
 from mpreg_cli.program.exits import NO, fail, say
 from mpreg_cli.program.groups import group
 from mpreg_cli.program.options import VerbCommand
-
-if TYPE_CHECKING:
-    from mpreg_node.security.authority import Authority
 
 app = group(
     "Create a federation's certificates: a CA, then one for each node and client. Works offline.",
@@ -22,7 +20,6 @@ app.add_typer(ca, name="ca")
 app.add_typer(cert, name="cert")
 
 DAYS_MAX = 36_500
-CA_CERT, CA_KEY = "ca.pem", "ca.key"
 
 DirOption = Annotated[Path, typer.Option("--dir", metavar="DIR", help="The directory of ca.pem and ca.key.")]
 DaysOption = Annotated[int, typer.Option("--days", metavar="DAYS", min=1, max=DAYS_MAX, help="How long it is valid.")]
@@ -38,26 +35,20 @@ def main() -> None:
 def create_ca(
     federation: Annotated[str, typer.Option(metavar="NAME", help="The name in federation.name.")] = "mpreg",
     directory: DirOption = Path("."),
-    days: DaysOption = 3650,
+    days: DaysOption = CA_DAYS,
 ) -> None:
     """Write a new CA. Every node needs ca.pem and revoked.pem. Keep ca.key secret.
 
     Example: mpreg tls ca create --federation planet --dir ca
     """
-    from datetime import UTC, datetime
-
-    from mpreg_cli.authority import write
-    from mpreg_cli.revocation import REVOKED, write_revoked
-    from mpreg_node.security.authority import create_authority
+    from mpreg_cli.issuance import write_authority
+    from mpreg_cli.revocation import REVOKED
 
     _check_name(federation, "--federation")
-    now = datetime.now(UTC)
-    authority = create_authority(federation, now, days)
     cert_file, key_file = directory / CA_CERT, directory / CA_KEY
     try:
         directory.mkdir(parents=True, exist_ok=True)
-        write(authority.certificate, authority.key, cert_file, key_file)
-        write_revoked(authority, directory, [], now)
+        write_authority(directory, federation, days)
     except OSError as error:
         fail(f"cannot write {error.filename}: {(error.strerror or '').lower()}")
     print(f"{cert_file}\n{key_file}\n{directory / REVOKED}")
@@ -91,18 +82,14 @@ def create_cert(
     ] = None,
     directory: DirOption = Path("."),
     out: OutOption = Path("."),
-    days: DaysOption = 90,
+    days: DaysOption = CERT_DAYS,
 ) -> None:
     """Write a certificate and its key for one node or client.
 
     Example: mpreg tls cert create --node hub-1 --dir ca --out hub-1
     """
-    from datetime import UTC, datetime
-
-    from mpreg_cli.authority import write
-    from mpreg_cli.revocation import note
+    from mpreg_cli.issuance import issue_files, signing_authority
     from mpreg_core import ROLES, TIERS, client_uri, node_uri
-    from mpreg_node.security.authority import issue
 
     name = node or client
     if name is None or (node and client):
@@ -114,16 +101,14 @@ def create_cert(
         raise typer.BadParameter(
             f"expected one of {', '.join(TIERS)}, for a node, got {hub_tier!r}", param_hint="--hub-tier"
         )
-    authority = _load(directory, days)
+    authority = signing_authority(directory, days)
     federation = authority.federation
     uri = node_uri(federation, name, hub_tier) if node else client_uri(federation, name, role)
     cert_file, key_file = out / f"{name}.pem", out / f"{name}.key"
     try:
         out.mkdir(parents=True, exist_ok=True)
         names = [*((node, "localhost") if node else ()), *(hosts or ())]
-        certificate, key = issue(authority, uri, datetime.now(UTC), days, names)
-        write(certificate, key, cert_file, key_file)
-        note(directory, certificate)
+        issue_files(authority, directory, uri, names, days, cert_file)
     except OSError as error:
         advice = f"; to renew it: mpreg tls cert renew {cert_file} --dir {directory}" if cert_file.exists() else ""
         fail(f"cannot write {error.filename}: {(error.strerror or '').lower()}{advice}")
@@ -134,7 +119,7 @@ def create_cert(
 def renew_certs(
     files: Annotated[list[Path], typer.Argument(metavar="FILE", help="Certificates that this CA signed.")],
     directory: DirOption = Path("."),
-    days: DaysOption = 90,
+    days: DaysOption = CERT_DAYS,
 ) -> None:
     """Renew certificates. Their names and keys stay the same.
 
@@ -143,10 +128,11 @@ def renew_certs(
     from datetime import UTC, datetime
 
     from mpreg_cli.authority import renew
+    from mpreg_cli.issuance import signing_authority
     from mpreg_cli.revocation import check_good, note
     from mpreg_core import ConfigError
 
-    authority, all_done = _load(directory, days), True
+    authority, all_done = signing_authority(directory, days), True
     for file in files:
         try:
             check_good(directory, file)
@@ -174,12 +160,13 @@ def revoke_certs(
     """
     from datetime import UTC, datetime
 
+    from mpreg_cli.issuance import signing_authority
     from mpreg_cli.revocation import REVOKED, revoke
     from mpreg_core import ConfigError, client_uri, node_uri
 
     if not (node or client) or (node and client):
         raise typer.BadParameter("expected --node ID or --client NAME")
-    authority = _load(directory, 0)
+    authority = signing_authority(directory, 0)
     federation = authority.federation
     owner = node_uri(federation, node) if node else client_uri(federation, str(client), "").rstrip("/")
     try:
@@ -188,25 +175,6 @@ def revoke_certs(
         fail(str(error))
     say(f"revoked {number} certificate{'s' if number > 1 else ''} of {owner}; copy this file to every node:")
     print(directory / REVOKED)
-
-
-def _load(directory: Path, days: int) -> "Authority":
-    """The authority that is to sign for so many days."""
-    from datetime import UTC, datetime, timedelta
-
-    from mpreg_cli.authority import load_authority
-    from mpreg_core import ConfigError
-
-    try:
-        authority = load_authority(directory / CA_CERT, directory / CA_KEY)
-    except ConfigError as error:
-        fail(str(error))
-    now = datetime.now(UTC)
-    if authority.ends <= now:
-        fail(f"the CA in {directory} has expired: create another one with `mpreg tls ca create`")
-    if authority.ends < now + timedelta(days=days):
-        say(f"the CA in {directory} expires on {authority.ends:%Y-%m-%d}, and the certificates with it")
-    return authority
 
 
 def _check_name(name: str, option: str) -> None:

@@ -13,12 +13,19 @@ from mpreg_cli.program.exits import fail
 if TYPE_CHECKING:
     from msgspec import Struct
 
+    from mpreg_node.config.problems import Path as KeyPath
+
 RecordT = TypeVar("RecordT", bound="Struct")
 T = TypeVar("T")
 
 
-def read_record(file: str, kind: type[RecordT]) -> RecordT:
-    """The record that a YAML file holds. If something in it is wrong, end the program and name all that is."""
+def read_record(
+    file: str, kind: type[RecordT], check: Callable[[RecordT], Iterable[tuple["KeyPath", str]]] = lambda _: ()
+) -> RecordT:
+    """The record that a YAML file holds. If something in it is wrong, end the program and name all that is.
+
+    `check` returns the errors that the types do not show.
+    """
     from mpreg_node import ConfigProblems
     from mpreg_node.config.decode import Decoder
     from mpreg_node.config.yaml import read_file
@@ -29,6 +36,9 @@ def read_record(file: str, kind: type[RecordT]) -> RecordT:
         fail(str(error))
     decoder = Decoder(origins)
     record = decoder.struct(kind, data, ())
+    if record is not None and not decoder.problems:
+        for path, message in check(record):
+            decoder.problem(path, message)
     if record is None or decoder.problems:
         fail("\n".join(str(problem if problem.file else problem._replace(file=file)) for problem in decoder.problems))
     return record

@@ -15,7 +15,7 @@ KNOWN = {
     **dict.fromkeys(("status", "health", "top", "doctor", "members", "topology", "routes", "events"), CLI),
     **dict.fromkeys(("state", "propose", "proposals", "locks", "queues", "vote"), CLI),
     **dict.fromkeys(("clusters", "services", "discover", "request", "trace", "serve", "publish", "subscribe"), CLI),
-    **dict.fromkeys(("drain", "resume", "shutdown", "force-leave", "rolling-update"), CLI),
+    **dict.fromkeys(("init", "drain", "resume", "shutdown", "force-leave", "rolling-update"), CLI),
     **dict.fromkeys(("reload", "config", "strategy"), CLI),
     **dict.fromkeys(("backup", "restore", "recover"), CLI),
     "record": CLI,

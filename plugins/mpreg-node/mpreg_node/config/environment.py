@@ -23,6 +23,9 @@ VARIABLES: dict[str, Path] = {
 }
 """Variable -> key. Every other key is `MPREG_<SECTION>__<KEY>`."""
 
+CONFIG_DIR = "MPREG_CONFIG_DIR"
+"""Within a configuration file, this variable is the file's directory."""
+
 CONFIG_PATH = "MPREG_CONFIG_PATH"
 OTHER_VARIABLES = (CONFIG_PATH, "MPREG_API", "MPREG_TOKEN", "MPREG_PLUGINS", "MPREG_PLUGINS_BLOCK")
 """Variables that are not configuration of a node, but of the programs around it."""

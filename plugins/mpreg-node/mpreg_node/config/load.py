@@ -15,7 +15,7 @@ from mpreg_core.api.identity import ROLES
 from mpreg_core.ids import Family, PoolTier
 from mpreg_node.config.checks import advise, check
 from mpreg_node.config.decode import Decoder, Text, field_types, kind_of, unknown_key
-from mpreg_node.config.environment import CONFIG_PATH, settings
+from mpreg_node.config.environment import CONFIG_DIR, CONFIG_PATH, settings
 from mpreg_node.config.model import SECTION_OF, SECTIONS, Choice, NodeConfig
 from mpreg_node.config.problems import NOWHERE, ConfigProblems, Layer, Origin, Path, Problem, dotted
 from mpreg_node.config.references import substitute
@@ -61,11 +61,13 @@ def read_config(
     env = os.environ if env is None else env
     layers = _Layers()
     path = path or (env.get(CONFIG_PATH, "").rstrip("\r") if data is None else None)
+    found, warnings = settings(env)
     if path:
-        data, layers.origins = _read_mapping(FilePath(os.path.expanduser(path)))
+        file = FilePath(os.path.expanduser(path))
+        data, layers.origins = _read_mapping(file)
+        env = {CONFIG_DIR: str(file.absolute().parent), **env}
     else:
         layers.origins = dict.fromkeys(_paths(data or {}), NOWHERE)
-    found, warnings = settings(env)
     layers.tree = cast("dict[str, object]", substitute(data or {}, env, layers.origins, layers.problems, warnings))
     for key, text, origin in found:
         layers.put(key, text, origin)

@@ -1,0 +1,4 @@
+"""File names and default lifetimes of a CA. Help imports this module, so it must not import `cryptography`."""
+
+CA_CERT, CA_KEY = "ca.pem", "ca.key"
+CA_DAYS, CERT_DAYS = 3650, 90

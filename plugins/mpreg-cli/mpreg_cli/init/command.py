@@ -1,0 +1,86 @@
+"""`mpreg init`: the configurations, certificates and keys of a whole federation. It contacts no node."""
+
+from collections.abc import Sequence
+from pathlib import Path
+from shlex import quote
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from mpreg_cli.ca_defaults import CA_CERT, CA_KEY, CERT_DAYS
+from mpreg_cli.program.exits import fail, say
+from mpreg_cli.program.files import read_record
+
+if TYPE_CHECKING:
+    from mpreg_cli.init.layout import Machine
+
+
+def command(
+    file: Annotated[str, typer.Argument(metavar="FILE", help="A YAML file with the hosts of each region.")],
+    out: Annotated[Path, typer.Option(metavar="DIR", help="Write to this directory.")] = Path("federation"),
+) -> None:
+    """Write each machine's configuration, certificate and keys, for a federation that survives the loss of a region.
+
+    FILE lists three regions or more: `regions: {us: [10.0.1.1], eu: [10.0.2.1], ap: [10.0.3.1]}`. The hosts of a region
+    become its global hub, its regional hub, a standby, and local hubs. To add a host, list it and run this again.
+    Nothing is overwritten.
+
+    Example: mpreg init hosts.yaml --out federation
+    """
+    from mpreg_core import ConfigError
+
+    try:
+        added = _write(file, out)
+    except ConfigError as error:
+        fail(str(error))
+    except OSError as error:
+        fail(f"cannot write to {out}: {error.filename2 or error.filename or out}: {(error.strerror or '').lower()}")
+    if added:
+        _print_steps(added, out)
+    else:
+        say(f"nothing to add: each host of {file} has its directory in {out}")
+
+
+def _write(file: str, out: Path) -> list["Machine"]:
+    """Write what is missing in `out`, and return the new machines."""
+    from mpreg_cli.init import output
+    from mpreg_cli.init.inventory import Inventory, check_inventory
+    from mpreg_cli.init.layout import assign, check_written, configuration
+    from mpreg_cli.issuance import signing_authority
+
+    written, ca = output.read_machines(out), out / output.CA
+    inventory = read_record(file, Inventory, lambda it: list(check_inventory(it)) or check_written(it, written))
+    if not written and not ca.exists():
+        output.write_ca(out, inventory.federation)
+    if not (ca / CA_KEY).exists():
+        fail(f"expected the CA of the earlier run, but {ca / CA_KEY} is missing: put it back, or choose another --out")
+    authority, security = signing_authority(ca, CERT_DAYS), output.read_security(out)
+    if authority.federation != inventory.federation:
+        got = f"expected {authority.federation!r}, as in {out}, got {inventory.federation!r}"
+        fail(f"{file}: federation: {got}; for a new federation, choose another --out")
+    added = assign(inventory, written)
+    for machine in added:
+        config = configuration(machine, [*written, *added], inventory)
+        output.write_machine(out, authority, machine, config | {"security": security})
+    return added
+
+
+def _print_steps(added: Sequence["Machine"], out: Path) -> None:
+    from mpreg_cli.init.output import CA, CERT, CONFIG, SECRETS
+    from mpreg_core import Endpoint
+    from mpreg_node.config.model import Peer
+
+    root, width = quote(str(out)), max(len(it.host) for it in added)
+    print("Copy each directory to its host, to any path. Start the nodes there, in any order:\n")
+    for machine in added:
+        print(f"  {machine.host:{width}}  mpreg run --config {root}/{machine.id}/{CONFIG}")
+    print(f"""
+Then check the federation:
+
+  export MPREG_API={quote(f"https://{Endpoint(added[0].host, Peer().listen_port)}")}
+  export MPREG_TOKEN=$(mpreg token issue --role admin --config {root}/{CA}/{SECRETS})
+  SSL_CERT_FILE={root}/{CA}/{CA_CERT} mpreg doctor
+
+Keep {root} secret, and keep it for adding hosts. Within {CERT_DAYS} days, renew the certificates and copy them:
+
+  mpreg tls cert renew {root}/*/{CERT} --dir {root}/{CA}""")

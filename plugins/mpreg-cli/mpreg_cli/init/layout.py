@@ -1,0 +1,99 @@
+"""Gives each host a role, and builds its configuration.
+
+The hosts of a region become its global hub, its regional hub, that hub's standby, and local hubs. A node names only
+the nodes before it in that order, so a further host changes no other configuration.
+"""
+
+from collections.abc import Iterator, Sequence
+from itertools import chain, count
+from typing import Any, NamedTuple
+
+from mpreg_cli.init.inventory import Inventory
+from mpreg_core import Endpoint
+from mpreg_core.ids import ZONE
+from mpreg_node.config.endpoints import is_ipv6, is_loopback
+from mpreg_node.config.environment import CONFIG_DIR
+from mpreg_node.config.model import Peer
+from mpreg_node.config.problems import Path
+
+DNS_PORT, GATEWAY_PORT = 8600, 8090
+
+
+class Machine(NamedTuple):
+    """A host and its node, whose id is `REGION-ROLE`."""
+
+    id: str
+    host: str
+    region: str
+    zone: str
+
+    @property
+    def role(self) -> str:
+        """`global`, `regional`, `standby` or `local`."""
+        return self.id.removeprefix(f"{self.region}-").partition("-")[0]
+
+    @property
+    def tier(self) -> str:
+        """The node's `hub_tier`."""
+        return "regional" if self.role == "standby" else self.role
+
+
+def check_written(inventory: Inventory, written: Sequence[Machine]) -> Iterator[tuple[Path, str]]:
+    """Yield an error for each machine of an earlier run that the inventory omits or describes differently."""
+    hosts = {host.address: host for host in inventory.hosts()}
+    for machine in written:
+        host, remedy = hosts.get(machine.host), f"move the directory {machine.id} away"
+        if host is None:
+            message = f"expected {machine.host}, the host of {machine.id}: list it; if it is gone for good, {remedy}"
+            yield ("regions", machine.region), message
+        elif host.region != machine.region:
+            yield host.path, f"expected {machine.host} in {machine.region}, as before; to give it a new node, {remedy}"
+        elif host.zone != machine.zone:
+            got = f"expected the zone {machine.zone!r}, as before, got {host.zone!r}"
+            yield host.path, f"{got}: first change node.tags.{ZONE} in the configuration of {machine.id}"
+
+
+def assign(inventory: Inventory, written: Sequence[Machine]) -> list[Machine]:
+    """Return the machines of the new hosts. Each takes the first role that is free in its region."""
+    ids, hosts, added = {it.id for it in written}, {it.host for it in written}, []
+    for host in inventory.hosts():
+        if host.address not in hosts:
+            roles = chain(("global", "regional", "standby"), (f"local-{number}" for number in count(1)))
+            node = next(name for role in roles if (name := f"{host.region}-{role}") not in ids)
+            ids.add(node)
+            added.append(Machine(node, host.address, host.region, host.zone))
+    return added
+
+
+def configuration(machine: Machine, machines: Sequence[Machine], inventory: Inventory) -> dict[str, Any]:
+    """Return a machine's configuration, without the section `security`. `machines` are all of the federation."""
+    node: dict[str, object] = {"id": machine.id, "region": machine.region, "hub_tier": machine.tier}
+    seeds = [str(Endpoint(it.host, Peer().membership_port)) for it in machines if it.role == "global"]
+    federation: dict[str, object] = {"name": inventory.federation, "seeds": seeds}
+    if machine.role == "global":
+        federation["bootstrap_expect"] = len(seeds)
+    else:
+        node["parent_hub"] = f"{machine.region}-{'regional' if machine.role == 'local' else 'global'}"
+        hubs = (it for it in machines if it.region == machine.region and it.role != "local")
+        federation["peers"] = {it.id: it.host for it in hubs if it != machine}
+    if machine.role == "standby":
+        node["stands_by_for"] = f"{machine.region}-regional"
+    if machine.zone:
+        node["tags"] = {ZONE: machine.zone}
+    network = {"advertise_host": machine.host}
+    dns: dict[str, object] = {"port": DNS_PORT}
+    if is_loopback(machine.host):  # all nodes share one machine
+        network["listen_host"] = dns["host"] = machine.host
+    elif inventory.dns_allow:
+        dns |= {"host": "::" if is_ipv6(machine.host) else "0.0.0.0", "allow": list(inventory.dns_allow)}
+    return {
+        "node": node | {"data_dir": beside_config("data")},
+        "federation": federation,
+        "network": network,
+        "plugins": {"options": {"admin-http": {"tls": True}, "dns": dns, "gateway": {"port": GATEWAY_PORT}}},
+    }
+
+
+def beside_config(name: str) -> str:
+    """Return the path of a file in the configuration's directory, wherever that is copied to."""
+    return f"${{{CONFIG_DIR}}}/{name}"

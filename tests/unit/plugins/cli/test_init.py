@@ -1,0 +1,167 @@
+"""`mpreg init`: what it writes, what a second run adds, and what it refuses. `test_game_day.py` runs the result."""
+
+import errno
+import shutil
+from pathlib import Path
+
+import pytest
+import yaml
+
+from mpreg_cli.init import output
+from mpreg_node import load_config
+
+THREE = "regions:\n  us: [10.0.1.1]\n  eu: [10.0.2.1]\n  ap: [10.0.3.1]\n"
+OUT = Path("federation")
+
+
+@pytest.fixture
+def init(cli, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+    def run(text):
+        Path("hosts.yaml").write_text(text)
+        return cli("init", "hosts.yaml")
+
+    return run
+
+
+def files():
+    return {str(it.relative_to(OUT)): it.read_bytes() for it in OUT.rglob("*") if it.is_file()}
+
+
+def config_of(node):
+    return load_config(OUT / node / "node.yaml", env={})
+
+
+def test_three_hosts_become_three_global_hubs_that_wait_for_each_other(init):
+    printed = init(THREE).stdout
+    for number, region in enumerate(("us", "eu", "ap"), 1):
+        assert f"10.0.{number}.1  mpreg run --config federation/{region}-global/node.yaml" in printed
+        config = config_of(f"{region}-global")
+        assert (config.node.hub_tier, config.federation.bootstrap_expect, len(config.seeds())) == ("global", 3, 2)
+
+
+def test_the_directory_of_each_role_is_valid_at_any_path(init, cli):
+    hosts = "Hub.example.com., 'fd00::0002', {host: 10.0.1.3, zone: b}, 10.0.1.4, db_5"
+    assert init(THREE.replace("10.0.1.1", hosts) + "dns_allow: [10.0.0.0/8]").exit_code == 0
+    assert config_of("us-standby").node.tags == {"zone": "b"}
+    assert config_of("us-standby").federation.peers == {"us-global": "hub.example.com", "us-regional": "fd00::2"}
+    for role in ("global", "regional", "standby", "local-1", "local-2"):
+        moved = (OUT / f"us-{role}").rename(f"another {role}")
+        checked = cli("validate", str(moved / "node.yaml"))
+        assert (checked.exit_code, "warning" in checked.stderr) == (0, False), checked.stderr
+        assert load_config(moved / "node.yaml").node.data_dir == str(moved.absolute() / "data")
+
+
+def test_only_the_owner_reads_secrets_and_none_is_printed(init):
+    printed, security = init(THREE).output, config_of("us-global").security
+    secrets = ("PRIVATE KEY", security.gossip_keys[0], security.authentication.secret_key)
+    holders = [name for name, data in files().items() if any(secret.encode() in data for secret in secrets)]
+    assert [(OUT / name).stat().st_mode & 0o777 for name in holders] == [0o600] * 8
+    assert not any(secret in printed for secret in secrets)
+
+
+@pytest.mark.parametrize(
+    ("text", "added"),
+    [(THREE.replace("[10.0.1.1", "[10.0.1.9, 10.0.1.1"), "us-regional"), (THREE + "  sa: [10.0.4.1]", "sa-global")],
+)
+def test_a_second_run_adds_only_the_new_host(init, cli, text, added):
+    init(THREE)
+    with (OUT / "us-global/node.yaml").open("a") as edited:
+        edited.write("logging: {level: '${LEVEL}'}\n")
+    before = files()
+    assert "nothing to add" in init(THREE).stderr
+    assert files() == before
+    assert init(text).stdout.count("mpreg run") == 1
+    after = files()
+    assert after.pop("ca/issued.txt").startswith(before.pop("ca/issued.txt"))
+    assert {name.partition("/")[0] for name, _ in after.items() ^ before.items()} == {added}
+    assert config_of(added).security.gossip_keys == config_of("eu-global").security.gossip_keys
+    assert cli("tls", "cert", "revoke", "--node", added, "--dir", "federation/ca").exit_code == 0
+
+
+def test_a_new_host_takes_the_role_of_one_that_is_gone(init):
+    init(THREE.replace("10.0.1.1", "10.0.1.1, 10.0.1.2"))
+    shutil.rmtree(OUT / "us-global")
+    init(THREE.replace("10.0.1.1", "10.0.1.2, 10.0.1.3"))
+    assert config_of("us-global").network.advertise_host == "10.0.1.3"
+
+
+def test_a_new_host_gets_the_rotated_keys(init):
+    init(THREE)
+    secrets = yaml.safe_load((OUT / "ca/secrets.yaml").read_text())
+    secrets["security"]["gossip_keys"] = ["${KEY}"]
+    (OUT / "ca/secrets.yaml").write_text(yaml.safe_dump(secrets))
+    init(THREE + "  sa: [10.0.4.1]")
+    assert yaml.safe_load(files()["sa-global/node.yaml"])["security"]["gossip_keys"] == ["${KEY}"]
+
+
+@pytest.mark.parametrize("name", ["no", "1e3", "007", "1.10"])
+def test_a_region_that_looks_like_a_number_or_a_boolean_keeps_its_name(init, name):
+    assert init(THREE.replace("eu:", f"{name}:")).exit_code == 0
+    assert config_of(f"{name}-global").node.region == name
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "error"),
+    [
+        ("  ap: [10.0.3.1]\n", "", "1: regions: expected at least 3 regions, got 2"),
+        ("10.0.2.1", "", "3: regions.eu: expected at least one host"),
+        ("10.0.3.1", "10.0.1.1", "4: regions.ap[0]: expected each host once, got '10.0.1.1', which us lists"),
+        ("10.0.2.1", "localhost", "3: regions.eu[0]: expected an address that the other hosts can reach"),
+        ("eu:", "US:", "3: regions.US: expected each region once"),
+        ("eu:", "../eu:", "3: regions.../eu: expected a name"),
+        ("10.0.2.1", "{host: a, zone: b c}", "3: regions.eu[0].zone: expected a name"),
+        ("10.0.2.1", "{host: a, zon: b}", "3: regions.eu[0].zon: unknown key"),
+        ("regions", "dns_allow: [10.0.0.1/8]\nregions", "1: dns_allow[0]: expected a network"),
+        *(
+            ("10.0.2.1", host, "3: regions.eu[0]: expected one machine's name or IP address")
+            for host in ("10.0.2.256", "10.0.2", "10.0.2.1:8082", "root@a", "0.0.0.0", "a b", "$(id)", "bücher")
+        ),
+    ],
+)
+def test_an_invalid_list_is_refused_with_its_line_and_nothing_is_written(init, old, new, error):
+    refused = init(THREE.replace(old, new))
+    assert f"hosts.yaml:{error}" in refused.stderr
+    assert (refused.exit_code, OUT.exists()) == (1, False)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "error"),
+    [
+        ("10.0.2.1", "10.0.2.7", "3: regions.eu: expected 10.0.2.1, the host of eu-global"),
+        ("eu:", "europe:", "3: regions.europe[0]: expected 10.0.2.1 in eu"),
+        ("10.0.2.1", "{host: 10.0.2.1, zone: a}", "3: regions.eu[0]: expected the zone '', as before"),
+        ("regions", "federation: other\nregions", " federation: expected 'mpreg'"),
+    ],
+)
+def test_a_list_that_contradicts_the_first_run_changes_nothing(init, old, new, error):
+    init(THREE)
+    before, refused = files(), init(THREE.replace(old, new) + "  sa: [10.0.4.1]")
+    assert f"hosts.yaml:{error}" in refused.stderr
+    assert (refused.exit_code, files()) == (1, before)
+
+
+def test_a_missing_ca_is_not_replaced(init):
+    init(THREE)
+    shutil.rmtree(OUT / "ca")
+    assert "federation/ca/ca.key is missing" in init(THREE + "  sa: [10.0.4.1]").stderr
+    assert not (OUT / "ca").exists()
+
+
+def test_a_directory_in_the_way_is_kept(init):
+    (OUT / "us-global").mkdir(parents=True)
+    (OUT / "us-global/node.key").write_text("mine")
+    assert "federation/us-global: directory not empty" in init(THREE).stderr
+    assert files()["us-global/node.key"] == b"mine"
+
+
+def test_a_run_that_failed_can_be_repeated(init, monkeypatch):
+    def full_disk(*_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(output, "issue_files", full_disk)
+        assert "no space left" in init(THREE).stderr
+    assert [it.name for it in OUT.iterdir()] == ["ca"]
+    assert init(THREE).stdout.count("mpreg run") == 3
