@@ -12,10 +12,16 @@ from mpreg_core.ids import NodeId
 
 
 class Voters(Struct, frozen=True, array_like=True):
-    """The desired voters of a pool, whether alive or not. `epoch` grows when the node sees another list."""
+    """The desired voters of a pool, whether alive or not. `epoch` grows when the node sees another list.
+
+    `domains` pairs members with their failure domains, for `toolbox.Placement`. It is empty if the pool has fewer than
+    three. `restarted` are the hubs that were shut down, and need not wait for a vote as a new member does.
+    """
 
     epoch: int
     ids: tuple[NodeId, ...]  # sorted
+    domains: tuple[tuple[NodeId, str], ...] = ()
+    restarted: tuple[NodeId, ...] = ()
 
 
 class Proposal(Struct, frozen=True, array_like=True):

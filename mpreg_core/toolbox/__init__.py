@@ -14,6 +14,7 @@ from mpreg_core.toolbox.compaction import (
 from mpreg_core.toolbox.handover import Ending, begun_ms, committed, ending, next_number, proposal_of, read_ending
 from mpreg_core.toolbox.outliers import Outliers
 from mpreg_core.toolbox.pause_guard import PauseGuard
+from mpreg_core.toolbox.placement import Placement
 from mpreg_core.toolbox.position import first_position
 from mpreg_core.toolbox.routing import (
     RTT_NS_PER_KM,
@@ -37,6 +38,7 @@ __all__ = [
     "Ending",
     "Outliers",
     "PauseGuard",
+    "Placement",
     "Timers",
     "Ways",
     "begun_at",

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import cache
+from string import ascii_lowercase
 from typing import Any
 
 from mpreg_core import NS_PER_S, Json
@@ -13,6 +14,7 @@ from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.plugins.discovery import load_plugins
 from mpreg_node.plugins.resolve import resolve
 from mpreg_testkit import Fleet
+from mpreg_testkit.sim.fleet import region_name
 from mpreg_testkit.sim.world import address_of
 
 ENGINES = ("quorum", "raft")
@@ -23,9 +25,12 @@ _plugins = cache(load_plugins)
 
 
 class VotingPool:
-    """A pool that has formed. Each hub has a one-letter name, and all others as its seeds."""
+    """A pool that has formed. Each hub has a one-letter name, and all others as its seeds.
 
-    def __init__(self, engine: str, names: str = "abc", *, seed: int = 1, **options: Json) -> None:
+    `regions` has x, y or z for the region of each hub, in the order of the alphabet. The other hubs share one.
+    """
+
+    def __init__(self, engine: str, names: str = "abc", *, seed: int = 1, regions: str = "", **options: Json) -> None:
         config, problems = read_config(
             data={"tiers": {"global": {"consensus": {"strategy": engine, **options}}}}, env={}
         )
@@ -33,14 +38,16 @@ class VotingPool:
         self.fleet = Fleet(parts_of(resolve(config, _plugins(), ())), seed)
         self.world = self.fleet.world
         self._names = names
+        self._regions = dict(zip(ascii_lowercase, regions, strict=False))
         for name in names:
             self.add(name)
-        assert self.settles(names, 70)
+        assert regions or self.settles(names, 70)
         self.world.run(12)
 
     def add(self, name: str) -> None:
         others = [each for each in self._names if each != name]
-        node = self.fleet.add(name, "global", "eu-west", None, seed_hub=next(iter(self.fleet.alive()), None))
+        region = region_name("xyz".index(self._regions[name])) if name in self._regions else "eu-west"
+        node = self.fleet.add(name, "global", region, None, seed_hub=next(iter(self.fleet.alive()), None))
         node.settings = replace(node.settings, seeds=tuple(map(address_of, others)))
 
     def stop(self, *names: str) -> None:

@@ -1,13 +1,15 @@
 """The configuration that this node wants: the pool's own members that have not left. It accepts no other.
 
-Dead voters are removed, as by Consul's autopilot, unless the operators vote by hand.
+Dead voters are removed, as by Consul's autopilot, and voters are placed by failure domain. Neither happens if the
+operators vote by hand.
 """
 
 from collections.abc import Sequence
 
 from mpreg_consensus_quorum.messages import NO_CLUSTER, WIRE, VoterConfig, VoterStatus
 from mpreg_consensus_quorum.state import PaxosState
-from mpreg_core import NS_PER_S, Member, NodeId
+from mpreg_core import NS_PER_S, Member, NodeId, Voters
+from mpreg_core.toolbox import Placement
 
 PROMOTION_DELAY_NS = 60 * NS_PER_S
 """Delay before a new member votes, in a formed pool with at least `SMALL_CONFIG` voters.
@@ -36,6 +38,7 @@ class DesiredVoters:
         """Members that announced that they give up their vote."""
         self.before_wire_5: set[NodeId] = set()
         """Live members with a wire version below 5. They keep dead voters, and set no `votes` in a response."""
+        self._placement = Placement(state.voters_max, state.voter_set.needed_of)
         self._seen: set[NodeId] = set()
         self._gone_ns: dict[NodeId, int] = {}
         self._due_ns: dict[NodeId, int] = {}
@@ -67,11 +70,12 @@ class DesiredVoters:
             self._forget()  # a guest was never desired, so no `change` follows
         return is_news
 
-    def change(self, ids: Sequence[NodeId], due_ns: int) -> None:
+    def change(self, voters: Voters, due_ns: int) -> None:
         """Set the desired voters. New ones can be promoted from `due_ns` on."""
-        self.ids = tuple(sorted(set(ids)))
+        self.ids = tuple(sorted(set(voters.ids)))
+        self._placement.domains = dict(voters.domains if self._state.is_auto_voting else ())
         self._forget()
-        self._due_ns = {node: self._due_ns.get(node, due_ns) for node in self.ids}
+        self._due_ns = {node: self._due_ns.get(node, due_ns) for node in self.ids} | dict.fromkeys(voters.restarted, 0)
 
     def _forget(self) -> None:
         """Drop what is known of members that neither vote nor are to vote."""
@@ -108,15 +112,21 @@ class DesiredVoters:
     def promotable(self, now_ns: int) -> list[NodeId]:
         """Members that are to be made voters now."""
         ids = self._state.voter_set.ids
-        return [
-            node
-            for node in self.present()
-            if node not in ids and (len(ids) < SMALL_CONFIG or self._due_ns[node] <= now_ns)
-        ]
+        is_urgent = len(ids) < SMALL_CONFIG or self._is_misplaced(now_ns)
+        return [node for node in self.present() if node not in ids and (is_urgent or self._due_ns[node] <= now_ns)]
+
+    def _is_misplaced(self, now_ns: int) -> bool:
+        """True if the loss of one failure domain would stop the pool, and other voters can prevent that."""
+        return bool(self._placement.domains) and self._placement.needs(self._incumbents(now_ns), self.present())
+
+    def _incumbents(self, now_ns: int) -> list[NodeId]:
+        """Return the remaining voters that are not dead, those that are up first."""
+        return sorted({*self._kept(now_ns)} - {*self._dead(now_ns)}, key=lambda node: (node in self.gone, node))
 
     def unconfirmed(self, now_ns: int) -> list[NodeId]:
         """Return the promotable members whose status is unknown, if the configuration has room for another voter."""
         has_room = len(self._kept(now_ns)) - len(self._dead(now_ns)) < self._state.voters_max
+        has_room = has_room or self._is_misplaced(now_ns)
         return [node for node in self.promotable(now_ns) if node not in self.boots] if has_room else []
 
     def target(self, now_ns: int) -> VoterConfig | None:
@@ -127,6 +137,7 @@ class DesiredVoters:
         spare = max(0, len(kept) + len(new) - min(SMALL_CONFIG, state.voters_max))
         kept = sorted({*kept}.difference(self._dead(now_ns)[:spare]))
         target = tuple(sorted(kept + new[: max(0, state.voters_max - len(kept))]))
+        target = self._placement.choose([*self._incumbents(now_ns), *new], self.gone) or target
         if set(target) != ids and len(set(target) - self.gone) < state.voter_set.needed_of(len(target)):
             target = tuple(sorted(ids))  # the target would lack a quorum, even to readmit a voter that left
         is_last = state.ledger.config.closes or not state.is_closing
@@ -143,10 +154,13 @@ class DesiredVoters:
         boots = zip(voter_config.ids, voter_config.boots, self.voter_config(voter_config.ids).boots, strict=True)
         others = {node for node, theirs, known in boots if theirs > known or (theirs < known and node not in forgot)}
         removable = forgot | self.gone if self._state.is_auto_voting else forgot  # members time a death differently
-        return sorted(others | ({*self._kept(now_ns)} - {*voter_config.ids} - removable))
+        removed = {*self._kept(now_ns)} - {*voter_config.ids} - removable
+        if removed and self._placement.choose([*voter_config.ids, *sorted(removed)]) == voter_config.ids != ():
+            removed.clear()  # their failure domains have no room for them
+        return sorted(others | removed)
 
     def accepts_config(self, now_ns: int, voter_config: VoterConfig, sender: NodeId) -> bool:
-        """True if a configuration adds only confirmed members, and removes no live voter but its sender."""
+        """True if a configuration adds only confirmed members, and of live voters removes its sender or a surplus."""
         ids = self._state.voter_set.ids
         closes, generation = self._state.ledger.config.closes, self._state.ledger.config.generation
         return (

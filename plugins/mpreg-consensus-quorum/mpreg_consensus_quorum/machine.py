@@ -171,7 +171,7 @@ class Quorum:
             self._has_begun = True
             self._reconfiguration.begin()
             self._replay_decisions(now_ns)
-        self._reconfiguration.on_desired(now_ns, voters.ids)
+        self._reconfiguration.on_desired(now_ns, voters)
         self._reader.on_change(now_ns)
         self._acceptor.reconsider_held(now_ns)
         return self._finish(now_ns)

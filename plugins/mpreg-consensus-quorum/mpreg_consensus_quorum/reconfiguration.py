@@ -46,7 +46,7 @@ from mpreg_consensus_quorum.reader import Reader
 from mpreg_consensus_quorum.records import ConfigRecord
 from mpreg_consensus_quorum.state import PaxosState
 from mpreg_consensus_quorum.state_transfer import StateTransfer
-from mpreg_core import NS_PER_MS, NS_PER_S, ConsensusContext, Member, NodeId, Proposal
+from mpreg_core import NS_PER_MS, NS_PER_S, ConsensusContext, Member, NodeId, Proposal, Voters
 from mpreg_core.toolbox import COMPACTION_KEY
 
 CHANGE_DELAY_NS = 500 * NS_PER_MS
@@ -167,10 +167,10 @@ class Reconfiguration:
         config = structs.replace(state.ledger.config, boot=state.boot, since=state.boot, active=0, admitted=0)
         self._persist_config(config)
 
-    def on_desired(self, now_ns: int, ids: tuple[NodeId, ...]) -> None:
+    def on_desired(self, now_ns: int, voters: Voters) -> None:
         """Set the desired voters."""
         is_forming = self._changed_ns is None or now_ns - self._changed_ns < FORMING_NS
-        self._desired.change(ids, now_ns if is_forming else now_ns + PROMOTION_DELAY_NS)
+        self._desired.change(voters, now_ns if is_forming else now_ns + PROMOTION_DELAY_NS)
         if self._state.voter_set.config_id == NO_CONFIG_ID:
             self._bootstrap.begin(now_ns)
         else:

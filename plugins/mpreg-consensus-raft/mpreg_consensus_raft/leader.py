@@ -17,6 +17,7 @@ from mpreg_consensus_raft.messages import (
 from mpreg_consensus_raft.state import LONG_AGO_NS, RaftState
 from mpreg_consensus_raft.state_machine import encode
 from mpreg_core import NS_PER_MS, NS_PER_S, NodeId, Proposal
+from mpreg_core.toolbox import Placement
 
 INFLIGHT_MAX = 8
 """Limit on unacknowledged `AppendEntries` with entries per follower. Later entries wait and go as one batch."""
@@ -103,6 +104,7 @@ class Leader:
         self._state = state
         self._commit_to = commit_to
         self._step_down = step_down
+        self.placement = Placement(state.options.voters_max, lambda voters: voters // 2 + 1)
         self._progress: dict[NodeId, Progress] = {}
         """Progress of every other voter and every learner."""
         self._round = 0
@@ -440,7 +442,7 @@ class Leader:
         return True
 
     def _next_voters(self, now_ns: int, config: Config) -> tuple[NodeId, ...]:
-        """Return the voters that stay, plus the oldest caught-up learners for which there is room."""
+        """Return the voters that stay, plus the oldest caught-up learners for which they and their domains have room."""
         state = self._state
         stay = [node for node in config.ids if node in state.desired]
         ready = sorted(
@@ -453,9 +455,13 @@ class Leader:
             and now_ns - state.desired_since.get(node, now_ns) >= min(SMALL_CONFIG_DELAY_NS, PROMOTION_DELAY_NS)
         )
         stable = [each for each in ready if now_ns - each[0] >= PROMOTION_DELAY_NS]
+        dead = [node for node in stay if now_ns - state.gone.get(node, now_ns) >= REPLACE_NS]
+        incumbents = sorted({*stay} - {*dead}, key=lambda node: (node in state.gone, node != state.me, node))
+        new = ready if self.placement.needs(incumbents, [node for _, node in ready]) else stable
+        if placed := self.placement.choose([*incumbents, *(node for _, node in new)], state.gone):
+            return placed
         ready = stable if len(stay) >= SMALL_CONFIG else [*stable, *(each for each in ready if each not in stable)]
         ready = ready[: max(len(stable), SMALL_CONFIG - len(stay))]
-        dead = [node for node in stay if now_ns - state.gone.get(node, now_ns) >= REPLACE_NS]
         spare = max(0, len(stay) + len(ready) - min(SMALL_CONFIG, state.options.voters_max))
         stay = [node for node in stay if node not in dead[:spare]]
         vacancies = state.options.voters_max - len(stay)

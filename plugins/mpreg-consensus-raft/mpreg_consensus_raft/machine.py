@@ -27,7 +27,7 @@ from mpreg_consensus_raft.closure import LogClosure
 from mpreg_consensus_raft.compaction import Compaction
 from mpreg_consensus_raft.election import Election
 from mpreg_consensus_raft.follower import Follower
-from mpreg_consensus_raft.leader import Leader
+from mpreg_consensus_raft.leader import PROMOTION_DELAY_NS, Leader
 from mpreg_consensus_raft.majority import has_majority, members
 from mpreg_consensus_raft.messages import (
     AppendEntries,
@@ -175,6 +175,8 @@ class Raft:
         state.desired = tuple(sorted(voters.ids))
         self._forget(list(state.gone))
         state.desired_since = {node: state.desired_since.get(node, now_ns) for node in state.desired}
+        state.desired_since |= dict.fromkeys(voters.restarted, now_ns - PROMOTION_DELAY_NS)
+        self._leader.placement.domains = dict(voters.domains)
         if is_first:
             state.reset_election_timer(now_ns)
             self._replay_decisions(now_ns)

@@ -59,6 +59,9 @@ LINGER_NS = 500 * NS_PER_MS
 BOOTSTRAP_NS = NS_PER_S
 """Interval at which a hub that waits for `bootstrap_expect` checks whether its engine has learned the voters."""
 
+DOMAINS_MIN = 3
+"""With fewer failure domains, one of them holds half of the votes wherever the voters are."""
+
 MANY = 256
 VOTER_NS = NS_PER_MS // 10
 """Minimum interval between voter updates, per member, in a pool of `MANY` or more. Thousands may join at once."""
@@ -126,6 +129,8 @@ class PoolStack:
         self.absent: dict[NodeId, Member] = {}
         self._voters_ns = 0  # when they were set last
         self._has_had_voters = False
+        self._domains: dict[NodeId, str | None] = {}  # of the desired voters
+        self._shut_down: set[NodeId] = set()  # hubs, also after their return
         self.published: Item | None = None
         self.engine_failure = ""
         self._proofs = ProofChain(state.stream("proof", pool, str(state.now_ns)).randbytes)
@@ -343,7 +348,10 @@ class PoolStack:
         if change.change != "updated" and not left_before:
             self.changed_ns = self.state.now_ns
         self.update_machines((member,))
-        if change.previous in (None, "left") or member.status == "left":
+        if self._may_restart(member):
+            self._shut_down.add(member.id)
+        has_moved = member.id in self._domains and self._domains[member.id] != self.state.domain_of(member, self.tier)
+        if change.previous in (None, "left") or member.status == "left" or has_moved:
             self._review_voters()
         if left_before:
             return
@@ -411,9 +419,24 @@ class PoolStack:
             ids = ()
             self.state.emit(self, VotersDue(self.state.now_ns + BOOTSTRAP_NS))
         self._has_had_voters = self._has_had_voters or bool(ids)
-        if ids != self.voters.ids or not self.voters.epoch:
-            self.voters = Voters(self.voters.epoch + 1, ids)
+        domains = self._find_domains(ids)
+        if (ids, domains) != (self.voters.ids, self.voters.domains) or not self.voters.epoch:
+            self.voters = Voters(self.voters.epoch + 1, ids, domains, tuple(sorted(self._shut_down.intersection(ids))))
             self.consensus.call("on_voters", self.voters)
+
+    def _find_domains(self, ids: Sequence[NodeId]) -> tuple[tuple[NodeId, str], ...]:
+        """Return the failure domains of the desired voters: regions in the global pool, and zones in a regional one.
+
+        There are none while one runs an older release, because it would give each member its vote back.
+        """
+        if self.tier == "local":
+            return ()
+        members = (self.table.member(node) or self.absent[node] for node in ids)
+        self._domains = {member.id: self.state.domain_of(member, self.tier) for member in members}
+        names = {*self._domains.values()} - {""}
+        if None in names or len(names) < DOMAINS_MIN:
+            return ()
+        return tuple((node, domain) for node, domain in self._domains.items() if domain)
 
     def _await_absent(self) -> list[NodeId]:
         """Return the remembered voters that the engine still counts and the table lacks. They stay desired."""
@@ -559,6 +582,7 @@ class PoolStack:
         for topic in (MEMBER, *self.told):
             self.drop_record(topic, node)
         self.unverified.forget(node)
+        self._shut_down.discard(node)
         self.refused = {key: words for key, words in self.refused.items() if key[0] != node}
 
     # this node

@@ -24,6 +24,7 @@ from mpreg_core.ids import (
     PARENT_TIER,
     TIERS,
     UPPER_POOL,
+    ZONE,
     Family,
     Lane,
     NodeId,
@@ -50,9 +51,9 @@ from mpreg_node.wire.hub_summary import HubSummary, nodes_below
 IMPOSTOR = "impostor"
 """The reason for which a frame is dropped if its sender is not the owner of the certificate."""
 
-CORE_PROTOCOL = Speaks("transport", "mpreg.core", 2, 5)
+CORE_PROTOCOL = Speaks("transport", "mpreg.core", 2, 6)
 """Entry of a member's record: the node replicates tables (2), compares clocks and answers probes (3), resolves
-shortcuts (4), and witnesses journals (5).
+shortcuts (4), witnesses journals (5), and places voters by failure domain (6).
 
 Older nodes relay this entry, but would drop a new field of the record.
 """
@@ -242,6 +243,13 @@ class NodeState:
             home=self.home_hub,
             stands_by_for=settings.stands_by_for if self.stands_by else None,
         )
+
+    @staticmethod
+    def domain_of(member: Member, tier: PoolTier) -> str | None:
+        """Return a member's failure domain in a pool, or an empty string. None if its release places no voters."""
+        if not has_protocol(member, 6):
+            return None
+        return member.region if tier == "global" else member.tags.get(ZONE, "")
 
     # position in the tree: a standby hub is an ordinary member of its primary's pool
 

@@ -1,0 +1,124 @@
+"""Voters are placed by failure domain, so that the loss of any one leaves a quorum."""
+
+from collections import Counter
+from dataclasses import replace
+from functools import partial
+from itertools import combinations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec import structs
+from voting_pools import ENGINES, VotingPool
+
+from mpreg_consensus_quorum.options import votes_needed
+from mpreg_core.toolbox import Placement
+from mpreg_node.kernel.state import CORE_PROTOCOL, NodeState
+from mpreg_testkit import Fleet, installed_parts
+
+each_engine = pytest.mark.parametrize("engine", ENGINES)
+
+
+@given(st.text("vwxyz", max_size=10), st.integers(1, 11), st.sampled_from([0.5, 0.6, 0.66, 0.7, 0.8, 1]))
+def test_the_largest_set_that_survives_each_domain_is_chosen_and_kept(domains, voters_max, threshold) -> None:
+    placement = Placement(voters_max, partial(votes_needed, threshold=threshold))
+    placement.domains = {str(number): domain for number, domain in enumerate(domains)}
+    nodes = list(placement.domains)
+
+    def survives(voters) -> bool:
+        largest = max(Counter(map(placement.domains.get, voters)).values())
+        return len(voters) - largest >= votes_needed(len(voters), threshold)
+
+    sizes = [size for size in range(1, voters_max + 1) if any(map(survives, combinations(nodes, size)))]
+    chosen = placement.choose(nodes)
+    assert len(chosen) == max(sizes, default=0)
+    assert not chosen or survives(chosen)
+    assert placement.choose([*chosen, *reversed(nodes)]) == chosen
+
+
+def stays(pool: VotingPool, for_s: float) -> bool:
+    before = pool.voters("a")
+    return pool.world.run_until(lambda: pool.voters("a") != before, for_s) >= for_s - 0.01
+
+
+@pytest.mark.slow_except_first
+@pytest.mark.parametrize(("lost", "at"), [("ab", "c"), ("d", "b")])
+@each_engine
+def test_a_region_is_away_for_minutes_and_then_another_one(engine: str, lost: str, at: str) -> None:
+    pool = VotingPool(engine, "abcd", regions="xxyz")
+    assert pool.settles("acd")
+    pool.world.network.partition(list(lost))
+    assert pool.writes(at, "key", 1)
+    pool.world.run(130)
+    assert pool.writes(at, "key", 2)
+    pool.world.network.heal()
+    pool.world.run(40)
+    assert pool.voters("a") in ("acd", "bcd")
+    assert stays(pool, 70)
+    pool.world.network.partition(["c"] if at == "c" else ["a", "b"])
+    assert pool.reads("d", "key") == 2
+
+
+@pytest.mark.slow
+@each_engine
+def test_a_third_region_gets_a_vote_at_once_although_no_more_voters_are_allowed(engine: str) -> None:
+    pool = VotingPool(engine, "abc", regions="xxyz", voters_max=3)
+    pool.world.run(15)
+    assert pool.settles("abc")
+    pool.add("d")
+    assert pool.settles("acd")
+    pool.world.crash("a")
+    assert pool.settles("bcd", 80)
+
+
+@pytest.mark.slow
+@each_engine
+def test_voters_are_placed_once_the_last_hub_is_upgraded(engine: str, monkeypatch) -> None:
+    old, own_record = {*"abcd"}, NodeState.own_record
+
+    def record(state, tier):
+        me = own_record(state, tier)
+        speaks = tuple(structs.replace(it, wire_max=5) if it == CORE_PROTOCOL else it for it in me.speaks)
+        return structs.replace(me, speaks=speaks) if me.id in old else me
+
+    monkeypatch.setattr(NodeState, "own_record", record)
+    pool = VotingPool(engine, "abcd", regions="xxyz")
+    for name in "abcd":
+        assert pool.settles("abcd", 70)
+        pool.world.crash(name)
+        old.remove(name)
+        pool.world.start(name)
+        pool.world.run(10)
+    assert pool.voters("a") in ("acd", "bcd")
+
+
+@pytest.mark.slow
+def test_a_pool_whose_operators_vote_keeps_its_voters() -> None:
+    assert VotingPool("quorum", "abcd", regions="xxyz", voting="manual").settles("abcd")
+
+
+@pytest.mark.slow
+@each_engine
+def test_a_regional_pool_follows_the_zones_of_its_hubs(engine: str) -> None:
+    world = Fleet.of_shape(installed_parts(engine), 1, 1, 3, 0).world
+    world.run(15)
+
+    def tag(zone, core) -> None:
+        core.state.settings = replace(core.state.settings, tags={"zone": zone})
+        core.state.announce()
+
+    for name, zone in zip(("us-east", "us-east-1", "us-east-2", "us-east-3"), "xxyz", strict=True):
+        world.command(name, partial(tag, zone))
+    world.run(10)
+    assert world.nodes["us-east"].core.state.stack_of("regional").counted()[1:] == ["us-east-2", "us-east-3"]
+
+
+@pytest.mark.slow
+@each_engine
+def test_a_hub_that_was_shut_down_votes_as_soon_as_it_is_back(engine: str) -> None:
+    pool = VotingPool(engine, "abcd")
+    pool.shut_down("d")
+    pool.world.run(20)
+    assert pool.voters("a") == "abc"
+    pool.world.start("d")
+    assert pool.settles("abcd")
