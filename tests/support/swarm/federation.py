@@ -136,11 +136,12 @@ class ClientHost(Host):
 
 
 class NodeHost(Host):
-    """`refusal` is why it did not start."""
+    """`refusal` is why it did not start. A standby has a `primary`."""
 
     tier: str
     region: str
     parent: "NodeHost | None"
+    primary: "NodeHost | None" = None
     refusal = ""
 
     @property
@@ -198,8 +199,14 @@ class Federation:
         count, home = int(count), region_name(0)
         for number in range(count if kind == "hubs" else 1):
             self.hubs.append(self.node(f"global-{number + 1}", "global", home))
-        for region in map(region_name, range({"hubs": 0, "region": 1, "planet": count}[kind])):
-            self.hubs.append(regional := self.node(region, "regional", region, self.hubs[0]))
+        for number in range(1, count if kind == "redundant" else 0):
+            self.hubs.append(self.node(f"global-{number + 1}", "global", region_name(number)))
+        for region in map(region_name, range({"hubs": 0, "region": 1}.get(kind, count))):
+            above = next((hub for hub in self.hubs if hub.region == region), self.hubs[0])
+            self.hubs.append(regional := self.node(region, "regional", region, above))
+            if kind == "redundant":
+                self.hubs.append(standby := self.node(f"{region}-standby", "regional", region, above))
+                standby.primary = regional
             for number in range(count if kind == "region" else 1):
                 self.hubs.append(self.node(f"{region}-{number + 1}", "local", region, regional))
         if kind == "region":
@@ -209,7 +216,8 @@ class Federation:
 
     @property
     def deciders(self) -> list[NodeHost]:
-        return [hub for hub in self.hubs if hub.tier != ("global" if self.scope == "region" else "local")]
+        outside = "global" if self.scope == "region" else "local"
+        return [hub for hub in self.hubs if hub.tier != outside and hub.primary is None]
 
     @property
     def entries(self) -> list[NodeHost]:
@@ -269,6 +277,8 @@ class Federation:
             federation |= {"seeds": [f"{hub.machine.name}:8082" for hub in peers], "bootstrap_expect": len(peers) + 1}
         if host.parent is not None:
             node["parent_hub"], federation["peers"] = host.parent.name, {host.parent.name: host.parent.machine.name}
+        if host.primary is not None:
+            node["stands_by_for"], federation["peers"][host.primary.name] = host.primary.name, host.primary.machine.name
         if host not in self.pods:
             node["data_dir"] = str(self.folder)
         pool = {family: {"strategy": name} for family, name in (plan.strategies | {"consensus": plan.engine}).items()}
