@@ -4,6 +4,7 @@ from mpreg_core.sockets.addresses import Address, SockAddr, digits, endpoint_of,
 from mpreg_core.sockets.dialer import dial
 from mpreg_core.sockets.errors import certificate_trouble, evidence_of, evidence_of_errno, reason_of
 from mpreg_core.sockets.forks import not_inherited
+from mpreg_core.sockets.keepalive import DropDetector, bound_retransmission, keep_alive, tcp_state
 from mpreg_core.sockets.peers import HANDSHAKE, certificate_of, from_peer, to_node
 from mpreg_core.sockets.pem_files import check_pem_sizes
 from mpreg_core.sockets.quotas import connections_max, network_of
@@ -14,8 +15,10 @@ __all__ = [
     "HANDSHAKE",
     "WOULD_BLOCK",
     "Address",
+    "DropDetector",
     "Readiness",
     "SockAddr",
+    "bound_retransmission",
     "certificate_of",
     "certificate_trouble",
     "check_pem_sizes",
@@ -29,6 +32,7 @@ __all__ = [
     "evidence_of_errno",
     "from_any_thread",
     "from_peer",
+    "keep_alive",
     "network_of",
     "not_inherited",
     "reason_of",
@@ -37,5 +41,6 @@ __all__ = [
     "running_asyncio_loop",
     "secure",
     "send_all",
+    "tcp_state",
     "to_node",
 ]

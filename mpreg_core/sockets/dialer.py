@@ -8,6 +8,7 @@ import errno
 import os
 import socket
 from collections.abc import Sequence
+from contextlib import suppress
 
 import anyio
 
@@ -17,6 +18,9 @@ from mpreg_core.sockets.errors import evidence_of
 from mpreg_core.sockets.forks import not_inherited
 
 HEAD_START_S = 0.25  # RFC 8305, section 8, "Connection Attempt Delay"
+REDIAL_S = 2.0
+"""TCP doubles the time between its SYNs. A new attempt at this interval notices soon that a partition has healed."""
+
 ADDRESSES_MAX = 8  # of a name; the rest are not tried
 
 
@@ -25,7 +29,7 @@ async def dial(to: Endpoint) -> socket.socket:
     if not 0 < to.port < 65_536:
         raise ValueError(f"expected a port of 1 to 65535, got {to.port}")
     addresses = (await resolve(to, socket.AF_UNSPEC, socket.SOCK_STREAM))[:ADDRESSES_MAX]
-    return await connect(addresses[0]) if len(addresses) == 1 else await race(alternate(addresses))
+    return await race(alternate(addresses))
 
 
 def alternate(addresses: Sequence[Address]) -> list[Address]:
@@ -43,11 +47,18 @@ async def race(addresses: Sequence[Address]) -> socket.socket:
 
     async def attempt(address: Address, failed: anyio.Event) -> None:
         try:
-            made = await connect(address)
+            win(await connect(address))
         except OSError as error:
             errors.append(error)
             failed.set()
-            return
+            if len(errors) == len(addresses):
+                group.cancel_scope.cancel()
+
+    async def redial(address: Address) -> None:
+        with anyio.move_on_after(REDIAL_S), suppress(OSError):  # the first attempt goes on, and gives the error
+            win(await connect(address))
+
+    def win(made: socket.socket) -> None:
         if connected:
             made.close()
         else:
@@ -61,6 +72,10 @@ async def race(addresses: Sequence[Address]) -> socket.socket:
                 group.start_soon(attempt, address, failed)
                 with anyio.move_on_after(HEAD_START_S):
                     await failed.wait()
+            while True:
+                await anyio.sleep(REDIAL_S)
+                for address in addresses:
+                    group.start_soon(redial, address)
     except BaseException:  # cancelled, perhaps just when one had connected
         for made in connected:
             made.close()

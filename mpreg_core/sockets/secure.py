@@ -7,6 +7,7 @@ from contextlib import suppress
 import anyio
 
 from mpreg_core.sockets.forks import not_inherited
+from mpreg_core.sockets.keepalive import wait_for_reply
 
 RECORD_BYTES_MAX = 16 * 1024  # of plain text: RFC 8446, 5.1
 HEAR_OUT_S = 0.5
@@ -28,7 +29,7 @@ async def secure(
                 secured.do_handshake()
                 return secured
             except ssl.SSLWantReadError:
-                await anyio.wait_readable(secured)
+                await (anyio.wait_readable(secured) if server_side else wait_for_reply(secured))
             except ssl.SSLWantWriteError:
                 await anyio.wait_writable(secured)
     except BaseException as error:

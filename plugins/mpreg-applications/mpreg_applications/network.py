@@ -10,10 +10,14 @@ from pathlib import Path
 from socket import SOCK_STREAM
 
 import anyio
-from anyio.abc import ByteStream
+from anyio.abc import ByteStream, SocketAttribute
 from anyio.streams.tls import TLSStream
 
 from mpreg_applications.egress import EgressFilter
+from mpreg_core.sockets import keep_alive
+
+KEEPALIVE_S, SILENT_S = 2, 20.0
+"""Keepalives hold a firewall open while an application works on a request. After this much silence, the call fails."""
 
 CA_BUNDLES = (
     "/etc/ssl/cert.pem", "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem", "/etc/pki/tls/cert.pem",
@@ -69,7 +73,9 @@ class Network:
         why = f"this hub may not call {', '.join(addresses)}: see hubs.application_networks in its configuration"
         for address in filter(self.allows, addresses):
             try:
-                return await anyio.connect_tcp(address, port)
+                stream = await anyio.connect_tcp(address, port)
+                keep_alive(stream.extra(SocketAttribute.raw_socket), KEEPALIVE_S, SILENT_S)
+                return stream
             except OSError as error:
                 why = text_of(error)
         raise ConnectError(why)

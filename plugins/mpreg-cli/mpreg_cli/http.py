@@ -27,6 +27,9 @@ ANSWER_S = 15.0
 QUIET_S = 45.0
 """A stream that sends nothing for so long is lost: the API sends a comment every 15 s."""
 
+KEEPALIVE_S, SILENT_S = 1, 8.0
+"""A stream is lost sooner if the node's machine does not even answer TCP keepalives."""
+
 EVENT_BYTES_MAX = 16 << 20
 """One event of a stream. A value or message of 1 MiB may need six times as much as JSON."""
 
@@ -115,6 +118,8 @@ class NodeHttp:
         """
         import httpx2
 
+        from mpreg_core.sockets import keep_alive
+
         headers = {"accept": "text/event-stream"} | ({"last-event-id": last_id} if last_id else {})
         timeout = httpx2.Timeout(ANSWER_S, connect=CONNECT_S)
         opened = False
@@ -129,6 +134,8 @@ class NodeHttp:
                     response.read()
                     raise self._odd(response) if response.is_success else self._refusal(response)
                 opened = self._has_responded = True
+                if (network := response.extensions.get("network_stream")) is not None:
+                    keep_alive(network.get_extra_info("socket"), KEEPALIVE_S, SILENT_S)
                 on_open()
                 response.request.extensions["timeout"]["read"] = quiet_s  # for the body: the head may take longer
                 with self._reaching(quiet_s):

@@ -57,8 +57,8 @@ SILENT_S = 30.0
 """The client drops a hub that sends nothing for this long, not even a `Pong`."""
 
 CHECK_S, CHECKS_MAX = 0.75, 3
-"""Interval and number of liveness checks while a call is pending. If the hub is silent, the client pings it after the
-first check, and fails over after the last one. That takes 2 to 3 s."""
+"""Interval and number of liveness checks while the client calls, serves or subscribes. If the hub is silent, the client
+pings it after the first check, and fails over after the last one. That takes 2 to 3 s."""
 
 FINISH_POLL_S = 0.02
 """Interval at which the client checks whether a draining hub has answered all calls."""
@@ -175,6 +175,7 @@ class HubConnection:
                 self._calls[link] = calls = HandlerPool(tasks)
                 tasks.start_soon(calls.run)
                 tasks.start_soon(self._ping, link)
+                tasks.start_soon(link.watch, CHECK_S / 2)
                 tasks.start_soon(self._watch, link, calls)
                 await link.run(tasks, partial(self._on_messages, link, calls, tasks))
         except* BrokenLinkError:
@@ -276,7 +277,7 @@ class HubConnection:
             link.ping()
 
     async def _watch(self, link: Link, calls: HandlerPool) -> None:
-        """Leave a hub that stays silent while a call waits for its response.
+        """Leave a hub that stays silent while the client waits for a response, a call or a message.
 
         It counts checks, not seconds. If this process was paused, that is one check, and then it reads what has
         arrived.
@@ -289,9 +290,9 @@ class HubConnection:
             await anyio.sleep(CHECK_S)
             if link.left.is_set():
                 return
-            if link.heard_at != heard_at:
+            if link.is_uploading() or link.heard_at != heard_at:
                 heard_at, checks, has_other_way = link.heard_at, 0, self._selector.has_choice
-            elif checks or self.pending.of(link):
+            elif checks or self._serving.offers or self._subscriptions.wanted or self.pending.of(link):
                 checks += 1
                 if checks == 1:
                     link.ping()

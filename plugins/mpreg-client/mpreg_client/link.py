@@ -38,7 +38,21 @@ from mpreg_core.frames.codec import BAD_FRAME, CLIENT_CHANNEL, FrameEncoder, cha
 from mpreg_core.frames.framing import HEADER, Framer, framed
 from mpreg_core.limits import OUTBOX_BYTES_MAX, WIRE_VERSION
 from mpreg_core.names import Endpoint
-from mpreg_core.sockets import WOULD_BLOCK, Readiness, dial, end_of_turn, end_writing, reason_of, receive, secure
+from mpreg_core.sockets import (
+    WOULD_BLOCK,
+    DropDetector,
+    Readiness,
+    bound_retransmission,
+    dial,
+    end_of_turn,
+    end_writing,
+    keep_alive,
+    reason_of,
+    receive,
+    secure,
+    tcp_state,
+)
+from mpreg_core.sockets.keepalive import DROPPED, wait_for_reply
 from mpreg_core.units import MS_PER_S, NS_PER_S, seconds
 
 FLUSH_S, FLUSH_LOOK_S = 0.2, 0.001
@@ -47,6 +61,9 @@ BURST = 16
 
 CHECK_CLOCK_S = 0.25
 """Least time between two pings that expired requests cause."""
+
+KEEPALIVE_S, GIVE_UP_S = 15, 60.0
+"""For the kernel, which keeps the connection alive while this program is blocked. A hub keeps a session as long."""
 
 CLOSED = "the hub closed the connection"
 MAYBE_TLS = "; if it speaks TLS, name its authority by ca_file"
@@ -78,6 +95,7 @@ class Link:
         self.left = anyio.Event()
         self._offset = ClockOffset()
         self._exchanged_s = self._checked_s = -inf
+        self._acked_bytes = 0
         self._socket = connected
         self._frames = frames
         self._framer = Framer()
@@ -117,6 +135,8 @@ class Link:
         except BaseException:
             connected.close()
             raise
+        keep_alive(connected, KEEPALIVE_S, GIVE_UP_S)
+        bound_retransmission(connected, GIVE_UP_S)
         return link
 
     async def _exchange(self, message: Struct, hint: str) -> Struct:
@@ -125,8 +145,8 @@ class Link:
         self._exchanged_s = seconds(sent_ns)
         self.put(message)
         while not self._early:
-            await anyio.wait_readable(self._socket)
             try:
+                await wait_for_reply(self._socket)
                 is_on = self._take(receive(self._socket, self._framer.read_bytes))
             except WOULD_BLOCK:
                 continue
@@ -160,6 +180,19 @@ class Link:
         finally:
             self._tasks = self._later = None
         raise BrokenLinkError(self._broken or CLOSED)
+
+    async def watch(self, every_s: float) -> None:
+        """Raise `BrokenLinkError` once a firewall has dropped the connection."""
+        detector = DropDetector()
+        while not (tcp_state(self._socket).missed and await detector.is_dropped(self._socket)):
+            await anyio.sleep(every_s)
+        raise BrokenLinkError(DROPPED)
+
+    def is_uploading(self) -> bool:
+        """True if the kernel has a backlog that has moved since the last call. A ping would wait behind it."""
+        state, before = tcp_state(self._socket), self._acked_bytes
+        self._acked_bytes = state.acked_bytes
+        return state.unsent_bytes > 0 and state.acked_bytes != before
 
     # deadlines
 

@@ -10,7 +10,7 @@ import anyio
 import httpcore2
 
 from mpreg_consensus_etcd.options import EtcdOptions
-from mpreg_core.sockets import check_pem_sizes
+from mpreg_core.sockets import bound_retransmission, check_pem_sizes, keep_alive
 
 END_OF_HEAD = b"\r\n\r\n"
 
@@ -32,6 +32,9 @@ class Network(httpcore2.AnyIOBackend):
     ) -> httpcore2.AsyncNetworkStream:
         stream = await super().connect_tcp(host, port, timeout, local_address, socket_options)
         self.connects += 1
+        connected = stream.get_extra_info("socket")  # a watch only reads, so nothing else would show that it is dropped
+        keep_alive(connected, 1, self._options.timeout)
+        bound_retransmission(connected, self._options.timeout)
         return _Stream(stream, self._options)
 
 

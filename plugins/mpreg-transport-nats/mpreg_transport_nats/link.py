@@ -27,8 +27,10 @@ CONNECT_S = 2.0
 RETRY_S = 0.25
 """Between two rounds of attempts, if no server answers."""
 
-PING_S, PONG_S = 1.0, 2.0
-"""A server that hangs is noticed after three seconds, before failure detectors suspect a member."""
+CLOSE_S = 1.0
+
+PING_S, PONG_S = 0.5, 2.0
+"""A frozen server or a dropped connection is noticed within 2.5 s, before failure detectors suspect a member."""
 
 DENIED_S = 10.0
 """A refused publish is reported until the server has refused none for so long."""
@@ -173,14 +175,14 @@ class Link:
         client, self.client = self.client, None
         if client is not None:
             with suppress(*CONNECTION_ERRORS):
-                await client.flush(PING_S)  # type: ignore[arg-type]
+                await client.flush(CLOSE_S)  # type: ignore[arg-type]
             await self._end(client)
 
     async def _end(self, client: Client) -> None:
         """Close a client, whatever it raises. If its connection broke, it does not end its own subscriptions."""
         subscriptions, self._subscriptions = self._subscriptions, ()
         with suppress(Exception):
-            async with asyncio.timeout(PING_S):
+            async with asyncio.timeout(CLOSE_S):
                 for subscription in subscriptions:
                     with suppress(Exception):
                         await subscription.unsubscribe()

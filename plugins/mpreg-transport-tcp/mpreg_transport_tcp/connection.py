@@ -2,8 +2,9 @@
 
 import socket
 import ssl
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from math import inf
 from time import perf_counter
 
 import anyio
@@ -22,6 +23,7 @@ from mpreg_core import (
 )
 from mpreg_core.sockets import (
     WOULD_BLOCK,
+    DropDetector,
     Readiness,
     SockAddr,
     certificate_of,
@@ -30,6 +32,7 @@ from mpreg_core.sockets import (
     reason_of,
     receive,
     send_all,
+    tcp_state,
 )
 from mpreg_transport_tcp.machine import ConnectionTimeouts
 from mpreg_transport_tcp.options import TcpOptions
@@ -37,6 +40,7 @@ from mpreg_transport_tcp.reports import Reports
 from mpreg_transport_tcp.sockets import tune
 
 LONG_S = 0.05  # if handling one read takes longer, the connection pauses as long, for fairness
+RECONNECT_S_MIN = 1.0  # no peer replaces a connection after less silence
 
 
 class Connection:
@@ -44,7 +48,9 @@ class Connection:
 
     `remote` is the peer's socket address. `to` is the endpoint that the caller of `send` named; None if inbound.
     `identity` is the owner of the peer's certificate. `open` is true while it accepts writes. `rest` holds the bytes
-    that `write_now` could not write; `write_rest` must follow.
+    that `write_now` could not write; `write_rest` must follow. While an outbound connection is silent, it is not
+    `open`, and `verdict` is set when it has recovered or ended. `host_connected_at` is when the peer's host last
+    opened a connection to this node.
     """
 
     def __init__(
@@ -64,6 +70,9 @@ class Connection:
         self.local: SockAddr = (host, 0, *scope)  # this machine's address, without the port
         self.open = True
         self.rest = b""
+        self.verdict: anyio.Event | None = None
+        self.host_connected_at = -inf
+        self._is_ending = False
         self._socket = connected
         self._readiness = Readiness(connected, self._receive)
         self._watch = watch
@@ -72,7 +81,7 @@ class Connection:
         self._framer = Framer()
         self._frames_in = 0
         self._rest_s = 0.0
-        self._writes = 0
+        self._writes = self._writes_acked = 0
         self._write_lock = anyio.Lock(fast_acquire=True)
 
     @property
@@ -179,7 +188,7 @@ class Connection:
         except OSError as error:
             reports.failed(self.plane, self.to or self.remote, error)
             return True
-        if not chunk and self.open and self.to is not None:
+        if not chunk and not self._is_ending and self.to is not None:
             reports.evidence(self.to, "reset")  # the kernel sends a FIN for a process that died
         held = framer.pending_bytes
         if frames := framer.feed(chunk):
@@ -211,6 +220,49 @@ class Connection:
             self._reports.counts[f"connections_{verdict}"] += 1
             self.end()
 
+    def is_idle(self, now: float, idle_s: float) -> bool:
+        """True if the peer has all that was written, and `look` has seen no activity for this long."""
+        is_busy = self.writing or self.rest or self._framer.pending_bytes or self._writes != self._writes_acked
+        return self.open and not is_busy and now - self.active_at >= idle_s
+
+    def has_missed(self, *, idle_too: bool) -> bool:
+        """True if a retransmission or a keepalive has no reply. It asks the kernel only about a connection in use."""
+        if self._writes == self._writes_acked and not (idle_too and self._writes) and not self.writing:
+            return False
+        state = tcp_state(self._socket)
+        if not state.unacked_segments and not state.unsent_bytes:
+            self._writes_acked = self._writes
+        return state.missed > 0
+
+    async def test_outbound(self, detector: DropDetector, on_silent: Callable[[], None]) -> None:
+        """End it if it is dropped. While it is silent, new frames wait, so that they are not lost with it."""
+        verdict = anyio.Event()
+
+        def hold() -> None:
+            self.open, self.verdict = False, verdict
+            on_silent()
+
+        try:
+            if await detector.is_dropped(self._socket, hold):
+                self._end_dropped()
+                self._reports.evidence(self.to or self.remote, "reset")
+        finally:
+            self.open, self.verdict = not self._is_ending, None
+            verdict.set()
+
+    async def test_inbound(self, detector: DropDetector) -> None:
+        """End it if it is dropped, so that the former session of a client gets no more calls."""
+
+        async def has_reconnected() -> bool:
+            return self.host_connected_at > anyio.current_time() - tcp_state(self._socket).quiet_s + RECONNECT_S_MIN
+
+        if await detector.is_dropped(self._socket, is_reachable=has_reconnected):
+            self._end_dropped()
+
+    def _end_dropped(self) -> None:
+        self._reports.counts["connections_dropped"] += 1
+        self.end()
+
     def identify_again(self, tls: Tls) -> None:
         """Close the connection if the peer's certificate or its CA was revoked."""
         if not isinstance(self._socket, ssl.SSLSocket) or self._socket.fileno() < 0:  # it is plain, or has just ended
@@ -224,7 +276,7 @@ class Connection:
     async def finish(self) -> None:
         """Half-close after the current write. The peer then closes."""
         async with self._write_lock:
-            self.open = False
+            self.open, self._is_ending = False, True
             with suppress(OSError):
                 await self._send_rest()
             end_writing(self._socket)
@@ -235,6 +287,6 @@ class Connection:
 
     def end(self) -> None:
         """Close at once. Idempotent."""
-        self.open = False
+        self.open, self._is_ending = False, True
         self._readiness.stop()
         self._socket.close()

@@ -9,10 +9,10 @@ class TcpOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Connection settings.
 
     - `tcp_nodelay`: disables Nagle's algorithm (RFC 896). Turn it off only for links that are billed per packet.
-    - `tcp_keepalive`: probes idle connections (RFC 9293, 3.8.4). A vanished host, or a connection that a firewall has
-      dropped, is then detected after about `connection_timeout`.
-    - `connection_pooling`: keeps connections open. If it is off, each batch opens a connection and closes it: for
-      networks that cut idle connections.
+    - `tcp_keepalive`: probes idle connections (RFC 9293, 3.8.4) at a third of `connection_timeout`, so that firewalls
+      keep them. If it is off, a dropped connection is noticed only after a message was lost on it.
+    - `connection_pooling`: keeps an idle connection for five minutes. If it is off, a connection closes after three
+      idle seconds, and the node takes no shortcuts.
     - `max_connections_per_node`: the connections that every remote host is guaranteed. It may have more while less than
       half of the total limit is used. After that, one of its connections that has sent nothing is closed, or the new
       one is refused (`too_many_connections`).

@@ -6,7 +6,15 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
 from mpreg_core import Endpoint, Plane, TransportError
-from mpreg_core.sockets import SockAddr, endpoint_of, not_inherited, reason_of, resolve
+from mpreg_core.sockets import (
+    SockAddr,
+    bound_retransmission,
+    endpoint_of,
+    keep_alive,
+    not_inherited,
+    reason_of,
+    resolve,
+)
 from mpreg_transport_tcp.options import TcpOptions
 
 BACKLOG = 1024
@@ -124,13 +132,8 @@ def tune(connected: socket.socket, options: TcpOptions) -> None:
     connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, options.tcp_nodelay)
     connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, options.tcp_keepalive)
     if options.tcp_keepalive:
-        every_s = min(max(1, int(options.connection_timeout / 3)), 120)
-        for name, value in (("TCP_KEEPIDLE", every_s), ("TCP_KEEPINTVL", every_s), ("TCP_KEEPCNT", 2)):
-            if hasattr(socket, name):
-                connected.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
-    if hasattr(socket, "TCP_USER_TIMEOUT"):  # RFC 5482: close the connection if data stays unacknowledged for this long
-        milliseconds = max(1, round(options.connection_timeout * 1000))
-        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, milliseconds)
+        keep_alive(connected, min(max(1, int(options.connection_timeout / 3)), 120), options.connection_timeout)
+    bound_retransmission(connected, options.connection_timeout)
 
 
 def is_unassigned(local: SockAddr) -> bool:

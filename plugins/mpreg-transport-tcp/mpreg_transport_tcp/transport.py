@@ -38,9 +38,11 @@ from mpreg_transport_tcp.machine import ConnectionTimeouts, ReconnectDelays
 from mpreg_transport_tcp.options import TcpOptions
 from mpreg_transport_tcp.reports import Reports
 from mpreg_transport_tcp.sockets import CONNECTIONS_MAX, PlanePort, bind_all, has_ended, is_unassigned, tune
+from mpreg_transport_tcp.watchdog import LOOK_S, Watchdog
 
 FLUSH_S = 0.5
 IDLE_OUTBOUND_S = 300.0
+IDLE_UNPOOLED_S = 3.0  # a connection for each batch would spend all CPU time on TLS handshakes
 IDLE_INBOUND_S = 600.0  # longer, so that the dialing side closes an idle connection first
 CHECK_PERIOD_S_MAX = 5.0
 SAME_SOURCE = "same_source"
@@ -65,6 +67,7 @@ class TcpTransport:
         self._slots = connections_max(CONNECTIONS_MAX)
         self._admission: Admission[InboundConnection] = Admission(self._slots, options.max_connections_per_node)
         self._handshakes: Handshakes  # there while it serves
+        self._watchdog: Watchdog  # likewise
         self._connections: dict[Connection, None] = {}  # in the order in which they came
         self._outbound: dict[tuple[Plane, Endpoint], Connection] = {}  # as the caller of `send` named the endpoint
         self._by_remote: dict[tuple[Plane, Endpoint], Connection] = {}
@@ -95,9 +98,11 @@ class TcpTransport:
                 self._group = group
                 self._reports = Reports(sink, self._counts)
                 self._handshakes = Handshakes()
+                self._watchdog = Watchdog(self._connections, group)
                 for plane, port in ports.items():
                     self._open(plane, port, group, self._reports)
                 group.start_soon(self._check_connections)
+                group.start_soon(self._watch_connections)
                 task_status.started({plane: port.endpoint for plane, port in ports.items()})
         finally:
             self._group = self._reports = None
@@ -135,11 +140,12 @@ class TcpTransport:
             sizes = f"{smallest} to {largest}"
             raise PayloadTooLargeError(f"expected frames of 1 to {FRAME_BYTES_MAX} bytes, got {sizes}", where=str(to))
         connection = self._outbound.get((plane, to)) or self._by_remote.get((plane, to))
+        if connection is not None and connection.verdict is not None:
+            await connection.verdict.wait()
+            return await self.send(to, plane, frames)
         if connection is None or not connection.open:
             connection = await self._connect(to, plane, reports)
         await connection.write(frames)
-        if not self._options.connection_pooling and connection.to is not None:
-            await connection.finish()
 
     def send_now(self, to: Endpoint, plane: Plane, frames: Sequence[bytes]) -> bool:
         """See `mpreg_core.Transport`."""
@@ -237,15 +243,14 @@ class TcpTransport:
         incoming: InboundConnection | None = None,
     ) -> Connection:
         assert self._group is not None
-        inbound, pooling, timeout_s = to is None, self._options.connection_pooling, self._options.connection_timeout
-        idle_s = IDLE_INBOUND_S if inbound else IDLE_OUTBOUND_S if pooling else timeout_s
+        inbound, timeout_s = to is None, self._options.connection_timeout
+        idle_s = IDLE_INBOUND_S if inbound else IDLE_OUTBOUND_S
         watch = ConnectionTimeouts(anyio.current_time(), timeout_s=timeout_s, idle_s=idle_s, inbound=inbound)
         tune(connected, self._options)
         connection = Connection(connected, plane, remote, to, watch, reports, identity)
         self._connections[connection] = None
-        if inbound or pooling:
-            self._by_remote[plane, remote] = connection
-        if to is not None and pooling:
+        self._by_remote[plane, remote] = connection
+        if to is not None:
             self._outbound[plane, to] = connection
         self._counts["connections_in" if inbound else "connections_out"] += 1
         self._group.start_soon(self._read, connection, incoming)
@@ -268,6 +273,7 @@ class TcpTransport:
 
     def _enter(self, plane: Plane, reports: Reports, accepted: socket.socket, address: SockAddr) -> None:
         incoming = InboundConnection(endpoint_of(address))
+        self._watchdog.on_accepted(incoming.remote.host)
         victim = self._admission.enter(incoming.host, incoming)
         if victim is not None:
             reports.dropped(plane, "too_many_connections", victim.remote)
@@ -280,6 +286,16 @@ class TcpTransport:
             incoming.connection = self._adopt(accepted, plane, incoming.remote, None, reports, None, incoming)
         elif self._group is not None:
             self._group.start_soon(self._handshake, self._tls, plane, reports, accepted, incoming)
+
+    async def _watch_connections(self) -> None:
+        while True:
+            await anyio.sleep(LOOK_S)
+            now = anyio.current_time()
+            self._watchdog.look(now)
+            for connection in () if self._options.connection_pooling else list(self._outbound.values()):
+                connection.look(now)
+                if connection.is_idle(now, IDLE_UNPOOLED_S):
+                    await connection.finish()
 
     async def _check_connections(self) -> None:
         period = min(self._options.connection_timeout / 4, CHECK_PERIOD_S_MAX)

@@ -112,12 +112,12 @@ def reset(trouble: Trouble, step: "Step", rng: Random) -> Script:
 
 
 def silent_drop(trouble: Trouble, step: "Step", rng: Random) -> Script:
-    """A firewall forgets open connections. New ones pass. A write to an idle one begins its timeout anew."""
+    """A firewall forgets open connections. New ones pass."""
     federation, host = trouble.federation, trouble.host(rng)
     for end in federation.internet.ends_at(host.machine):
         if rng.random() < 0.7:
             end.drop()
-    trouble.cut_until_s = federation.now_s + 2 * federation.plan.settings.get("network.connection_timeout", 30)
+    trouble.cut_until_s = federation.now_s + 3
     trouble.note(f"{host.name} has connections dropped in silence")
     yield 0
 

@@ -11,8 +11,6 @@ from mpreg_core import Cluster, MpregError
 from swarm.federation import Federation, Host, NodeHost
 
 WITHIN_S = 10.0
-UNPOOLED_S = 20.0
-"""The time if each batch waits for a new connection across an ocean, and a second for each lost SYN."""
 
 
 async def write(api: Any, name: str, scope: str) -> None:
@@ -74,12 +72,9 @@ PROBES = (write, read, count, watch, lock, semaphore, job, request, message, reg
 def stalls(federation: Federation, hosts: Sequence[Host]) -> list[str]:
     """Try each operation at each host. Return those that did not succeed in time, with their last error."""
     waiting: dict[str, str] = {}
-    plan = federation.plan
-    is_unpooled = plan.layout.startswith("planet") and "network.connection_pooling" in plan.settings
-    within_s = UNPOOLED_S if is_unpooled else WITHIN_S
 
     async def try_until_done(host: Host, probe: Callable[..., Awaitable[None]], what: str) -> None:
-        with anyio.move_on_after(within_s):
+        with anyio.move_on_after(WITHIN_S):
             while what in waiting:
                 try:
                     if host.api is not None:
@@ -94,7 +89,7 @@ def stalls(federation: Federation, hosts: Sequence[Host]) -> list[str]:
         for probe in PROBES:
             waiting[what := f"{probe.__name__} at {host.name}"] = "no answer"
             host.process.spawn(partial(try_until_done, host, probe, what))
-    federation.wait(lambda: not waiting, within_s)
+    federation.wait(lambda: not waiting, WITHIN_S)
     return [f"{what}: {why}" for what, why in waiting.items()]
 
 

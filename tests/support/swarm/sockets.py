@@ -14,12 +14,11 @@ from hashlib import blake2b
 from typing import Any, Self
 
 from mpreg_core import NS_PER_S, ns
+from mpreg_core.sockets.keepalive import INFO, KEEPIDLE, TCP_INFO, TCP_RTO_MAX_MS
 from mpreg_testkit.sim.world import World
 from swarm.processes import Machine, Process
 
-RETRANSMIT_S_MIN, RETRANSMIT_S_MAX = 0.2, 1.6
-"""Linux backs off to 120 s. With this bound, a stall after a partition has healed is mpreg's, and not the kernel's."""
-
+RETRANSMIT_S_MIN, RETRANSMIT_S_MAX = 0.2, 120.0
 GIVE_UP_S = 120.0
 SYN, ACCEPT, FIN = "syn", "accept", b""
 IP_RECVERR = 11
@@ -68,7 +67,9 @@ class Socket:
         self._error = 0
         self._is_closed = self._is_connected = self._is_shut = self._lingers_not = False
         self._timeout_s = GIVE_UP_S
-        self._keepalive_s = 0
+        self._keepalive_s = self._missed = 0
+        self._heard_ns = self._world.now_ns
+        self._retransmit_s_max = RETRANSMIT_S_MAX
 
     def __enter__(self) -> Self:
         return self
@@ -91,11 +92,23 @@ class Socket:
     def setsockopt(self, level: int, option: int, value: Any) -> None:
         if (level, option) == (socket.IPPROTO_TCP, getattr(socket, "TCP_USER_TIMEOUT", None)):
             self._timeout_s = value / 1000
-        if (level, option) == (socket.IPPROTO_TCP, getattr(socket, "TCP_KEEPIDLE", None)):
+        if (level, option) == (socket.IPPROTO_TCP, KEEPIDLE):
             self._keepalive_s = value
+            if self._is_connected and not self._unsent and self._world.now_ns - self._heard_ns >= ns(value):
+                self._passes()
+        if (level, option) == (socket.IPPROTO_TCP, TCP_RTO_MAX_MS):
+            self._retransmit_s_max = value / 1000
         self._lingers_not |= (level, option) == (socket.SOL_SOCKET, socket.SO_LINGER)
 
-    def getsockopt(self, level: int, option: int) -> int:
+    def getsockopt(self, level: int, option: int, size: int = 0) -> Any:
+        if (level, option) == (socket.IPPROTO_TCP, KEEPIDLE):
+            return self._keepalive_s
+        if (level, option) == (socket.IPPROTO_TCP, TCP_INFO):
+            if self._is_closed:
+                raise _error(errno.EBADF)
+            quiet_ms = (self._world.now_ns - self._heard_ns) // 10**6
+            rtt_us = self._world.network.round_trip_ns(self._local[0], self._remote[0]) // 1000
+            return INFO.pack(min(self._missed, 255), 0, len(self._unsent), quiet_ms, quiet_ms, rtt_us, 0, 0)
         assert (level, option) == (socket.SOL_SOCKET, socket.SO_ERROR)
         return self._error
 
@@ -225,6 +238,23 @@ class Socket:
         if not self._unsent and not self._is_closed:
             self.fail(errno.ETIMEDOUT)
 
+    def _passes(self, counts: bool = True) -> bool:
+        """Whether a segment is acknowledged now. The loss of a first transmission is not counted, as on Linux."""
+        here, there, reaches = self._local[0], self._remote[0], self._internet.reaches
+        if not self._is_dropped and reaches(here, there) and reaches(there, here):
+            if not self._unsent and (self._peer._is_closed or self._peer._error) and not self._peer._is_shut:
+                self._peer._reset_peer()
+            self._missed, self._heard_ns = 0, self._world.now_ns
+            return True
+        self._missed += counts
+        if not self._unsent and self._missed == 1:
+            self._world.later(self._timeout_s, partial(self._give_up, self._heard_ns))
+        return False
+
+    def _give_up(self, heard_ns: int) -> None:
+        if self._heard_ns == heard_ns:
+            self._miss_keepalives()
+
     def _queue(self, segment: Any) -> None:
         self._unsent.append(segment)
         if len(self._unsent) == 1:
@@ -234,7 +264,7 @@ class Socket:
         world, here, there = self._world, self._local[0], self._remote[0]
         if not self._unsent:
             return
-        if not self._is_dropped and self._internet.reaches(here, there) and self._internet.reaches(there, here):
+        if self._passes(counts=world.now_ns > since_ns):
             while self._unsent:
                 segment = self._unsent.popleft()
                 at_ns = world.network.stream(world.now_ns, here, there, len(segment))
@@ -244,7 +274,7 @@ class Socket:
         else:
             left_s = self._timeout_s - (world.now_ns - since_ns) / NS_PER_S
             world.later(
-                min(wait_s, left_s + 1e-6), partial(self._transmit, since_ns, min(2 * wait_s, RETRANSMIT_S_MAX))
+                min(wait_s, left_s + 1e-6), partial(self._transmit, since_ns, min(2 * wait_s, self._retransmit_s_max))
             )
 
     def _segment_arrives(self, segment: Any) -> None:

@@ -7,6 +7,9 @@ from functools import partial
 
 import anyio
 import pytest
+from forgetful_firewall import forget_connections
+from namespaces import inside
+from network_hosts import network_of
 
 from mpreg_client import Client, hub_connection
 from mpreg_client import link as link_module
@@ -17,6 +20,7 @@ from mpreg_client.wire.frames import (
     ClientHello,
     ClientRequest,
     ClientWelcome,
+    Done,
     Handled,
     Offer,
     Ping,
@@ -309,6 +313,50 @@ async def test_a_client_leaves_a_hub_that_answers_no_ping_and_still_takes_its_la
                     await anyio.sleep(0.01)
         well.connected.close()
     assert replies == {"twice": 2, "once": 1}
+
+
+async def wait_for_work(kind, *hubs):
+    async def handle(request):
+        pass
+
+    async with Client(*(f"127.0.0.1:{hub.port}" for hub in hubs)) as client:
+        if kind is Offer:
+            await client.serve("work", handle)
+            await anyio.sleep_forever()
+        async with client.subscribe("news"):
+            await anyio.sleep_forever()
+
+
+@pytest.mark.parametrize("kind", [Offer, Subscribe])
+async def test_a_client_that_only_serves_or_subscribes_leaves_a_frozen_hub(monkeypatch, kind):
+    monkeypatch.setattr(hub_connection, "CHECK_S", 0.05)
+    with listening() as frozen, listening() as well, anyio.fail_after(5):
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(wait_for_work, kind, frozen, well)
+            await frozen.take(ClientWelcome("frozen"))
+            await frozen.hear(1)
+            frozen.say(Done(frozen.heard[0].number))
+            await well.take()  # it was slower
+            well.connected.close()
+            await well.take(ClientWelcome("well"))
+            with frozen.connected, well.connected:
+                await well.hear(1)
+            tasks.cancel_scope.cancel()
+    assert isinstance(well.heard[0], kind)
+
+
+@pytest.mark.slow
+@pytest.mark.namespaces
+async def test_a_connection_that_a_firewall_has_dropped_breaks():
+    with network_of(["host"]) as hosts, inside(hosts.of["host"]), listening() as hub, anyio.fail_after(10):
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(hub.take, ClientWelcome("hub"))
+            link = await Link.open("127.0.0.1", hub.port, "me", "", "", None)
+        forget_connections(hosts.of["host"])
+        link.ping()
+        with hub.connected, pytest.raises(BrokenLinkError, match="a firewall may have dropped it"):
+            await link.watch(0.05)
+        await link.close()
 
 
 async def test_a_hub_that_refuses_or_says_something_else_is_no_hub():

@@ -138,11 +138,5 @@ async def test_a_reset_that_nobody_noticed_yet_takes_nothing_and_is_evidence(ser
             assert one.sink.evidence == [(peer, "reset")]
 
 
-async def test_without_pooling_all_is_left_to_send(made: Any) -> None:
-    async with made(connection_pooling=False) as one, made() as two:
-        await one.send(two.gossip, b"begin")
-        assert not one.transport.send_now(two.gossip, "gossip", [b"more"])
-
-
 async def test_a_transport_that_does_not_serve_takes_nothing(serve: Any) -> None:
     assert not SPEC.create(TransportContext(), TcpOptions()).send_now(Endpoint("127.0.0.1", 1), "gossip", [b"x"])

@@ -373,18 +373,18 @@ async def test_an_endpoint_that_cannot_be_is_a_transport_error_and_no_evidence(
         assert one.sink.evidence == []
 
 
-async def test_without_pooling_each_batch_has_its_own_connection_and_all_arrive(serve: Any, wait_until: Any) -> None:
+@pytest.mark.usefixtures("virtual_clock")
+async def test_without_pooling_an_idle_connection_closes_and_the_next_frame_opens_another(
+    serve: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("mpreg_transport_tcp.transport.IDLE_UNPOOLED_S", 0.1)
     async with serve(connection_pooling=False) as one, serve() as two:
-        for index in range(5):
-            await one.send(two.gossip, b"%d" % index)
-        await two.sink.until(lambda: len(two.sink.frames) == 5)
-        assert sorted(two.sink.bodies) == [b"0", b"1", b"2", b"3", b"4"]
-        assert one.transport.stats()["connections_out"] == 5
-
-        async def gone() -> bool:
-            return bool(one.transport.stats()["connections_open"] == 0)
-
-        await wait_until(gone)
+        await one.send(two.gossip, b"0")
+        await two.sink.until(lambda: len(two.sink.closed) == 1)
+        await one.send(two.gossip, b"1")
+        await two.sink.until(lambda: two.sink.bodies == [b"0", b"1"])
+        assert one.transport.stats()["connections_out"] == 2
+        assert one.sink.evidence == []
 
 
 async def test_a_send_that_is_cancelled_half_way_does_not_garble_what_follows(serve: Any) -> None:

@@ -113,12 +113,14 @@ async def all_closed(node: Any) -> bool:
     return node.transport.stats()["connections_open"] == 0
 
 
-async def test_without_pooling_each_batch_has_its_connection(secured: Any, wait_until: Any) -> None:
+@pytest.mark.usefixtures("virtual_clock")
+async def test_without_pooling_a_burst_has_one_handshake(secured: Any, wait_until: Any, monkeypatch: Any) -> None:
+    monkeypatch.setattr("mpreg_transport_tcp.transport.IDLE_UNPOOLED_S", 0.2)
     async with secured(connection_pooling=False) as one, secured() as two:
         for index in range(5):
             await one.send(two.gossip, b"%d" % index)
         await two.sink.until(lambda: len(two.sink.frames) == 5)
-        assert one.transport.stats()["connections_out"] == 5
+        assert one.transport.stats()["connections_out"] == 1
         await wait_until(partial(all_closed, two))
 
 

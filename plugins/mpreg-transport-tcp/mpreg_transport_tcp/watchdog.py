@@ -1,0 +1,74 @@
+"""Ends the connections that a firewall has dropped, so that the next frame opens a new one.
+
+A connection is tested if the kernel retransmits on it, or has missed a keepalive. A firewall rarely drops only one, so
+the idle ones are then tested too. So are those of a host that opens a new connection: it may have noticed first.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection
+from math import inf
+
+import anyio
+from anyio.abc import TaskGroup
+
+from mpreg_core import Endpoint
+from mpreg_core.sockets import DropDetector
+from mpreg_transport_tcp.connection import Connection
+
+LOOK_S = 0.25
+SWEEP_S = 5.0
+"""Least time between two tests of all outbound connections, and the interval of looks at idle ones."""
+
+INBOUND_PATIENCE_S = 1.5
+"""An inbound connection cannot be probed. A new one from its host is weaker evidence, so the verdict takes longer."""
+
+
+class Watchdog:
+    """Watches the live collection `connections`. Its owner calls `look` each `LOOK_S`."""
+
+    def __init__(self, connections: Collection[Connection], tasks: TaskGroup) -> None:
+        self._connections = connections
+        self._tasks = tasks
+        self._detectors: defaultdict[Endpoint, DropDetector] = defaultdict(DropDetector)
+        self._testing: set[Connection] = set()
+        self._hosts: set[str] = set()  # that have connected since the last look
+        self._swept_at = self._idle_at = -inf
+
+    def on_accepted(self, host: str) -> None:
+        """Note a new inbound connection."""
+        self._hosts.add(host)
+
+    def look(self, now: float) -> None:
+        """Begin the tests that are due."""
+        hosts, self._hosts = self._hosts, set()
+        if idle_too := now - self._idle_at >= SWEEP_S:
+            self._idle_at, in_use = now, {connection.to for connection in self._testing}
+            for to in [to for to, it in self._detectors.items() if it.lossy_until < now and to not in in_use]:
+                del self._detectors[to]
+        for connection in self._connections:
+            has_connected = connection.remote.host in hosts
+            if (has_connected and connection.to is not None) or connection.has_missed(idle_too=idle_too):
+                self._begin(connection)
+            if has_connected:
+                connection.host_connected_at = now
+
+    def _begin(self, connection: Connection) -> None:
+        if connection.open and connection not in self._testing:
+            self._testing.add(connection)
+            self._tasks.start_soon(self._test, connection)
+
+    async def _test(self, connection: Connection) -> None:
+        try:
+            if connection.to is None:
+                await connection.test_inbound(DropDetector(INBOUND_PATIENCE_S))
+            else:
+                await connection.test_outbound(self._detectors[connection.to], self._sweep)
+        finally:
+            self._testing.remove(connection)
+
+    def _sweep(self) -> None:
+        if anyio.current_time() - self._swept_at >= SWEEP_S:
+            self._swept_at = anyio.current_time()
+            for connection in self._connections:
+                if connection.to is not None:
+                    self._begin(connection)
