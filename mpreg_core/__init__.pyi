@@ -50,6 +50,8 @@ from mpreg_core.api.state import StateApi as StateApi
 from mpreg_core.api.state import StateChange as StateChange
 from mpreg_core.api.state import StateEntry as StateEntry
 from mpreg_core.api.state import StatePolicy as StatePolicy
+from mpreg_core.api.tolerance import LossView as LossView
+from mpreg_core.api.tolerance import ToleranceView as ToleranceView
 from mpreg_core.api.traces import HopView as HopView
 from mpreg_core.api.traces import TraceView as TraceView
 from mpreg_core.backoff import Backoff as Backoff

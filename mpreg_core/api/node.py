@@ -119,10 +119,11 @@ class HealthReport(Struct, frozen=True):
     checks: dict[str, Check]
 
 
-class FindingView(Struct, frozen=True):
-    """A problem in the federation. `where` is a node or a pool; `since` wall-clock seconds.
+class FindingView(Struct, frozen=True, omit_defaults=True):
+    """A problem in the federation. `where` is a node, a pool, a service or a region; `since` wall-clock seconds.
 
-    `kind` is the rule that found it: a name for scripts, which stays the same.
+    `kind` is the rule that found it: a name for scripts, which stays the same. `symptoms` are the findings that this
+    one explains. Each of them has the kind of this one as its `cause`.
     """
 
     severity: Literal["critical", "warning"]
@@ -132,6 +133,8 @@ class FindingView(Struct, frozen=True):
     affects: str
     do: str
     kind: str
+    symptoms: "tuple[FindingView, ...]" = ()
+    cause: str = ""
 
 
 class Setting(Struct, frozen=True, omit_defaults=True):
@@ -207,7 +210,8 @@ class OperationsApi(Protocol):
     def findings(self) -> Sequence[FindingView]:
         """List the known problems of the whole federation, as `mpreg doctor` does.
 
-        :returns: each `FindingView`, the most severe first.
+        :returns: each `FindingView`: the causes, the most severe first, and then their symptoms, which have a `cause`.
+            The warnings that a faulty link explains are only in its `symptoms`.
 
         Example::
 

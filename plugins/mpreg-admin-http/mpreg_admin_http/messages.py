@@ -111,6 +111,12 @@ class StatusAnswer(Struct, frozen=True):
     hub_trouble: list[str] = []
 
 
+class ToleranceQuery(Input, frozen=True):
+    """Only the loss of this node, zone or region."""
+
+    without: str = ""
+
+
 class MembersQuery(Input, frozen=True):
     """Only the members of a pool, or with a status."""
 

@@ -59,6 +59,7 @@ _HELP = {
     "mpreg_draining": "1 while the node is draining.",
     "mpreg_event_loop_lag_seconds": "Delay of the last timer, in seconds. A high value means CPU starvation.",
     "mpreg_events_cut_off_total": "Events dropped to break an endless event loop between strategies.",
+    "mpreg_failures_tolerated": "Nodes, zones or regions (`domain`) that a pool can lose and keep its quorum.",
     "mpreg_frames_dropped_total": "Invalid inbound frames, and oversized outbound frames.",
     "mpreg_frames_in_total": "Frames received.",
     "mpreg_frames_out_dropped_total": "Outbound frames dropped: send queue full, or address unknown.",

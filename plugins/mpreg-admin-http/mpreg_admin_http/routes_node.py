@@ -20,10 +20,20 @@ from mpreg_admin_http.messages import (
     SettingsAnswer,
     SpreadAnswer,
     StatusAnswer,
+    ToleranceQuery,
 )
 from mpreg_admin_http.route import AnyRoute, Route, StatusOverride
 from mpreg_admin_http.sse import EventStream, Sink, frame
-from mpreg_core import NS_PER_MS, Endpoint, HealthReport, Json, MemberView, NetworkCoordinates, NotFoundError
+from mpreg_core import (
+    NS_PER_MS,
+    Endpoint,
+    HealthReport,
+    Json,
+    MemberView,
+    NetworkCoordinates,
+    NotFoundError,
+    ToleranceView,
+)
 from mpreg_node import EventRing, event_json
 from mpreg_node import topology as topology_of
 
@@ -37,6 +47,11 @@ async def health(call: Call[Nothing, Nothing]) -> StatusOverride:
 
 async def doctor(call: Call[Nothing, Nothing]) -> DoctorAnswer:
     return DoctorAnswer(list(call.node.findings()))
+
+
+async def tolerance(call: Call[ToleranceQuery, Nothing]) -> ToleranceView:
+    found: ToleranceView = await call.node.feature("operations").tolerance(call.query.without)
+    return found
 
 
 async def federation(call: Call[Nothing, Nothing]) -> FederationAnswer:
@@ -207,6 +222,10 @@ ROUTES: tuple[AnyRoute, ...] = (
     Route(
         method="GET", path="/api/doctor", role="viewer", handler=doctor, query=Nothing, body=Nothing,
         response=DoctorAnswer, summary="The problems in the whole federation, the most severe first, each with a fix.",
+    ),
+    Route(
+        method="GET", path="/api/doctor/tolerance", role="viewer", handler=tolerance, query=ToleranceQuery,
+        body=Nothing, response=ToleranceView, summary="What the loss of each node, zone and region would cost.",
     ),
     Route(
         method="GET", path="/api/federation", role="viewer", handler=federation, query=Nothing, body=Nothing,

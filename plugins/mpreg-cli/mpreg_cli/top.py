@@ -97,7 +97,7 @@ def read(node: NodeHttp) -> Answer:
         "federation": status["federation"],
         "at": time.time(),
         "nodes": [*members_of(node.get("/api/federation")["pools"]).values()],
-        "findings": node.get("/api/doctor")["findings"],
+        "findings": [each for each in node.get("/api/doctor")["findings"] if "cause" not in each],
         "requests": {name: each[-STEPS_SHOWN:] if isinstance(each, list) else each for name, each in traffic.items()},
     }
 

@@ -165,6 +165,7 @@ class Run:
         federation.is_over = True
         federation.world.run(SETTLE_S + self.plan.idle_s)
         self._check_doctor(federation.hubs, (), True)
+        self._check_tolerance()
         self._check_replicas()
         if self._rng.random() < 0.3:
             self._check_restore()
@@ -259,6 +260,10 @@ class Run:
                     is_alive = each.kind in ("dead_hub", "dead_node") and each.where in running
                     if is_alive or (decides and (each.kind, each.where) == ("no_quorum", federation.pool)):
                         found.append(f"{hub.name} says: {each.what}")
+                    if each.kind in ("partition", "link_down", "one_way_link") and not self.trouble.active:
+                        found.append(f"{hub.name} says, although the network is mended: {each.what}")
+                    if each.kind == "mtu_black_hole":
+                        found.append(f"{hub.name} says, although no link has that fault: {each.what}")
                 said = " ".join(f"{each.where} {each.what}" for each in findings)
                 found += [f"{hub.name} does not name {name}" for name in dead if name not in said]
                 if not decides and not findings and not liveness.has_quorum(federation, hubs):
@@ -267,6 +272,25 @@ class Run:
 
         if not federation.wait(lambda: not complaints(), NOTICE_S, 1):
             raise Violation("doctor", "; ".join(complaints()))
+
+    def _check_tolerance(self) -> None:
+        """The loss of a voter costs the quorum if, and only if, the pool has none to spare."""
+        federation = self.federation
+        hub, asked = federation.deciders[-1], federation.hubs[-1]
+
+        def complaint() -> str:
+            view = federation.call(asked, lambda node: node.feature("operations").tolerance())
+            voters = hub.voters()
+            most, least = (len(voters) - 1) // 2, len(voters) - federation.quorum_of(len(voters))  # by engine
+            spare = hub.look(lambda node: node.counters())[
+                "mpreg_failures_tolerated", (("domain", "node"), ("pool", federation.pool))
+            ]
+            fatal = {it.name for it in view.losses if it.domain == "node" and federation.pool in it.pools}
+            is_right = least <= spare <= most and (len(voters) == 1 or (voters <= fatal) == (spare == 0))
+            return "" if is_right and not view.unchecked else f"{sorted(voters)} tolerate {spare:g}, and {view}"
+
+        if not federation.wait(lambda: not complaint(), NOTICE_S, 2):
+            raise Violation("doctor", complaint())
 
     def _keys_at(self, hub: NodeHost) -> dict[str, Any]:
         """Without those that expire, and mpreg's own."""

@@ -13,7 +13,7 @@ byId("findings-more").addEventListener("click", ({ target }) => {
 /** `choose(id)` is called for a node that a finding names, and `openService(name)`, if there is one, for a service. */
 export function drawFindings(model, choose, openService) {
   const isLink = (finding) => (isOfService(finding) ? Boolean(openService) : model.nodes.has(finding.where));
-  const items = model.findings.map((finding) => ({ ...finding, isLink: isLink(finding) }));
+  const items = model.causes.map((finding) => ({ ...finding, isLink: isLink(finding) }));
   byId("findings").hidden = items.length === 0;
   const more = items.length - SHOWN_MAX;
   byId("findings-more").hidden = more <= 0 || byId("findings").classList.contains("all");
@@ -23,7 +23,7 @@ export function drawFindings(model, choose, openService) {
 
 const keyOf = (finding) => `${finding.kind} ${finding.where} ${finding.what}`;
 
-function fill(element, { severity, what, where, since, affects, do: advice, isLink }, choose) {
+function fill(element, { severity, what, where, since, affects, do: advice, symptoms = [], isLink }, choose) {
   const place = el(isLink ? "button" : "span", { type: isLink && "button", class: isLink && "link" }, where);
   if (isLink) place.addEventListener("click", () => choose(where));
   element.className = severity;
@@ -33,5 +33,7 @@ function fill(element, { severity, what, where, since, affects, do: advice, isLi
     el("p", { class: "quiet" }, place, " · ", ago(since)),
     affects ? el("p", {}, el("span", { class: "quiet" }, "Affects: "), ...prose(affects)) : null,
     advice ? el("p", {}, el("span", { class: "quiet" }, "Fix: "), ...prose(advice)) : null,
+    ...symptoms.slice(0, SHOWN_MAX).map((symptom) => el("p", { class: "quiet" }, `Symptom: ${symptom.what}`)),
+    symptoms.length > SHOWN_MAX ? el("p", { class: "quiet" }, `and ${symptoms.length - SHOWN_MAX} more`) : null,
   );
 }

@@ -10,6 +10,7 @@ import { WorldMap } from "./map.js";
 import { Services } from "./services.js";
 import { Store } from "./store.js";
 import { drawClusters, drawProposals } from "./tables.js";
+import { drawTolerance } from "./tolerance.js";
 import { inWords, Tree } from "./tree.js";
 
 let source;
@@ -37,8 +38,8 @@ function draw() {
 
 /** One line that says whether to worry. It is in the title too, for a tab in the background. */
 function drawVerdict() {
-  const critical = model.findings.filter((finding) => finding.severity === "critical").length;
-  const warnings = model.findings.length - critical;
+  const critical = model.causes.filter((finding) => finding.severity === "critical").length;
+  const warnings = model.causes.length - critical;
   const parts = [critical && count(critical, "critical problem"), warnings && count(warnings, "warning")];
   const verdict = parts.filter(Boolean).join(", ") || "Nothing is wrong";
   const nodes = model.nodes.size + model.unlisted;
@@ -46,7 +47,7 @@ function drawVerdict() {
   const element = byId("verdict");
   if (element.textContent !== text) element.textContent = text; // a screen reader reads each change aloud
   element.className = critical ? "critical" : warnings ? "warning" : "good";
-  document.title = `${model.findings.length ? `(${model.findings.length}) ` : ""}${model.federation} · mpreg`;
+  document.title = `${model.causes.length ? `(${model.causes.length}) ` : ""}${model.federation} · mpreg`;
 }
 
 function onTrouble(trouble) {
@@ -97,6 +98,7 @@ export function show(from) {
       const read = source.read?.bind(source);
       services.draw(model, read && ((query) => read("/api/services", query)));
       store.draw(model, read);
+      drawTolerance(model, read);
       drawProposals(picture.proposals.proposals);
       drawClusters(model.clusters, model.summaries);
     },

@@ -6,6 +6,7 @@ from pathlib import Path
 import mpreg_node.features.operations
 from mpreg_core.api.node import Check, HealthReport, NodeStatus, Status
 from mpreg_node.features.operations.advice import ADVICE, advise, findings_of
+from mpreg_node.features.operations.causes import LINK_KINDS
 from mpreg_node.features.operations.findings import shortened
 from mpreg_node.features.probes.health import _CHECKS, Observed, assess
 
@@ -79,7 +80,7 @@ def test_each_kind_of_finding_has_advice():
     assert (
         kinds
         | (_CHECKS.keys() - {"clock", "reachability"})  # these are told as wrong_clock, closed_port and udp_blocked
-        | {"udp_blocked", "unresponsive_node"}
+        | {"udp_blocked", "unresponsive_node", "partition", *LINK_KINDS.values()}
         | {"draining", "configuration", "tokens", "undecided", "mixed_strategies", "broken_strategy"}
         == ADVICE.keys()
     )

@@ -413,7 +413,8 @@ def test_a_dead_regional_hub_is_reported_with_the_scope_that_is_lost(fed):
         known = fed.world.nodes["g"].core.plugin_features["operations"].findings.known()
         return {each.where: "scope `region`" in each.what for each in known if each.kind == "dead_hub"}
 
+    fed.world.run(5)
     for hub in ("r-eu", "l-us-1"):
         fed.world.crash(hub)
-    fed.world.run_until(lambda: len(reported()) == 2, 30)
+    fed.world.run_until(lambda: len(reported()) == 2 and reported()["r-eu"], 30)
     assert reported() == {"r-eu": True, "l-us-1": False}

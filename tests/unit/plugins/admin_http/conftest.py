@@ -43,6 +43,7 @@ from mpreg_core import (
     HubView,
     Instance,
     Json,
+    LossView,
     Member,
     MemberSeen,
     MemberView,
@@ -64,6 +65,7 @@ from mpreg_core import (
     StateChanged,
     StateEntry,
     Tls,
+    ToleranceView,
     TraceView,
 )
 from mpreg_core.api.node import Status
@@ -245,8 +247,14 @@ class FakeNode:
 
     def feature(self, name: str) -> Any:
         if name == "operations":
-            raise NotFoundError("this node has no feature 'operations'")
+            return SimpleNamespace(tolerance=self._tolerance, force_leave=self._force_leave)
         return SimpleNamespace(all={"queues": self._queues_seen, "locks": self._locks_seen}[name])
+
+    async def _force_leave(self, node: str) -> None:
+        raise NotFoundError(f"there is no member {node!r}")
+
+    async def _tolerance(self, without: str) -> ToleranceView:
+        return ToleranceView({"node": 1, "region": 0}, [LossView("region", "eu", ["global"], ["<b>pay"], [], [])], [])
 
     async def _locks_seen(self) -> Sequence[LockSeen]:
         return [LockSeen("cron", "leader", "pool", POOL, "till-1", 5.0, 9, [Waiting("till-2", 6.0)])]

@@ -55,6 +55,7 @@ SURFACE = [
     "POST /admin/resume",
     "POST /admin/shutdown",
     "POST /admin/force-leave",
+    "GET /api/doctor/tolerance",
     "POST /admin/reload",
     "GET /api/backup",
     "GET /api/backup/differences",

@@ -203,6 +203,21 @@ def test_a_node_with_a_critical_finding_is_marked_in_words_also_among_many(node,
         assert "eu ▲1" in page.run("return [...document.querySelectorAll('.place text')].map((it) => it.textContent)")
 
 
+def test_symptoms_are_below_their_cause_and_the_tolerance_is_shown(node, served, page):
+    symptom = FindingView("warning", "r is silent", "r", 5.0, "", "", "dead_hub", cause="partition")
+    node.findings = lambda: [
+        FindingView("warning", "eu is cut off", "eu", 5.0, "", "", "partition", (symptom,)),
+        symptom,
+    ]
+    with served() as running:
+        page.open(running.url)
+        page.wait("document.querySelectorAll('#tolerance li').length")
+        assert page.text("#verdict").startswith("1 warning.")
+        assert "Symptom: r is silent" in page.text("#findings-list li:only-child")
+        assert page.text("#tolerance-counts").endswith("1 node, 0 regions.")
+        assert page.text("#tolerance li") == "Without region eu: no quorum in global; no instance of <b>pay"
+
+
 def test_the_map_shows_each_place_once_and_what_failed_there(node, served, page):
     dublin, paris = Coordinates(53.3, -6.3), Coordinates(48.9, 2.4)
     members = [seen("b", "local"), seen("c", "local", "failed"), seen("d")]

@@ -125,6 +125,7 @@ class Hub:
             "/api/traffic": step,
             "/api/federation": {"pools": [pool]},
             "/api/doctor": {"findings": []},
+            "/api/doctor/tolerance": {"tolerated": {}, "losses": [], "unchecked": []},
         }
 
         running = self.running = threading.Event()

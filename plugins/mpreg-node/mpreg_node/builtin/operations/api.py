@@ -8,13 +8,24 @@ import anyio
 
 from mpreg_client.traces import new_trace
 from mpreg_client.wire.services import DROPPED, DroppedCall
-from mpreg_core import Body, FindingView, MpregError, PoolSeen, Request, Setting, SpreadMeasured, TraceView
+from mpreg_core import (
+    Body,
+    FindingView,
+    MpregError,
+    PoolSeen,
+    Request,
+    Setting,
+    SpreadMeasured,
+    ToleranceView,
+    TraceView,
+)
 from mpreg_core.api.node import OperationsApi
 from mpreg_node import FeatureAccess
 from mpreg_node.api.rpc import answering, decode_call
 from mpreg_node.builtin.operations.overview import OVERVIEW, Overview, OverviewCall
 from mpreg_node.builtin.operations.registrations import REGISTRATION, RegistrationCall, Registrations
 from mpreg_node.builtin.operations.sources import settings
+from mpreg_node.builtin.operations.survey import LAYOUT, LayoutCall, Survey
 from mpreg_node.builtin.operations.tracing import ENDED, ResultQuery, TraceCollector, trace_of
 from mpreg_node.config.model import SECTION_OF
 from mpreg_node.features.operations.feature import Operations
@@ -34,10 +45,12 @@ class Api(OperationsApi):
         self._operations = operations
         self._access = access
         self._overview = Overview(operations.state, access.ask)
+        self._survey = Survey(operations.context, access.ask)
         self._traces = TraceCollector(operations.state, operations.requests, access.ask)
         self.registrations = Registrations(access)
         access.serve(REGISTRATION, answering(RegistrationCall, self.registrations.on_query))
         access.serve(OVERVIEW, answering(OverviewCall, self._overview.on_query))
+        access.serve(LAYOUT, answering(LayoutCall, self._survey.on_query))
         access.serve(ENDED, answering(ResultQuery, self._traces.on_query))
         access.serve(DROPPED, self._on_dropped)
 
@@ -56,6 +69,10 @@ class Api(OperationsApi):
     async def federation(self) -> Sequence[PoolSeen]:
         """See `NodeApi`."""
         return await self._overview.pools()
+
+    async def tolerance(self, without: str = "") -> ToleranceView:
+        """Return the cost of each single loss, or of the named node, zone or region. Raises `NotFoundError`."""
+        return await self._survey.tolerance(without)
 
     async def force_leave(self, node: str) -> dict[str, list[str]]:
         """Remove a dead node, and return the voters of each pool that had it. Raises as `force_leave` does.

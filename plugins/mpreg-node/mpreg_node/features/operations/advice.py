@@ -4,8 +4,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any
 
+from msgspec.structs import replace
+
 from mpreg_core import Check, FindingView, HealthReport, NodeId, PoolId
 from mpreg_core.units import MS_PER_S
+from mpreg_node.features.operations.causes import LINK_KINDS, Diagnosis
 from mpreg_node.features.operations.findings import (
     AWAITED,
     FORGETFUL,
@@ -20,10 +23,34 @@ from mpreg_node.features.operations.findings import (
 from mpreg_node.features.probes.health import ONE_STRATEGY, STOPPED, lacking
 
 ADVICE: dict[str, tuple[str, str]] = {
+    "partition": (
+        "The other side may still be working. Each side serves its own instances, and a pool commits only on a side "
+        "that has its quorum.",
+        "Run `mpreg doctor` on the other side. If it responds, repair the network between the two: they rejoin "
+        "automatically. If its machines are down, start them. Do not run `mpreg recover` while they may be running.",
+    ),
+    "link_down": (
+        "Traffic between the two takes a detour, or fails if there is none.",
+        "Check the routes, tunnels and firewalls between them. All ports are silent, and no node needs a restart.",
+    ),
+    "one_way_link": (
+        "No connection between the two works. Their traffic takes a detour, or fails if there is none.",
+        "Check the sender's route and outbound rules, and the receiver's inbound rules. No node needs a restart.",
+    ),
+    "packet_loss": (
+        "Requests and commits on this link are slow or time out, and live nodes may be suspected.",
+        "Look for a saturated link or a faulty interface between them, for example with `mtr`.",
+    ),
+    "mtu_black_hole": (
+        "A connection on this link stalls at its first large message.",
+        "Allow the ICMP messages of path MTU discovery, clamp the TCP MSS on the tunnel, or lower the MTU of the "
+        "hosts. `tracepath HOST` shows the path's MTU.",
+    ),
     "dead_hub": (
         "Its child nodes fail over to other hubs. Those that do not are listed here, too.",
-        "Restart it. If the machine is lost, start a new one with the same id, or run `mpreg force-leave ID`. If it "
-        "runs, see `mpreg health` there, and check its `network.advertise_host` and the firewalls.",
+        "If it is down or frozen, restart it. If the machine is lost, start a new one with the same id, or run `mpreg "
+        "force-leave ID`. If it runs, see `mpreg health` there, and check its `network.advertise_host` and the "
+        "firewalls.",
     ),
     "lost_nodes": (
         "They may be dead, or cut off with their hub. Services that only they served are unavailable.",
@@ -292,6 +319,23 @@ def _too_few(check: Check) -> Iterator[tuple[PoolId, str]]:
     for pool, quorum in check.details.items():
         if isinstance(quorum, dict) and quorum["reachable"] < quorum["needed"]:
             yield pool, lacking(pool, quorum["reachable"], quorum["needed"])
+
+
+def advise_all(diagnoses: Sequence[Diagnosis]) -> list[FindingView]:
+    """Return the causes with their symptoms. The symptoms follow once more, for scripts that look for their kinds.
+
+    The warnings that a link explains are not repeated: they blame ports and nodes that work.
+    """
+    causes: list[FindingView] = []
+    repeated: list[FindingView] = []
+    for cause, found in diagnoses:
+        view, is_link = advise(cause), cause.kind in LINK_KINDS.values()
+        symptoms = [replace(advise(each), cause=cause.kind) for each in found]
+        if is_link or cause.kind in ("partition", "certificates"):  # their own remedies would not help
+            symptoms = [replace(each, affects=view.affects, do=view.do) for each in symptoms]
+        causes.append(replace(view, symptoms=tuple(symptoms)))
+        repeated += (each for each in symptoms if not is_link or each.severity == "critical")
+    return causes + repeated
 
 
 def advise(finding: Finding) -> FindingView:

@@ -5,11 +5,13 @@ from collections.abc import Iterator, Mapping
 from msgspec.structs import replace
 
 from mpreg_core import NS_PER_MS, FindingView
-from mpreg_node.features.operations.advice import advise, findings_of
+from mpreg_node.features.operations.advice import advise_all, findings_of
 from mpreg_node.features.operations.capacity import capacity_findings
+from mpreg_node.features.operations.causes import Viewpoint, diagnose
 from mpreg_node.features.operations.census import Census
 from mpreg_node.features.operations.checkups import CHECKUPS, Checkups
 from mpreg_node.features.operations.findings import Finding, Findings, shortened
+from mpreg_node.features.operations.layout import pool_layout
 from mpreg_node.features.operations.overflows import Overflows
 from mpreg_node.features.operations.queue_groups import truncated_groups
 from mpreg_node.features.operations.refusals import Refusals
@@ -18,11 +20,13 @@ from mpreg_node.features.operations.remote_diagnosis import RemoteDiagnosis
 from mpreg_node.features.operations.scheduling_lag import SchedulingLag
 from mpreg_node.features.operations.service_findings import ServiceFindings
 from mpreg_node.features.operations.spread import GossipTest
+from mpreg_node.features.operations.tolerance import tolerated
 from mpreg_node.features.shared.notices import is_present
 from mpreg_node.features.spec import FeatureContext
 from mpreg_node.kernel.context import CounterKey
 from mpreg_node.kernel.events import Examined
 from mpreg_node.kernel.feature import Feature
+from mpreg_node.kernel.known_hubs import hubs_in
 from mpreg_node.kernel.pool_stack import PoolStack
 
 AHEAD_MS_MAX = 100 * 365 * 24 * 3600 * 1000
@@ -35,7 +39,7 @@ class Operations(Feature):
     def __init__(self, context: FeatureContext) -> None:
         self.state = context.state
         self.requests = context.requests
-        self._context = context
+        self.context = context
         self.services = ServiceFindings(context)
         self.findings = Findings(context, self.services.look, lambda: self.services.reports)
         self.remote = RemoteDiagnosis(context.state, self.findings)
@@ -71,7 +75,7 @@ class Operations(Feature):
         own = findings_of(event.report, self.state.id, self.state.wall_ms, undecided)
         found = [*own, *self._paths(), *self.checkups.found(), *self.refusals.found(), *self.lateness.found()]
         found += capacity_findings(self.state)
-        found += truncated_groups(self._context)
+        found += truncated_groups(self.context)
         found += self.overflows.found()
         _, ahead_ms = self.checkups.right_clock()  # others read the times by their clocks
         ahead_ms = min(ahead_ms, AHEAD_MS_MAX)
@@ -79,21 +83,30 @@ class Operations(Feature):
 
     def _paths(self) -> Iterator[Finding]:
         """Yield the path probes' failures. Unlike the health check `reachability`, each names the node at fault."""
-        probed = self._context.probes.reachability
+        probed = self.context.probes.reachability
         found = [("udp_blocked" if each.lane == "datagram" else "closed_port", each) for each in probed.failures()]
         for kind, each in (*found, *(("unresponsive_node", each) for each in probed.unresponsive())):
             since_ms = max(0, (each.since_ns + self.state.wall_offset_ns) // NS_PER_MS)
             yield Finding(kind, each.where, shortened(each.what), since_ms)
 
     def views(self) -> list[FindingView]:
-        """Return all findings with their advice, the worst first."""
-        return [advise(finding) for finding in self.findings.known()]
+        """Return the causes of all findings with their advice, the worst first."""
+        state, stacks = self.state, self.state.lowest_first()
+        hubs = {name: hub for stack in stacks for name, hub in hubs_in(stack).items() if hub.status != "left"}
+        peers = {it.member.id for stack in stacks for it in stack.table if it.member.status != "left"} - {state.id}
+        seen = Viewpoint(state.id, state.settings.region, hubs, peers)
+        return advise_all(diagnose(self.findings.known(), self.findings.links(), seen))
 
     def gauges(self) -> Mapping[CounterKey, float]:
-        """Return the counts of nodes and services, by health."""
+        """Return the counts of nodes and services by health, and the failures that each pool tolerates."""
         nodes, healthy = self.census.count()
         census = {("federation_nodes_total", ()): float(nodes), ("federation_nodes_healthy", ()): float(healthy)}
-        return dict(self.services.gauges(self.findings.reports())) | census
+        spare = {
+            ("mpreg_failures_tolerated", (("domain", domain), ("pool", stack.pool))): float(count)
+            for stack in self.state.lowest_first()
+            for domain, count in tolerated(pool_layout(stack)).items()
+        }
+        return dict(self.services.gauges(self.findings.reports())) | census | spare
 
 
 def _is_changing(stack: PoolStack) -> bool:

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from mpreg_core import NS_PER_MS, NS_PER_S, ClusterId, Member, NodeId
 from mpreg_core.frames.numbers import Natural
 from mpreg_core.names import Name
+from mpreg_node.features.operations.layout import quorum_of
 from mpreg_node.features.operations.moved_nodes import (
     NO_RUN,
     RunVersion,
@@ -27,6 +28,7 @@ from mpreg_node.features.operations.moved_nodes import (
     seen_later,
 )
 from mpreg_node.features.operations.service_reports import REPORTS_MAX, ServiceReport, merged
+from mpreg_node.features.probes.links import LinkReport
 from mpreg_node.features.shared.notices import Notice, Notices, is_present
 from mpreg_node.features.spec import FeatureContext
 from mpreg_node.kernel.feature import Feature
@@ -50,6 +52,11 @@ NEW_CAUSE_NS = 4 * NS_PER_S
 
 FINDINGS_PER_NOTICE_MAX = 32
 """Most findings that one node publishes to a pool."""
+
+LINKS_MAX = 64
+"""Most link reports in a notice."""
+
+NO_REGION_SCOPE = "; the region has no consensus for scope `region`"
 
 SILENT, MOVED = "unreachable", "running, but attached to another hub"
 SHUT_DOWN = "shut down"
@@ -85,7 +92,7 @@ class Finding(Struct, frozen=True, array_like=True):
     """A problem. `kind` is the rule that found it; `where` is a node, a pool or a service.
 
     `life` is the process run and incarnation of a dead node, which a later `Sighting` supersedes. `lacking` says why
-    voters do not vote.
+    voters do not vote. A dead regional hub `has_survivors` if nodes of its pool have joined another region.
     """
 
     kind: Name
@@ -95,6 +102,7 @@ class Finding(Struct, frozen=True, array_like=True):
     is_critical: bool = False
     life: RunVersion = NO_RUN
     lacking: Annotated[tuple[Name, ...], Meta(max_length=LACKING_MAX)] = ()
+    has_survivors: bool = False
 
 
 class FindingsNotice(Notice, frozen=True, array_like=True):
@@ -103,6 +111,7 @@ class FindingsNotice(Notice, frozen=True, array_like=True):
     findings: Annotated[tuple[Finding, ...], Meta(max_length=FINDINGS_PER_NOTICE_MAX)] = ()
     seen: Annotated[tuple[Sighting, ...], Meta(max_length=FINDINGS_PER_NOTICE_MAX)] = ()
     reports: Annotated[tuple[ServiceReport, ...], Meta(max_length=REPORTS_MAX)] = ()
+    links: Annotated[tuple[LinkReport, ...], Meta(max_length=LINKS_MAX)] = ()
 
 
 class ReceivedFindings(NamedTuple):
@@ -132,6 +141,7 @@ class Findings(Feature):
         self.own: tuple[Finding, ...] = ()
         self.remote: tuple[Finding, ...] = ()
         self._worded_ns = 0
+        self._confirmed: tuple[LinkReport, ...] = ()
         self._moved: dict[str, MovedInstances] = {}  # by pool
         self._notices = Notices(state, FINDING, FindingsNotice, ReceivedFindings, lambda: None)
         self.items = self._notices.items
@@ -180,6 +190,35 @@ class Findings(Feature):
         others = (it for notice in notices for it in notice.reports if it.node != self._state.id)
         return merged(chain(others, self._reports()))
 
+    def links(self) -> tuple[LinkReport, ...]:
+        """Return the reports of all nodes about links."""
+        return self._links(notice for stack in self._state.lowest_first() for notice in self._received(stack))
+
+    def _links(self, notices: Iterable[FindingsNotice]) -> tuple[LinkReport, ...]:
+        """If there are too many, those between regions stay, and both directions of a link stay together."""
+        others = (it for notice in notices for it in notice.links if it.node != self._state.id)
+        each = {(it.node, it.peer): it for it in chain(others, self._context.probes.reachability.links.reports())}
+        ordered = sorted(
+            each.values(), key=lambda it: (it.region == it.peer_region, sorted((it.node, it.peer)), it.node)
+        )
+        return tuple(ordered[:LINKS_MAX])
+
+    def _confirm_links(self) -> None:
+        """Once for each new report, measure the same link from this end, or this hub's link to the same region.
+
+        A hub with a faulty link to another region measures its others, too.
+        """
+        state, before = self._state, self._confirmed
+        self._confirmed = reports = self.links()
+        measure, top = self._context.probes.reachability.measure, state.stack_of("global")
+        for it in (it for it in reports if it not in before):
+            if top is not None and it.node == state.id and it.region != it.peer_region:
+                for member in top.table.present():
+                    measure(member.id)
+            for near, region, far in ((it.node, it.region, it.peer), (it.peer, it.peer_region, it.node)):
+                if near == state.id or (region == state.settings.region and it.region != it.peer_region):
+                    measure(far)
+
     def _received(self, stack: PoolStack) -> list[FindingsNotice]:
         """Return the notices of a pool's present members."""
         return [received.record for node, received in self._notices.of(stack).items() if is_present(stack, node)]
@@ -208,6 +247,7 @@ class Findings(Feature):
     def _publish(self) -> None:
         stacks = self._state.lowest_first()
         self._of_services = self._services()
+        self._confirm_links()
         for stack in stacks:
             others = [other for other in stacks if other is not stack]
             mark_as_left(stack, self._seen(failed_in(stack), others, stacks))
@@ -215,9 +255,8 @@ class Findings(Feature):
             here = [*self._lost(), *self._in_pools(others), *self.own, *self._of_services]
             found = _fair_selection(here, [self.remote, *(notice.findings for notice in beyond)])
             seen = self._seen(self._called_dead(stack), others, others)[:FINDINGS_PER_NOTICE_MAX]
-            self._notices.tell(
-                stack, partial(FindingsNotice, findings=found, seen=seen, reports=self._with_own(beyond))
-            )
+            reports, links = self._with_own(beyond), self._links(beyond)
+            self._notices.tell(stack, partial(FindingsNotice, findings=found, seen=seen, reports=reports, links=links))
 
     def _called_dead(self, stack: PoolStack) -> dict[NodeId, RunVersion]:
         """Return the nodes that any member of a pool reports as dead."""
@@ -326,11 +365,20 @@ def _dead(state: NodeState, stack: PoolStack) -> Iterator[Finding]:
         if member.status == "failed":
             kind = "dead_node" if member.tier == "cluster" else "dead_hub"
             what = f"{_named(member)} is unreachable at {member.address.host}"
-            if member.tier == "regional" and member.stands_by_for is None and member.region not in led_regions:
-                what += "; the region has no consensus for scope `region`"
+            has_survivors = member.leads("regional") and member.region not in led_regions and _have_moved(state, member)
+            what += NO_REGION_SCOPE if has_survivors else ""
             since_ms = _wall_ms(state, entry.since_ns)
             is_critical = member.leads(stack.tier) and not is_led
-            yield Finding(kind, member.id, shortened(what), since_ms, is_critical, run_version_of(member))
+            yield Finding(
+                kind, member.id, shortened(what), since_ms, is_critical, run_version_of(member), (), has_survivors
+            )
+
+
+def _have_moved(state: NodeState, hub: Member) -> bool:
+    """True if a node that was below a failed hub is below another one. Else its pool may still work, out of sight."""
+    summaries = state.summaries()
+    below = {*summaries[hub.id].ids} if hub.id in summaries else set()
+    return any(it.is_present and not below.isdisjoint(it.ids) for it in summaries.values())
 
 
 def _lost(context: FeatureContext, stack: PoolStack, moved: MovedInstances) -> Iterator[Finding]:
@@ -429,7 +477,7 @@ def _votes(state: NodeState, stack: PoolStack, full: Mapping[NodeId, int]) -> It
     silent |= full
     if not silent:
         return
-    left, needed = len(voters) - len(silent), len(voters) // 2 + 1
+    left, needed = len(voters) - len(silent), quorum_of(stack, len(voters))
     if left < needed or (left == needed and stack.counted()):
         lost = {node for node in silent if node in forgetful and is_present(stack, node)}
         moved = {node for node in silent if not is_present(stack, node) and _is_elsewhere(state, stack, node)}

@@ -19,11 +19,12 @@ WIRE_MIN = 3
 """The first version of the node protocol that has probes."""
 
 
-class Probe(Struct, frozen=True, array_like=True, tag=1):
-    """Asks for a `ProbeAck` on the same plane and lane. `plane` is that of the port."""
+class Probe(Struct, frozen=True, array_like=True, tag=1, omit_defaults=True):
+    """Asks for a `ProbeAck` on the same plane and lane. `plane` is that of the port. `padding` tests the MTU."""
 
     token: Natural
     plane: Plane
+    padding: bytes = b""
 
 
 class ProbeAck(Struct, frozen=True, array_like=True, tag=2):

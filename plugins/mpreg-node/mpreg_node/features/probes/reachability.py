@@ -23,6 +23,7 @@ from mpreg_core.limits import PATH_TESTS_MAX
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.features.probes.latency import LatencyProbe
+from mpreg_node.features.probes.links import LinkProbe
 from mpreg_node.features.probes.messages import UDP_PLANES, PathDoubted, Probe, ProbeAck, answers_probes
 from mpreg_node.kernel.actions import Transmit
 from mpreg_node.kernel.paths import Path
@@ -114,6 +115,7 @@ class Reachability:
         self._tool_tokens: dict[int, int] = {}
         self._quiet_ns = 0
         self.latency = LatencyProbe(state, self._member)
+        self.links = LinkProbe(state, self._send)
         self.due_ns = NEVER_NS
 
     # which paths to test
@@ -136,6 +138,12 @@ class Reachability:
             paths.doubted.clear()
         if self._waiting:
             self._begin()
+        self.links.look()
+
+    def measure(self, node: NodeId) -> None:
+        """Measure the link to a node, if it is a member that answers probes."""
+        if (member := self._member(node)) is not None:
+            self.links.watch(member)
 
     def _find_unanswered(self) -> None:
         paths, now_ns = self._paths, self._state.now_ns
@@ -172,6 +180,8 @@ class Reachability:
             test = self._open[path] = PathTest(token, _port(member, path.plane), now_ns, now_ns + STEP_NS)
             self._tokens[token], test.acks_needed = path, DOUBTED_ACKS if needs_all_acks else 1
             self._send(test.port, path.plane, path.lane, Probe(token, path.plane))
+            if member.region != self._state.settings.region and (is_mutual or path.plane == "membership"):
+                self.links.watch(member)  # few links cross regions, so the first sign is enough
             if is_mutual:
                 self._control(member, path, PathDoubted(path.plane, path.lane))
         self.due_ns = min((test.due_ns for test in self._open.values()), default=NEVER_NS)
@@ -191,6 +201,7 @@ class Reachability:
                 self._break(path, member)
             else:
                 test.due_ns = now_ns + STEP_NS
+                self.links.watch(member)
                 if path.lane == "datagram":
                     test.acks_needed = DOUBTED_ACKS
                 if test.awaits_control and self.latency.watch(member, test.begun_ns):
@@ -258,6 +269,7 @@ class Reachability:
         if state.sender_plane is not None:
             self._send(sender, state.sender_plane, "stream", ack)
         elif (member := state.member(source)) is not None:
+            self.links.on_datagram(source)
             self._send(_port(member, probe.plane), probe.plane, "datagram", ack)
         elif self._tool_tokens.get(probe.token, 0) > state.now_ns:
             self._send(sender, probe.plane, "datagram", ack)
@@ -265,6 +277,7 @@ class Reachability:
     def on_ack(self, source: NodeId, _: Endpoint, ack: ProbeAck) -> None:
         """A probe or a control probe was answered."""
         self.latency.on_ack(source, ack.token)
+        self.links.on_ack(source, ack.token)
         path = self._tokens.get(ack.token & ~1)
         if path is None or path.node != source:
             return

@@ -1,0 +1,60 @@
+"""Causes that the simulator cannot inject, and findings that a cause must not absorb."""
+
+from mpreg_core import Address
+from mpreg_node.features.operations.causes import Viewpoint, diagnose
+from mpreg_node.features.operations.findings import NO_REGION_SCOPE, Finding
+from mpreg_node.features.probes.links import LinkReport
+from mpreg_node.wire.hub_summary import HubSummary
+
+HUBS = {
+    name: HubSummary(hub=name, tier=tier, region=region, address=Address(f"{name}.net"), incarnation=1, sequence=1)
+    for region in ("us", "eu", "ap")
+    for name, tier in ((f"g-{region}", "global"), (f"r-{region}", "regional"))
+}
+SEEN = Viewpoint("l-ap", "ap", HUBS, {"r-ap"})
+
+
+def dead(hub, more=""):
+    return Finding("dead_hub", hub, f"hub {hub} is unreachable at {hub}.net{more}", 1)
+
+
+def silent(node, peer):
+    return LinkReport(node, node[2:], peer, peer[2:], "silent", 1)
+
+
+def causes(findings, links=()):
+    return [(it.kind, it.where, [each.kind for each in below]) for it, below in diagnose(findings, links, SEEN)]
+
+
+def test_silence_that_only_one_end_reports_is_no_dead_link():
+    assert causes([], [silent("r-eu", "r-us"), silent("g-us", "g-eu")]) == []
+
+
+def test_a_link_explains_neither_another_path_nor_a_disk():
+    findings = [
+        Finding("closed_port", "r-us", "r-eu cannot reach node r-us at r-us.net:8081 (gossip)", 1),
+        Finding("closed_port", "l-eu", "r-eu cannot reach node l-eu at l-eu.net:8081 (gossip)", 1),
+        Finding("storage", "r-eu", "r-eu: the disk is full", 1, is_critical=True),
+    ]
+    assert causes(findings, [silent("r-eu", "r-us"), silent("r-us", "r-eu")]) == [
+        ("storage", "r-eu", []),
+        ("link_down", "r-eu", ["closed_port"]),
+        ("closed_port", "l-eu", []),
+    ]
+
+
+def test_an_expired_certificate_is_named_although_its_node_cannot_report_it():
+    refusal = Finding("different_keys", "g-us", "g-us has no connection with r-eu.net: its certificate has expired", 1)
+    assert causes([dead("r-eu"), refusal]) == [("certificates", "r-eu", ["dead_hub", "different_keys"])]
+    assert causes([refusal]) == [("different_keys", "g-us", [])], "it may be a client on that machine"
+
+
+def test_what_an_older_node_claims_of_an_unseen_region_is_not_repeated():
+    ((cause, symptoms),) = diagnose([dead("g-us"), dead("r-us", NO_REGION_SCOPE)], (), SEEN)
+    assert (cause.kind, cause.where) == ("partition", "us")
+    assert symptoms[1].what == "hub r-us cannot be seen from here, at r-us.net"
+
+
+def test_a_lost_instance_comes_before_the_breaker_that_it_opened():
+    findings = [Finding("breaker_open", "web", "", 1), Finding("served_from_far_away", "web", "", 2)]
+    assert causes(findings) == [("served_from_far_away", "web", ["breaker_open"])]
