@@ -12,6 +12,7 @@ from msgspec import structs
 from voting_pools import ENGINES, VotingPool
 
 from mpreg_consensus_quorum.options import votes_needed
+from mpreg_core import seconds
 from mpreg_core.toolbox import Placement
 from mpreg_node.kernel.state import CORE_PROTOCOL, NodeState
 from mpreg_testkit import Fleet, installed_parts
@@ -122,3 +123,24 @@ def test_a_hub_that_was_shut_down_votes_as_soon_as_it_is_back(engine: str) -> No
     assert pool.voters("a") == "abc"
     pool.world.start("d")
     assert pool.settles("abcd")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("link", ["ab", "ac", "bc"])
+@each_engine
+def test_each_region_decides_while_one_link_is_cut(engine: str, link: str) -> None:
+    pool = VotingPool(engine, regions="xyz")
+    pool.world.network.block(*link)
+    pool.world.network.block(*reversed(link))
+    begun_ns = pool.world.now_ns
+    assert all(pool.writes(at, at, 1) for at in "abc")
+    assert seconds(pool.world.now_ns - begun_ns) < 6
+
+
+@pytest.mark.slow
+def test_a_new_member_writes_a_key_whose_earlier_decisions_it_has_missed() -> None:
+    pool = VotingPool("quorum")
+    assert all(pool.writes("a", "key", number) for number in range(100))
+    pool.add("d")
+    pool.world.run(0.1)
+    assert pool.writes("d", "key", "last")

@@ -123,6 +123,8 @@ class Acceptor:
         if ballot.proposer != sender or not is_plausible or not is_key(message.key):
             state.drop("malformed")
             return None
+        if not voter_set.ready or message.config_id.epoch > voter_set.epoch:
+            state.early.add(sender)
         if message.config_id != voter_set.config_id:
             state.drop("other_voters")
             state.reconcile(sender, message.config_id)

@@ -33,6 +33,7 @@ class Bootstrap:
         self._reports = reports
         self._is_first = is_first
         self._begun_ns: int | None = None
+        self._has_hurried = False
 
     def begin(self, now_ns: int) -> None:
         """Arm the bootstrap timer."""
@@ -40,6 +41,13 @@ class Bootstrap:
         if ("bootstrap", "") not in self._state.timers:
             is_alone = self._state.starts_alone and len(self._desired.ids) == 1
             self._state.timers.set(("bootstrap", ""), now_ns + (ALONE_NS if is_alone else QUERY_INTERVAL_NS))
+
+    def hurry(self, now_ns: int) -> None:
+        """Query before the timer, once, because a proposal or a read waits for the configuration."""
+        state = self._state
+        if not self._has_hurried and state.voter_set.config_id == NO_CONFIG_ID:
+            self._has_hurried = True
+            state.out.send(self.to_query(now_ns), VoterStatus(NO_CONFIG_ID, state.boot, asks=True))
 
     def is_due(self, now_ns: int) -> bool:
         """True if this node should bootstrap now. Otherwise query the present members again if needed."""

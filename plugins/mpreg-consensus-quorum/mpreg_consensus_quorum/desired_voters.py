@@ -68,6 +68,7 @@ class DesiredVoters:
             )
         if any(member.status == "left" and member.id not in self._due_ns for member in members):
             self._forget()  # a guest was never desired, so no `change` follows
+        self._set_learners()
         return is_news
 
     def change(self, voters: Voters, due_ns: int) -> None:
@@ -76,6 +77,10 @@ class DesiredVoters:
         self._placement.domains = dict(voters.domains if self._state.is_auto_voting else ())
         self._forget()
         self._due_ns = {node: self._due_ns.get(node, due_ns) for node in self.ids} | dict.fromkeys(voters.restarted, 0)
+        self._set_learners()
+
+    def _set_learners(self) -> None:
+        self._state.learners = self.present()[: self._state.voters_max] if self._placement.domains else ()
 
     def _forget(self) -> None:
         """Drop what is known of members that neither vote nor are to vote."""

@@ -159,6 +159,7 @@ class Quorum:
         for member in members:
             if member.status == "left":
                 self._members.discard(member.id)
+                self._state.early.discard(member.id)
             elif len(self._members) < MEMBERS_PER_POOL_MAX:
                 self._members.add(member.id)
         self._reconfiguration.on_members(now_ns, members)
@@ -183,6 +184,7 @@ class Quorum:
             self._state.end(now_ns, proposal, "rejected", {})
         else:
             self._proposer.propose(now_ns, proposal)
+            self._reconfiguration.bootstrap.hurry(now_ns)
         return self._finish(now_ns)
 
     def on_vote(self, now_ns: int, proposal: str, yes: bool) -> Effects:
@@ -193,6 +195,7 @@ class Quorum:
     def on_read(self, now_ns: int, read: str, timeout_ns: int) -> Effects:
         """Start a linearizable read: emit `ReadDone` when all earlier commits are applied here, or on timeout."""
         self._reader.on_read(now_ns, read, timeout_ns)
+        self._reconfiguration.bootstrap.hurry(now_ns)
         return self._finish(now_ns)
 
     def on_persisted(self, now_ns: int, token: int) -> Effects:
@@ -438,9 +441,9 @@ class Quorum:
             self._is_unannounced or state.ledger.config.closes or state.ledger.config.generation
         ):  # others may have asked early
             self._is_unannounced = False
-            state.out.send(
-                state.voter_set.others, VoterStatus(state.voter_set.config_id, state.boot, votes=state.is_voter)
-            )
+            state.early.update(state.voter_set.others)
+        state.out.send(sorted(state.early), VoterStatus(state.voter_set.config_id, state.boot, votes=state.is_voter))
+        state.early.clear()
 
     def _finish(self, now_ns: int) -> Effects:
         """Handle the messages that this node sent to itself, then return the step's effects."""

@@ -279,7 +279,7 @@ class Proposer:
             if campaign.refusers:
                 self._reject(now_ns, campaign)
             elif own is not None and own.id in self.open:
-                if decision.instance == known_before + 1:
+                if decision.instance == known_before + 1 or own.id not in campaign.proposed:
                     self._queues.setdefault(key, deque()).appendleft(own)
                 else:  # it may have won one of the skipped instances, so it must not be retried
                     self.open.pop(own.id, None)
@@ -379,7 +379,8 @@ class Proposer:
         no = tuple(sorted(campaign.refusals.get(value.id, ())))
         decision = Decision(campaign.instance, value, state.voter_set.epoch, tuple(sorted(campaign.yes)), no)
         voter_config = voter_config_of(value)
-        to = sorted({*state.voter_set.others, value.proposer, *(voter_config.ids if voter_config else ())})
+        added = voter_config.ids if voter_config else ()
+        to = sorted({*state.voter_set.others, *state.learners, value.proposer, *added})
         state.out.send(to, Commit(state.voter_set.config_id.cluster, decision, campaign.instance - 1))
         self._learn(now_ns, decision)
 

@@ -95,7 +95,7 @@ class Reconfiguration:
         self._learn = learn
         self._desired = DesiredVoters(state, context.now_ns)
         self.reports = ConfigReports(state, self._desired)
-        self._bootstrap = Bootstrap(state, self._desired, self.reports, is_first=context.follows is None)
+        self.bootstrap = Bootstrap(state, self._desired, self.reports, is_first=context.follows is None)
         self._changed_ns: int | None = None
         self._awaited: set[NodeId] = set()
         self._has_handed_over = False
@@ -172,7 +172,7 @@ class Reconfiguration:
         is_forming = self._changed_ns is None or now_ns - self._changed_ns < FORMING_NS
         self._desired.change(voters, now_ns if is_forming else now_ns + PROMOTION_DELAY_NS)
         if self._state.voter_set.config_id == NO_CONFIG_ID:
-            self._bootstrap.begin(now_ns)
+            self.bootstrap.begin(now_ns)
         else:
             self.review(now_ns)
 
@@ -204,7 +204,7 @@ class Reconfiguration:
         state.voter_set.configure(config.cluster, epoch, voter_config.ids)
         self._transfer.begin(voter_config.before)
         self._persist_config(config.after(decision.instance, voter_config, state.me))
-        if is_first and self._bootstrap.is_witness:  # they need a second report, and would query again much later
+        if is_first and self.bootstrap.is_witness:  # they need a second report, and would query again much later
             state.out.send(waiting, VoterStatus(state.voter_set.config_id, state.boot))
 
     # messages
@@ -233,9 +233,9 @@ class Reconfiguration:
             return
         present = self._desired.present()
         voters = [node for node in state.voter_set.others if node in present]
-        others = self._bootstrap.to_query(now_ns) if reports.is_new else voters
+        others = self.bootstrap.to_query(now_ns) if reports.is_new else voters
         self._query_some([node for node in others if node not in reports.configs and node != state.me])
-        self._bootstrap.begin(now_ns)
+        self.bootstrap.begin(now_ns)
 
     def on_voter_status(self, now_ns: int, sender: NodeId, message: VoterStatus) -> bool:
         """Handle a member's status. True if it is new, restarted, is leaving or lost its state."""
@@ -278,12 +278,12 @@ class Reconfiguration:
     def on_bootstrap_timer(self, now_ns: int) -> None:
         """Query the members for a configuration, and bootstrap if none has one."""
         state = self._state
-        if not self._bootstrap.is_due(now_ns):
+        if not self.bootstrap.is_due(now_ns):
             if self.reports.is_late and not self._choose_cluster():
                 self._choose_config(now_ns)
             return
         if not self._is_sealed:
-            self._bootstrap.begin(now_ns)
+            self.bootstrap.begin(now_ns)
             return
         state.timers.cancel(("bootstrap", ""))
         self._vote_alone(now_ns, ClusterId(state.boot + (now_ns - self._started_ns) // NS_PER_MS, state.me), 1)

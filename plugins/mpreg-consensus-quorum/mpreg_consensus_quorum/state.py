@@ -1,7 +1,7 @@
 """State shared by the acceptor, the proposer, the reader and the reconfiguration of one node."""
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from random import Random
 
 from mpreg_consensus_quorum.ledger import Ledger
@@ -43,6 +43,10 @@ class PaxosState:
         self.ledger = ledger
         self.out = out
         self.voter_set = VoterSet(me, options.threshold)
+        self.learners: Sequence[NodeId] = ()
+        """Members that get each commit whether they vote or not: placement must not delay their jobs and locks."""
+        self.early: set[NodeId] = set()
+        """Proposers whose requests came before this voter was active in their configuration."""
         self.tracker = Tracker(options.max_proposals, options.threshold)
         self.timers = Timers[tuple[str, str]]()
         self.drops: Counter[str] = Counter()

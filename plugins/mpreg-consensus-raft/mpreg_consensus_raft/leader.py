@@ -1,6 +1,6 @@
 """Raft leader: replication, commit, check quorum, ReadIndex and lease reads, membership, leadership transfer."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from mpreg_consensus_raft.majority import has_majority, is_quorum_active, members, quorum_index
 from mpreg_consensus_raft.messages import (
@@ -44,6 +44,8 @@ SMALL_CONFIG_DELAY_NS = 2 * NS_PER_S
 REPLACE_NS = 60 * NS_PER_S
 """A voter that is dead for this long is removed, provided that `SMALL_CONFIG` voters remain, with the new ones."""
 
+BYPASS_NS = 60 * NS_PER_S
+"""Least interval at which a node gives up leadership because of a domain that it cannot reach: perhaps none can."""
 
 LEASE_SHARE = 0.8
 """Length of the leader's lease as a share of the election timeout, from the start of a round (thesis, 6.4.1)."""
@@ -121,6 +123,7 @@ class Leader:
         self._lease_until_ns = -1
         """Before this time, a lease read needs no round."""
         self._no_lease_until_ns = self._transfer_until_ns = -1
+        self._bypassed_ns = LONG_AGO_NS
         self._transferee: NodeId = ""
         """The voter that gets TimeoutNow as soon as it has been sent the whole log."""
         self._append_from_ns = -1
@@ -230,6 +233,7 @@ class Leader:
         self._transferee = ""  # it is chosen anew, if the reason for the transfer remains
         self.maybe_change_config(now_ns)
         self.transfer_if_draining(now_ns)
+        self._transfer_if_link_is_cut(now_ns, config)
         if state.options.lease_reads:
             self._round += 1
             self._lease_round_started_ns[self._round] = now_ns
@@ -442,7 +446,7 @@ class Leader:
         return True
 
     def _next_voters(self, now_ns: int, config: Config) -> tuple[NodeId, ...]:
-        """Return the voters that stay, plus the oldest caught-up learners for which they and their domains have room."""
+        """Return the voters that stay, plus the oldest caught-up learners for which their domains have room."""
         state = self._state
         stay = [node for node in config.ids if node in state.desired]
         ready = sorted(
@@ -476,8 +480,24 @@ class Leader:
             if staying:
                 self.transfer_leadership(now_ns)
 
-    def transfer_leadership(self, now_ns: int) -> None:
-        """Make the most up-to-date voter the transferee (thesis, 3.10)."""
+    def _transfer_if_link_is_cut(self, now_ns: int, config: Config) -> None:
+        """Transfer leadership to a third failure domain if no live member of another one responds.
+
+        The failure detector still reaches them through others. Without a link to the leader, they could commit nothing.
+        """
+        state, domains = self._state, self.placement.domains
+        if not domains or now_ns - self._bypassed_ns < BYPASS_NS:
+            return
+        live = [node for node in self._progress if node not in state.gone and node not in state.draining]
+        reached = [node for node in live if self._is_active(now_ns, node)]
+        cut = {*map(domains.get, live)} - {*map(domains.get, (state.me, *reached))}
+        third = [node for node in reached if node in config.ids and domains.get(node) != domains.get(state.me)]
+        if cut and third:
+            self._bypassed_ns = now_ns
+            self.transfer_leadership(now_ns, third)
+
+    def transfer_leadership(self, now_ns: int, among: Sequence[NodeId] = ()) -> None:
+        """Make the most up-to-date voter, of all or `among` these, the transferee (thesis, 3.10)."""
         state = self._state
         # after a failed transfer, configuration changes get a turn
         if now_ns >= self._transfer_until_ns + state.election_ns:
@@ -486,7 +506,8 @@ class Leader:
         if config is None:
             return
         going = state.draining | state.gone.keys()
-        best = [(node in going, -self._progress[node].match, node) for node in config.ids if node in self._progress]
+        voters = among or config.ids
+        best = [(node in going, -self._progress[node].match, node) for node in voters if node in self._progress]
         if best:
             self._transferee = min(best)[2]
             self._send_timeout_now(now_ns)
