@@ -8,11 +8,12 @@ from mpreg_cli.http import NodeHttp
 
 
 class Pool(NamedTuple):
-    """The consensus of a pool as one member sees it: voters, quorum, and reachable voters."""
+    """The consensus of a pool as one member sees it: voters, quorum, reachable voters, and whether it votes."""
 
     voters: int
     needed: int
     reachable: int
+    votes: bool = False
 
 
 class NodeHealth(NamedTuple):
@@ -38,9 +39,9 @@ def look(node: NodeHttp) -> NodeHealth:
     checks = {name: check["details"] for name, check in health["checks"].items() if check["status"] != "healthy"}
     reasons = [reason for details in checks.values() for reason in details.get("reasons", ())]
     quorums = health["checks"]["consensus_manager"]["details"]
-    engines = {engine["pool"]: len(engine["voters"]) for engine in node.get("/api/consensus/status")["pools"]}
+    engines = {engine["pool"]: engine["voters"] for engine in node.get("/api/consensus/status")["pools"]}
     pools = {
-        pool: Pool(engines.get(pool, 0), quorum["needed"], quorum["reachable"])
+        pool: Pool(len(voters := engines.get(pool, ())), quorum["needed"], quorum["reachable"], status["id"] in voters)
         for pool, quorum in quorums.items()
         if isinstance(quorum, dict)
     }
@@ -57,7 +58,7 @@ def weak(now: Mapping[str, Pool], before: Mapping[str, Pool]) -> str:
     """
     for name, pool in sorted(now.items()):
         usual = before.get(name, pool).voters
-        if not pool.voters or pool.voters < usual:
+        if not pool.voters or (pool.voters < usual and not pool.votes):  # else `usual` may include a standby
             return f"in {name}, {pool.voters} of {usual} members vote"
         can_lose_one = pool.voters > pool.needed
         if pool.reachable - can_lose_one < pool.needed:

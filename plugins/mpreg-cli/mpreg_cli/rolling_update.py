@@ -9,7 +9,7 @@ from typing import Annotated, NoReturn
 import typer
 from msgspec import Meta, Struct
 
-from mpreg_cli.drain_wait import empty
+from mpreg_cli.drain_wait import empty, in_words
 from mpreg_cli.http import NodeHttp, Refused, Unreachable
 from mpreg_cli.options import TokenOption
 from mpreg_cli.program.exits import NO, UNREACHABLE, fail, say
@@ -54,7 +54,7 @@ def command(
     """Update nodes one at a time: drain one, run the command of FILE, wait until the node is healthy.
 
     It continues only if the node's pools would survive the loss of one more node. It stops at the first problem. Run
-    the same command again to resume.
+    the same command again to resume. If a drain times out, the update goes on, and ends with exit code 1.
 
     Example: mpreg rolling-update update.yaml
     """
@@ -66,18 +66,26 @@ def command(
     with Progress(file) as progress:
         _report_resumption(update, progress)
         left = [name for name in update.nodes if not progress.is_done(name)]
-        node = ""
+        node, timed_out = "", []
         try:
             for node in left:
                 if node not in progress.steps:
                     _check(node, NodeHttp(update.nodes[node], token))
             for node in left:
-                NodeUpdate(update, node, NodeHttp(update.nodes[node], token), progress).run()
+                step = NodeUpdate(update, node, NodeHttp(update.nodes[node], token), progress)
+                step.run()
+                if step.has_timed_out:
+                    timed_out.append(node)
         except (ProblemError, Refused, Unreachable) as error:
             _give_up(file, update, progress, node, error)
         except KeyboardInterrupt:
             _give_up(file, update, progress, node, ProblemError("interrupted"))
         progress.end()
+    if timed_out:
+        fail(
+            f"all {len(update.nodes)} nodes are updated, but the drain of {', '.join(timed_out)} did not end within "
+            f"{update.timeout:g} s, so requests may have failed; raise `timeout` in {file} before the next update"
+        )
     say(f"mpreg: all {len(update.nodes)} nodes are updated")
 
 
@@ -109,6 +117,7 @@ class NodeUpdate:
 
     def __init__(self, update: Update, name: str, node: NodeHttp, progress: Progress) -> None:
         self._update, self._name, self._node, self._progress = update, name, node, progress
+        self.has_timed_out = False
 
     def run(self) -> None:
         """All steps. Raises `ProblemError`, `Refused` or `Unreachable`."""
@@ -122,8 +131,7 @@ class NodeUpdate:
                 raise
         self._progress.note(self._name, "begun")
         if before is not None:
-            self._node.call("POST", "/admin/drain")
-            empty(self._node, self._update.timeout, self._tell)
+            self._drain()
         self._tell(self._update.command.strip())
         env = {**os.environ, "NODE": self._name, "MPREG_API": self._node.url}
         code = subprocess.run(
@@ -135,6 +143,14 @@ class NodeUpdate:
         self._progress.note(self._name, "done")
         versions = after.version if before is None else f"{before.version} -> {after.version}"
         print(f"{self._name}  updated in {duration(time.monotonic() - began)}  {versions}", flush=True)
+
+    def _drain(self) -> None:
+        self._node.call("POST", "/admin/drain")
+        ends = time.monotonic() + self._update.timeout
+        if left := empty(self._node, self._update.timeout, self._tell)["left"]:
+            self.has_timed_out = time.monotonic() >= ends
+            why = "it timed out with" if self.has_timed_out else "nothing took over"
+            self._tell(f"drain incomplete: {why} {in_words(left)}")
 
     def _wait_healthy(self, usual: Mapping[str, Pool], old: NodeHealth | None, *, must_be_well: bool) -> NodeHealth:
         """Wait until the node has restarted, is healthy, and its pools could lose one more node. `old` is its earlier

@@ -112,6 +112,22 @@ def test_each_node_is_drained_restarted_and_waited_for(cli, nodes, capfd):
     assert not nodes.restarts.with_name("update.yaml.progress").exists()
 
 
+@pytest.mark.parametrize(
+    ("left", "code", "said"),
+    [({"requests": 2}, 1, "it timed out with 2 requests"), ({"clients": 1}, 0, "nothing took over 1 client")],
+)
+def test_an_incomplete_drain_is_reported(cli, nodes, monkeypatch, left, code, said):
+    monkeypatch.setattr(emptying, "QUIET_S", 0)
+    answer, file = nodes.answer, Path(nodes.file())
+    nodes.answer = lambda name, path: {"left": left} if (name, path) == ("b", "api/drain") else answer(name, path)
+    if not code:
+        file.write_text(file.read_text().replace("timeout: 0.3", "timeout: 30"))
+    done = cli("rolling-update", str(file))
+    assert (done.exit_code, nodes.order()) == (code, ["a", "b", "c"])
+    assert f"b  drain incomplete: {said}" in done.stderr
+    assert ("the drain of b did not end within 0.3 s" in done.stderr) == bool(code)
+
+
 def test_it_stops_at_the_first_problem_and_the_same_command_goes_on(cli, nodes):
     failing = cli("rolling-update", nodes.file('test "$NODE" != b && echo "$NODE" >> restarts'))
     assert failing.exit_code == 1
@@ -211,6 +227,7 @@ def test_a_wrong_file_is_told_with_its_lines(cli, tmp_path, text, why):
         (Pool(2, 2, 2), Pool(2, 2, 2), False),  # it can never lose one
         (Pool(2, 2, 1), Pool(2, 2, 2), True),
         (Pool(2, 2, 2), Pool(3, 2, 3), True),  # the node that came back does not vote yet
+        (Pool(6, 4, 6, votes=True), Pool(7, 4, 7), False),  # a standby has stepped down
         (Pool(1, 1, 1), Pool(1, 1, 1), False),
         (Pool(0, 1, 0), Pool(0, 1, 0), True),
         (Pool(5, 3, 4), Pool(5, 3, 5), False),
