@@ -25,7 +25,7 @@ def logged():
 
 @pytest.fixture
 def federation(tmp_path, engine, layout, settings, logged):
-    plan = replace(draw(0, engine), layout=layout, loss=0, settings=settings)
+    plan = replace(draw(0, engine), layout=layout, loss=0, settings=settings, has_domains=False)
     made = Federation(plan, tmp_path)
     with system.replaced(made.internet, {}, lambda record: logged.append(record.getMessage())):
         for hub in made.hubs:
@@ -33,5 +33,5 @@ def federation(tmp_path, engine, layout, settings, logged):
         made.world.run(15)
         made.call(made.hubs[0], lambda node: node.state.put("key", 1, consistency="linearizable"))
         yield made
-        for hub in made.hubs:
-            hub.kill()
+        for host in made.hosts:
+            host.kill()

@@ -12,12 +12,12 @@ FIXED = range(20, 36)
 FAILED_ONCE = (
     (3, "raft"),  # a waiter of an embedded node spun at its timeout
     (12, "quorum"),  # a deregistration missed an earlier registration at another hub
-    (1008, "quorum"),  # a hub retried a refused write in a busy loop
+    (1008, "quorum", "domains"),  # a hub retried a refused write in a busy loop
     (1029, "raft", "slow_machines"),  # nobody missed a voter that did not return after a blackout
     (1033, "raft"),  # a pool's own hub started alone with an empty disk: a limit in the manual
     (1036, "quorum", "slow_machines"),  # a new hub bootstrapped a second pool while the voters were down
     (1037, "raft", "slow_machines"),  # a restore refused keys from a clock that was far ahead
-    (2000, "quorum"),  # hubs that restarted while their parent was down did not return to their pool
+    (2000, "quorum", "domains"),  # hubs that restarted while their parent was down did not return to their pool
     (2027, "quorum"),  # a hub kept the findings that it had last sent
     (3011, "raft", "slow_machines"),  # a node kept the failed members of a pool that it had left
     (3021, "raft", "slow_machines"),  # a client with one address stayed on a dropped connection
@@ -26,30 +26,34 @@ FAILED_ONCE = (
     (31217, "quorum"),  # in 0.2.0, a rolling restart stopped the engine
     (37604, "quorum"),  # in 0.2.0, a write that had timed out overwrote later ones
     (329775435, "raft"),  # a joint configuration lacked the quorum of one half
-    (329775441, "raft"),  # a hub kept expired answers about instances
+    (329775441, "raft", "domains"),  # a hub kept expired answers about instances
     (329775442, "raft"),  # a restart left two voters, and a leader handed over to a voter that was behind
     (634865211, "quorum"),  # the walk took the record that a node read at its start for a table
     (634865217, "quorum"),  # a registration reached its first hub after the deregistration at another
-    (791648177, "raft"),  # the same, when that hub had the tombstone already
+    (791648177, "raft", "domains"),  # the same, when that hub had the tombstone already
     (290884747, "quorum"),  # the swarm took a restore without connection pooling for a busy loop
-    (290884763, "quorum"),  # the swarm's 10 s began before a restarted voter had rejoined
+    (290884763, "quorum", "domains"),  # the swarm's 10 s began before a restarted voter had rejoined
     (634865235, "quorum"),  # the swarm took the disk of a hub that became the only voter while it stopped
     (4873077, "quorum"),  # the search for a linearization tried each subset of the unanswered writes
     (109674128, "quorum"),  # the swarm set `retry_interval` below a round trip
     (802021448, "raft"),  # a hub with an empty disk waited for its parent: a limit in the manual
     (802021451, "raft"),  # an election and a semaphore took over 10 s between regions without connection pooling
     (357260209, "raft"),  # a late handoff undid a deregistration
-    (357260231, "raft"),  # a backup had a job and its dead letter
+    (357260231, "raft", "domains"),  # a backup had a job and its dead letter
     (161321307, "raft"),  # the backup of a full queue did not fit its own limit
     (161321341, "raft"),  # the swarm took an empty catalog for a stall
-    (161321351, "raft"),  # a client registered again in another region: a limit in the manual
-    (161321372, "raft"),  # a restarted voter looked for its hub too rarely, and that bootstrapped a second pool
+    (161321351, "raft", "domains"),  # a client registered again in another region: a limit in the manual
+    (
+        161321372,
+        "raft",
+        "domains",
+    ),  # a restarted voter looked for its hub too rarely, and that bootstrapped a second pool
     (161321396, "raft"),  # after a swap, the new engine took a stopped voter for a live one
     (947163200, "quorum"),  # the swarm counted a voter that had lost records and not caught up
     (947163216, "quorum"),  # a disputed change of the voters blocked all reads
     (860901931, "raft"),  # a former leader kept the progress of members that were gone
     (860901967, "raft"),  # a hub with an empty disk and a slow clock voted as a founding member
-    (119798612, "quorum"),  # a hub of another region adopted from a stale replica when its writer came back
+    (119798612, "quorum", "domains"),  # a hub of another region adopted from a stale replica when its writer came back
     (116616860, "quorum"),  # two hubs that had missed a swap waited for each other
     (116616896, "quorum"),  # a hub dropped a tombstone that its live siblings had not received
     (454899040, "raft"),  # a client went to another region and back: a limit in the manual

@@ -1,6 +1,7 @@
 """The nodes and clients of a plan, each on a machine of its own, and what one can do to their processes."""
 
 import shutil
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import cache
 from math import ceil
@@ -142,7 +143,7 @@ class NodeHost(Host):
     region: str
     parent: "NodeHost | None"
     primary: "NodeHost | None" = None
-    refusal = ""
+    zone = refusal = ""
 
     @property
     def folder(self) -> Path:
@@ -196,7 +197,7 @@ class Federation:
         self.scope, self.pool = "federation", "global"
         self._rng = Random(f"{plan.seed}/machines")
         kind, count = plan.layout.split(":")
-        count, home = int(count), region_name(0)
+        count, home = int(count) + (kind == "planet" and plan.has_domains), region_name(0)
         for number in range(count if kind == "hubs" else 1):
             self.hubs.append(self.node(f"global-{number + 1}", "global", home))
         for number in range(1, count if kind == "redundant" else 0):
@@ -211,6 +212,8 @@ class Federation:
                 self.hubs.append(self.node(f"{region}-{number + 1}", "local", region, regional))
         if kind == "region":
             self.scope, self.pool = "region", f"regional:{home}"
+            for hub, zone in zip(self.deciders, "xyzx" * plan.has_domains, strict=False):
+                hub.zone = zone
         if plan.has_pods:  # else the first pods would vote in the local pool, and take its quorum along
             self.leaves = [self.node(f"leaf-{n}", "cluster", self.hubs[-1].region, self.hubs[-1]) for n in (1, 2)]
 
@@ -267,6 +270,11 @@ class Federation:
         """As `docs/consensus.md` says. After a swap, the pool may run either engine."""
         return max(voters // 2 + 1, ceil(voters * self.plan.settings.get("quorum.threshold", 0.6)))
 
+    def survives_each_domain(self, voters: set[str]) -> bool:
+        """True if these voters keep a quorum without any one zone or region."""
+        votes = Counter(hub.zone or hub.region for hub in self.deciders if hub.name in voters)
+        return len(voters) - max(votes.values(), default=0) >= self.quorum_of(len(voters))
+
     def config_of(self, host: NodeHost) -> Any:
         plan, place = self.plan, place_of(host.region)
         peers = [hub for hub in self.hubs if hub.tier == "global" and hub is not host] if host.tier == "global" else []
@@ -277,6 +285,8 @@ class Federation:
             federation |= {"seeds": [f"{hub.machine.name}:8082" for hub in peers], "bootstrap_expect": len(peers) + 1}
         if host.parent is not None:
             node["parent_hub"], federation["peers"] = host.parent.name, {host.parent.name: host.parent.machine.name}
+        if host.zone:
+            node["tags"] = {"zone": host.zone}
         if host.primary is not None:
             node["stands_by_for"], federation["peers"][host.primary.name] = host.primary.name, host.primary.machine.name
         if host not in self.pods:

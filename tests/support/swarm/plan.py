@@ -100,6 +100,8 @@ class Plan:
     limits: dict[str, int]
     workloads: tuple[str, ...]
     steps: tuple[Step, ...]
+    has_domains: bool = False
+    """The pool that decides has three failure domains: a planet has a third region, and a region has zones."""
 
     @property
     def has_pods(self) -> bool:
@@ -108,7 +110,8 @@ class Plan:
     @property
     def parts(self) -> list[str]:
         """The names of all that shrinking may leave out."""
-        return [*(step.name for step in self.steps), *self.workloads, *self.settings, *self.limits]
+        domains = ["domains"] * self.has_domains
+        return [*(step.name for step in self.steps), *self.workloads, *self.settings, *self.limits, *domains]
 
     def keeping(self, parts: Collection[str]) -> "Plan":
         return replace(
@@ -117,6 +120,7 @@ class Plan:
             limits={name: value for name, value in self.limits.items() if name in parts},
             workloads=tuple(name for name in self.workloads if name in parts),
             steps=tuple(step for step in self.steps if step.name in parts),
+            has_domains=self.has_domains and "domains" in parts,
         )
 
 
@@ -162,4 +166,5 @@ def draw(seed: int, engine: str = "") -> Plan:
         limits={name: stream(name).choice(LIMITS[name]) for name in some("limits", LIMITS, 0, 0.3, 0.7)},
         workloads=tuple(some("workloads", WORKLOADS, 0.2, 0.4, 0.7)),
         steps=tuple(sorted(steps, key=lambda step: (step.round, step.at_s))),
+        has_domains=layout in ("planet:2", "region:3") and stream("domains").random() < 0.5,
     )

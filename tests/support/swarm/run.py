@@ -210,6 +210,9 @@ class Run:
         settings, names = self.plan.settings, {hub.name for hub in federation.deciders}
         least = min(len(names), settings.get(f"{self.plan.engine}.voters_max", len(names)))
 
+        def are_enough(voters: set[str]) -> bool:
+            return federation.survives_each_domain(voters) if self.plan.has_domains else len(voters) >= least
+
         def is_ready(hub: NodeHost) -> bool:
             return hub.is_running and hub.look(lambda node: node.ready())
 
@@ -217,7 +220,7 @@ class Run:
             views = [hub.voters() for hub in federation.deciders]
             return (
                 all(map(is_ready, federation.hubs))
-                and all(view == views[0] and view <= names and len(view) >= least for view in views)
+                and all(view == views[0] and view <= names and are_enough(view) for view in views)
                 and not any(hub.stack().forgetful() for hub in federation.deciders)
             )
 
