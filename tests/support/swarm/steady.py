@@ -10,23 +10,28 @@ import anyio
 from mpreg_core import MpregError
 from swarm.federation import Federation, Host
 
-PAUSE_S = 0.1
+PAUSE_S = 0.25
 TIMEOUT_S = 3.0
 TTL_S = 15.0
 
 
 class Steady:
-    """A client in each region knows the region's hubs, the lowest tier first. It also holds a lock throughout."""
+    """A client in each region `knows` so many of its hubs, the lowest tier first. It also holds a lock throughout.
 
-    def __init__(self, federation: Federation, scopes: tuple[str, ...] = ("federation", "region")) -> None:
-        self._federation, self._scopes = federation, scopes
+    If a `busy` region is named, the others only send requests and hold their locks, which is quicker to simulate.
+    """
+
+    def __init__(
+        self, federation: Federation, scopes: tuple[str, ...] = ("federation", "region"), busy: str = "", knows: int = 3
+    ) -> None:
+        self._federation, self._scopes, self._busy = federation, scopes, busy
         self.failures: list[str] = []
         self.lost_locks: list[str] = []
         self._successes = defaultdict[tuple[str, str], list[float]](list)
         for region in dict.fromkeys(hub.region for hub in federation.hubs):
             hubs = [hub for hub in reversed(federation.hubs) if hub.region == region and hub.tier != "global"]
-            federation.client(f"at-{region}", hubs, self._run)
-        federation.world.run(5)
+            federation.client(f"at-{region}", hubs[:knows], self._run)
+        federation.world.run(3)
         self.failures.clear()
         self._begun_s = federation.now_s
 
@@ -80,7 +85,7 @@ class Steady:
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(hold)
             tasks.start_soon(self._repeat, name, request, "federation")
-            for scope in self._scopes:
+            for scope in self._scopes if self._busy in ("", host.hubs[0].region) else ():
                 tasks.start_soon(work, scope)
                 for operation in (write, lock, job):
                     tasks.start_soon(self._repeat, name, operation, scope)

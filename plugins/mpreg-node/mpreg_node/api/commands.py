@@ -30,6 +30,8 @@ from mpreg_node.features.state.decisions import DecisionMade
 from mpreg_node.runtime.driver import Answer, Driver
 
 DURABLE_TIMEOUT_S = 10.0
+SUSPECT_S = 0.05
+"""Interval at which a call checks whether its hub is still suspect."""
 
 ResultT = TypeVar("ResultT")
 
@@ -97,7 +99,15 @@ class Commands:
         return msgspec.convert(reply.payload, kind)
 
     async def ask_above(self, tier: PoolTier, service: str, call: Json, timeout_s: float) -> Any:
-        """Call an internal service in the pool of a higher tier. Raises what the service raised."""
+        """Call an internal service in the pool of a higher tier. Raises what the service raised.
+
+        The call waits while the hub is suspect, for half of its time at most: a write that is lost cannot be repeated.
+        """
+        waited_s = 0.0
+        while self._driver.core.uplink.is_suspect() and 2 * waited_s < timeout_s:
+            await anyio.sleep(SUSPECT_S)
+            waited_s += SUSPECT_S
+        timeout_s -= waited_s
         try:
             return (await self.request(service, call, timeout_s=timeout_s + 1.0, climb=tier)).payload
         except (ConflictError, InvalidInputError, NotFoundError, PayloadTooLargeError) as error:

@@ -6,9 +6,12 @@ from typing import Any
 import anyio
 
 from mpreg_core.api.node import Remaining
-from mpreg_core.units import ns
+from mpreg_core.ids import NodeId
+from mpreg_core.units import ns, seconds
+from mpreg_node.features.node_core import NodeCore
 from mpreg_node.kernel.admission import children
 from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.state import NodeState
 from mpreg_node.runtime import clock
 from mpreg_node.runtime.driver import Driver
 
@@ -25,16 +28,46 @@ LOOK_S = 0.01
 def remaining(driver: Driver) -> Remaining:
     """See `NodeApi`. Nodes stay if no other hub could take them, and so does the leadership of a pool of one."""
     core = driver.core
-    state, tier = core.state, core.state.settings.tier
-    others = [hub for hub in core.joining.book.in_pools().values() if hub.tier == tier and hub.is_usable]
+    state = core.state
     in_flight = core.handoff.under_way()
     return Remaining(
         requests=max(0, driver.under_way - len(in_flight)),
         clients=len(core.clients),
-        nodes=[member.id for member in children(state)] if others else [],
+        nodes=_movable(core),
         clusters=[*in_flight, *(instance.id for instance in core.handoff.left())],
         leads=[stack.pool for stack in state.lowest_first() if _could_hand_over(stack)],
     )
+
+
+def _movable(core: NodeCore) -> list[NodeId]:
+    """Return the children that another hub could take. Those that a standby has taken remain in this hub's pool."""
+    state, below = core.state, children(core.state)
+    has_sibling = any(
+        hub.tier == state.settings.tier and hub.is_usable for hub in core.joining.book.in_pools().values()
+    )
+    attached = [member.id for member in below if member.parent in (None, state.id)]
+    return attached if has_sibling or _successors(state) else []
+
+
+def _successors(state: NodeState) -> list[NodeId]:
+    """Return the live hubs of the pool that this hub leads which can lead it in its place, such as standbys."""
+    stack = None if state.stands_by else state.stack_of(state.lower or state.upper)
+    hubs = [member for member in stack.table.present() if member.tier == stack.tier] if stack is not None else []
+    return [hub.id for hub in hubs if hub.tier == state.settings.tier and hub.status == "alive" and not hub.draining]
+
+
+def _awaits_successor(core: NodeCore) -> bool:
+    """True until a successor has the children and is in the pool above. Its election may need this hub's vote."""
+    successors, upper = _successors(core.state), core.state.upper_stack()
+    is_above = upper is None or any(member.id in successors for member in upper.table.present())
+    return bool(successors and (_movable(core) or not is_above))
+
+
+def _quiet_s(core: NodeCore) -> float:
+    """Return the idle time after which no request is on its way here from a client or a member."""
+    stacks = () if core.state.settings.tier == "cluster" else core.state.lowest_first()
+    rtts_ns = [it.rtt_ns for stack in stacks for it in stack.table if it.rtt_ns and it.member.status == "alive"]
+    return QUIET_S * bool(len(core.clients)) + min(FLUSH_S, 2 * seconds(max(rtts_ns, default=0)))
 
 
 def _could_hand_over(stack: PoolStack) -> bool:
@@ -47,19 +80,18 @@ def _could_hand_over(stack: PoolStack) -> bool:
 
 
 async def finish(driver: Driver, within_s: float) -> None:
-    """Drain the node, and wait for running requests and handoffs, for `within_s` at most."""
+    """Drain the node, and wait for its successor, running requests and handoffs, for `within_s` at most."""
     core = driver.core
     driver.carry_out(core.drain(clock.now_ns()))
     if driver.under_way:
         text = "requests in flight: %d; the node waits for %g s at most"
         logger.info(text, driver.under_way, within_s, extra={"event": "DrainWaits"})
     with anyio.move_on_after(within_s):
+        with anyio.move_on_after(STAY_S):
+            while _awaits_successor(core):
+                await anyio.sleep(LOOK_S)
         busy_at = anyio.current_time()
-        while (
-            driver.under_way
-            or not core.handoff.is_over()
-            or (len(core.clients) and anyio.current_time() - busy_at < QUIET_S)
-        ):
+        while driver.under_way or not core.handoff.is_over() or anyio.current_time() - busy_at < _quiet_s(core):
             if driver.under_way:
                 busy_at = anyio.current_time()
             await anyio.sleep(LOOK_S)

@@ -359,7 +359,7 @@ class Joiner:
         if hub is None or not hub.leads(stack.tier):
             hub = next((member for member in stack.table.present() if member.leads(stack.tier)), None)
         is_new = hub is not None and state.parent != hub.id
-        if hub is None or (is_new and uplink.attached() and uplink.at_home()):
+        if hub is None or (is_new and uplink.attached() and (uplink.at_home() or not serves(hub, stack.tier))):
             return
         uplink.move(hub.id, "joined")
         self._attempts, self.refusal = 0, ""

@@ -94,7 +94,7 @@ class PoolStack:
     - `unverified`: bounds the items of nodes that never sent this node a frame.
     - `capture`: returns the state that a checkpoint of the engine covers.
     - `view_dirty`: the router needs a new view.
-    - `is_left`: this node has left the pool.
+    - `is_left`: this node has left the pool. While it `is_leaving`, it only completes what it has begun there.
     - `entered_ns`, `changed_ns`, `led_ns`: when this node entered, when a member last changed its status, and when the
       engine or its leader last changed.
     - `published`: this node's last kept item, for the gossip probe. The engine probe sets `engine_failure`.
@@ -124,7 +124,7 @@ class PoolStack:
         self.refused: dict[tuple[NodeId, Family], str] = {}
         self.capture: Callable[[], bytes] = bytes
         self.view_dirty = True
-        self.is_left = False
+        self.is_left = self.is_leaving = False
         self.voters = Voters(0, ())
         self.absent: dict[NodeId, Member] = {}
         self._voters_ns = 0  # when they were set last

@@ -382,9 +382,9 @@ class NodeState:
         return self.stack_of(self.upper)
 
     def stack_of(self, tier: PoolTier | None) -> PoolStack | None:
-        """This node's pool of a tier, if it is in one."""
+        """This node's pool of a tier, if it is in one and stays."""
         for stack in self.stacks.values():
-            if stack.tier == tier:
+            if stack.tier == tier and not stack.is_leaving:
                 return stack
         return None
 

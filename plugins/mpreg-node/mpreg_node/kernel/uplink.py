@@ -48,6 +48,11 @@ class Uplink:
         """True from the loss of a hub until a moment after the next one has admitted this node."""
         return self._state.now_ns < self._moving_until_ns
 
+    def is_suspect(self) -> bool:
+        """True while the failure detector suspects the hub."""
+        parent = self._parent()
+        return parent is not None and parent.status == "suspect"
+
     def is_settled(self) -> bool:
         """True if this node has had its hub for a while: it knows what the federation serves."""
         return self.attached() and self._state.now_ns - self._attached_ns >= MOVED_NS
@@ -61,10 +66,10 @@ class Uplink:
         state, previous = self._state, self._state.parent
         if parent == previous:
             return
-        if previous is not None:
+        if previous is not None or self.is_moving():
             self._moving_until_ns = state.now_ns + MOVED_NS
-            if previous == state.home_hub:
-                state.emit(None, HomeLost(state.now_ns - self._attached_ns))
+        if previous is not None and previous == state.home_hub:
+            state.emit(None, HomeLost(state.now_ns - self._attached_ns))
         state.parent = parent
         self._attached_ns = state.now_ns
         self.report(parent, reason)

@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from mpreg_core.api.messages import Json
 from mpreg_core.api.state import Scope
-from mpreg_core.contracts.events import SuccessionChanged
+from mpreg_core.contracts.events import MemberChanged, SuccessionChanged
 from mpreg_core.errors import MpregError
 from mpreg_core.ids import LOWER_POOL, PoolTier
 from mpreg_core.limits import WIRE_VERSION
@@ -22,14 +22,14 @@ from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.pools import Pools
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Round
-from mpreg_node.kernel.uplink import serves
+from mpreg_node.kernel.uplink import MOVED_NS, serves
 
 LEAD_KEY = "mpreg.lead"
 """The replicated key, of the pool's region or the federation, that says who took over last."""
 
 CHECK_NS = 250 * NS_PER_MS
 FAILOVER_DELAY_NS = 500 * NS_PER_MS
-"""Time without a hub before the first standby campaigns. The others wait multiples of it, in order of id."""
+"""Time without a live hub before the first standby campaigns. The others wait multiples of it, in order of id."""
 
 DECIDE_NS = 5 * NS_PER_S
 FORMING_NS = 10 * NS_PER_S
@@ -55,7 +55,17 @@ class Succession(Feature):
         self._since_ns: int | None = None  # when the pool lost its hub, or the primary returned
         self._probe_ns = 0
         self._is_campaigning = False
-        self.timed = (Round(state, lambda: CHECK_NS, self._check),) if state.settings.stands_by_for else ()
+        if state.settings.stands_by_for:
+            self._round = Round(state, lambda: CHECK_NS, self._check)
+            self.timed = (self._round,)
+            self.events = {MemberChanged: self._on_member}
+
+    def _on_member(self, stack: PoolStack, event: MemberChanged) -> None:
+        """Check at once if the primary has changed. If it is back in the pool above, probe it when it has settled."""
+        if event.member.id == self._state.settings.stands_by_for:
+            self._round.hurry()
+            if event.change in ("joined", "recovered"):
+                self._probe_ns = self._state.now_ns + MOVED_NS
 
     def _check(self) -> None:
         """Check whether the pool has its primary."""
@@ -63,17 +73,23 @@ class Succession(Feature):
         stack = state.stack_of(self._tier)
         if stack is None or state.phase == "stopped":
             return
-        if state.stands_by:
+        if leaving := next((other for other in state.lowest_first() if other.is_leaving), None):
+            self._leave_when_idle(leaving, stack)
+        elif state.stands_by:
             self._check_as_standby(stack)
         else:
             self._check_as_active(stack)
 
     def _check_as_standby(self, stack: PoolStack) -> None:
         state, present = self._state, stack.table.present()
-        has_hub = any(serves(member, stack.tier) for member in present)
+        hubs = [member.status for member in present if serves(member, stack.tier)]
         is_alone = 2 * len(present) <= len(stack.voters.ids)
-        if has_hub or is_alone or self._is_campaigning or state.draining or self._may_still_come(stack):
+        if "alive" in hubs or is_alone or self._is_campaigning or state.draining or self._may_still_come(stack):
             self._since_ns = None
+            return
+        if hubs:  # suspicion counts for up to one delay, so the standbys keep their order
+            since_ns = state.now_ns if self._since_ns is None else self._since_ns
+            self._since_ns = max(since_ns, state.now_ns - FAILOVER_DELAY_NS)
             return
         waiting = sorted(member.id for member in present if member.stands_by_for is not None)
         if self._has_lasted(FAILOVER_DELAY_NS * (1 + waiting.index(state.id))):
@@ -131,8 +147,16 @@ class Succession(Feature):
         self._change(stack, stands_by=True, why=f"{primary} is back")
         assert primary is not None
         self._joining.attach(stack, primary)
-        for other in [other for other in self._state.lowest_first() if other is not stack]:
-            self._pools.leave(other, f"{primary} leads {stack.pool} again")
+        for other in self._state.lowest_first():
+            other.is_leaving = other is not stack
+
+    def _leave_when_idle(self, above: PoolStack, stack: PoolStack) -> None:
+        """Leave the pool above once this node's proposals and reads have ended. New ones go to the primary."""
+        state, views = self._state, self._decisions.views(above)
+        is_proposing = any(view.status == "pending" and view.proposal.proposer == state.id for view in views)
+        if not (is_proposing or self._decisions.oldest_read()) or self._has_lasted(DECIDE_NS):
+            self._since_ns = None
+            self._pools.leave(above, f"{state.settings.stands_by_for} leads {stack.pool} again")
 
     def _change(self, stack: PoolStack, *, stands_by: bool, why: str) -> None:
         state = self._state

@@ -1,6 +1,6 @@
 """The feature `locks`: wait queues and leases for linearizable keys."""
 
-from mpreg_core import Json, NodeId, PoolId, Scope, StateChanged
+from mpreg_core import Json, NodeId, NodeStateChanged, PoolId, Scope, StateChanged
 from mpreg_node.crdt.keys import FullKey
 from mpreg_node.crdt.registers import Decision, holder_of
 from mpreg_node.features.locks.leases import LockLeases
@@ -17,7 +17,7 @@ class Locks(Feature):
         self._context = context
         self.leases = LockLeases(context)
         self.wait_queues = WaitQueues(context, self.leases)
-        self.events = {StateChanged: self.wait_queues.on_changed}
+        self.events = {StateChanged: self.wait_queues.on_changed, NodeStateChanged: self.wait_queues.on_node_state}
         self.timed = (self.leases, self.wait_queues.overdue)
 
     def start(self) -> None:

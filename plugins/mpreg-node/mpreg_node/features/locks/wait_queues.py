@@ -20,6 +20,7 @@ from mpreg_core import (
     ExistsError,
     Json,
     MpregError,
+    NodeStateChanged,
     NoQuorumError,
     OverloadedError,
     PoolId,
@@ -173,10 +174,19 @@ class WaitQueues:
     def _redirect_waiters(self, full: FullKey) -> None:
         """Fail the waiters if another hub now owns the queue. Their retries go to that hub."""
         if full in self._queues and full not in self._deciding and self._decisions.decider(full) != self._state.id:
-            for text, waiter in list(self._queues[full].items()):
-                if waiter.answer is not None:
-                    self._drop(full, text)
-                    waiter.answer(self._blocked_error(full))
+            self._dismiss(full)
+
+    def on_node_state(self, _: object, event: NodeStateChanged) -> None:
+        """End the long polls when this node drains. The waiters retry at another hub."""
+        if event.state == "draining":
+            for full in [full for full in self._queues if full not in self._deciding]:
+                self._dismiss(full)
+
+    def _dismiss(self, full: FullKey) -> None:
+        for text, waiter in list(self._queues[full].items()):
+            if waiter.answer is not None:
+                self._drop(full, text)
+                waiter.answer(self._blocked_error(full))
 
     def _grant_if_free(self, full: FullKey) -> None:
         """Grant a free key to the first waiter."""

@@ -63,7 +63,8 @@ class Scopes:
         while it is a guest in another region, whose hubs would answer for their own.
         """
         state = self._state
-        if (scope == "pool" and state.stacks) or self.full(scope).pool in state.stacks:
+        stack = state.stacks.get(self.full(scope).pool)
+        if stack is not None and not stack.is_leaving:
             return None
         if state.parent is None and state.home_address is None and not state.settings.seeds:
             raise InvalidInputError(

@@ -1,0 +1,43 @@
+"""Three regions, each with a global hub, a regional hub, a standby and a local hub, lose one of them under load."""
+
+import pytest
+from swarm.steady import Steady
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+
+HOME = "us-east"
+
+
+@pytest.fixture
+def layout():
+    return "redundant:3"
+
+
+def hub_of(federation, name):
+    return next(hub for hub in federation.hubs if hub.name == name)
+
+
+@pytest.mark.parametrize(("engine", "is_drained"), [("quorum", False), ("raft", True)])
+def test_a_restart_of_a_regional_hub_fails_nothing(federation, is_drained):
+    steady, hub = Steady(federation, busy=HOME), hub_of(federation, HOME)
+    if is_drained:
+        federation.call(hub, lambda node: node.drain())
+        assert federation.wait(lambda: not hub.look(lambda node: node.remaining().nodes), 2)
+    hub.stop()
+    assert federation.wait(lambda: not hub.is_alive, 3)
+    standby = hub_of(federation, f"{HOME}-standby")
+    assert standby.stack() is not None
+    hub.start()
+    assert federation.wait(lambda: standby.stack() is None, 6)
+    federation.world.run(3)
+    assert (steady.failures, steady.lost_locks) == ([], [])
+    assert max(steady.gaps().values()) < 2
+
+
+@pytest.mark.parametrize("engine", ["quorum"])
+def test_a_region_decides_again_within_six_seconds_after_its_hub_freezes(federation):
+    steady = Steady(federation, ("federation",), HOME, knows=1)
+    hub_of(federation, HOME).process.pause()
+    federation.world.run(14)
+    assert max(gap for (_, what), gap in steady.gaps().items() if not what.startswith("request")) < 6
+    assert steady.lost_locks == []
