@@ -58,3 +58,5 @@ def test_what_an_older_node_claims_of_an_unseen_region_is_not_repeated():
 def test_a_lost_instance_comes_before_the_breaker_that_it_opened():
     findings = [Finding("breaker_open", "web", "", 1), Finding("served_from_far_away", "web", "", 2)]
     assert causes(findings) == [("served_from_far_away", "web", ["breaker_open"])]
+    failing = Finding("service_failing", "web", "", 2)
+    assert causes([findings[0], failing]) == [("service_failing", "web", ["breaker_open"])]

@@ -65,7 +65,7 @@ def test_the_report_shows_the_federation_at_each_moment(outcome, tmp_path):
         window.open(file.as_uri())
         window.wait("document.querySelectorAll('#tree [role=treeitem]').length === 11")
         assert window.text("#name") == "Simulated run: <b>"
-        for at, words in ((-1, "Nothing is wrong"), (8, "2 warnings"), (18, "Nothing is wrong")):
+        for at, words in ((-1, "Nothing is wrong"), (8, "1 warning"), (18, "Nothing is wrong")):
             window.run(MOVE, begun_s + at)
             assert window.text("#verdict").startswith(words)
         window.run("document.querySelector('.faults button').click()")

@@ -92,7 +92,7 @@ def diagnose(findings: Sequence[Finding], links: Sequence[LinkReport], seen: Vie
         yield from _certificates(list(left), seen)
         yield from _links(links, seen)
         yield from _partitions(list(left), links, seen)
-        for kinds in (DEAD, ("closed_port",), ("unresponsive_node",), OF_INSTANCES):
+        for kinds in (DEAD, ("closed_port",), ("unresponsive_node",), OF_INSTANCES, ("service_failing",)):
             yield from (_of_finding(each, seen) for each in findings if each.kind in kinds and each in left)
 
     found = []
@@ -133,7 +133,7 @@ def _pools_of(nodes: Iterable[NodeId], seen: Viewpoint) -> set[str]:
 
 def _of_finding(finding: Finding, seen: Viewpoint) -> Candidate:
     where = finding.where
-    if finding.kind in OF_INSTANCES:
+    if finding.kind in OF_SERVICES:
         return Candidate(finding, OF_TRAFFIC, set(), {where})
     if finding.kind in DEAD:
         return Candidate(finding, OF_OUTAGE, {where}, _pools_of([where], seen))
