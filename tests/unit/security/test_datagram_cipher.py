@@ -10,8 +10,9 @@ from mpreg_node.security import datagram_cipher as seals
 from mpreg_node.security.datagram_cipher import (
     FRAME,
     HEAD_BYTES,
+    LARGE_BYTES,
     RECENT,
-    RECENT_BYTES_MAX,
+    RECENT_LARGE,
     REPLAY_WINDOW,
     DatagramCipher,
 )
@@ -143,10 +144,10 @@ def test_a_restarted_receiver_asks_a_sender_that_repeats_only_its_last_frames():
     assert passes(a, node(), old[1], old[1]) == [b"\x01"], "and each of them once"
 
 
-def test_a_large_frame_is_not_kept_and_the_next_one_arrives():
+def test_the_last_few_large_frames_arrive_at_a_new_receiver():
     a, b = node(), node()
-    assert passes(a, b, a.seal("gossip", bytes(RECENT_BYTES_MAX + 1))) == []
-    assert passes(a, b, a.seal("gossip", bytes(RECENT_BYTES_MAX + 1))) == [bytes(RECENT_BYTES_MAX + 1)]
+    frames = [bytes([number]) * (LARGE_BYTES + 1) for number in range(RECENT_LARGE + 1)]
+    assert passes(a, b, *[a.seal("routing", frame) for frame in frames], plane="routing") == frames[1:]
 
 
 def test_an_answer_counts_for_the_node_that_asked():

@@ -8,6 +8,7 @@ proof and carries the dropped frame. So old datagrams cannot be replayed to a no
 """
 
 import os
+from collections import deque
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 from hashlib import blake2b
@@ -38,8 +39,8 @@ NUMBER, COUNT = slice(1, 9), slice(9, 15)
 
 HEAD_BYTES, PROOF_BYTES = 15, 8
 
-RECENT, RECENT_BYTES_MAX = 64, 64 * 1024
-"""Count and size bound of the recent frames that are kept to answer a challenge."""
+RECENT, RECENT_LARGE, LARGE_BYTES = 64, 4, 64 * 1024
+"""How many recent frames are kept to answer a challenge, and how many of them may be large, as those over a relay."""
 
 CIPHERS_MAX = 64
 """Unknown sessions whose ciphers are cached."""
@@ -120,13 +121,18 @@ class DatagramCipher:
         self._number, self._count = self._random(8), 0
         self._own = cipher_of(self._keys[0], self._number)
         self._recent: dict[bytes, bytes] = {}
+        self._large: deque[bytes] = deque()  # keys of `_recent`
 
     def seal(self, plane: Plane, frame: bytes) -> bytes:
         """The datagram that carries a frame to one receiver."""
         datagram = self._seal(FRAME, plane, frame)
         if len(self._recent) >= RECENT:
             del self._recent[next(iter(self._recent))]
-        self._recent[datagram[COUNT]] = frame if len(frame) <= RECENT_BYTES_MAX else b""
+        self._recent[datagram[COUNT]] = frame
+        if len(frame) > LARGE_BYTES:
+            self._large.append(datagram[COUNT])
+            if len(self._large) > RECENT_LARGE:
+                self._recent.pop(self._large.popleft(), None)
         return datagram
 
     def _seal(self, kind: int, plane: Plane, content: bytes) -> bytes:
