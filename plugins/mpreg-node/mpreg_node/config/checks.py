@@ -5,20 +5,23 @@ import binascii
 import re
 from collections.abc import Callable, Sequence
 from ipaddress import ip_network
+from math import inf
 from urllib.parse import urlsplit
 
 from mpreg_core.errors import ConfigError, did_you_mean
 from mpreg_core.limits import TAG_BYTES_MAX, TAGS_MAX
 from mpreg_core.names import is_id
-from mpreg_node.config.decode import shown
+from mpreg_node.config.decode import Decoder, field_types, shown
 from mpreg_node.config.endpoints import is_ipv6, is_loopback, parse_endpoint
-from mpreg_node.config.model import AuthenticationSection, NodeConfig
+from mpreg_node.config.model import AuthenticationSection, NetworkSection, NodeConfig
 from mpreg_node.config.problems import Path, Problem, problem_at
 from mpreg_node.config.requirements import parse_requirement
 
 _ID_FORM = "expected 1 to 63 letters, digits, '.', '_' or '-' that begin with a letter or digit"
 _GOSSIP_KEY_BYTES = (16, 24, 32)  # AES-128, -192, -256
 _TOKEN_KEY_BYTES_MIN = 32
+_HANDSHAKE_S_MIN = 0.002
+_RETRANSMIT_S = 1.0  # of a SYN: RFC 6298, 2.1
 _NOT_IN_A_HOST = re.compile(r"""[$%{}()<>\[\],;#"'`\u2018-\u201e\u200b\ufeff]""")
 
 Report = Callable[[Path, str], None]
@@ -26,12 +29,14 @@ Report = Callable[[Path, str], None]
 
 def check(config: NodeConfig) -> list[Problem]:
     """Return the errors that the type of a single key cannot show."""
-    return _found_by((_node, _federation, _hosts, _hubs, _ports, _security, _provider, _roles, _plugins), config)
+    rules = _node, _federation, _hosts, _hubs, _ports, _handshake_time, _security, _provider, _roles, _plugins
+    return _found_by(rules, config)
 
 
 def advise(config: NodeConfig) -> list[Problem]:
     """Return warnings: settings that are suspicious but do not keep a node from running."""
-    return _found_by((_hub_to_join, _half_secured, _plain_provider, _outside_roles), config)
+    rules = _hub_to_join, _short_timeout, _manual_voting, _half_secured, _plain_provider, _outside_roles
+    return _found_by(rules, config)
 
 
 def _found_by(rules: Sequence[Callable[[NodeConfig, Report], None]], config: NodeConfig) -> list[Problem]:
@@ -134,6 +139,30 @@ def _ports(config: NodeConfig, report: Report) -> None:
         used.setdefault(port, f"{section}.{key}")
 
 
+def _connection_timeout(config: NodeConfig) -> tuple[Path, float]:
+    """Return the key that sets the timeout of the transport `tcp`, and its seconds; infinity if none does."""
+    if config.transport.strategy not in (None, "tcp"):
+        return (), inf
+    if (option := config.transport.options.get("connection_timeout")) is None:
+        return ("network", "connection_timeout"), config.network.connection_timeout or inf
+    path = ("transport", "connection_timeout")
+    seconds = Decoder(config.origins).value(field_types(NetworkSection)[path[1]], option, path, False)
+    return path, seconds if isinstance(seconds, int | float) else inf  # the transport reports an invalid one
+
+
+def _handshake_time(config: NodeConfig, report: Report) -> None:
+    path, seconds = _connection_timeout(config)
+    must_join = config.node.parent_hub or config.federation.seeds
+    if seconds < _HANDSHAKE_S_MIN and config.security.tls_enabled and must_join:
+        report(path, f"expected enough time for a TLS handshake, got {seconds:g} s: set {_RETRANSMIT_S:g} s or more")
+
+
+def _short_timeout(config: NodeConfig, report: Report) -> None:
+    path, seconds = _connection_timeout(config)
+    if seconds < _RETRANSMIT_S:
+        report(path, f"with {seconds:g} s, one lost packet can end a connection: set {_RETRANSMIT_S:g} s or more")
+
+
 def _security(config: NodeConfig, report: Report) -> None:
     security = config.security
     for key in ("cert_file", "key_file", "ca_file"):
@@ -207,6 +236,13 @@ def _hub_to_join(config: NodeConfig, report: Report) -> None:
     elif federation.peers and node.parent_hub not in federation.peers:
         near = did_you_mean(node.parent_hub, list(federation.peers))
         report(("node", "parent_hub"), f"not in federation.peers, so it is resolved as a host name{near}")
+
+
+def _manual_voting(config: NodeConfig, report: Report) -> None:
+    for choice in (config.consensus, *(tier.get("consensus") for tier in config.tiers.values())):
+        if choice is not None and choice.options.get("voting") == "manual":
+            why = "operators cannot vote on jobs, so queues time out in such a pool: give them the scope of another"
+            report((*choice.path, "voting"), why)
 
 
 def _half_secured(config: NodeConfig, report: Report) -> None:

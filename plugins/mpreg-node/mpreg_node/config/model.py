@@ -173,8 +173,8 @@ class HubsSection(Section, frozen=True, kw_only=True):
 
     Nodes whose own hub is gone or drains do not count. A hub takes at most as many nodes of other hubs as its limit.
 
-    - `max_regional_hubs`: regional hubs under a global hub.
-    - `max_child_hubs`: local hubs under a regional hub.
+    - `max_regional_hubs`: regional hubs under a global hub. Its standby hubs count, too.
+    - `max_child_hubs`: local hubs under a regional hub. Its standby hubs count, too.
     - `max_clusters`: nodes under a local hub, and clusters that are registered with a hub of any tier.
     - `check_commands`: whether a cluster's health check may run a command on this host.
     - `application_networks`: the networks in which this hub may call applications, such as `10.0.0.0/8`. By default, it
