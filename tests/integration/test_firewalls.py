@@ -2,9 +2,7 @@
 
 import re
 import selectors
-import shutil
 import socket
-import subprocess
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -39,20 +37,14 @@ def test_the_policy_for_kubernetes_opens_the_ports_of_the_configuration():
 
 @pytest.mark.integration
 @pytest.mark.namespaces
-def test_the_rules_for_nftables_let_each_host_reach_what_it_needs(tmp_path):
-    if shutil.which("nft") is None:
-        pytest.skip("the command `nft` is not installed (Debian: apt-get install nftables)")
-    with network_of(["hub", "node", "operator", "stranger"]) as hosts:
+def test_the_rules_for_nftables_let_each_host_reach_what_it_needs():
+    with network_of(["hub", "node", "operator", "stranger"], firewalls=True) as hosts:
         text = (DEPLOY / "firewall.nft").read_text()
         for name, host in {"federation_nodes": "node", "internal_network": "operator"}.items():
             text, count = re.subn(rf"(set {name} {{[^}}]*elements = {{)[^}}]*", rf"\1 {hosts.address(host)} ", text)
             assert count == 1, name
-        rules = tmp_path / "firewall.nft"
-        rules.write_text(text)
-        load = ("ip", "netns", "exec", hosts.of["hub"], "nft", "-f", str(rules))
         for _ in range(2):  # it may be loaded again
-            loaded = subprocess.run(load, check=False, capture_output=True, text=True)
-            assert loaded.returncode == 0, loaded.stderr
+            hosts.nft("hub", text)
         expected = {"stranger": set(), "node": OF_NODES | {("UDP", NETWORK.routing_port)}, "operator": INTERNAL}
         for host, ports in expected.items():
             assert reached(hosts, host, ports | FREE) == ports | FREE, host

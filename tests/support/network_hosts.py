@@ -6,6 +6,7 @@ import os
 import shutil
 import subprocess
 from contextlib import contextmanager
+from functools import partial
 from itertools import permutations
 from pathlib import Path
 
@@ -23,18 +24,22 @@ def ip(*words):
 class ApiInside:
     """The HTTP API of a node that listens on the loopback of a network namespace, at the guide's ports."""
 
-    def __init__(self, namespace):
+    def __init__(self, namespace, tls=None, token=""):
         self._namespace = namespace
+        self._connection = partial(http.client.HTTPSConnection, context=tls) if tls else http.client.HTTPConnection
+        self._headers = {"authorization": f"Bearer {token}"} if token else {}
 
     def call(self, method, path, body=None):
         """Status and decoded answer. Raises `OSError` when nobody answers."""
         port = 9090 if path == "/metrics" else 8080
-        connection = http.client.HTTPConnection("127.0.0.1", port, timeout=15)
+        connection = self._connection("127.0.0.1", port, timeout=15)
         try:
             with inside(self._namespace):  # a socket stays in the namespace it was made in
                 connection.connect()
             sent = None if body is None else json.dumps(body)
-            connection.request(method, path, sent, {"content-type": "application/json"} if sent else {})
+            connection.request(
+                method, path, sent, self._headers | ({"content-type": "application/json"} if sent else {})
+            )
             answer = connection.getresponse()
             text = answer.read().decode()
             is_json = answer.headers.get_content_type() == "application/json"
@@ -132,6 +137,12 @@ class Hosts:
         """Where a host is."""
         return f"10.87.0.{list(self.of).index(name) + 1}"
 
+    def nft(self, name, rules):
+        """Load rules of nftables at a host."""
+        command = ("ip", "netns", "exec", self.of[name], "nft", "-f", "-")
+        loaded = subprocess.run(command, input=f"{rules}\n", check=False, capture_output=True, text=True)
+        assert loaded.returncode == 0, loaded.stderr
+
     def destroy(self):
         if self.slow is not None:
             self.slow.close()
@@ -149,10 +160,12 @@ def _done(steps):
 
 
 @contextmanager
-def network_of(names, *, slow=False):
+def network_of(names, *, slow=False, firewalls=False):
     """A switch with a host for each name; skips the test where none can be made."""
     if shutil.which("ip") is None:
         pytest.skip("the command `ip` is not installed")
+    if firewalls and shutil.which("nft") is None:
+        pytest.skip("the command `nft` is not installed (Debian: apt-get install nftables)")
     if os.geteuid() != 0:
         pytest.skip("only root may make network namespaces")
     hosts = Hosts(names)

@@ -8,6 +8,9 @@ address is checked, not the name, because a name may get another address at any 
 from collections.abc import Sequence
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 
+KEEPALIVE_S, SILENT_S = 2, 20.0
+"""Keepalives hold a firewall open while an application works on a request. After this much silence, the call fails."""
+
 
 class EgressFilter:
     """Allows the addresses within `networks`, such as `10.0.0.0/8`. Without networks: all but link-local addresses."""

@@ -13,11 +13,8 @@ import anyio
 from anyio.abc import ByteStream, SocketAttribute
 from anyio.streams.tls import TLSStream
 
-from mpreg_applications.egress import EgressFilter
+from mpreg_applications.egress import KEEPALIVE_S, SILENT_S, EgressFilter
 from mpreg_core.sockets import keep_alive
-
-KEEPALIVE_S, SILENT_S = 2, 20.0
-"""Keepalives hold a firewall open while an application works on a request. After this much silence, the call fails."""
 
 CA_BUNDLES = (
     "/etc/ssl/cert.pem", "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem", "/etc/pki/tls/cert.pem",

@@ -13,7 +13,7 @@ import anyio
 from mpreg_core import Endpoint
 from mpreg_core.sockets import resolve, secure
 from mpreg_core.sockets.dialer import ADDRESSES_MAX, alternate, race
-from mpreg_gateway.streams import SocketStream, Streams
+from mpreg_gateway.streams import SocketStream, Streams, UpstreamSocket
 
 CONNECT_S, HANDSHAKE_S = 1.5, 5.0
 """Timeouts of the TCP connection, which allows one retransmission, and of the TLS handshake."""
@@ -61,7 +61,7 @@ class Dialer:
         except (OSError, ValueError) as error:
             reason = getattr(error, "strerror", None) or str(error) or "timed out"
             raise ConnectionError(f"cannot be reached: {reason.lower()}") from error
-        return SocketStream(connected, self._streams)
+        return UpstreamSocket(connected, self._streams)
 
     async def _secure(self, connected: socket.socket, host: str) -> socket.socket:
         with connected, anyio.fail_after(HANDSHAKE_S):  # the handshake detaches the plain socket

@@ -13,8 +13,10 @@ from typing import Protocol
 
 import anyio
 
+from mpreg_applications.egress import KEEPALIVE_S, SILENT_S
 from mpreg_client.runtime.timers import OneShot, one_shots
-from mpreg_core.sockets import WOULD_BLOCK, receive, running_asyncio_loop, send_all
+from mpreg_core.sockets import WOULD_BLOCK, DropDetector, keep_alive, receive, running_asyncio_loop, send_all, tcp_state
+from mpreg_core.sockets.keepalive import DROPPED
 from mpreg_core.sockets.readiness import say_asyncio
 
 READ_BYTES = 64 * 1024
@@ -46,7 +48,7 @@ class Stream(Protocol):
 
 
 class Streams:
-    """The open streams of one owner, who calls `sweep` every `SWEEP_S`. Only trio needs `start_soon`."""
+    """The open streams of one owner, who calls `sweep` every `SWEEP_S`."""
 
     def __init__(self, start_soon: Callable[..., object], read_bytes: int = READ_BYTES) -> None:
         self.start_soon = start_soon
@@ -173,14 +175,41 @@ class SocketStream:
             self._has_read = True
             if self._size >= self._streams.read_bytes and self._waiter is None:
                 self._unwatch()
+            self._wake(in_time=True)
         else:
-            self.is_ended = True
-            self._unwatch()
-            if self.on_end is not None:
-                self.on_end()
+            self._end()
+
+    def _end(self) -> None:
+        self.is_ended = True
+        self._unwatch()
+        if self.on_end is not None:
+            self.on_end()
         self._wake(in_time=True)
 
     def _wake(self, *, in_time: bool) -> None:
         waiter, self._waiter = self._waiter, None
         if waiter is not None and not waiter.done():
             waiter.set_result(in_time)
+
+
+class UpstreamSocket(SocketStream):
+    """A connection to an application. It is kept alive, and it breaks if a firewall has dropped it."""
+
+    def __init__(self, connected: socket.socket, streams: Streams) -> None:
+        super().__init__(connected, streams)
+        keep_alive(connected, KEEPALIVE_S, SILENT_S)
+        self._is_tested = False
+
+    def sweep(self, now: float) -> None:
+        """Also test the connection if its request is not acknowledged. Later in a wait, keepalives do that."""
+        super().sweep(now)
+        is_due = self._waiter is not None and SWEEP_S <= now - self._since < KEEPALIVE_S and not self._is_tested
+        if is_due and tcp_state(self.socket).missed:
+            self._is_tested = True
+            self._streams.start_soon(self._test)
+
+    async def _test(self) -> None:
+        if await DropDetector().is_dropped(self.socket) and not self.is_ended:
+            self._error = ConnectionAbortedError(DROPPED)
+            self._end()
+        self._is_tested = False

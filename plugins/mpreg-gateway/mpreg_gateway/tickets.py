@@ -15,6 +15,7 @@ from msgspec import structs
 
 from mpreg_client.wire.services import GATEWAY_PICK, GATEWAY_REPORT
 from mpreg_core import MpregError, NoRouteError, NotFoundError
+from mpreg_core.units import ns
 from mpreg_gateway.calls import (
     MESSAGE_CHARACTERS_MAX,
     OUTCOMES_MAX,
@@ -91,6 +92,8 @@ class Resolver:
                 picked = await self.fetch(pick, count, avoid, timeout_s)
                 found = picked.tickets
                 reasons[0] = picked.reason or reasons[0]
+                if picked.is_timeout:  # no ticket will report it
+                    self._balancer.record(self._id, [(pick.service, pick.key, "timeout", "", ns(timeout_s), True)])
             own = ((self._id, pick.service, pick.key),) if pick.is_tracked else ()
             tickets[pick] = deque(
                 structs.replace(
