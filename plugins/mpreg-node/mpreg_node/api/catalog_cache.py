@@ -7,6 +7,7 @@ It runs only while a listener uses it, and is updated in two ways:
   and everything at a node of the tier `cluster`.
 
 During a restart of a hub, nodes and applications leave one hub before the next advertises them. The copy bridges that.
+It also keeps the applications behind a hub that does not respond, as a last resort: clients reach them without it.
 
 Reads overlap, and the one that began last wins. Users must check `is_stale` and `unreachable` before they answer.
 """
@@ -55,6 +56,8 @@ STALE_S = 30.0
 
 MOVING_S = 3.0
 """While nodes move between hubs, an application that is missing from the reads stays in the copy for this time."""
+
+LAST_KNOWN = "its hub does not respond; this is its last known address"
 
 PAGE = 200
 """Services in one read of a sweep. The node does nothing else while it builds a page."""
@@ -143,7 +146,8 @@ class CatalogCache:
 
     - `node_id`, `region`: those of this node.
     - `index` grows with each change. It starts from the wall clock in ms, so it also grows across restarts.
-    - `unreachable`: the nodes that did not respond to the last sweep. Instances behind them are missing or `unknown`.
+    - `unreachable`: the nodes that did not respond to the last sweep. Applications behind them are `degraded`, and
+      other instances are missing or `unknown`.
     - `observers` are called after each change, and must not block. They get the names of the changed services, or None
       if the set of services, the nodes or `unreachable` changed, too.
     """
@@ -178,6 +182,7 @@ class CatalogCache:
         self._sweep_read = 0
         self._policies: dict[str, Failover] = {}
         self._missed_s: dict[str, float] = {}  # service -> since when it has applications that the reads miss
+        self._hidden_s: dict[str, float] = {}  # service -> when a hub last hid one of its applications
         self._hubs = self._hub_states()
         self._moved_s = -inf  # when a hub was last seen to drain, or first seen to have joined or left
         self._dirty: set[str] = set()
@@ -269,13 +274,13 @@ class CatalogCache:
         missing, unreachable = set(self.services), set[NodeId]()
         while True:
             page = await self._node.catalog(after=after, limit=PAGE)
-            self._apply(read, {service.name: service.instances for service in page.services})
+            self._apply(read, {service.name: service.instances for service in page.services}, page.unreachable)
             missing.difference_update(service.name for service in page.services)
             unreachable.update(page.unreachable)
             if not (after := page.next):
                 break
             await anyio.lowlevel.checkpoint()
-        self._apply(read, {name: self._as_unknown(name) if unreachable else () for name in missing})
+        self._apply(read, {name: self._as_unknown(name) if unreachable else () for name in missing}, unreachable)
         self._sweep_read, self._swept_s, self.error = read, began_s, "no read has ended in time"
         self._read_of = {name: number for name, number in self._read_of.items() if number > read}
         self._update_topology(tuple(sorted(unreachable)))
@@ -293,7 +298,7 @@ class CatalogCache:
             return False
         if page.unreachable:
             self._sweep_wanted.set()  # it reports them
-        self._apply(read, {name: next((it.instances for it in page.services if it.name == name), ())})
+        self._apply(read, {name: next((it.instances for it in page.services if it.name == name), ())}, page.unreachable)
         return not page.unreachable
 
     def _as_unknown(self, name: str) -> list[Instance]:
@@ -308,16 +313,18 @@ class CatalogCache:
                 policies[entry.key.removeprefix(FAILOVER.prefix)] = FAILOVER.read(entry.value, entry.key)
         return policies
 
-    def _apply(self, read: int, found: Mapping[str, Sequence[Instance]]) -> None:
+    def _apply(self, read: int, found: Mapping[str, Sequence[Instance]], unreachable: Collection[NodeId] = ()) -> None:
         """Store what a read has found. A service without instances is removed."""
         changed, names_changed, index = [], False, self._next_index()
-        are_moving = self.are_nodes_moving()
+        are_moving, is_hidden = self.are_nodes_moving(), self._hidden_by(unreachable)
         for name, instances in found.items():
             if read < self._read_of.get(name, self._sweep_read):
                 continue
             self._read_of[name] = read
             before = self.services.get(name)
             bridged = self._with_moving(name, instances) if are_moving or name in self._missed_s else instances
+            if before is not None:
+                bridged = self._with_last_known(before, bridged, is_hidden)
             after = _updated(before, name, bridged, self._policies.get(name), index)
             if after is before:
                 continue
@@ -332,17 +339,52 @@ class CatalogCache:
 
     def _with_moving(self, name: str, found: Sequence[Instance]) -> Sequence[Instance]:
         """Add the last known applications of the nodes that a read has missed, for `MOVING_S` at most."""
-        seen = [it for it in found if it.status != "unknown"]
-        nodes, ids = {self.node_id, *(it.node for it in seen)}, {it.id for it in seen}
-        last = self.services[name].instances if name in self.services else ()
-        missed = (it for it in last if it.node not in nodes and it.id not in ids)
-        moving = {it.id: it for it in missed if it.endpoints and is_live(it)}
-        now_s = anyio.current_time()
+        moving, now_s = {it.id: it for it in self._missed(name, found)}, anyio.current_time()
         if not moving or now_s - self._missed_s.setdefault(name, now_s) >= MOVING_S:
             self._missed_s.pop(name, None)
             return found
         self._dirty.add(name)
         return [*(it for it in found if it.id not in moving), *moving.values()]
+
+    def _hidden_by(self, unreachable: Collection[NodeId]) -> Callable[[Instance], bool]:
+        """Return a test for whether a read has to pass one of these nodes, or a new parent, to find an instance."""
+        hubs = (self.nodes[name] for name in unreachable if name in self.nodes)
+        regions = {hub.region for hub in hubs if hub.tier == "regional"}
+        state = self._core.state
+        is_cut_off = self.region in regions or state.parent in unreachable or self._core.uplink.is_moving()
+
+        def is_hidden(instance: Instance) -> bool:
+            if instance.node in unreachable or instance.hub in unreachable:
+                return True
+            is_beyond = instance.region in regions or (is_cut_off and state.upper != "global")
+            return is_beyond and state.member(instance.hub) is None
+
+        return is_hidden
+
+    def _with_last_known(
+        self, before: CachedService, found: Sequence[Instance], is_hidden: Callable[[Instance], bool]
+    ) -> Sequence[Instance]:
+        """Add the missed applications as `degraded` while they are hidden, and then for the time of a hub's failover.
+
+        A failed hub is no longer queried. Its region then has an instance without endpoints in their place.
+        """
+        name, now_s, hidden_s = before.name, anyio.current_time(), self._hidden_s.pop(before.name, -inf)
+        if not (missed := self._missed(name, [it for it in found if it.endpoints])):
+            return found
+        failed = {it.region for it in found if it.kind == "application" and not (it.endpoints or is_live(it))}
+        hidden = {it.id for it in missed if is_hidden(it) or (it.region in failed and it.output != LAST_KNOWN)}
+        in_failover = {it.id for it in missed if it.output == LAST_KNOWN and now_s - hidden_s < MOVING_S}
+        if kept := hidden | in_failover:
+            self._hidden_s[name] = now_s if hidden >= in_failover else hidden_s
+        last_known = (structs.replace(it, status="degraded", output=LAST_KNOWN) for it in missed if it.id in kept)
+        return [*(it for it in found if it.id not in kept), *last_known]
+
+    def _missed(self, name: str, found: Sequence[Instance]) -> list[Instance]:
+        """Return the live applications of the copy whose nodes are not in a read."""
+        seen = [it for it in found if it.status != "unknown"]
+        nodes, ids = {self.node_id, *(it.node for it in seen)}, {it.id for it in seen}
+        last = self.services[name].instances if name in self.services else ()
+        return [it for it in last if it.node not in nodes and it.id not in ids and it.endpoints and is_live(it)]
 
     def _records(self) -> dict[NodeId, HubSummary | Member]:
         """Return the record of each known node. That of a pool is fresher than a summary."""

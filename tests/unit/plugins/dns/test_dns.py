@@ -215,6 +215,41 @@ async def test_an_uncertain_or_stale_answer_is_a_server_failure(serving, monkeyp
             assert (await it.ask("web.service.mpreg", tcp=tcp)).rcode() == dns.rcode.SERVFAIL
 
 
+@pytest.mark.slow_except_first
+@pytest.mark.parametrize("frozen", ["r", "l"])
+async def test_an_application_behind_a_frozen_hub_is_the_last_resort(serving, node, monkeypatch, frozen):
+    monkeypatch.setattr(catalog_cache, "MOVING_S", 0)
+    monkeypatch.setattr(catalog_cache, "SWEEP_S", 0.1)
+
+    async def answer(service):
+        return texts((await it.ask(f"{service}.service.mpreg")).answer)
+
+    async def no_response(name, *call):
+        return None if name == frozen else await query(name, *call)
+
+    async with (
+        serving([]) as it,
+        (regional := node("r", "regional", "us", above=it.runner)) as r,
+        node("l", "local", "us", above=regional) as local,
+        node("x", "regional", "ap", it.runner) as other,
+    ):
+        cache, fetcher = it.node.catalog_cache, (it.node if frozen == "r" else r).fetcher
+        await local.register(app("only-1", "only", "10.0.0.1:80"))
+        await local.register(app("both-1", "both", "10.0.0.1:80"))
+        await other.register(app("both-2", "both", "10.0.0.2:80"))
+        await other.register(app("gone-1", "gone", "10.0.0.2:80"))
+        await until(lambda: sum(i.is_available for s in cache.services.values() for i in s.instances) == 4)
+        query = fetcher._query
+        monkeypatch.setattr(fetcher, "_query", no_response)
+        await until(lambda: cache.unreachable == (frozen,))
+        await other.deregister("gone-1")
+        await until(lambda: "gone" not in cache.services or cache.services["gone"].instances[0].status != "healthy")
+        assert [await answer(name) for name in ("only", "both", "gone")] == [["10.0.0.1"], ["10.0.0.2"], []]
+        await local.deregister("only-1")
+        monkeypatch.setattr(fetcher, "_query", query)
+        await until(lambda: sorted(cache.services) == ["both"])
+
+
 def damaged(rng):
     name, kind, _ = rng.choice(ANSWERS)
     wire = bytearray(dns.message.make_query(name, kind, use_edns=rng.choice((-1, 0)), id=1).to_wire())
