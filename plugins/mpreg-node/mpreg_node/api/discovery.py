@@ -93,7 +93,7 @@ def behind(instance: Instance, backend: Backend | None, at: NodeId) -> Instance:
 
 
 def through(core: NodeCore, member: NodeId, instances: Iterable[Instance]) -> Iterator[Instance]:
-    """Add this node's round trips and circuit breakers to the instances that a member has reported."""
+    """Add this node's round trips, faulty links and circuit breakers to the instances that a member has reported."""
     state, breakers = core.state, core.requests.locator.planner.breakers
     rtts_ms = {
         entry.member.id: entry.rtt_ns / NS_PER_MS
@@ -105,7 +105,11 @@ def through(core: NodeCore, member: NodeId, instances: Iterable[Instance]) -> It
         near = next((node for node in (instance.node, instance.hub) if state.member(node) is not None), member)
         first_ms, rest_ms = rtts_ms.get(near), instance.rtt_ms if near == member else 0.0
         rtt_ms = None if first_ms is None or rest_ms is None else round(first_ms + rest_ms, 3)
-        yield behind(structs.replace(instance, rtt_ms=rtt_ms), breakers.find(instance.service, near), state.id)
+        seen = structs.replace(instance, rtt_ms=rtt_ms)
+        if near in state.paths.faulty and seen.status == "healthy" and seen.region != state.settings.region:
+            # The report may have taken a detour, which a client that connects to the endpoint does not have.
+            seen = structs.replace(seen, status="degraded", output=f"the link from {state.id} to {near} is faulty")
+        yield behind(seen, breakers.find(instance.service, near), state.id)
 
 
 def samples(service: str, offer: Advertisement, *, is_reached: bool = True) -> Iterator[tuple[InstanceGroup, Instance]]:

@@ -20,6 +20,7 @@ class Paths:
     - `sent`, `heard`: when the first datagram went to a member's port, and when the last one came from it.
     - `doubted`: the paths that had a failure, in order.
     - `by_stream`: the ports that UDP does not reach. Their datagrams fall back to TCP.
+    - `faulty`: the members to which the link is down or loses packets, although others may reach them.
     """
 
     def __init__(self) -> None:
@@ -27,6 +28,7 @@ class Paths:
         self.heard: dict[tuple[NodeId, Plane], int] = {}
         self.doubted: dict[Path, None] = {}
         self.by_stream: set[Endpoint] = set()
+        self.faulty: frozenset[NodeId] = frozenset()
 
     def doubt(self, node: NodeId, plane: Plane, lane: Lane = "stream") -> None:
         """Schedule a test of the path to a member."""

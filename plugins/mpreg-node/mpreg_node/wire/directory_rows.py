@@ -140,7 +140,7 @@ def unavailable(groups: Iterable[InstanceGroup]) -> str:
     if not parts or any(group.live for group in parts):
         return ""
     count = sum(group.instances for group in parts) or max(group.lost for group in parts)
-    reasons = dict.fromkeys(f"{group.sample}: {group.reason}" for group in parts[:3])
+    reasons = dict.fromkeys(f"{group.sample or group.region}: {group.reason}" for group in parts[:3])
     subject = "its only instance is" if count == 1 else f"its {count} instances are"
     return f"{subject} unhealthy: {'; '.join(reasons)}"
 

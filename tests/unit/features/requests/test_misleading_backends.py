@@ -5,6 +5,8 @@ from random import Random
 import pytest
 from services import Services
 
+from mpreg_node.api.discovery import instances_here, through
+
 PLACEMENTS = {
     "one hub": ("l-us-1", ("l-us-1",) * 4),
     "three hubs": ("r-us", ("l-us-1", "l-us-1", "l-us-2", "l-us-3")),
@@ -103,3 +105,23 @@ def test_a_frozen_instance_costs_a_rare_caller_few_timeouts_and_comes_back(pay, 
     assert pay.outcomes["timeout"] <= (2 + timeout_s // 2 if other == "l-eu-1" else 1)
     pay.takes(frozen, 0)
     assert pay.stream("r-us", 40, rate=0.5)[frozen] > 0.2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_one_way", [False, True])
+def test_no_request_probes_a_link_that_is_down(federation, is_one_way):
+    pay = Services(federation)
+    near, far = pay.place("r-us", "r-ap")
+    assert pay.stream("r-eu", 5, rate=4) == {near: 1.0}
+    pay.world.network.block("r-eu", "r-us")
+    if not is_one_way:
+        pay.world.network.block("r-us", "r-eu")
+    pay.stream("r-eu", 12, rate=4)
+    assert pay.stream("r-eu", 60, rate=4) == {far: 1.0}
+    assert pay.outcomes == {"ok": 240}
+    assert [it.status for it in through(pay.core("r-eu"), "r-us", instances_here(pay.core("r-us"), "pay"))] == [
+        "degraded"
+    ]
+    pay.world.network.heal()
+    pay.stream("r-eu", 45, rate=4)
+    assert pay.stream("r-eu", 5, rate=4) == {near: 1.0}

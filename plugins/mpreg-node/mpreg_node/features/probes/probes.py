@@ -79,6 +79,7 @@ class Probes(Feature):
                 engine.look()
             self.disk.look()
             self.reachability.look()
+            state.paths.faulty = frozenset(report.peer for report in self.reachability.links.reports())
 
     def on_unreachable(self, endpoint: Endpoint) -> None:
         for _, member in self._state.members_at(endpoint):

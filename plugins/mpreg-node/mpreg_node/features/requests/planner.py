@@ -226,7 +226,8 @@ class Planner:
         target = Target(hub=member.id, region=member.region)
         if is_node:
             target = Target(node=member.id, hub=member.parent if member.tier == "cluster" else None)
-        rtt_ns, km = (inf, inf) if offer.is_uplink else self._distance(stack, member)
+        is_farthest = offer.is_uplink or member.id in self._state.paths.faulty
+        rtt_ns, km = (inf, inf) if is_farthest else self._distance(stack, member)
         for (region, zone), parts in by_locality.items():
             group, priority = total(parts), _priority(demand, region, zone, rtt_ns, km)
             if demand.scope == "beyond" and stack.tier == self._state.lower:
