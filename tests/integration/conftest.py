@@ -99,7 +99,9 @@ class NodeProcess:
         api: Any = None,
         flags: tuple[str, ...] = (),
         env: Mapping[str, str] | None = None,
+        is_daemon: bool = False,
     ) -> None:
+        self._is_daemon = is_daemon  # Linux gives each daemon its own share of the processors
         self.id: str = config["node"]["id"]
         self.ports = ports or {}
         self.file = folder / f"{self.id}.yaml"
@@ -129,7 +131,14 @@ class NodeProcess:
     def start(self) -> "NodeProcess":
         assert self._process is None, f"{self.id} runs already"
         with self.log_file.open("ab") as log:
-            self._process = subprocess.Popen(self.argv, stdin=subprocess.DEVNULL, stderr=log, stdout=log, env=self._env)
+            self._process = subprocess.Popen(
+                self.argv,
+                stdin=subprocess.DEVNULL,
+                stderr=log,
+                stdout=log,
+                env=self._env,
+                start_new_session=self._is_daemon,
+            )
         self.started_at = time.monotonic()
         return self
 
@@ -332,6 +341,7 @@ class Toolbox:
 
     def __init__(self) -> None:
         self.nodes: list[NodeProcess] = []
+        self.programs: list[subprocess.Popen[bytes]] = []
         self.mounts: list[Path] = []
 
     def node(self, folder: Path, config: Mapping[str, Any], **options: Any) -> NodeProcess:
@@ -339,6 +349,12 @@ class Toolbox:
         made = NodeProcess(folder, config, **options)
         self.nodes.append(made)
         return made
+
+    def program(self, namespace: str, *arguments: object, **options: Any) -> "subprocess.Popen[bytes]":
+        """Start Python in a network namespace. It is ended with the tests it belongs to."""
+        python = ("ip", "netns", "exec", namespace, sys.executable, "-c", _BOUND_TO_PARENT, sys.executable)
+        self.programs.append(subprocess.Popen((*python, *map(str, arguments)), stdin=subprocess.DEVNULL, **options))
+        return self.programs[-1]
 
     def mpreg(self, *arguments: object, env: Mapping[str, str] | None = None) -> tuple[int, str, str]:
         """Run a verb to its end: exit code, standard output, standard error."""
@@ -359,6 +375,9 @@ class Toolbox:
         self.mounts.append(folder)
 
     def close(self) -> None:
+        for program in self.programs:
+            program.kill()
+            program.wait()
         for node in self.nodes:
             node.close()
         for folder in self.mounts:

@@ -104,5 +104,6 @@ def differing(files):
         told = json.loads(ended.stdout) if ended.stdout else {"same": False, "differs": ended.stderr}
         if not told["same"]:
             found.append((str(file), told["differs"]))
-    print(f"{len(files)} recordings replay, but {len(found)}")
+    if files:
+        print(f"{len(files)} recordings replay, but {len(found)}")
     return found

@@ -1,0 +1,90 @@
+"""A secured federation of `mpreg init` keeps working under each fault, and `doctor` names the cause.
+
+`tox -e gameday` plays all scenarios, and holds the gaps to the bounds of `docs/guarantees.md`. That needs an idle
+machine. Other runs play the smallest federation, and check all but the times.
+"""
+
+import time
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from math import inf
+from signal import SIGKILL, SIGTERM
+from typing import NamedTuple
+
+import pytest
+from gameday import faults
+from gameday.deployment import IS_MEASURED, LAYOUTS, REGIONS, deployed
+from gameday.workload import LOCK_TTL_S, ROUTED
+
+pytestmark = [pytest.mark.integration, pytest.mark.namespaces, pytest.mark.slow, pytest.mark.timeout(600)]
+
+PLANNED, CRASH, SILENCE, FIREWALL, UNBOUNDED = None, (1, 2), (5, 6), (3, 3), (inf, inf)
+"""The longest gaps of routed and of decided operations, in seconds. Planned work must fail no operation."""
+
+
+class Scenario(NamedTuple):
+    """`cause` is the kind of `doctor`'s first finding. Nothing is expected of the region `lost`."""
+
+    fault: Callable
+    bounds: tuple[float, float] | None
+    cause: str = ""
+    lost: str = ""
+
+
+ROLES = LAYOUTS["twelve"]
+SCENARIOS = {
+    **{f"drain-{it}": Scenario(partial(faults.stop, hub=f"eu-{it}", by=SIGTERM), PLANNED) for it in ROLES},
+    "rolling-update": Scenario(faults.rolling_update, PLANNED),
+    **{f"kill-{it}": Scenario(partial(faults.stop, hub=f"us-{it}", by=SIGKILL), CRASH, "dead_hub") for it in ROLES},
+    **{f"freeze-{it}": Scenario(partial(faults.freeze, hub=f"eu-{it}"), SILENCE, "dead_hub") for it in ROLES},
+    **{f"cut-{it}": Scenario(partial(faults.cut_region, region=it), SILENCE, "partition", it) for it in REGIONS},
+    "cut-link": Scenario(faults.break_link, SILENCE, "link_down"),
+    "one-way": Scenario(partial(faults.break_link, both_ways=False), SILENCE, "one_way_link"),
+    "loss-30": Scenario(partial(faults.break_link, rules="numgen random mod 10 < 3 drop"), UNBOUNDED, "packet_loss"),
+    "firewall-reset": Scenario(faults.forget_connections, FIREWALL),
+}
+PLAYED = [("three", name) for name in ("kill-global", "cut-eu", "firewall-reset")]
+if IS_MEASURED:
+    PLAYED += [("three", "rolling-update"), *(("twelve", name) for name in SCENARIOS)]
+
+
+@pytest.fixture(scope="module")
+def deployment(request, module_tools, tmp_path_factory):
+    with deployed(module_tools, tmp_path_factory.mktemp(request.param), request.param) as deployment:
+        yield deployment
+
+
+def until_blamed(deployment, region, cause, names):
+    def other_findings():
+        found = deployment.findings(region)
+        is_first = found and found[0]["kind"] == cause and all(name in found[0]["what"] for name in names)
+        return not is_first and (found or "no finding")
+
+    deployment.until_none(f"doctor does not begin with {cause} of {names}", other_findings)
+
+
+@pytest.mark.parametrize(("deployment", "name"), PLAYED, indirect=["deployment"], scope="module")
+def test_the_federation_survives(deployment, name):
+    fault, bounds, cause, lost = SCENARIOS[name]
+    regions = [region for region in REGIONS if region != lost]
+    if lost and len(deployment.hubs[lost]) == 1:
+        cause = "dead_hub"  # nothing tells a single machine from its network
+    deployment.until_well()
+    began_s = time.monotonic()
+    with fault(deployment) as names:
+        if IS_MEASURED and bounds is not PLANNED:
+            time.sleep(LOCK_TTL_S)  # a lock that is not renewed ends within the fault
+        deployment.until_working(regions)
+        if cause:
+            until_blamed(deployment, regions[-1], cause, names)
+    deployment.until_well()
+    gaps = deployment.gaps(began_s, regions)
+    failed = [it for it in deployment.samples(began_s) if it.error and it.region in regions]
+    row = "  ".join(f"{kind} {gap_s:.1f} s" for kind, gap_s in gaps.items())
+    print(f"\n{len(deployment.nodes):2} hubs  {name:16} {row}  failed {len(failed)}")
+    for line, count in Counter(f"{it.region} {it.kind}: {it.error:.150}" for it in failed).most_common(5):
+        print(f"{count:12} x {line}")
+    assert [it for it in failed if it.kind == "held" or bounds is PLANNED] == []
+    if IS_MEASURED and bounds is not PLANNED:
+        assert {kind: gap_s for kind, gap_s in gaps.items() if gap_s > bounds[kind not in ROUTED]} == {}
