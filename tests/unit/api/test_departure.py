@@ -142,6 +142,7 @@ async def test_a_node_with_clients_stays_for_a_moment_after_its_last_request(mon
 
     class Driver:
         core = SimpleNamespace(drain=lambda now_ns: [], clients=["one"], handoff=SimpleNamespace(is_over=lambda: True))
+        core.state = SimpleNamespace(settings=SimpleNamespace(tier="local"), lowest_first=tuple)
         under_way = property(lambda self: time.now_s < 3)
 
         def carry_out(self, actions):
@@ -152,6 +153,7 @@ async def test_a_node_with_clients_stays_for_a_moment_after_its_last_request(mon
 
     time.sleep, time.current_time = sleep, lambda: time.now_s
     monkeypatch.setattr(shutdown, "anyio", time)
+    monkeypatch.setattr(shutdown, "_awaits_successor", lambda core: False)
     await shutdown.finish(Driver(), 60)
     assert time.now_s == pytest.approx(3 + shutdown.QUIET_S, abs=2 * shutdown.LOOK_S)
 
