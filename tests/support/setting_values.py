@@ -240,7 +240,7 @@ def cases():
 
 
 def packed(some):
-    """Merge cases into few sets of keys. Options of strategies decide how many. Most join the first, which have TLS."""
+    """Merge cases into few sets of keys. Most join the first two, which have TLS."""
     merged = []
     for case in sorted(
         some, key=lambda case: (case.name.endswith(".strategy"), ":" not in case.name, "nats" in case.name)
