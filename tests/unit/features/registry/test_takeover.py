@@ -47,6 +47,17 @@ def test_one_other_hub_of_the_region_takes_over_checks_and_requests(pay, hub, su
     assert pay.core(successor).registrations.get("app-0").status == "unhealthy"
 
 
+def test_a_guest_from_another_region_is_the_last_resort(pay):
+    (guest,) = pay.place("g")
+    for node in pay.fed.ids:
+        if "-us" in node or node.startswith("c-"):
+            pay.world.crash(node)
+    successor = lose(pay, "g")
+    assert pay.stream(successor, 1, rate=10) == {guest: 1.0}
+    (own,) = pay.place(successor)
+    assert pay.stream(successor, 1, rate=10) == {own: 1.0}
+
+
 def test_the_registrations_of_a_full_hub_are_spread_over_full_siblings(pay):
     names = pay.place(*[HOME] * 30)
     for hub in ("l-us-2", "l-us-3"):

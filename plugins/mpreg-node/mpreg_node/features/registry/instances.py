@@ -169,10 +169,17 @@ class Instances:
             self.forget(service)
         return bool(services)
 
+    def _as_offered(self, instance: Cluster) -> Cluster:
+        """Return a guest from another region as degraded: it is not near, and may be lost with that region."""
+        home = self._state.member(instance.home) if instance.home and instance.status == "healthy" else None
+        if home is None or home.region == self._state.settings.region:
+            return instance
+        return structs.replace(instance, status="degraded", check_error=f"its hub {home.id} in {home.region} is away")
+
     def on_registration(self, before: Cluster | None, after: Cluster | None, removal: Removal | None) -> None:
         """A registered application has come, changed or gone."""
         lost_because = f"no heartbeat for {before.ttl:g} s" if removal == "expired" and before is not None else ""
-        old, new = dict(_entries(before)), dict(_entries(after))
+        old, new = dict(_entries(before)), dict(_entries(after and self._as_offered(after)))
         for (service, key), local in new.items():
             if old.get((service, key)) != local:
                 self.add(service, local)
