@@ -13,6 +13,10 @@ def layout():
     return "redundant:3"
 
 
+def longest_gap(steady):
+    return max(gap for (_, what), gap in steady.gaps().items() if not what.startswith("request"))
+
+
 def hub_of(federation, name):
     return next(hub for hub in federation.hubs if hub.name == name)
 
@@ -39,5 +43,23 @@ def test_a_region_decides_again_within_six_seconds_after_its_hub_freezes(federat
     steady = Steady(federation, ("federation",), HOME, knows=1)
     hub_of(federation, HOME).process.pause()
     federation.world.run(14)
-    assert max(gap for (_, what), gap in steady.gaps().items() if not what.startswith("request")) < 6
+    assert longest_gap(steady) < 6
     assert steady.lost_locks == []
+
+
+@pytest.mark.parametrize("layout", ["planet:2"])
+@pytest.mark.parametrize("engine", ["quorum", "raft"])
+def test_local_hubs_decide_for_their_region_while_its_only_regional_hub_is_down(federation):
+    hub = hub_of(federation, HOME)
+    federation.hubs.append(second := federation.node(f"{HOME}-2", "local", HOME, hub))
+    second.start()
+    federation.world.run(4)
+    steady = Steady(federation, ("region",), HOME, knows=2)
+    hub.kill()
+    federation.world.run(6)
+    assert second.api._state.parent == "eu-west"
+    assert longest_gap(steady) < 2
+    hub.start()
+    assert federation.wait(lambda: second.api._state.parent == HOME, 15)
+    federation.world.run(5)
+    assert longest_gap(steady) < 3  # the engines restart, so Raft needs an election

@@ -70,10 +70,14 @@ class Queues(Feature):
         self.due_ns = min((broker.due_ns for broker in self.brokers.values()), default=NEVER_NS)
 
     def on_pool(self, stack: PoolStack) -> None:
+        if (retained := self.brokers.get(stack.pool)) is not None:
+            retained.dismiss()
         self.brokers[stack.pool] = QueueBroker(self._state, stack, lambda: self.options(), self._wake)
         self.backups[stack.pool] = QueueBackup(self.brokers[stack.pool])
 
     def _on_left(self, stack: PoolStack, _: PoolLeft) -> None:
+        if stack is self._state.retained:
+            return
         self.backups.pop(stack.pool, None)
         broker = self.brokers.pop(stack.pool, None)
         if broker is not None:

@@ -306,7 +306,7 @@ class Joiner:
 
         Raises `FrameError` if the sender claims another tier than its certificate has.
         """
-        state, tier = self._state, self._state.upper
+        state = self._state
         if state.phase == "stopped":
             return
         for member in welcome.members:
@@ -317,13 +317,21 @@ class Joiner:
             if not self._welcomed_by:  # a move to another hub must not hide the keys of programs that run
                 state.inherit_scope(welcome.default_scope)
             self._welcomed_by = source
+        self._enter(source, sender, welcome)
+
+    def _enter(self, source: NodeId, sender: Endpoint, welcome: Welcome) -> None:
+        state, tier = self._state, self._state.upper
         stack = state.stacks.get(welcome.pool)
         if stack is None:
             is_response = welcome.joins and welcome.token == self._token
-            if not is_response or not is_pool_id(welcome.pool, tier):
+            if not is_response or not is_pool_id(welcome.pool, tier) or state.phase == "stopped":
                 return
             if self._uplink.attached() and (self._uplink.at_home() or not self._leads_home(welcome)):
                 self._decline(sender, welcome.pool)
+                return
+            if (retained := state.deciding.get(welcome.pool)) is not None:  # the next engine reads its journal
+                self._pools.release(retained)
+                retained.consensus.journal.when_durable(lambda: self._enter(source, sender, welcome))
                 return
             stack = self._pools.enter(welcome.pool, tier, via=source, keys=welcome.keys)
         else:
@@ -364,7 +372,7 @@ class Joiner:
         uplink.move(hub.id, "joined")
         self._attempts, self.refusal = 0, ""
         for other in [other for other in state.stacks.values() if other.tier == stack.tier and other is not stack]:
-            self._pools.leave(other, f"attached to {hub.id}")
+            self._pools.move_out(other, f"attached to {hub.id}")
         if is_new:
             state.announce()
             self._attached(stack)

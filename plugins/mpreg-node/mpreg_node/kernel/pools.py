@@ -65,13 +65,35 @@ class Pools:
         self._drain()
         self.withdraw(stack, reason)
 
+    def move_out(self, stack: PoolStack, reason: str) -> None:
+        """Leave a pool for another one. If the region's hub is gone, keep the engine, so that the region decides."""
+        state, engine = self._state, stack.consensus
+        is_orphan = stack.tier == "regional" and not any(it.leads("regional") for it in stack.table.present())
+        can_decide = stack.has_majority() and not (engine.stopped or engine.beside or engine.part.companion)
+        if is_orphan and can_decide and state.settings.goes_home and state.id in stack.voters.ids:
+            self._drain()
+            state.retained = stack
+            self.withdraw(stack, reason)
+        else:
+            self.leave(stack, reason)
+
+    def release(self, stack: PoolStack) -> None:
+        """Stop the engine of the retained pool."""
+        self._state.retained, stack.is_left = None, True
+        self._stop(stack.consensus)
+        self._state.set_stacks(self._state.lowest_first())
+
+    def _stop(self, hosted: StrategyRunner) -> None:
+        del self.channels[hosted.channel]
+        hosted.stop()
+
     def withdraw(self, stack: PoolStack, reason: str) -> None:
         """Leave a pool without a good-bye: another node may be in it under this node's id."""
         self._failed += self._failed_in(stack)
+        stack.is_left = stack is not self._state.retained
         for hosted in stack.hosted:
-            del self.channels[hosted.channel]
-            hosted.stop()
-        stack.is_left = True
+            if stack.is_left or hosted is not stack.consensus:
+                self._stop(hosted)
         left = ("pool", stack.pool)  # a process may enter many pools
         self._state.counters = {key: count for key, count in self._state.counters.items() if left not in key[1]}
         self._state.former = {entry.member.id: entry.member.address for entry in stack.table}

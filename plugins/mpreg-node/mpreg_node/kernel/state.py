@@ -85,6 +85,8 @@ class NodeState:
     Pools:
 
     - `stacks`: the pools that the node is in, lowest tier first.
+    - `retained`: its region's pool, if that has lost its hub. The node is a guest elsewhere, and only votes in it.
+    - `deciding`: the pools whose engines it runs: `stacks` and `retained`.
     - `former`: the addresses of the members of the pool that it left last.
     - `swapped`: the strategies that a pool runs instead of the configured one. The active one is first.
     - `engines`: for each pool that has changed its consensus engine, the new one and how the previous one closed.
@@ -151,6 +153,8 @@ class NodeState:
         self.rng = self.stream("node")
         self._numbers = count(1)
         self.stacks: dict[PoolId, PoolStack] = {}
+        self.retained: PoolStack | None = None
+        self.deciding: dict[PoolId, PoolStack] = {}
         self._lowest_first: tuple[PoolStack, ...] = ()
         self.former: dict[NodeId, Address] = {}
 
@@ -405,6 +409,7 @@ class NodeState:
         """Replace the set of pools that the node is in."""
         self._lowest_first = tuple(sorted(stacks, key=lambda stack: TIERS.index(stack.tier), reverse=True))
         self.stacks = {stack.pool: stack for stack in self._lowest_first}
+        self.deciding = self.stacks | ({self.retained.pool: self.retained} if self.retained is not None else {})
 
     def has_peers(self) -> bool:
         """True if a pool has another member that has not left. Until the node knows one, its journal decides."""

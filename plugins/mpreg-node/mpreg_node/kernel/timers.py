@@ -84,7 +84,7 @@ class Scheduler:
             due = [self._due_ns(part) for part in self._parts]
         if self._suspended:
             due = [max(due_ns, self._suspended.get(part, 0)) for due_ns, part in zip(due, self._parts, strict=True)]
-        for stack in self._state.lowest_first():
+        for stack in self._state.deciding.values():
             due += [hosted.due_ns for hosted in self._awake(stack)]
         return min(due, default=NEVER_NS)
 
@@ -97,7 +97,7 @@ class Scheduler:
     def on_deadline(self) -> None:
         """Call everything that is due."""
         now_ns, errors = self._state.now_ns, self._state.core_errors
-        for stack in self._state.lowest_first():
+        for stack in self._state.deciding.values():
             for hosted in self._awake(stack):
                 if hosted.due_ns <= now_ns:
                     errors.attempt("a strategy's timer", hosted.on_deadline)

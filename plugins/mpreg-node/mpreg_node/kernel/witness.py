@@ -142,7 +142,7 @@ class Witness:
     def problems(self, now_ns: int) -> list[str]:
         """Describe the recent losses, and those from which an engine has not recovered."""
         state = self._state
-        behind = {stack.consensus.journal.name for stack in state.lowest_first() if state.id in stack.forgetful()}
+        behind = {stack.consensus.journal.name for stack in state.deciding.values() if state.id in stack.forgetful()}
         return [
             f"the journal {name} has lost acknowledged records: {what}"
             + ("; this node does not vote there until it has caught up" if name in behind else "")
@@ -208,7 +208,7 @@ class Witness:
     def on_deadline(self) -> None:
         """Query the witnesses, report this node's positions, and save those of the others."""
         self.due_ns, is_voter = NEVER_NS, False
-        for stack in self._state.lowest_first():
+        for stack in self._state.deciding.values():
             check = self._checks.get(stack.consensus.journal.name)
             if check is not None and not check.engine.stopped and self._state.settings.durable:
                 check.engine.has_news = False
@@ -220,7 +220,7 @@ class Witness:
     def clean(self) -> None:
         """Forget the engines that no longer run here, and the members that their pools have forgotten."""
         state = self._state
-        stacks = {stack.consensus.journal.name: stack for stack in state.lowest_first()}
+        stacks = {stack.consensus.journal.name: stack for stack in state.deciding.values()}
         self._checks = {name: check for name, check in self._checks.items() if name in stacks}
         if state.now_ns - self._started_ns < MEMBERS_KNOWN_NS:
             return

@@ -152,7 +152,7 @@ class LeaseAges:
                         self.since_ns(full, held.newest)
                     self._restored.pop(full, None)
 
-        if pool in self._state.stacks:
+        if pool in self._state.deciding:
             with suppress(MpregError):
                 self._decisions.read(drop, "pool", ASK_NS, pool)
         elif self._state.phase == "ready":
@@ -166,7 +166,7 @@ class LeaseAges:
         return msgspec.msgpack.encode(self._ages_of((full, self.begun[full]) for full in keys if full in self.begun))
 
     def _ask(self, pool: PoolId) -> None:
-        stack, late, me = self._state.stacks.get(pool), self._late[pool], self._state.id
+        stack, late, me = self._state.deciding.get(pool), self._late[pool], self._state.id
         voters = stack.counted() if stack is not None else ()
         if stack is None or not late or voters == [me]:
             del self._late[pool]

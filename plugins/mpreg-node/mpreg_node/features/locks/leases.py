@@ -132,7 +132,7 @@ class LockLeases:
     def _expired(self, full: FullKey) -> Decision | None:
         """Return a key's decision if this voter is to propose its end. Otherwise, schedule its next check."""
         held, now_ns = self._replication.store.leased.get(full), self._state.now_ns
-        if not isinstance(held, Decision) or full.pool not in self._state.stacks:
+        if not isinstance(held, Decision) or full.pool not in self._state.deciding:
             self.ages.forget(full)
             self._expiries.cancel(full)
             return None
@@ -149,7 +149,7 @@ class LockLeases:
 
     def _left_ns(self, full: FullKey, held: Decision, age_ns: int) -> int:
         """Return the time that this voter waits until it proposes the end of a lease; `NEVER_NS` if it is no voter."""
-        stack = self._state.stacks[full.pool]
+        stack = self._state.deciding[full.pool]
         voters = stack.counted()
         if held.lease is None or self._state.id not in voters:
             return NEVER_NS

@@ -247,7 +247,7 @@ class WaitQueues:
         held, newest = self._replication.store.state(full), self._decisions.newest(full)
         holder = held.proposal if isinstance(held, Decision) and held.index == newest else ""
         grants = [it for it in self._unclaimed.pop(full, ()) if it.proposal == holder or it.after >= newest]
-        if not grants or full.pool not in self._state.stacks:
+        if not grants or full.pool not in self._state.deciding:
             self.overdue.cancel((full, REVOKE))
             return
         self._unclaimed[full] = grants

@@ -102,20 +102,20 @@ class Compaction(Feature):
 
     def _is_held(self, full: FullKey) -> bool:
         """True if the key's engine at this node has a decision of it, or cannot tell."""
-        stack = self._state.stacks[full.pool]
+        stack = self._state.deciding[full.pool]
         engine = stack.consensus.machine
         return stack.consensus.stopped or not hasattr(engine, "holds") or bool(engine.holds(full.path))
 
     def _may_forget(self, full: FullKey) -> bool:
         """A member keeps a tombstone as long as its engine does: its next proposal has to name the index."""
-        return full.pool not in self._state.stacks or not self._is_held(full)
+        return full.pool not in self._state.deciding or not self._is_held(full)
 
     def _lacking(self, full: FullKey, version: Version) -> Horizon | None:
         """The engine's horizon if it decided a version, and does not hold the key.
 
         What steers a pool counts only from its engine. So one member's gossip about it is never proposed.
         """
-        horizon = horizon_of(self._state.stacks.get(full.pool)) if full.key not in PRESENT else None
+        horizon = horizon_of(self._state.deciding.get(full.pool)) if full.key not in PRESENT else None
         return horizon if horizon is not None and not self._is_held(full) and is_decided_by(version, horizon) else None
 
     def _removal_of(self, full: FullKey, version: Version) -> Version | None:
@@ -138,7 +138,7 @@ class Compaction(Feature):
 
     def _on_merged(self, full: FullKey) -> None:
         self._rollback.on_merged(full)
-        stack = self._state.stacks.get(full.pool)
+        stack = self._state.deciding.get(full.pool)
         if full in self._store.decided and stack is not None and not rolls_back(stack):
             self._unconfirmed.setdefault(full, self._state.now_ns + ADOPT_NS)
 

@@ -236,7 +236,7 @@ class Decisions(Feature):
 
     def decider(self, full: FullKey) -> NodeId:
         """Return the member that proposed the key's lease if it is alive, else this node."""
-        stack, decider = self._state.stacks.get(full.pool), self._deciders.get(full, "")
+        stack, decider = self._state.deciding.get(full.pool), self._deciders.get(full, "")
         member = stack.table.member(decider) if stack is not None else None
         return decider if member is not None and member.status == "alive" else self._state.id
 
@@ -259,7 +259,7 @@ class Decisions(Feature):
 
     def _engine(self, full: FullKey) -> PoolStack:
         """The pool that decides about a key. Raises `UnavailableError`."""
-        stack = self._state.stacks.get(full.pool)
+        stack = self._state.deciding.get(full.pool)
         if stack is None:
             raise UnavailableError(
                 f"this node is not in pool {full.pool}, whose voters commit this key", where=self._state.id
@@ -273,7 +273,7 @@ class Decisions(Feature):
 
     def proposals_max(self, pool: PoolId) -> int:
         """Return how many proposals this node may have in flight in a pool."""
-        stack, most = self._state.stacks.get(pool), self._state.settings.proposals_max
+        stack, most = self._state.deciding.get(pool), self._state.settings.proposals_max
         return min(most, getattr(stack.consensus.part.options, "max_proposals", most)) if stack is not None else most
 
     def _admit(self, pool: PoolId, term_ns: int | None) -> None:
@@ -327,7 +327,7 @@ class Decisions(Feature):
 
     def _resubmit(self, pool: PoolId) -> None:
         """Pass the first deferred proposal of a pool to the engine again, under a new id."""
-        state, deferred, stack = self._state, self._deferred.get(pool, []), self._state.stacks.get(pool)
+        state, deferred, stack = self._state, self._deferred.get(pool, []), self._state.deciding.get(pool)
         while deferred:
             first = heappop(deferred)
             if not deferred:

@@ -79,7 +79,7 @@ class Rollback(Feature):
 
     def on_merged(self, full: FullKey) -> None:
         """Another replica's version changed a key."""
-        stack = self._state.stacks.get(full.pool)
+        stack = self._state.deciding.get(full.pool)
         if stack is not None and rolls_back(stack):
             self._suspect(stack, full, ROUND_NS)
 
@@ -105,7 +105,7 @@ class Rollback(Feature):
     def on_deadline(self) -> None:
         """Start a linearizable read in each pool with suspects, so that the check does not wait for a user's."""
         for pool, suspects in list(self._suspects.items()):
-            stack = self._state.stacks.get(pool)
+            stack = self._state.deciding.get(pool)
             if stack is None or not rolls_back(stack) or not suspects:
                 del self._suspects[pool]
             elif pool not in self._checking and not self._reverting:
@@ -123,7 +123,7 @@ class Rollback(Feature):
         return partial(self._on_read, pool, self._reads, answer)
 
     def _on_read(self, pool: PoolId, number: int, answer: Answer, outcome: Struct | MpregError) -> None:
-        stack = self._state.stacks.get(pool)
+        stack = self._state.deciding.get(pool)
         if stack is not None and isinstance(outcome, ReadReady) and (lost := self._find_lost(stack, number)):
             self._revert(stack, lost)
             message = f"{stack.consensus.part.strategy} has lost writes, and pool {pool} is being rolled back: retry"

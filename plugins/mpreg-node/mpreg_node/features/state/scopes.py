@@ -63,7 +63,7 @@ class Scopes:
         while it is a guest in another region, whose hubs would answer for their own.
         """
         state = self._state
-        stack = state.stacks.get(self.full(scope).pool)
+        stack = state.deciding.get(self.full(scope).pool)
         if stack is not None and not stack.is_leaving:
             return None
         if state.parent is None and state.home_address is None and not state.settings.seeds:

@@ -402,8 +402,9 @@ class Swaps(Feature):
                 )
 
     def _on_closed(self, stack: PoolStack, closed: Closed) -> None:
-        self.engines.on_closed(stack, closed)
-        self._round.hurry()
+        if stack is not self._state.retained:  # else this node changes the engine when it returns to the pool
+            self.engines.on_closed(stack, closed)
+            self._round.hurry()
 
 
 def _trial_context(state: NodeState, stack: PoolStack, family: Family) -> StrategyContext:
