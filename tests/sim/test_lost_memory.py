@@ -156,7 +156,7 @@ def test_a_dead_hub_loses_its_vote_at_once_if_another_one_with_its_id_says_good_
     world = fleet.world
     assert world.run_until(fleet.is_whole, 30) < 30
     pool = world.nodes["global-1"].core.state.stacks["global"]
-    assert world.run_until(lambda: len(pool.counted()) == 4, 90) < 90
+    assert world.run_until(lambda: len(pool.counted()) == 3 and "eu-west" in pool.counted(), 90) < 90
     world.crash("eu-west")
     world.run(20)
     assert "eu-west" in pool.counted()
