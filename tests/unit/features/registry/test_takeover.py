@@ -56,6 +56,8 @@ def test_a_guest_from_another_region_is_the_last_resort(pay):
     assert pay.stream(successor, 1, rate=10) == {guest: 1.0}
     (own,) = pay.place(successor)
     assert pay.stream(successor, 1, rate=10) == {own: 1.0}
+    pay.world.command(successor, lambda core: core.registrations.register(core.registrations.get(guest)))
+    assert [it.status for it in pay.core(successor).directory.instances.of("pay")] == ["healthy", "healthy"]
 
 
 def test_the_registrations_of_a_full_hub_are_spread_over_full_siblings(pay):

@@ -181,7 +181,7 @@ class Instances:
         lost_because = f"no heartbeat for {before.ttl:g} s" if removal == "expired" and before is not None else ""
         old, new = dict(_entries(before)), dict(_entries(after and self._as_offered(after)))
         for (service, key), local in new.items():
-            if old.get((service, key)) != local:
+            if self._by_service.get(service, {}).get(key) != local:
                 self.add(service, local)
         for service, key in (entry for entry in old if entry not in new):
             self.remove(service, key, lost_because)
