@@ -140,7 +140,7 @@ def test_each_region_decides_while_one_link_is_cut(engine: str, link: str) -> No
 @pytest.mark.slow
 def test_a_new_member_writes_a_key_whose_earlier_decisions_it_has_missed() -> None:
     pool = VotingPool("quorum")
-    assert all(pool.writes("a", "key", number) for number in range(100))
+    assert all(pool.writes("a", "key", number) for number in range(120))  # voters keep the last 100
     pool.add("d")
     pool.world.run(0.1)
     assert pool.writes("d", "key", "last")
