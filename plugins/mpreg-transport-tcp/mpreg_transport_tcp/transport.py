@@ -178,7 +178,9 @@ class TcpTransport:
         outbound = [connection for connection in self._connections if connection.to is not None]
         if len(outbound) >= self._slots:
             # Evict the least recently used connection.
-            min(outbound, key=lambda connection: (connection.writing, connection.active_at)).end()
+            evicted = min(outbound, key=lambda connection: (connection.writing, connection.active_at))
+            evicted.end()
+            del self._connections[evicted]  # now, or a dial that ends before its reader does would pick it again
         try:
             self._serving(to)
             return self._adopt(connected, plane, endpoint_of(connected.getpeername()), to, reports, identity)
