@@ -180,7 +180,7 @@ class TcpTransport:
             # Evict the least recently used connection.
             evicted = min(outbound, key=lambda connection: (connection.writing, connection.active_at))
             evicted.end()
-            del self._connections[evicted]  # now, or a dial that ends before its reader does would pick it again
+            self._forget(evicted)  # now, or a dial that ends before its reader does would pick it again
         try:
             self._serving(to)
             return self._adopt(connected, plane, endpoint_of(connected.getpeername()), to, reports, identity)
@@ -262,16 +262,19 @@ class TcpTransport:
         try:
             await connection.read()
         finally:
-            self._connections.pop(connection, None)
-            if self._by_remote.get((connection.plane, connection.remote)) is connection:
-                del self._by_remote[connection.plane, connection.remote]
+            self._forget(connection)
             if incoming is not None:
                 self._admission.leave(incoming)
                 connection.report_closed()
-            elif connection.to is not None and self._outbound.get((connection.plane, connection.to)) is connection:
-                del self._outbound[connection.plane, connection.to]
             if self._quiet is not None and not self._connections:
                 self._quiet.set()
+
+    def _forget(self, connection: Connection) -> None:
+        self._connections.pop(connection, None)
+        if self._by_remote.get((connection.plane, connection.remote)) is connection:
+            del self._by_remote[connection.plane, connection.remote]
+        if connection.to is not None and self._outbound.get((connection.plane, connection.to)) is connection:
+            del self._outbound[connection.plane, connection.to]
 
     def _enter(self, plane: Plane, reports: Reports, accepted: socket.socket, address: SockAddr) -> None:
         incoming = InboundConnection(endpoint_of(address))
