@@ -18,6 +18,11 @@ async def secure(
     connected: socket.socket, context: ssl.SSLContext, *, server_side: bool, server_hostname: str | None = None
 ) -> ssl.SSLSocket:
     """Run the TLS handshake, and return the secured socket. Takes the socket over. Raises `OSError`."""
+    try:
+        connected.getpeername()  # `wrap_socket` leaks its socket if the connection was reset
+    except OSError:
+        connected.close()
+        raise
     secured = not_inherited(
         context.wrap_socket(
             connected, server_side=server_side, server_hostname=server_hostname, do_handshake_on_connect=False
