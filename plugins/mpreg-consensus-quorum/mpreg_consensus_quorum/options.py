@@ -19,8 +19,8 @@ class QuorumOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
       this many finished ones.
     - `retry_interval`: the first retransmission timeout. It doubles with each retry, up to eight times this. Set it
       above the pool's slowest round trip plus the disk sync time.
-    - `voters_max`: how many members of a pool vote: those that joined first. More voters make commits slower. If a
-      voter leaves, or has been dead for a minute, another member replaces it.
+    - `voters_max`: how many members of a pool vote: the first to join, as far as their failure domains allow. More
+      voters make commits slower. If a voter leaves, or has been dead for a minute, another member replaces it.
     - `voting`: `auto` accepts every valid proposal immediately. `manual` lets the operator of each node vote; proposals
       then need timeouts of hours, not seconds, and a dead voter is not replaced.
     - `starts_alone`: for a single hub in a test. If true, a node that is alone in a new pool bootstraps immediately. By
