@@ -80,7 +80,7 @@ def test_the_first_finding_is_the_fault_at_every_node(fault, seed):
         if kind == "partition":
             assert "cannot be seen from here" in views[0].what
             assert "dead_hub" in {each.kind for each in views[0].symptoms} & {each.kind for each in views}
-            assert "no consensus" not in str(views)
+            assert "scope `region`" not in str(views)
             assert words(" ".join(each.do.lower() for each in views)).isdisjoint({"restart"})
 
 

@@ -1,6 +1,7 @@
 """The predicted cost of a loss is what happens when that part of a random federation is really lost."""
 
 import pytest
+from diagnosis import examine
 from regions import Regions
 from seeds import seeds
 
@@ -8,6 +9,7 @@ from mpreg_core import Cluster, ns
 from mpreg_node.features.operations.layout import layout_of
 from mpreg_node.features.operations.tolerance import assess
 from mpreg_node.features.shared.notices import is_present
+from mpreg_testkit import Fleet, installed_parts
 
 
 def deploy(fleet):
@@ -30,7 +32,7 @@ def deploy(fleet):
 def committing_pools(fleet):
     found = set()
     for node in fleet.alive():
-        for stack in fleet.world.nodes[node].core.state.lowest_first():
+        for stack in fleet.world.nodes[node].core.state.deciding.values():
             if stack.tier == "regional" and stack.pool != f"regional:{fleet.regions[node]}":
                 continue  # a guest
             scope = {"global": "federation", "regional": "region", "local": "pool"}[stack.tier]
@@ -69,3 +71,26 @@ def test_a_loss_costs_what_was_predicted(domain, seed):
     checked = handlers | applications if domain == "node" else handlers  # no application dies in the simulator
     unserved = {it for it in checked if not any(group.live for group in directory.groups(it))}
     assert unserved == checked.intersection(loss.services), loss
+
+
+@pytest.mark.slow_except_first
+@pytest.mark.parametrize(
+    ("engine", "hubs", "tolerated"), [("quorum", 1, 0), ("quorum", 2, 1), ("raft", 2, 1), ("quorum", 6, 2)]
+)
+def test_doctor_tells_whether_a_region_decides_as_it_loses_its_regional_hub_and_then_others(engine, hubs, tolerated):
+    fleet, pool = Fleet.of_shape(installed_parts(engine), 1, 2, hubs, 0), "regional:us-east"
+    operations = {name: node.core.plugin_features["operations"] for name, node in fleet.world.nodes.items()}
+    fleet.world.run(15)
+    for lost, hub in enumerate(("us-east", "us-east-1", "us-east-2")[: tolerated + 1], 1):
+        losses = assess([layout_of(operations[it].context) for it in fleet.alive()], without=hub).losses
+        (loss,) = (it for it in losses if it.domain == "node")
+        fleet.world.crash(hub)
+        fleet.world.run(15)
+        for node in fleet.alive():
+            examine(fleet.world, node)
+        is_down = pool not in committing_pools(fleet)
+        assert is_down == (lost > tolerated) == (pool in loss.pools)
+        for node in fleet.alive():
+            views = operations[node].views()
+            assert {it.kind for it in views if not it.cause} == {"dead_hub"}, views
+            assert ("scope `region`" in str(views)) == is_down, views

@@ -278,6 +278,10 @@ class Quorum:
         """Return the voters of the current configuration."""
         return sorted(self._state.voter_set.ids)
 
+    def quorum_of(self, voters: int) -> int:
+        """Return the quorum size for a number of voters."""
+        return self._state.voter_set.needed_of(voters)
+
     def forgetful(self) -> Sequence[NodeId]:
         """Return the voters known to have lost their state."""
         return sorted(self._state.forgetful)

@@ -406,15 +406,3 @@ def test_different_versions_in_a_pool_are_found(fed):
     fed.world.run(5)
     (found,) = [each for each in all_known(fed.world.nodes["g"].core) if each.kind == "mixed_versions"]
     assert (found.where, found.what) == ("local:l-us-1", "pool local:l-us-1: 2 members run 1, 1 run 2")
-
-
-def test_a_dead_regional_hub_is_reported_with_the_scope_that_is_lost(fed):
-    def reported():
-        known = fed.world.nodes["g"].core.plugin_features["operations"].findings.known()
-        return {each.where: "scope `region`" in each.what for each in known if each.kind == "dead_hub"}
-
-    fed.world.run(5)
-    for hub in ("r-eu", "l-us-1"):
-        fed.world.crash(hub)
-    fed.world.run_until(lambda: len(reported()) == 2 and reported()["r-eu"], 30)
-    assert reported() == {"r-eu": True, "l-us-1": False}

@@ -1,8 +1,8 @@
 """Causes that the simulator cannot inject, and findings that a cause must not absorb."""
 
 from mpreg_core import Address
-from mpreg_node.features.operations.causes import Viewpoint, diagnose
-from mpreg_node.features.operations.findings import NO_REGION_SCOPE, Finding
+from mpreg_node.features.operations.causes import NO_REGION_SCOPE, Viewpoint, diagnose
+from mpreg_node.features.operations.findings import Finding
 from mpreg_node.features.probes.links import LinkReport
 from mpreg_node.wire.hub_summary import HubSummary
 

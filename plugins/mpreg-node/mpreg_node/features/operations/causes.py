@@ -21,7 +21,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from mpreg_core import NodeId
-from mpreg_node.features.operations.findings import LOST, NO_REGION_SCOPE, OF_SERVICES, Finding, listed, shortened
+from mpreg_node.features.operations.findings import LOST, OF_SERVICES, Finding, listed, shortened
 from mpreg_node.features.probes.links import LinkReport
 from mpreg_node.wire.hub_summary import HubSummary
 
@@ -36,6 +36,9 @@ OF_TRAFFIC = frozenset(OF_SERVICES) - OF_INSTANCES
 OF_OUTAGE = OF_PATHS | OF_POOLS | OF_ISOLATION | OF_INSTANCES | {*LOST, "breaker_open", "over_limit", "dns", "consul"}
 
 UNSEEN = "cannot be seen from here"
+
+NO_REGION_SCOPE = "; the region has no consensus for scope `region`"
+"""Nodes of earlier releases append this to the finding about a dead regional hub."""
 
 _EXPIRED = re.compile(r"(\S+): its certificate has expired")
 

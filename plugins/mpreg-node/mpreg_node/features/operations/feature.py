@@ -15,6 +15,7 @@ from mpreg_node.features.operations.layout import pool_layout
 from mpreg_node.features.operations.overflows import Overflows
 from mpreg_node.features.operations.queue_groups import truncated_groups
 from mpreg_node.features.operations.refusals import Refusals
+from mpreg_node.features.operations.region_scope import lost_region_scope
 from mpreg_node.features.operations.regions import Regions
 from mpreg_node.features.operations.remote_diagnosis import RemoteDiagnosis
 from mpreg_node.features.operations.scheduling_lag import SchedulingLag
@@ -75,6 +76,7 @@ class Operations(Feature):
         own = findings_of(event.report, self.state.id, self.state.wall_ms, undecided)
         found = [*own, *self._paths(), *self.checkups.found(), *self.refusals.found(), *self.lateness.found()]
         found += capacity_findings(self.state)
+        found += lost_region_scope(self.state, self.findings)
         found += truncated_groups(self.context)
         found += self.overflows.found()
         _, ahead_ms = self.checkups.right_clock()  # others read the times by their clocks

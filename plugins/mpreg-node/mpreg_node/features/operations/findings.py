@@ -56,8 +56,6 @@ FINDINGS_PER_NOTICE_MAX = 32
 LINKS_MAX = 64
 """Most link reports in a notice."""
 
-NO_REGION_SCOPE = "; the region has no consensus for scope `region`"
-
 SILENT, MOVED = "unreachable", "running, but attached to another hub"
 SHUT_DOWN = "shut down"
 FULL, FORGETFUL = "running, but with a full or failed disk", "running, but without their state"
@@ -366,7 +364,6 @@ def _dead(state: NodeState, stack: PoolStack) -> Iterator[Finding]:
             kind = "dead_node" if member.tier == "cluster" else "dead_hub"
             what = f"{_named(member)} is unreachable at {member.address.host}"
             has_survivors = member.leads("regional") and member.region not in led_regions and _have_moved(state, member)
-            what += NO_REGION_SCOPE if has_survivors else ""
             since_ms = _wall_ms(state, entry.since_ns)
             is_critical = member.leads(stack.tier) and not is_led
             yield Finding(

@@ -1,7 +1,6 @@
 """One node's part of the federation's layout: where its pools' members, voters and instances are now."""
 
-from collections.abc import Iterator
-from math import ceil
+from collections.abc import Collection, Iterator
 
 from msgspec import Struct
 
@@ -11,6 +10,7 @@ from mpreg_core.names import Name
 from mpreg_node.features.registry.instances import LocalInstance
 from mpreg_node.features.spec import FeatureContext
 from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.state import NodeState
 from mpreg_node.wire.directory_rows import SERVICE, decode_groups
 
 HOLDERS_MAX = 2
@@ -53,22 +53,29 @@ class Layout(Struct, frozen=True):
 
 
 def layout_of(context: FeatureContext) -> Layout:
-    """Return the node's lowest pool and the global pool, with its own instances and those of the leaves below it."""
+    """Return the node's lowest, retained and global pools, with its own instances and those of its leaves."""
     state = context.state
     services: dict[str, dict[tuple[str, str], list[InstancePlace]]] = {}
     for service, place in _instances(context):
         places = services.setdefault(service, {}).setdefault((place.region, place.zone), [])
         if place not in places and len(places) < HOLDERS_MAX:
             places.append(place)
+    reported, gone = (state.own_pool(), state.retained), gone_since_retained(state)
     return Layout(
-        [pool_layout(stack) for stack in state.lowest_first() if stack is state.own_pool() or stack.tier == "global"],
+        [pool_layout(stack, gone) for stack in state.deciding.values() if stack in reported or stack.tier == "global"],
         {name: [it for places in zones.values() for it in places] for name, zones in services.items()},
     )
 
 
-def pool_layout(stack: PoolStack) -> PoolLayout:
-    """Return the present members of a pool, and its voters according to the engine."""
-    members = [_place(member) for member in stack.table.present()]
+def gone_since_retained(state: NodeState) -> set[NodeId]:
+    """Return the members of the retained pool that have failed or left since. Its own table no longer changes."""
+    known = (state.member(it.id) for it in state.retained.table.present()) if state.retained is not None else ()
+    return {it.id for it in known if it is not None and it.status in ("failed", "left")}
+
+
+def pool_layout(stack: PoolStack, gone: Collection[NodeId] = ()) -> PoolLayout:
+    """Return the present members of a pool that are not `gone`, and its voters according to the engine."""
+    members = [_place(member) for member in stack.table.present() if member.id not in gone]
     voters = stack.counted() or stack.voters.ids
     able = {it.id for it in members}.intersection(voters).difference(stack.forgetful())
     quorum = quorum_of(stack, len(voters)) if stack.needs_voters() else 0
@@ -76,9 +83,11 @@ def pool_layout(stack: PoolStack) -> PoolLayout:
 
 
 def quorum_of(stack: PoolStack, voters: int) -> int:
-    """Return the votes that a pool needs: a majority, or more by its engine's option `threshold`."""
-    share: float = getattr(stack.consensus.part.options, "threshold", 0)
-    return max(voters // 2 + 1, ceil(round(share * voters, 9)))
+    """Return the votes that a pool needs: a majority, unless its engine has a `quorum_of`."""
+    engine = stack.consensus
+    if engine.stopped or not hasattr(engine.machine, "quorum_of"):
+        return voters // 2 + 1
+    return int(engine.machine.quorum_of(voters))
 
 
 def _place(member: Member) -> NodePlace:

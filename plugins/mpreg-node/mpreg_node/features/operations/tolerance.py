@@ -1,7 +1,8 @@
 """Failure tolerance: pure functions from the layout to the cost of losing each node, zone and region.
 
 They follow the rules of failover. A standby takes over if its pool keeps a quorum. Otherwise the pool's members join
-any other hub of the same tier, and the pool ends. A loss looks only at the pools and services that it touches.
+any other hub of the same tier. A local pool then ends, and a regional one decides while its own voters have a quorum.
+A loss looks only at the pools and services that it touches.
 """
 
 from collections import Counter, defaultdict
@@ -116,7 +117,7 @@ class Topology:
             disperses = loses_hub and can_move
             if (pool.tier != "global" and not left[pool.id]) or (pool.tier == "local" and disperses):
                 own.append(pool.id)
-            elif (disperses or pool.id in stalled) and len(pool.voters) >= pool.quorum:
+            elif (pool.id in stalled or (disperses and not pool.quorum)) and len(pool.voters) >= pool.quorum:
                 no_quorum.append(pool.id)
         gone = lost | {node.id for node in orphans if node.tier == "cluster"}
         touched = self._services_of[part].union(*(self._services_of["node", node] for node in gone))
