@@ -37,6 +37,35 @@ def test_the_largest_set_that_survives_each_domain_is_chosen_and_kept(domains, v
     assert placement.choose([*chosen, *reversed(nodes)]) == chosen
 
 
+def test_voters_that_would_lack_a_quorum_now_are_not_chosen() -> None:
+    placement = Placement(7, partial(votes_needed, threshold=0.5))
+    placement.domains = dict(zip("abcde", "xxxyz", strict=True))
+    assert placement.choose("abcde", gone="d") == ("a", "d", "e")
+    assert placement.choose("abcde", gone="de") == ()
+
+
+@pytest.mark.slow
+def test_a_voter_disputes_the_removal_of_a_live_one_whose_domain_has_room() -> None:
+    pool = VotingPool("quorum", "abcde", regions="xxyyz")
+    assert pool.settles("abcde")
+    state = pool.world.nodes["a"].core.state
+    desired = state.stacks["global"].consensus.machine._reconfiguration._desired
+    assert desired.disputed(state.now_ns, desired.voter_config(("a", "c", "e"))) == ["b", "d"]
+
+
+@pytest.mark.slow
+@each_engine
+def test_a_member_without_a_vote_learns_each_commit_at_once(engine: str) -> None:
+    pool = VotingPool(engine, "abcd", regions="xxyz")
+    assert pool.settles("acd")
+    pool.world.run(20)
+    core = pool.world.nodes["b"].core
+    for key in "pqr":
+        assert pool.writes("c", key, 1)
+        pool.world.run(0.2)
+        assert core.state.stacks["global"].consensus.machine.holds(core.replication.scopes.full("federation", key).path)
+
+
 def stays(pool: VotingPool, for_s: float) -> bool:
     before = pool.voters("a")
     return pool.world.run_until(lambda: pool.voters("a") != before, for_s) >= for_s - 0.01
