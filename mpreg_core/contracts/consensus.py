@@ -107,6 +107,8 @@ class ConsensusEngine(Machine[MessageT], Protocol[MessageT]):
     then write a checkpoint with a token above `position`, and must not vote until it has caught up, however often it
     restarts. An engine without these methods is stopped if the node's files show such a loss.
 
+    An engine whose quorum is no simple majority has `quorum_of(voters: int) -> int`, for `mpreg doctor`.
+
     An engine may forget removed keys. Then it has `horizon() -> Horizon` and `holds(key) -> bool`. It emits `Compacted`
     whenever its horizon has moved, also at a restart. It must hold each key that is not removed and had a decision
     within the horizon, because members drop all others. While it lacks some, as after `on_recover`, its horizon must

@@ -126,7 +126,7 @@ class NodeViews:
         }
 
     def consensus_status(self) -> dict[str, Any]:
-        return {"pools": [self._consensus(stack) for stack in self._state.lowest_first()]}
+        return {"pools": [self._consensus(stack) for stack in self._state.deciding.values()]}
 
     def _consensus(self, stack: PoolStack) -> Json:
         views = self._core.decisions.views(stack)
@@ -148,7 +148,7 @@ class NodeViews:
         """
         here = [
             self.decision(view, stack.pool, value)
-            for stack in self._state.lowest_first()
+            for stack in self._state.deciding.values()
             for view in self._core.decisions.views(stack)
             for value, is_renewal in (read_decree(view.proposal.value),)
             if not is_renewal and "/" in view.proposal.key  # else it is a feature's own

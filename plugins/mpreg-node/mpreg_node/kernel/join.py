@@ -329,9 +329,8 @@ class Joiner:
             if self._uplink.attached() and (self._uplink.at_home() or not self._leads_home(welcome)):
                 self._decline(sender, welcome.pool)
                 return
-            if (retained := state.deciding.get(welcome.pool)) is not None:  # the next engine reads its journal
-                self._pools.release(retained)
-                retained.consensus.journal.when_durable(lambda: self._enter(source, sender, welcome))
+            if (journal := self._pools.release(welcome.pool)) is not None:
+                journal.when_durable(lambda: self._enter(source, sender, welcome))
                 return
             stack = self._pools.enter(welcome.pool, tier, via=source, keys=welcome.keys)
         else:

@@ -38,15 +38,15 @@ class DatagramVerifier:
 
     def open(self, plane: Plane, frame: bytes) -> tuple[PoolStack, StrategyRunner] | None:
         """Return the pool and the runner of a datagram, or None if no member sealed it."""
-        for stack in self._state.lowest_first():
+        for stack in self._state.deciding.values():
             for hosted in stack.by_plane[plane]:
-                if hosted.sealer.knows(frame):
+                if hosted.sealer.knows(frame) and (stack is not self._state.retained or hosted is stack.consensus):
                     return stack, hosted
         return None
 
     def screen(self, now_ns: int, plane: Plane, datagrams: Sequence[DatagramT]) -> list[DatagramT]:
         """Filter a burst of (datagram, sender) pairs: keep those that verify, and a few others. This is no step."""
-        sealers = [hosted.sealer for stack in self._state.lowest_first() for hosted in stack.by_plane[plane]]
+        sealers = [hosted.sealer for stack in self._state.deciding.values() for hosted in stack.by_plane[plane]]
         kept = []
         for each in datagrams:
             for sealer in sealers:

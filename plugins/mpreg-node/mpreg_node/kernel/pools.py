@@ -15,6 +15,7 @@ from mpreg_core.ids import NodeId, PoolId, PoolTier
 from mpreg_core.limits import FAILED_REMEMBERED_MAX, POOLS_MAX, REAP_AFTER_NS
 from mpreg_core.units import NS_PER_S
 from mpreg_node.kernel.bindings import FailedMember
+from mpreg_node.kernel.journal import Journal
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.strategy_runner import StrategyRunner
@@ -41,6 +42,7 @@ class Pools:
         self._entered = entered
         self._drain = drain
         self.channels: dict[int, tuple[PoolStack, StrategyRunner]] = {}
+        self._unsynced: dict[PoolId, Journal] = {}
         self._failed = list(state.remembered.failed)
         self._voters = dict(state.remembered.voters)
 
@@ -77,11 +79,15 @@ class Pools:
         else:
             self.leave(stack, reason)
 
-    def release(self, stack: PoolStack) -> None:
-        """Stop the engine of the retained pool."""
-        self._state.retained, stack.is_left = None, True
-        self._stop(stack.consensus)
-        self._state.set_stacks(self._state.lowest_first())
+    def release(self, pool: PoolId) -> Journal | None:
+        """Stop a pool's engine if it is retained. Return its journal until that is durable: the next one reads it."""
+        if (stack := self._state.retained) is not None and stack.pool == pool:
+            self._state.retained, stack.is_left = None, True
+            self._stop(stack.consensus)
+            self._state.set_stacks(self._state.lowest_first())
+            self._unsynced[pool] = stack.consensus.journal
+            stack.consensus.journal.when_durable(lambda: self._unsynced.pop(pool))
+        return self._unsynced.get(pool)
 
     def _stop(self, hosted: StrategyRunner) -> None:
         del self.channels[hosted.channel]

@@ -2,7 +2,8 @@
 
 The node probes the home hub periodically. If a pool reports the recovery, it tries as soon as the hub has settled. The
 more children the hub had, the longer they spread their attempts. If the node soon loses its home hub again without a
-drain, its hold-down time doubles, so a flapping hub does not pull nodes along.
+drain, its hold-down time doubles, so a flapping hub does not pull nodes along. That excludes the voters of a
+retained pool.
 """
 
 from mpreg_core.backoff import Backoff
@@ -66,6 +67,8 @@ class Failback(Feature):
     def _on_back(self, _: PoolStack, event: HubRecovered) -> None:
         """Schedule an attempt for when a recovered home hub has settled."""
         if event.before.hub == self._state.home_hub:
+            if self._state.retained is not None:  # alone, a hub without its disk would start a second pool
+                self._until_ns = 0
             spread_ns = min(event.before.children * CHILD_NS, PROBE_NS)
             soon_ns = self._state.now_ns + SETTLED_NS + round(spread_ns * self._state.rng.random())
             self._due_ns = max(self._until_ns, soon_ns)  # an earlier attempt would be ignored

@@ -363,7 +363,7 @@ class Decisions(Feature):
 
     def find(self, proposal: str) -> tuple[PoolStack, ProposalView]:
         """A proposal that is known in a pool of this node. Raises `NotFoundError`."""
-        stacks = self._state.lowest_first()
+        stacks = self._state.deciding.values()
         for stack in stacks:
             for view in self.views(stack):
                 if view.proposal.id == proposal:
