@@ -25,7 +25,8 @@ MANY, NAMED_MAX = 3, 10
 COSTS = {"pools": "no quorum in", "services": "no instance of", "nodes": "no hub for"}
 
 WithoutOption = Annotated[
-    str | None, typer.Option(metavar="NAME", help="Show only what the loss of this node, zone or region would cost.")
+    list[str] | None,  # with `str`, the last of several would win, and seem to be the answer for all
+    typer.Option(metavar="NAME", help="Show only what the loss of this node, zone or region would cost."),
 ]
 
 
@@ -44,10 +45,11 @@ def command(
     Example: mpreg doctor --watch 10
     """
     asked = Asked(api, token, output, watch)
-    if without == "":
-        raise typer.BadParameter("expected the name of a node, zone or region", param_hint="--without")
-    if without is not None:
-        show(lambda node: node.get("/api/doctor/tolerance", without=without), draw_tolerance, asked)
+    if without:
+        if len(without) > 1 or not without[0]:
+            got = ", ".join(map(repr, without))
+            raise typer.BadParameter(f"expected one node, zone or region at a time, got {got}", param_hint="--without")
+        show(lambda node: node.get("/api/doctor/tolerance", without=without[0]), draw_tolerance, asked)
         return
     answer = show(_fetch, draw, asked)
     raise SystemExit(NO if any(each["severity"] == "critical" for each in answer["findings"]) else DONE)

@@ -39,6 +39,8 @@ USAGE = {
     ("clusters", "register", "c", "--service", "s", "--capacity", "0"): "--capacity",
     ("clusters", "heartbeat", "c", "--load", "-1"): "greater than or equal to 0",
     ("run", "--backend", "curio"): "expected one of asyncio, trio, got 'curio'",
+    ("doctor", "--without", "us", "--without", "eu"): "expected one node, zone or region at a time, got 'us', 'eu'",
+    ("doctor", "--without", ""): "expected one node, zone or region at a time, got ''",
     ("validate",): "Missing argument 'FILE'",
 }
 
