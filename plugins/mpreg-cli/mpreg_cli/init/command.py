@@ -22,8 +22,8 @@ def command(
     """Write each machine's configuration, certificate and keys, for a federation that survives the loss of a region.
 
     FILE lists three regions or more: `regions: {us: [10.0.1.1], eu: [10.0.2.1], ap: [10.0.3.1]}`. The hosts of a region
-    become its global hub, its regional hub, a standby, and local hubs. To add a host, list it and run this again.
-    Nothing is overwritten.
+    become its global hub, its regional hub, a standby (with four hosts or more), and local hubs. To add a host, list it
+    and run this again. Nothing is overwritten.
 
     Example: mpreg init hosts.yaml --out federation
     """

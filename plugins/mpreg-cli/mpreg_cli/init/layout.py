@@ -1,7 +1,7 @@
 """Gives each host a role, and builds its configuration.
 
-The hosts of a region become its global hub, its regional hub, that hub's standby, and local hubs. A node names only
-the nodes before it in that order, so a further host changes no other configuration.
+The hosts of a region become its global hub, its regional hub, that hub's standby, and local hubs. A node learns of
+later ones from its pools, so a further host changes no other configuration.
 """
 
 from collections.abc import Iterator, Sequence
@@ -17,6 +17,8 @@ from mpreg_node.config.model import Peer
 from mpreg_node.config.problems import Path
 
 DNS_PORT, GATEWAY_PORT = 8600, 8090
+STANDBY_HOSTS_MIN = 4
+"""A standby needs a local hub's vote to take over. Without it, it is cut off when its hub fails."""
 
 
 class Machine(NamedTuple):
@@ -58,7 +60,8 @@ def assign(inventory: Inventory, written: Sequence[Machine]) -> list[Machine]:
     ids, hosts, added = {it.id for it in written}, {it.host for it in written}, []
     for host in inventory.hosts():
         if host.address not in hosts:
-            roles = chain(("global", "regional", "standby"), (f"local-{number}" for number in count(1)))
+            standby = ("standby",) if len(inventory.regions[host.region]) >= STANDBY_HOSTS_MIN else ()
+            roles = chain(("global", "regional"), standby, (f"local-{number}" for number in count(1)))
             node = next(name for role in roles if (name := f"{host.region}-{role}") not in ids)
             ids.add(node)
             added.append(Machine(node, host.address, host.region, host.zone))

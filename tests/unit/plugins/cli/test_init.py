@@ -87,6 +87,13 @@ def test_a_new_host_takes_the_role_of_one_that_is_gone(init):
     assert config_of("us-global").network.advertise_host == "10.0.1.3"
 
 
+def test_a_region_gets_a_standby_only_with_a_third_voter_to_elect_it(init):
+    init(THREE.replace("10.0.1.1", "10.0.1.1, 10.0.1.2, 10.0.1.3"))
+    assert sorted(it.name for it in OUT.glob("us-*")) == ["us-global", "us-local-1", "us-regional"]
+    init(THREE.replace("10.0.1.1", "10.0.1.1, 10.0.1.2, 10.0.1.3, 10.0.1.4"))
+    assert config_of("us-standby").network.advertise_host == "10.0.1.4"
+
+
 def test_a_new_host_gets_the_rotated_keys(init):
     init(THREE)
     secrets = yaml.safe_load((OUT / "ca/secrets.yaml").read_text())
