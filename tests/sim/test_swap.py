@@ -494,10 +494,12 @@ def test_a_node_runs_what_the_pool_runs_in_which_it_is(fleet):
 def test_a_member_that_was_away_for_a_moment_is_heard_again(fleet, seed):
     """It still has its hub, so it does not join anew. Its gossip is not what the others understand by now."""
     pool = Pool(fleet, seed=seed, loss=0.05)
+    before = pool.record()
     pool.swap("gossip", "plumtree")
-    pool.world.run(0.04)
+    assert pool.world.run_until(lambda: pool.record() != before, 10) < 10
     pool.world.network.partition(["c-us-1-3"], [each for each in pool.world.nodes if each != "c-us-1-3"])
     pool.world.run(25)
+    assert pool.runs("gossip") > {("plumtree",)}
     pool.world.network.heal()
     pool.world.run(30)
     assert pool.runs("gossip") == {("plumtree",)}
