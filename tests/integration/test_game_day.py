@@ -36,17 +36,14 @@ ROLES = LAYOUTS["twelve"]
 SCENARIOS = {
     **{f"drain-{it}": Scenario(partial(faults.stop, hub=f"eu-{it}", by=SIGTERM), PLANNED) for it in ROLES},
     "rolling-update": Scenario(faults.rolling_update, PLANNED),
+    "firewall-reset": Scenario(faults.forget_connections, FIREWALL),
     **{f"kill-{it}": Scenario(partial(faults.stop, hub=f"us-{it}", by=SIGKILL), CRASH, "dead_hub") for it in ROLES},
     **{f"freeze-{it}": Scenario(partial(faults.freeze, hub=f"eu-{it}"), SILENCE, "dead_hub") for it in ROLES},
     **{f"cut-{it}": Scenario(partial(faults.cut_region, region=it), SILENCE, "partition", it) for it in REGIONS},
     "cut-link": Scenario(faults.break_link, SILENCE, "link_down"),
     "one-way": Scenario(partial(faults.break_link, both_ways=False), SILENCE, "one_way_link"),
     "loss-30": Scenario(partial(faults.break_link, rules="numgen random mod 10 < 3 drop"), UNBOUNDED, "packet_loss"),
-    "firewall-reset": Scenario(faults.forget_connections, FIREWALL),
 }
-PLAYED = [("three", name) for name in ("kill-global", "cut-eu", "firewall-reset")]
-if IS_MEASURED:
-    PLAYED += [("three", "rolling-update"), *(("twelve", name) for name in SCENARIOS)]
 
 
 @pytest.fixture(scope="module")
@@ -64,8 +61,7 @@ def until_blamed(deployment, region, cause, names):
     deployment.until_none(f"doctor does not begin with {cause} of {names}", other_findings)
 
 
-@pytest.mark.parametrize(("deployment", "name"), PLAYED, indirect=["deployment"], scope="module")
-def test_the_federation_survives(deployment, name):
+def play(deployment, name):
     fault, bounds, cause, lost = SCENARIOS[name]
     regions = [region for region in REGIONS if region != lost]
     if lost and len(deployment.hubs[lost]) == 1:
@@ -88,3 +84,16 @@ def test_the_federation_survives(deployment, name):
     assert [it for it in failed if it.kind == "held" or bounds is PLANNED] == []
     if IS_MEASURED and bounds is not PLANNED:
         assert {kind: gap_s for kind, gap_s in gaps.items() if gap_s > bounds[kind not in ROUTED]} == {}
+
+
+@pytest.mark.parametrize("name", ["firewall-reset", "kill-global", "cut-eu", *["rolling-update"] * IS_MEASURED])
+@pytest.mark.parametrize("deployment", ["three"], indirect=True)
+def test_the_smallest_federation_survives(deployment, name):
+    play(deployment, name)
+
+
+@pytest.mark.skipif(not IS_MEASURED, reason="twelve hubs need an idle machine: tox -e gameday")
+@pytest.mark.parametrize("name", SCENARIOS)
+@pytest.mark.parametrize("deployment", ["twelve"], indirect=True)
+def test_a_federation_of_all_tiers_survives(deployment, name):
+    play(deployment, name)
