@@ -51,16 +51,18 @@ GATHERS = frozenset((CATALOG_GATHER, CATALOG_HUBS, CATALOG_LOCATION, CATALOG_PAR
 NEVER_REPEATED = frozenset((GATEWAY_STREAM,))
 """No node keeps the replies of these for deduplication."""
 
-CONTINUED = GATHERS | GATEWAY
-"""A draining node still takes these. Other nodes need them to reach the applications at and below it."""
+LAYOUT = "mpreg.operations.layout"
+"""Returns a hub's pools and services, for the cost of failures."""
+
+CONTINUED = GATHERS | GATEWAY | {LAYOUT}
+"""A draining node still takes these. Other nodes need them to see and reach what is at and below it."""
 
 SCRAPE_TARGET = "mpreg.scrape_target"
 """Returns the metrics port of a node with an HTTP server."""
 
 UNCOUNTED = (
     WAITS
-    | GATHERS
-    | GATEWAY
+    | CONTINUED
     | {DROPPED, LEASE_AGES, SCRAPE_TARGET, "mpreg.locks", "mpreg.operations.overview", "mpreg.operations.ended"}
 )
 """These are no traffic: waits, reports, and what nodes ask each other while somebody looks at the federation."""

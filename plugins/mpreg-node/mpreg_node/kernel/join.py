@@ -385,7 +385,8 @@ class Joiner:
     def on_refused(self, by: str, refused: Refused) -> None:
         """Report a refusal, and try the hubs that it names next."""
         is_news = self._learn_hubs(refused)
-        if by not in self._guides or refused.code != "tier":  # a guide always refuses
+        is_guide = by in self._guides or (self._uplink.lost_ns is not None and by != self._state.home_hub)  # or a seed
+        if not is_guide or refused.code != "tier":  # a guide always refuses
             self._report(by, f"{refused.code}: {refused.reason}", refused.hint)
         if is_news and self.due_ns < NEVER_NS:
             self._turn = 0

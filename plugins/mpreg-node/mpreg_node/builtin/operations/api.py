@@ -7,7 +7,7 @@ from typing import Any
 import anyio
 
 from mpreg_client.traces import new_trace
-from mpreg_client.wire.services import DROPPED, DroppedCall
+from mpreg_client.wire.services import DROPPED, LAYOUT, DroppedCall
 from mpreg_core import (
     Body,
     FindingView,
@@ -25,7 +25,7 @@ from mpreg_node.api.rpc import answering, decode_call
 from mpreg_node.builtin.operations.overview import OVERVIEW, Overview, OverviewCall
 from mpreg_node.builtin.operations.registrations import REGISTRATION, RegistrationCall, Registrations
 from mpreg_node.builtin.operations.sources import settings
-from mpreg_node.builtin.operations.survey import LAYOUT, LayoutCall, Survey
+from mpreg_node.builtin.operations.survey import LayoutCall, Survey
 from mpreg_node.builtin.operations.tracing import ENDED, ResultQuery, TraceCollector, trace_of
 from mpreg_node.config.model import SECTION_OF
 from mpreg_node.features.operations.feature import Operations

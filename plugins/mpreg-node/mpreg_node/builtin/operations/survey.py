@@ -13,14 +13,12 @@ from typing import Any
 import anyio
 from msgspec import Struct, ValidationError
 
+from mpreg_client.wire.services import LAYOUT
 from mpreg_core import MpregError, NodeId, ToleranceView
 from mpreg_node.builtin.operations.overview import FRESH_S
 from mpreg_node.features.operations.layout import Layout, layout_of, pool_layout
 from mpreg_node.features.operations.tolerance import assess
 from mpreg_node.features.spec import FeatureContext
-
-LAYOUT = "mpreg.operations.layout"
-"""Internal service that returns a hub's `Layout`."""
 
 QUERY_S, SURVEY_S = 2.0, 6.0
 """Timeouts of one query, and of all."""

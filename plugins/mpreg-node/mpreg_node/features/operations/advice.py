@@ -211,9 +211,9 @@ ADVICE: dict[str, tuple[str, str]] = {
     ),
     "journals": (
         "The node gets the records back from its pools. Eventual writes and messages that only it had are lost.",
-        "Find out why `node.data_dir` lost data: a failing disk, a restored copy, a volume that is not kept. The "
-        "finding clears after a minute, once the node has caught up. If its pool has no quorum, restart the voters "
-        "that are down. Run `mpreg recover` only if that does not help.",
+        "Find out why `node.data_dir` lost data: a replaced host, a failing disk, a restored copy, a volume that is "
+        "not kept. The finding clears after a minute, once the node has caught up. If its pool has no quorum, restart "
+        "the voters that are down. Run `mpreg recover` only if that does not help.",
     ),
     "certificates": (
         "Other nodes and clients refuse the node as soon as its certificate has expired.",
