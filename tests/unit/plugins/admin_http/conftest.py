@@ -247,10 +247,11 @@ class FakeNode:
 
     def feature(self, name: str) -> Any:
         if name == "operations":
-            return SimpleNamespace(tolerance=self._tolerance, force_leave=self._force_leave)
+            others = SimpleNamespace(fetch=self._no_member)
+            return SimpleNamespace(tolerance=self._tolerance, force_leave=self._no_member, registrations=others)
         return SimpleNamespace(all={"queues": self._queues_seen, "locks": self._locks_seen}[name])
 
-    async def _force_leave(self, node: str) -> None:
+    async def _no_member(self, node: str, *_: object) -> None:
         raise NotFoundError(f"there is no member {node!r}")
 
     async def _tolerance(self, without: str) -> ToleranceView:
