@@ -297,11 +297,11 @@ class Federation:
         return time.monotonic() - began
 
     def until_whole(self) -> None:
-        """Wait until all pools are complete, and all members vote. A hub that returns late votes after a minute."""
+        """Wait until all pools are complete, and have their voters. A hub that returns late votes after a minute."""
         until(lambda: not self.missing(), 90, lambda: "\n".join(self.missing()))
 
     def missing(self) -> list[str]:
-        """Where a member of a pool does not see just the others alive and voting, and its parent as configured."""
+        """Where a member of a pool does not see just the others alive, the right voters, and its own parent."""
         found = []
         voters = {
             (node, pool["pool"]): set(pool["voters"])
@@ -314,12 +314,20 @@ class Federation:
                 seen = {name for name, member in members.items() if member["status"] == "alive"}
                 if seen != ids:
                     found.append(f"{node} in {pool}: expected {sorted(ids)}, sees {sorted(seen)} alive")
-                if voters.get((node, pool)) != ids:
-                    found.append(f"{node} in {pool}: expected {sorted(ids)} to vote, has {voters.get((node, pool))}")
+                if not self._are_placed(voters.get((node, pool), set()), ids):
+                    found.append(f"{node} in {pool}: of {sorted(ids)}, the voters are {voters.get((node, pool))}")
         for place in self.places.values():
             if place.parent and (parent := self.nodes[place.id].parent()) != place.parent:
                 found.append(f"{place.id}: expected parent {place.parent}, has {parent}")
         return found
+
+    def _are_placed(self, voters: set[str], members: set[str]) -> bool:
+        """All members vote. With three regions or more, each has a vote instead, and none has half of them."""
+        regions = {self.places[node].region for node in members}
+        if len(regions) < 3 or not voters <= members:
+            return voters == members
+        votes = [self.places[node].region for node in voters]
+        return all(0 < votes.count(region) < len(votes) / 2 for region in regions)
 
 
 KEYS = {"gossip_keys": ["a" * 43 + "="]}
