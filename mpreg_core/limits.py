@@ -42,10 +42,16 @@ BODIES_OPEN_MAX = 64  # at one server
 """Refused: `OverloadedError`."""
 
 # instances, and the tags of nodes
-TAGS_MAX = 16
+TAGS_MAX = 16  # of a node
+"""Refused: in the node's configuration."""
+TAG_BYTES_MAX = 128  # of a node's tag, and of an instance's zone
 """Refused: at the registration, or in the node's configuration."""
-TAG_BYTES_MAX = 128
-"""Refused: at the registration, or in the node's configuration."""
+REGISTRATION_BYTES_MAX = 128 * 1024  # one registration as JSON, with its tags and the definitions of its checks
+"""Refused: at the registration."""
+CHECKS_MAX = 256  # of one registration
+"""Refused: at the registration."""
+CHECK_OUTPUT_BYTES_MAX = 4_096  # of one check; less for a registration with more than 16 checks
+"""Harmless: the status counts, and the output ends with a mark."""
 SERVICES_PER_CLUSTER_MAX = 128  # of one application, or of one client
 """Refused: at `register` and `serve`."""
 CLUSTER_CAPACITY_MAX = 1e12  # requests at once

@@ -6,7 +6,7 @@ from typing import Literal, get_args
 
 from msgspec import Struct, structs
 
-from mpreg_core.api.clusters import Coordinates
+from mpreg_core.api.clusters import Coordinates, HealthCheck
 
 InstanceKind = Literal["node", "client", "application"]
 """The kind of an instance: a handler of an embedded node, a connected client, or a registered application."""
@@ -78,6 +78,7 @@ class Instance(Struct, frozen=True, kw_only=True):
     - `id`: that of the application or the node, or the name of the client. A request can have it as its `target`.
     - `node`: the node that forwards requests to it. `hub` is that node, or the hub above it.
     - `check`: its health check. `output` says why it is not healthy: what the check found, or how it was lost.
+    - `owner`, `checks`: as in `Cluster`.
     - `breaker`: the state of a circuit breaker on the route from the queried node to it. `breaker_reason` says why it
       opened, and at which node.
     - `is_failing`: all its recent requests failed, and `output` says how. The payloads may be the cause, so it stays
@@ -106,6 +107,8 @@ class Instance(Struct, frozen=True, kw_only=True):
     rtt_ms: float | None = None
     traffic: Traffic = NO_TRAFFIC
     is_failing: bool = False
+    owner: str = ""
+    checks: tuple[HealthCheck, ...] = ()
 
     @property
     def is_available(self) -> bool:

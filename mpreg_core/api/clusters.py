@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated, Literal, get_args
 
 from msgspec import Meta, Struct
-from msgspec.structs import force_setattr
+from msgspec.structs import force_setattr, replace
 
 
 class Coordinates(Struct, frozen=True, forbid_unknown_fields=True):
@@ -17,6 +17,57 @@ class Coordinates(Struct, frozen=True, forbid_unknown_fields=True):
 ClusterStatus = Literal["healthy", "degraded", "unhealthy"]
 CLUSTER_STATUSES: tuple[ClusterStatus, ...] = get_args(ClusterStatus)
 """Best first."""
+
+MAINTENANCE, NODE_FAILED = "mpreg.maintenance", "mpreg.node"
+"""The ids of the checks that the registry adds: for an instance in maintenance, and for one whose owner has failed."""
+
+NODE_SERVICE = "mpreg-node"
+"""The checks of a registration of this service count for all registrations of its owner."""
+
+
+class HealthCheck(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """One health check of a registered instance, with its last result.
+
+    - `address`: what is polled every `interval` seconds, for `timeout` seconds at most; as `Cluster.check`. Over HTTP,
+      2xx is healthy, 429 degraded, and all else unhealthy.
+    - `ttl`: without an `address`, heartbeats set the status. It is unhealthy after so many seconds without one.
+    - `method`, `headers`, `body`, `follow_redirects`: the HTTP request. Listings hide `headers` and `body`.
+    - `tls_skip_verify`, `tls_server_name`: accept any certificate, or expect one for this name.
+    - `successes_before_healthy`, `failures_before_degraded`, `failures_before_unhealthy`: the results in a row that
+      change the status. None: failures do not make it degraded.
+    - `deregister_after`: the instance is removed when the check has been unhealthy for so many seconds.
+    - `of_node`: it is a check of the instance's node.
+    - `status`, `output`: its result. Registered with None, it keeps its earlier result, or starts as unhealthy.
+    """
+
+    id: str
+    name: str = ""
+    notes: str = ""
+    address: str = ""
+    interval: float = 10.0
+    timeout: float = 10.0
+    ttl: float | None = None
+    method: str = "GET"
+    headers: tuple[tuple[str, str], ...] = ()
+    body: str = ""
+    follow_redirects: bool = True
+    tls_skip_verify: bool = False
+    tls_server_name: str = ""
+    successes_before_healthy: int = 1
+    failures_before_degraded: int | None = None
+    failures_before_unhealthy: int = 1
+    deregister_after: float | None = None
+    of_node: bool = False
+    status: ClusterStatus | None = None
+    output: str = ""
+
+    def definition(self) -> "HealthCheck":
+        """Return it without its result."""
+        return replace(self, status=None, output="")
+
+    def redacted(self) -> "HealthCheck":
+        """Return it without the headers and the body, which may hold credentials."""
+        return replace(self, headers=(), body="") if self.headers or self.body else self
 
 
 class Cluster(Struct, frozen=True, kw_only=True):
@@ -32,6 +83,10 @@ class Cluster(Struct, frozen=True, kw_only=True):
       grpc.health.v1, and `grpcs://...` does so with TLS. A passed check counts as a heartbeat.
     - `check_error`: what the last check found, if it failed.
     - `home`: the hub that it registered with, if that one is gone or drains, and another one serves it meanwhile.
+    - `owner`: the node to which it belongs, and at which it registers. That node runs its checks, and it fails with
+      that node. Without one, it outlives its hub.
+    - `checks`: further health checks. `status` is no better than the worst of them.
+    - `reported`: the status that it would have without `checks`, while they make it worse. The registry sets it.
     """
 
     id: str
@@ -51,6 +106,9 @@ class Cluster(Struct, frozen=True, kw_only=True):
     check_error: str = ""
     home: str = ""
     concurrency: int | None = None
+    owner: str = ""
+    checks: tuple[HealthCheck, ...] = ()
+    reported: ClusterStatus | None = None
 
     if TYPE_CHECKING:  # any sequences will do
 
@@ -74,10 +132,13 @@ class Cluster(Struct, frozen=True, kw_only=True):
             check_error: str = "",
             home: str = "",
             concurrency: int | None = None,
+            owner: str = "",
+            checks: Sequence[HealthCheck] = (),
+            reported: ClusterStatus | None = None,
         ) -> None: ...
 
     def __post_init__(self) -> None:
-        for name in ("services", "endpoints"):
+        for name in ("services", "endpoints", "checks"):
             given = getattr(self, name)
             if isinstance(given, list):
                 force_setattr(self, name, tuple(given))
