@@ -15,6 +15,7 @@ from mpreg_core.api.catalog import sum_traffic as sum_traffic
 from mpreg_core.api.clusters import Candidate as Candidate
 from mpreg_core.api.clusters import Cluster as Cluster
 from mpreg_core.api.clusters import Coordinates as Coordinates
+from mpreg_core.api.clusters import HealthCheck as HealthCheck
 from mpreg_core.api.identity import ROLES as ROLES
 from mpreg_core.api.identity import Identity as Identity
 from mpreg_core.api.identity import Role as Role
@@ -78,6 +79,7 @@ from mpreg_core.contracts.events import ChannelRefused as ChannelRefused
 from mpreg_core.contracts.events import Closed as Closed
 from mpreg_core.contracts.events import ClusterChanged as ClusterChanged
 from mpreg_core.contracts.events import ClusterMisplaced as ClusterMisplaced
+from mpreg_core.contracts.events import ClusterRefused as ClusterRefused
 from mpreg_core.contracts.events import ClusterTakenOver as ClusterTakenOver
 from mpreg_core.contracts.events import Compacted as Compacted
 from mpreg_core.contracts.events import CoreFailed as CoreFailed

@@ -46,7 +46,7 @@ TAGS_MAX = 16  # of a node
 """Refused: in the node's configuration."""
 TAG_BYTES_MAX = 128  # of a node's tag, and of an instance's zone
 """Refused: at the registration, or in the node's configuration."""
-REGISTRATION_BYTES_MAX = 128 * 1024  # one registration as JSON, with its tags and the definitions of its checks
+REGISTRATION_BYTES_MAX = 128 * 1024  # the tags and the definitions of checks of one registration, as JSON
 """Refused: at the registration."""
 CHECKS_MAX = 256  # of one registration
 """Refused: at the registration."""

@@ -475,8 +475,13 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
     async def deregister(self, cluster: str) -> None:
         """Remove a registered instance, whichever hub has it. Raises `NotFoundError`."""
 
-    async def heartbeat(self, cluster: str, *, load: float | None = None, status: str | None = None) -> Cluster:
+    async def heartbeat(
+        self, cluster: str, *, load: float | None = None, status: str | None = None, check: str = "", output: str = ""
+    ) -> Cluster:
         """Send the heartbeat of a registered instance, whichever hub has it. Raises `NotFoundError`."""
+
+    async def maintenance(self, cluster: str, reason: str | None) -> Cluster:
+        """Take a registered instance out of rotation, or with None put it back. Raises `NotFoundError`."""
 
     async def register_cluster(self, cluster: Cluster) -> Cluster:
         """Deprecated: use `register`."""

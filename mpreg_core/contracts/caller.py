@@ -33,6 +33,9 @@ class Caller(Protocol):
 
     A caller that is slow to start may also have `async def prepare(self)`. The hub awaits it before each health check,
     outside of the check's timeout.
+
+    It may also have `async def poll(self, check: HealthCheck)`, which returns a status and an output. That runs each of
+    `Cluster.checks`. Without it, `check` gets only their address.
     """
 
     async def post(self, call: Call) -> tuple[str, bytes]:

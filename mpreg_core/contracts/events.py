@@ -333,6 +333,14 @@ class ClusterChanged(Event, frozen=True):
     reason: str = ""
 
 
+class ClusterRefused(Event, frozen=True):
+    """This hub does not list an instance that a node below it owns, for example because its id is taken."""
+
+    cluster: ClusterId
+    owner: NodeId
+    reason: str
+
+
 class ClusterTakenOver(Event, frozen=True):
     """This hub now checks and serves a registered instance, because its `hub` is gone or has forgotten it."""
 

@@ -16,6 +16,7 @@ from mpreg_core import (
     Consistency,
     Coordinates,
     FindingView,
+    HealthCheck,
     Json,
     NodeStatus,
     Policy,
@@ -361,12 +362,17 @@ class NamesQuery(Input, frozen=True):
 # registry
 
 
+class CheckBody(HealthCheck, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A health check: an `address` to poll, or a `ttl` that heartbeats renew. Times are in seconds."""
+
+
 class ClusterBody(Input, frozen=True):
     """An instance to register with this hub, or with the node's own hub.
 
     `capacity` is its load-balancing weight; `ttl` the seconds it stays without a heartbeat (null = until deregistered).
     `check` is its health check: `http://...`, `tcp://host:port`, `grpc://host:port/service`, `command:...`.
     `concurrency` is the most requests at once, at each endpoint for each service (null = the limit adapts).
+    `owner` is the id of the asked node, if that runs the checks and the instance fails with it.
     """
 
     id: Name
@@ -377,18 +383,28 @@ class ClusterBody(Input, frozen=True):
     load: Annotated[float, Meta(ge=0)] = 0.0
     status: HealthWord = "healthy"
     node: str = ""
-    tags: Annotated[dict[str, str], Meta(max_length=16)] = {}
+    tags: dict[str, str] = {}
     ttl: Annotated[float, Meta(gt=0)] | None = None
     check: Annotated[str, Meta(max_length=256)] = ""
     check_interval: Annotated[float, Meta(ge=1, le=3600)] = 10.0
     concurrency: Annotated[int, Meta(ge=1)] | None = None
+    owner: str = ""
+    checks: tuple[CheckBody, ...] = ()
 
 
 class HeartbeatBody(Input, frozen=True):
-    """A heartbeat, with the instance's load and status."""
+    """A heartbeat, with the instance's load and status. With `check`, `status` and `output` are of that check."""
 
     load: Annotated[float, Meta(ge=0)] | None = None
     status: HealthWord | None = None
+    check: str = ""
+    output: str = ""
+
+
+class MaintenanceBody(Input, frozen=True):
+    """Why an instance is out of rotation."""
+
+    reason: str = ""
 
 
 class ClustersAnswer(Struct, frozen=True):

@@ -12,10 +12,11 @@ from mpreg_admin_http.messages import (
     DiscoverAnswer,
     DiscoverQuery,
     HeartbeatBody,
+    MaintenanceBody,
     Nothing,
 )
 from mpreg_admin_http.route import AnyRoute, Route
-from mpreg_core import Cluster, Coordinates, InvalidInputError, Json, MpregError, NodeApi, NotFoundError
+from mpreg_core import Cluster, Coordinates, HealthCheck, InvalidInputError, Json, MpregError, NodeApi, NotFoundError
 from mpreg_node import registry_status as registry_status_of
 
 
@@ -62,11 +63,14 @@ async def _elsewhere(node: NodeApi, name: str) -> Cluster:
         tags=first.tags,
         check=first.check,
         check_error=first.output,
+        owner=first.owner,
+        checks=first.checks,
     )
 
 
 async def register(call: Call[Nothing, ClusterBody]) -> Cluster:
     fields = {name: getattr(call.body, name) for name in ClusterBody.__struct_fields__}
+    fields["checks"] = [HealthCheck(**msgspec.structs.asdict(it)) for it in call.body.checks]
     return await call.node.register(Cluster(**fields))
 
 
@@ -76,7 +80,15 @@ async def deregister(call: Call[Nothing, Nothing]) -> DeregisteredAnswer:
 
 
 async def heartbeat(call: Call[Nothing, HeartbeatBody]) -> Cluster:
-    return await call.node.heartbeat(call.path["id"], load=call.body.load, status=call.body.status)
+    return await call.node.heartbeat(call.path["id"], **msgspec.structs.asdict(call.body))
+
+
+async def begin_maintenance(call: Call[Nothing, MaintenanceBody]) -> Cluster:
+    return await call.node.maintenance(call.path["id"], call.body.reason)
+
+
+async def end_maintenance(call: Call[Nothing, Nothing]) -> Cluster:
+    return await call.node.maintenance(call.path["id"], None)
 
 
 async def discover(call: Call[DiscoverQuery, Nothing]) -> DiscoverAnswer:
@@ -120,6 +132,14 @@ ROUTES: tuple[AnyRoute, ...] = (
     Route(
         method="PUT", path="/api/registry/clusters/{id}/heartbeat", role="operator", handler=heartbeat, query=Nothing,
         body=HeartbeatBody, response=Cluster, summary="Sends a heartbeat for an instance, with its load and status.",
+    ),
+    Route(
+        method="PUT", path="/api/registry/clusters/{id}/maintenance", role="operator", handler=begin_maintenance,
+        query=Nothing, body=MaintenanceBody, response=Cluster, summary="Takes an instance out of rotation.",
+    ),
+    Route(
+        method="DELETE", path="/api/registry/clusters/{id}/maintenance", role="operator", handler=end_maintenance,
+        query=Nothing, body=Nothing, response=Cluster, summary="Puts an instance back into rotation.",
     ),
     Route(
         method="GET", path="/api/registry/discover", role="viewer", handler=discover, query=DiscoverQuery,

@@ -1,31 +1,31 @@
 """The client for applications: requests over HTTP, and health checks over HTTP, TCP, gRPC or by a local command."""
 
-import shlex
 import sys
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import aclosing
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from math import ceil, inf
 from string import punctuation
-from subprocess import DEVNULL, STDOUT
-from urllib.parse import quote, urlsplit
+from urllib.parse import quote
 
 import anyio
 
+from mpreg_applications import checks
 from mpreg_applications.http1 import FAILED, Connection, Url
-from mpreg_applications.network import ConnectError, Network, text_of
+from mpreg_applications.network import ConnectError, Network, reason_of
 from mpreg_applications.statuses import status_error
 from mpreg_core import (
     REQUEST_BYTES_MAX,
     Call,
     HandlerError,
+    HealthCheck,
     OverloadedError,
     PayloadTooLargeError,
     RequestError,
     RequestTimeoutError,
     UnavailableError,
 )
+from mpreg_core.api.clusters import ClusterStatus
 from mpreg_core.sockets import connections_max
 
 CONNECTIONS_MAX = 1024
@@ -75,12 +75,11 @@ class Pool:
 
 
 class ApplicationCaller:
-    """Implements `Caller`. Redirects are not followed, and the shell's proxies are not used.
+    """Implements `Caller`. Requests follow no redirect, and the shell's proxies are not used.
 
     `networks` are those in which applications may be; see `Network`. Each endpoint has a pool of its own, so a slow
     application blocks neither another one, nor a health check. All pools share half of the files that the process may
-    open, and each may take as many as it leaves free. Each check connects anew, because a server that accepts no
-    connections is unhealthy.
+    open, and each may take as many as it leaves free.
     """
 
     def __init__(self, networks: Sequence[str]) -> None:
@@ -89,14 +88,6 @@ class ApplicationCaller:
         self._active_max = connections_max(CONNECTIONS_MAX)
         self._pools: dict[str, Pool] = {}
         self._unused: dict[str, float] = {}  # since when a pool has had no request, the oldest first
-        self._checks: dict[str, Callable[[str], Awaitable[str]]] = {
-            "http": self._http,
-            "https": self._http,
-            "tcp": self._tcp,
-            "grpc": self._grpc,
-            "grpcs": self._grpc,
-            "command": _command,
-        }
 
     async def post(self, call: Call) -> tuple[str, bytes]:
         """See `Caller`."""
@@ -110,7 +101,7 @@ class ApplicationCaller:
         try:
             return await self._send(pool, call)
         except FAILED as error:
-            raise HandlerError(f"{call.address}: {_reason(error)}") from error
+            raise HandlerError(f"{call.address}: {reason_of(error)}") from error
         finally:
             pool.active -= 1
             self._free += 1
@@ -146,26 +137,11 @@ class ApplicationCaller:
 
     async def check(self, address: str) -> str:
         """See `Caller`."""
-        try:
-            return await self._checks[address.partition(":")[0]](address)
-        except FAILED as error:
-            return _reason(error)
+        return await checks.failure_of(self._network, HealthCheck(id="", address=address))
 
-    async def _http(self, url: str) -> str:
-        async with aclosing(await Url(url).connect(self._network)) as connection:
-            await connection.request("GET", {})
-        return "" if 200 <= connection.status < 300 else f"expected a status of 2xx, got {connection.status}"
-
-    async def _grpc(self, address: str) -> str:
-        from mpreg_applications.grpc import check_grpc  # few hubs need HTTP/2
-
-        return await check_grpc(self._network, address)
-
-    async def _tcp(self, address: str) -> str:
-        parts = urlsplit(address)
-        connection = await self._network.connect(parts.hostname or "", parts.port or 0)
-        await connection.aclose()
-        return ""
+    async def poll(self, check: HealthCheck) -> tuple[ClusterStatus, str]:
+        """See `Caller`."""
+        return await checks.poll(self._network, check)
 
     async def close(self) -> None:
         """Close the connections."""
@@ -203,20 +179,3 @@ def _headers(call: Call, left_s: float) -> dict[str, str]:
     if call.trace.isascii() and call.trace.isprintable() and call.trace:
         headers["traceparent"] = call.trace
     return headers
-
-
-def _reason(error: BaseException) -> str:
-    return f"{type(error).__name__}: {text_of(error)}".rstrip(": ")
-
-
-async def _command(address: str) -> str:
-    words = shlex.split(address.partition(":")[2])
-    output = b""
-    with anyio.CancelScope(shield=True):  # a time-out during the start would leave the process and its pipe open
-        process = await anyio.open_process(words, stdin=DEVNULL, stderr=STDOUT)
-    async with process:
-        assert process.stdout is not None
-        async for part in process.stdout:  # to its end, else the command would wait for a reader
-            output += part[: OUTPUT_BYTES_MAX - len(output)]
-        code = await process.wait()
-    return f"exit code {code}: {output.decode(errors='replace').strip()}".rstrip(": ") if code else ""

@@ -10,13 +10,13 @@ from h2 import events
 from h2.config import H2Configuration
 from h2.connection import H2Connection
 
-from mpreg_applications.network import Network
+from mpreg_applications.network import VERIFIED, Network, Trust
 
 RESPONSE_BYTES_MAX = 64
 STATUSES = ("UNKNOWN", "SERVING", "NOT_SERVING", "SERVICE_UNKNOWN")
 
 
-async def check_grpc(network: Network, address: str) -> str:
+async def check_grpc(network: Network, address: str, trust: Trust = VERIFIED) -> str:
     """Call grpc.health.v1.Health/Check. An empty service name checks the whole server."""
     parts = urlsplit(address)
     is_tls = parts.scheme == "grpcs"
@@ -32,7 +32,7 @@ async def check_grpc(network: Network, address: str) -> str:
     http.initiate_connection()
     http.send_headers(1, [*headers.items()])
     http.send_data(1, health_request(parts.path.strip("/")), end_stream=True)
-    stream = await network.connect(parts.hostname or "", parts.port or 0, alpn="h2" if is_tls else "")
+    stream = await network.connect(parts.hostname or "", parts.port or 0, alpn="h2" if is_tls else "", trust=trust)
     try:
         status = health_status(*await _response(http, stream))
     except anyio.EndOfStream:

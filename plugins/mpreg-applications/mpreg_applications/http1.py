@@ -3,6 +3,7 @@
 import selectors
 import zlib
 from base64 import b64encode
+from collections.abc import Sequence
 from contextlib import suppress
 from string import punctuation
 from urllib.parse import quote, unquote_to_bytes, urlsplit
@@ -11,7 +12,7 @@ import anyio
 import h11
 from anyio.abc import ByteStream, SocketAttribute
 
-from mpreg_applications.network import BROKEN, Network
+from mpreg_applications.network import BROKEN, VERIFIED, Network, Trust
 
 HEAD_BYTES_MAX = 100 * 1024
 CODINGS_MAX = 5
@@ -39,9 +40,10 @@ class Url:
             credentials = unquote_to_bytes(f"{parts.username}:{parts.password or ''}")
             self.headers["Authorization"] = f"Basic {b64encode(credentials).decode()}"
 
-    async def connect(self, network: Network) -> "Connection":
+    async def connect(self, network: Network, trust: Trust = VERIFIED) -> "Connection":
         """Open a connection. Raises `ConnectError`."""
-        return Connection(self, await network.connect(self._host, self._port, alpn="http/1.1" if self._is_tls else ""))
+        alpn = "http/1.1" if self._is_tls else ""
+        return Connection(self, await network.connect(self._host, self._port, alpn=alpn, trust=trust))
 
 
 class Connection:
@@ -56,8 +58,24 @@ class Connection:
 
     async def request(self, method: str, headers: dict[str, str], content: bytes = b"") -> None:
         """Send a request, and read the head of its response."""
+        await self._exchange(method, [*(self._url.headers | headers).items()], content)
+
+    async def request_with(self, method: str, headers: Sequence[tuple[str, str]], content: bytes) -> None:
+        """As `request`, with a user's headers. They may repeat, and replace the usual ones in any case."""
+        given = [it for it in headers if it[0].lower() not in ("content-length", "transfer-encoding")]
+        if content or method in ("POST", "PUT", "PATCH"):
+            given.append(("Content-Length", str(len(content))))
+        names = {name.lower() for name, _ in given}
+        usual = [it for it in self._url.headers.items() if it[0].lower() not in names]
+        await self._exchange(
+            method, [(name.encode(), value.strip().encode()) for name, value in usual + given], content
+        )
+
+    async def _exchange(
+        self, method: str, headers: list[tuple[str, str]] | list[tuple[bytes, bytes]], content: bytes
+    ) -> None:
         self.status = 0
-        head = h11.Request(method=method, target=self._url.target, headers=[*(self._url.headers | headers).items()])
+        head = h11.Request(method=method, target=self._url.target, headers=headers)
         events = head, h11.Data(data=content), h11.EndOfMessage()
         with suppress(*BROKEN):  # a server may respond and close before it has read the body
             await self._stream.send(b"".join(self._http.send(it) or b"" for it in events))

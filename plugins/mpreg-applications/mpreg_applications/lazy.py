@@ -1,10 +1,15 @@
 """Builds the caller in a worker thread: its imports would block the event loop."""
 
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 import anyio
 
-from mpreg_core import Call, Caller
+from mpreg_core import Call, HealthCheck
+from mpreg_core.api.clusters import ClusterStatus
+
+if TYPE_CHECKING:
+    from mpreg_applications.caller import ApplicationCaller
 
 
 class LazyCaller:
@@ -12,7 +17,7 @@ class LazyCaller:
 
     def __init__(self, networks: Sequence[str]) -> None:
         self._networks = networks
-        self._caller: Caller | None = None
+        self._caller: ApplicationCaller | None = None
         self._building = anyio.CapacityLimiter(1)  # its own: handlers may have taken all shared threads
 
     def _build(self) -> None:
@@ -21,7 +26,7 @@ class LazyCaller:
         if self._caller is None:
             self._caller = ApplicationCaller(self._networks)
 
-    async def _built(self) -> Caller:
+    async def _built(self) -> "ApplicationCaller":
         if self._caller is None:
             await anyio.to_thread.run_sync(self._build, limiter=self._building)
         assert self._caller is not None
@@ -38,6 +43,10 @@ class LazyCaller:
     async def check(self, address: str) -> str:
         """See `Caller`."""
         return await (await self._built()).check(address)
+
+    async def poll(self, check: HealthCheck) -> tuple[ClusterStatus, str]:
+        """See `Caller`."""
+        return await (await self._built()).poll(check)
 
     async def close(self) -> None:
         """See `Caller`."""

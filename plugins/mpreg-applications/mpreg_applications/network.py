@@ -8,6 +8,7 @@ from functools import cached_property
 from ipaddress import ip_address
 from pathlib import Path
 from socket import SOCK_STREAM
+from typing import NamedTuple
 
 import anyio
 from anyio.abc import ByteStream, SocketAttribute
@@ -30,23 +31,33 @@ class ConnectError(OSError):
     """No connection was made, so nothing was sent."""
 
 
+class Trust(NamedTuple):
+    """Whether a server's certificate is verified, and for which name if not for its host."""
+
+    is_verified: bool = True
+    server_name: str = ""
+
+
+VERIFIED = Trust()
+
+
 class Network:
     """Opens connections within `networks`, such as `10.0.0.0/8`. Without networks: to all but link-local addresses."""
 
     def __init__(self, networks: Sequence[str]) -> None:
         self.allows = EgressFilter(networks).allows
-        self._contexts: dict[str, ssl.SSLContext] = {}  # by application protocol
+        self._contexts: dict[tuple[str, bool], ssl.SSLContext] = {}  # by application protocol and verification
 
-    async def connect(self, host: str, port: int, *, alpn: str = "") -> ByteStream:
+    async def connect(self, host: str, port: int, *, alpn: str = "", trust: Trust = VERIFIED) -> ByteStream:
         """Open a connection, with TLS if `alpn` names a protocol. Raises `ConnectError`."""
         if not alpn:
             return await self._connect_tcp(host, port)
-        if alpn not in self._contexts:
-            await anyio.to_thread.run_sync(self._load_context, alpn, limiter=self._loading)
+        if (key := (alpn, trust.is_verified)) not in self._contexts:
+            await anyio.to_thread.run_sync(self._load_context, key, limiter=self._loading)
         stream = await self._connect_tcp(host, port)
         try:
             return await TLSStream.wrap(
-                stream, hostname=host, ssl_context=self._contexts[alpn], standard_compatible=False
+                stream, hostname=trust.server_name or host, ssl_context=self._contexts[key], standard_compatible=False
             )
         except BaseException as error:
             await anyio.aclose_forcefully(stream)
@@ -58,11 +69,14 @@ class Network:
     def _loading(self) -> anyio.CapacityLimiter:
         return anyio.CapacityLimiter(1)  # its own: handlers may have taken all shared threads
 
-    def _load_context(self, alpn: str) -> None:
-        if alpn not in self._contexts:
-            context = _system_context()
+    def _load_context(self, key: tuple[str, bool]) -> None:
+        if key not in self._contexts:
+            alpn, is_verified = key
+            context = _system_context() if is_verified else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            if not is_verified:
+                context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
             context.set_alpn_protocols([alpn])
-            self._contexts[alpn] = context
+            self._contexts[key] = context
 
     async def _connect_tcp(self, host: str, port: int) -> ByteStream:
         """Connect to the first address of the host that accepts."""
@@ -98,6 +112,11 @@ def _system_context() -> ssl.SSLContext:
     bundle = next((it for it in (paths.openssl_cafile, *CA_BUNDLES) if Path(it).is_file()), None)
     context.load_verify_locations(bundle, paths.openssl_capath)
     return context
+
+
+def reason_of(error: BaseException) -> str:
+    """Return the type and the text of an error."""
+    return f"{type(error).__name__}: {text_of(error)}".rstrip(": ")
 
 
 def text_of(error: BaseException) -> str:

@@ -89,6 +89,14 @@ def register(
     check_interval: Annotated[
         float, typer.Option(min=1, max=3600, metavar="SECONDS", help="The health check interval.")
     ] = 10.0,
+    owner: Annotated[
+        str,
+        typer.Option(
+            metavar="ID",
+            help="The node at --api, if it runs the check, and the cluster fails with it.",
+            show_default=False,
+        ),
+    ] = "",
     api: ApiOption = API_URL,
     token: TokenOption = "",
     output: OutputOption = None,
@@ -114,6 +122,8 @@ def register(
     }
     if concurrency is not None:  # an older hub refuses the field
         body["concurrency"] = concurrency
+    if owner:
+        body["owner"] = owner
     show(lambda hub: hub.call("POST", "/api/registry/clusters", body=body), facts, Asked(api, token, output))
 
 
@@ -161,6 +171,26 @@ def heartbeat(
         return node.call("PUT", f"{_path(cluster)}/heartbeat", body={"load": load, "status": status})
 
     show(beat, facts, Asked(api, token, output))
+
+
+@app.command("maintenance", cls=VerbCommand)
+def maintenance(
+    cluster: IdArgument,
+    *,
+    reason: Annotated[str, typer.Option(metavar="TEXT", help="Why, for other operators.", show_default=False)] = "",
+    end: Annotated[bool, typer.Option("--end", help="Put it back into rotation.")] = False,
+    api: ApiOption = API_URL,
+    token: TokenOption = "",
+    output: OutputOption = None,
+) -> None:
+    """Take a cluster out of rotation, or put it back. Exit code 1: there is no such cluster.
+
+    Example: mpreg clusters maintenance shop-eu --reason upgrade
+    """
+    if end and reason:
+        raise typer.BadParameter("expected --reason or --end, got both", param_hint="--end")
+    method, body = ("DELETE", None) if end else ("PUT", {"reason": reason})
+    show(lambda node: node.call(method, f"{_path(cluster)}/maintenance", body=body), facts, Asked(api, token, output))
 
 
 def draw(answer: Answer) -> Rows:

@@ -648,8 +648,10 @@ class Client(Federation):
         if instance_id not in self._registered.instances and instance_id not in self._registered.in_flight:
             await self._remove(instance_id)
 
-    async def heartbeat(self, cluster: str, *, load: float | None = None, status: str | None = None) -> Cluster:
-        call = calls.ClustersCall("heartbeat", id=cluster, load=load, status=status)
+    async def heartbeat(
+        self, cluster: str, *, load: float | None = None, status: str | None = None, check: str = "", output: str = ""
+    ) -> Cluster:
+        call = calls.heartbeat_call(cluster, load, status, check, output)
         try:
             return await self._ask(calls.CLUSTERS, call, Cluster, idempotent=True)
         except NotFoundError:
@@ -657,6 +659,9 @@ class Client(Federation):
                 raise
         await self.register(self._registered.instances[cluster])
         return await self._ask(calls.CLUSTERS, call, Cluster, idempotent=True)
+
+    async def maintenance(self, cluster: str, reason: str | None) -> Cluster:
+        return await self._ask(calls.CLUSTERS, calls.maintenance_call(cluster, reason), Cluster, idempotent=True)
 
     async def members(self) -> Sequence[MemberSeen]:
         """List the members of the hub's pools.

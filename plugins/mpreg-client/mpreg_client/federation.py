@@ -163,7 +163,9 @@ class Federation(MessagesApi, ABC):
         """
         raise NotImplementedError
 
-    async def heartbeat(self, cluster: str, *, load: float | None = None, status: str | None = None) -> Cluster:
+    async def heartbeat(
+        self, cluster: str, *, load: float | None = None, status: str | None = None, check: str = "", output: str = ""
+    ) -> Cluster:
         """Renew the TTL of a registration, and optionally update its load and status.
 
         If the hub has lost a registration that this client made, the client registers it again.
@@ -171,6 +173,8 @@ class Federation(MessagesApi, ABC):
         :param cluster: the id of the registered application.
         :param load: its utilization: 0 is idle, 1 is full.
         :param status: `healthy`, `degraded` or `unhealthy`.
+        :param check: the id of one of its `checks`. Then `status` is that of the check, by default `healthy`.
+        :param output: what that check found.
         :returns: the updated `Cluster`.
         :raises NotFoundError: no hub has this id.
 
@@ -178,6 +182,24 @@ class Federation(MessagesApi, ABC):
 
             await client.register(Cluster(id="shop-3", services=["shop"], ttl=30))
             assert (await client.heartbeat("shop-3", load=0.4)).load == 0.4
+        """
+        raise NotImplementedError
+
+    async def maintenance(self, cluster: str, reason: str | None) -> Cluster:
+        """Take a registered application out of rotation, or put it back.
+
+        In maintenance it is `unhealthy`, whatever its checks and heartbeats say, and also if it registers again.
+
+        :param cluster: the id of the registered application.
+        :param reason: a text for operators. None ends the maintenance.
+        :returns: the updated `Cluster`.
+        :raises NotFoundError: no hub has this id.
+
+        Example::
+
+            await client.register(Cluster(id="shop-4", services=["shop"]))
+            assert (await client.maintenance("shop-4", "new disk")).status == "unhealthy"
+            await client.maintenance("shop-4", None)
         """
         raise NotImplementedError
 

@@ -7,6 +7,8 @@ from typing import Annotated, Any, TypeAlias, cast
 
 import msgspec
 
+from mpreg_client.arguments import check_texts
+from mpreg_client.instance_checks import check_reason
 from mpreg_client.wire.payload import check_plain, model_json
 from mpreg_core.api.clusters import Cluster, Coordinates
 from mpreg_core.api.members import Happening
@@ -14,6 +16,7 @@ from mpreg_core.api.messages import Json
 from mpreg_core.api.state import Consistency, PolicyName, Scope, StateChange, StateEntry
 from mpreg_core.errors import InvalidInputError
 from mpreg_core.frames.numbers import Natural, Seconds
+from mpreg_core.limits import CHECK_OUTPUT_BYTES_MAX
 
 ECHO, PROPOSE, DISCOVER, CLUSTERS = "mpreg.echo", "mpreg.propose", "mpreg.discover", "mpreg.clusters"
 GET, LIST, WATCH, PUT, DELETE, RENEW = (f"mpreg.{verb}" for verb in ("get", "list", "watch", "put", "delete", "renew"))
@@ -106,7 +109,8 @@ class ClustersCall(msgspec.Struct, forbid_unknown_fields=True):
     """Register, deregister or heartbeat an instance at a hub, or list the best `limit` ones that serve `id`.
 
     A hub that drains lends its instances to another one, and that one returns them (`lend`, `return`). If a client's
-    registration or deregistration misses its `window`, the response is `Late`.
+    registration or deregistration misses its `window`, the response is `Late`. An owner asks its hub with `admit`
+    whether it would list a new instance.
     """
 
     verb: str
@@ -118,6 +122,22 @@ class ClustersCall(msgspec.Struct, forbid_unknown_fields=True):
     limit: int = 10
     window: Window | msgspec.UnsetType = msgspec.UNSET
     version: Natural | msgspec.UnsetType = msgspec.UNSET  # of a registration that is lent
+    check: str | msgspec.UnsetType = msgspec.UNSET  # that a heartbeat is for
+    output: str | msgspec.UnsetType = msgspec.UNSET
+    reason: str | msgspec.UnsetType = msgspec.UNSET  # without one, `maintenance` ends it
+
+
+def heartbeat_call(cluster: str, load: float | None, status: str | None, check: str, output: str) -> ClustersCall:
+    """Return the call of a heartbeat. Hubs of 0.2.0 take it if it names no check."""
+    check_texts(check=check, output=output)
+    unset, cut = msgspec.UNSET, output[: CHECK_OUTPUT_BYTES_MAX + 1]
+    return ClustersCall("heartbeat", id=cluster, load=load, status=status, check=check or unset, output=cut or unset)
+
+
+def maintenance_call(cluster: str, reason: str | None) -> ClustersCall:
+    """Return the call that begins or ends maintenance."""
+    check_reason(reason)
+    return ClustersCall("maintenance", id=cluster, reason=msgspec.UNSET if reason is None else reason)
 
 
 class GetCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):

@@ -25,7 +25,7 @@ from msgspec import Struct, structs
 
 from mpreg_client.wire.services import CATALOG_LOCATION
 from mpreg_core.api.catalog import Instance
-from mpreg_core.api.clusters import Coordinates
+from mpreg_core.api.clusters import NODE_FAILED, Cluster, Coordinates
 from mpreg_core.api.members import Status
 from mpreg_core.api.node import NodeApi
 from mpreg_core.contracts.events import ClusterChanged
@@ -37,6 +37,7 @@ from mpreg_node.api.discovery import named
 from mpreg_node.api.instance_fetch import GatherCall, InstanceFetcher, NodeLocation
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.registry.failover import Failover
+from mpreg_node.features.registry.health import node_failed
 from mpreg_node.features.registry.instances import drain_reason
 from mpreg_node.features.registry.policies import (
     FAILOVER,
@@ -79,6 +80,7 @@ class KnownNode(Struct, frozen=True):
     host: str
     port: int
     coordinates: Coordinates | None
+    tags: Mapping[str, str] = {}  # only those of members are known
 
 
 class Indexes(NamedTuple):
@@ -145,6 +147,7 @@ class CatalogCache:
     """The services, nodes and regions of the federation. A listener gets it as `Listener.catalog`.
 
     - `node_id`, `region`: those of this node.
+    - `owned`: the registrations whose owner is this node, by id. They are always current.
     - `index` grows with each change. It starts from the wall clock in ms, so it also grows across restarts.
     - `unreachable`: the nodes that did not respond to the last sweep. Applications behind them are `degraded`, and
       other instances are missing or `unknown`.
@@ -154,6 +157,7 @@ class CatalogCache:
 
     node_id: NodeId
     region: Region
+    owned: Mapping[str, Cluster]
     services: dict[str, CachedService]
     nodes: Mapping[NodeId, KnownNode]
     regions: frozenset[Region]
@@ -169,6 +173,7 @@ class CatalogCache:
         self._commands = commands
         self.node_id = core.state.id
         self.region = core.state.settings.region
+        self.owned = core.registrations.owned
         self.services = {}
         self.nodes = {}
         self.regions = frozenset((self.region,))
@@ -324,7 +329,7 @@ class CatalogCache:
             before = self.services.get(name)
             bridged = self._with_moving(name, instances) if are_moving or name in self._missed_s else instances
             if before is not None:
-                bridged = self._with_last_known(before, bridged, is_hidden)
+                bridged = self._with_failed(before, self._with_last_known(before, bridged, is_hidden))
             after = _updated(before, name, bridged, self._policies.get(name), index)
             if after is before:
                 continue
@@ -379,6 +384,18 @@ class CatalogCache:
         last_known = (structs.replace(it, status="degraded", output=LAST_KNOWN) for it in missed if it.id in kept)
         return [*(it for it in found if it.id not in kept), *last_known]
 
+    def _with_failed(self, before: CachedService, found: Sequence[Instance]) -> Sequence[Instance]:
+        """Keep the applications that a failed hub owns, as unhealthy. No other node has their details."""
+        state, failed = self._core.state, {}
+        for it in (it for it in before.instances if it.owner == it.node != self.node_id):
+            hub = state.member(it.owner) or self.nodes.get(it.owner)
+            if hub is not None and hub.status == "failed":
+                checks = (*(check for check in it.checks if check.id != NODE_FAILED), node_failed(it.owner))
+                failed[it.id, it.node] = structs.replace(
+                    it, status="unhealthy", output=checks[-1].output, checks=checks
+                )
+        return [*(it for it in found if (it.id, it.node) not in failed), *failed.values()] if failed else found
+
     def _missed(self, name: str, found: Sequence[Instance]) -> list[Instance]:
         """Return the live applications of the copy whose nodes are not in a read."""
         seen = [it for it in found if it.status != "unknown"]
@@ -394,7 +411,16 @@ class CatalogCache:
 
     def _update_topology(self, unreachable: tuple[NodeId, ...]) -> None:
         nodes = {
-            name: KnownNode(name, it.region, it.tier, it.status, it.address.host, it.address.routing, it.coordinates)
+            name: KnownNode(
+                name,
+                it.region,
+                it.tier,
+                it.status,
+                it.address.host,
+                it.address.routing,
+                it.coordinates,
+                it.tags if isinstance(it, Member) else {},
+            )
             for name, it in sorted(self._records().items())
             if it.status != "left"
         }

@@ -47,6 +47,8 @@ def _instance(core: NodeCore, service: str, entries: Sequence[LocalInstance]) ->
             coordinates=registered.coordinates or instance.coordinates,
             capacity=registered.capacity,
             check=registered.check,
+            owner=registered.owner,
+            checks=tuple(it.redacted() for it in registered.checks),
         )
     instance = structs.replace(instance, traffic=sum_traffic(_traffic(core, service, it) for it in entries))
     backends = [backend for local in entries if (backend := breakers.find(service, local.key)) is not None]

@@ -11,6 +11,7 @@ from mpreg_core.contracts.events import (
     ChannelRefused,
     ClusterChanged,
     ClusterMisplaced,
+    ClusterRefused,
     ClusterTakenOver,
     CoreFailed,
     FrameDropped,
@@ -174,6 +175,10 @@ LINES: dict[type, Callable[[str, Any], Line | None]] = {
         WARNING,
         f"cluster {event.cluster} is {event.distance_km:,.0f} km away: "
         f"register it with {event.hub} or below, {event.hub_distance_km:,.0f} km from it",
+    ),
+    ClusterRefused: lambda pool, event: (
+        ERROR,
+        f"cluster {event.cluster} of {event.owner} is not listed: {event.reason}",
     ),
     ClusterTakenOver: lambda pool, event: (INFO, f"took over cluster {event.cluster} from {event.hub}"),
     CoreFailed: _core_failed,

@@ -66,8 +66,10 @@ def handlers(node: RunningNode, core: NodeCore) -> dict[str, Handler]:
                 return to_json(calls.Late(late.stamp))
         if call.verb in ("register", "lend", "return") and call.cluster is not None:
             return to_json(await node.registrations.register(call.cluster, call.verb, after, call.version or None))
-        if call.verb == "heartbeat":
-            return to_json(await node.registrations.heartbeat(call.id, call.load, call.status, passed=passed))
+        if call.verb in ("heartbeat", "maintenance"):
+            return to_json(await node.registrations.update(call, passed=passed))
+        if call.verb == "admit" and call.cluster is not None:
+            return node.registrations.refusal(call.cluster)
         if call.verb == "deregister":
             await node.registrations.deregister(call.id, passed=passed, after=after)
             return None
@@ -75,9 +77,8 @@ def handlers(node: RunningNode, core: NodeCore) -> dict[str, Handler]:
             found = await node.fetcher.gather(GatherCall(call.id[:NAME_CHARACTERS_MAX], timeout=0.9))
             best = caller_of(core.itself, call.near).rank(it for it in found.instances if it.status != "unknown")
             return to_json([as_cluster(instance) for instance in best[: min(call.limit, 100)]])
-        raise InvalidInputError(
-            f"expected register, lend, return, heartbeat, deregister or serving, got {call.verb!r:.40}"
-        )
+        verbs = "register, lend, return, heartbeat, maintenance, admit, deregister or serving"
+        raise InvalidInputError(f"expected {verbs}, got {call.verb!r:.40}")
 
     return {
         calls.ECHO: echo,

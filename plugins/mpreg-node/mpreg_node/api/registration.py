@@ -1,22 +1,25 @@
 """Registrations at a running node. Any node takes a heartbeat or a deregistration, and passes it to the right hub."""
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
 import anyio
+from msgspec import UNSET, structs
 
-from mpreg_client.instance_checks import check_instance, place
+from mpreg_client.instance_checks import check_instance, place, polled
 from mpreg_client.runtime.background import spawn_detached
 from mpreg_client.wire.services import CLUSTERS, ClustersCall, Window
 from mpreg_client.write_order import STAMPS_PER_MS, LateWriteError
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.errors import (
     ConflictError,
+    InvalidInputError,
     MpregError,
     NoRouteError,
     NotFoundError,
+    OverloadedError,
     RequestTimeoutError,
     UnavailableError,
 )
@@ -27,8 +30,10 @@ from mpreg_node.api.linearizable import LEAD_MS_MAX
 from mpreg_node.compat.peers import has_tables
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.shared.journaled_store import REGISTRATIONS_JOURNAL
+from mpreg_node.kernel.state import has_protocol
 from mpreg_node.runtime.driver import Driver
 from mpreg_node.wire.directory_rows import SERVICE, decode_groups
+from mpreg_node.wire.registration_rows import SINCE_PROTOCOL, has_details
 
 T = TypeVar("T")
 
@@ -36,6 +41,9 @@ TAKEOVER_S = 4.0
 """Time that a call waits for another hub to take over, if that of its instance has just failed."""
 
 ANSWER_S, LOOK_S = 1.5, 0.1
+
+MIRRORED_S, MIRRORED_LOOK_S = 1.0, 0.003
+"""An owner waits so long for its hub. Without the hub, its change counts all the same, and is sent later."""
 
 REPLICATED_S = 0.25
 """An id that another hub has just given up is known to be free after this time."""
@@ -70,7 +78,7 @@ class Registrations:
         finally:
             self._under_way.remove(name)
         self._doubtful.discard(name)
-        if self._core.state.settings.tier == "cluster":
+        if self._core.state.settings.tier == "cluster" and not kept.owner:
             self._at_hub.add(name)
         return kept
 
@@ -78,7 +86,7 @@ class Registrations:
         """Deregister, unless the program has registered the id again, or another application has it."""
         name = instance.id
         try:
-            found = await self.heartbeat(name, None, None)
+            found = await self.update(ClustersCall("heartbeat", id=name))
             if name in self._doubtful and name not in self._under_way and place(found) == place(instance):
                 await self.deregister(name)
         finally:
@@ -114,8 +122,12 @@ class Registrations:
         """`verb` (register, lend or return) and `version` are those of a `ClustersCall`. `after` is from `admit`."""
         check_instance(instance)
         if self._core.state.settings.tier == "cluster":
-            return await self._at_parent(ClustersCall("register", instance), Cluster)
-        self._driver.handlers.callers.need(filter(None, [*instance.endpoints, instance.check]))
+            self._check_hub_release(instance)
+            if not instance.owner:
+                return await self._at_parent(ClustersCall("register", instance), Cluster)
+            if instance.id not in self._core.registrations.owned:
+                await self._ask_for_room(instance)
+        self._driver.handlers.callers.need([*instance.endpoints, *polled(instance)])
 
         def change(core: NodeCore) -> Cluster:
             if verb == "register":
@@ -127,12 +139,50 @@ class Registrations:
             )
 
         try:
-            return await self._commands.write(REGISTRATIONS_JOURNAL, change)
+            return await self._write(change)
         except ConflictError:
             if not self._core.registrations.copies(instance.id):
                 raise
         await anyio.sleep(REPLICATED_S)
-        return await self._commands.write(REGISTRATIONS_JOURNAL, change)
+        return await self._write(change)
+
+    async def _write(self, change: Callable[[NodeCore], T]) -> T:
+        result = await self._commands.write(REGISTRATIONS_JOURNAL, change)
+        await self._until_mirrored()
+        return result
+
+    async def _until_mirrored(self) -> None:
+        with anyio.move_on_after(MIRRORED_S):
+            while not (self._core.owners.is_confirmed() or self._core.uplink.is_suspect()):
+                await anyio.sleep(MIRRORED_LOOK_S)
+
+    def _check_hub_release(self, instance: Cluster) -> None:
+        hub = self._core.state.member(self._core.state.parent or "")
+        if hub is not None and not has_protocol(hub, SINCE_PROTOCOL) and has_details(instance):
+            message = f"an owner, checks and large tags need a hub newer than 0.2.0; upgrade {hub.id}"
+            raise InvalidInputError(message, where=f"cluster {instance.id}")
+
+    async def _ask_for_room(self, instance: Cluster) -> None:
+        """Raise if the hub would not list an instance of this node. A hub that does not respond refuses nothing."""
+        call, refusal = ClustersCall("admit", structs.replace(instance, tags={}, checks=())), ""
+        with (
+            anyio.move_on_after(MIRRORED_S),
+            suppress(NoRouteError, OverloadedError, RequestTimeoutError, UnavailableError),
+        ):
+            refusal = await self._at_parent(call, str)
+        if refusal:
+            raise UnavailableError(refusal, where=f"hub {self._core.state.parent}")
+
+    def refusal(self, instance: Cluster) -> str:
+        """Return why this hub has no room for an instance, or an empty string. Raises `ConflictError`."""
+        registrations = self._core.registrations
+        registrations.rivals(instance)
+        try:
+            if instance.id not in registrations.held_keys():
+                registrations.check_room(instance)
+        except UnavailableError as error:
+            return error.message
+        return ""
 
     async def deregister(self, instance_id: ClusterId, *, passed: bool = False, after: int = 0) -> None:
         """Remove a registration, or the report of a lost instance, at whichever node has it."""
@@ -142,25 +192,28 @@ class Registrations:
         try:
             if not await self._elsewhere(call, passed=passed):
                 borrowers = self._borrowers(instance_id)
-                await self._commands.write(
-                    REGISTRATIONS_JOURNAL, lambda core: core.registrations.deregister(instance_id, after)
-                )
+                await self._write(lambda core: core.registrations.deregister(instance_id, after))
                 await self._forward_all(borrowers, call)
         except NotFoundError:
             if not was_lost and not await self._forget_lost(call, passed=passed):
                 raise
 
-    async def heartbeat(
-        self, instance_id: ClusterId, load: float | None, status: str | None, *, passed: bool = False
-    ) -> Cluster:
-        call = ClustersCall("heartbeat", id=instance_id, load=load, status=status)
+    async def update(self, call: ClustersCall, *, passed: bool = False) -> Cluster:
+        """Apply a `heartbeat` or `maintenance` at whichever node has the instance."""
         answers = await self._elsewhere(call, passed=passed)
         if answers and answers[0] is not None:
             return answers[0]
-        with self._driver.step() as core:
-            beating = core.registrations.heartbeat(instance_id, load, status)
-        await self._forward_all(self._borrowers(instance_id), call)
-        return beating
+        if call.verb == "maintenance":
+            reason = None if call.reason is UNSET else call.reason
+            kept = await self._write(lambda core: core.registrations.maintenance(call.id, reason))
+        else:
+            with self._driver.step() as core:
+                kept = core.registrations.heartbeat(
+                    call.id, call.load, call.status, call.check or "", call.output or ""
+                )
+            await self._until_mirrored()
+        await self._forward_all(self._borrowers(call.id), call)
+        return kept
 
     def _borrowers(self, instance_id: ClusterId) -> list[NodeId]:
         return self._core.handoff.borrowers(instance_id) if self._core.state.draining else []
@@ -179,7 +232,7 @@ class Registrations:
 
     async def _forward(self, node: NodeId, call: ClustersCall) -> Cluster | None:
         kind: type[Cluster | None] = Cluster | None  # type: ignore[assignment]
-        how = {"timeout_s": ANSWER_S, "idempotent": call.verb == "heartbeat"}
+        how = {"timeout_s": ANSWER_S, "idempotent": call.verb != "deregister"}
         return await self._commands.ask(node, CLUSTERS, call, kind, **how)
 
     async def _forget_lost(self, call: ClustersCall, *, passed: bool) -> bool:
@@ -216,7 +269,9 @@ class Registrations:
         core = self._core
         kind: type[Cluster | None] = Cluster | None  # type: ignore[assignment]
         if core.state.settings.tier == "cluster":
-            return [await self._at_parent(call, kind)]
+            return [] if passed or call.id in core.registrations.owned else [await self._at_parent(call, kind)]
+        if (owner := core.registrations.owner_of(call.id)) not in ("", core.state.id):
+            return await self._at_owner(owner, call)
         until_s = anyio.current_time() + TAKEOVER_S
         refused: set[NodeId] = set()
         while not passed and call.id not in core.registrations.held_keys():
@@ -236,6 +291,15 @@ class Registrations:
             elif is_late or not core.takeover.is_orphan(call.id):
                 break
             await anyio.sleep(LOOK_S)
+        return []
+
+    async def _at_owner(self, owner: NodeId, call: ClustersCall) -> list[Cluster | None]:
+        """Forward a call about a mirror. That of a failed owner can only be removed, until the owner returns."""
+        member = self._core.state.member(owner)
+        if member is None or member.status != "failed":
+            return [await self._forward(owner, call)]
+        if call.verb != "deregister":
+            raise UnavailableError(f"its node {owner} has failed; retry when that runs", where=f"cluster {call.id}")
         return []
 
     async def _holder(self, instance_id: ClusterId, refused: Collection[NodeId]) -> NodeId | None:

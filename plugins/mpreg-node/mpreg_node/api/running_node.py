@@ -22,6 +22,8 @@ from mpreg_client.wire.services import (
     CATALOG_HUBS,
     PROPOSE,
     ProposeCall,
+    heartbeat_call,
+    maintenance_call,
     to_json,
 )
 from mpreg_core.api.catalog import Catalog, InstanceStatus
@@ -461,8 +463,13 @@ class RunningNode(Federation, NodeApi):
     async def deregister(self, cluster: str) -> None:
         await self.registrations.deregister_own(cluster)
 
-    async def heartbeat(self, cluster: str, *, load: float | None = None, status: str | None = None) -> Cluster:
-        return await self.registrations.heartbeat(cluster, load, status)
+    async def heartbeat(
+        self, cluster: str, *, load: float | None = None, status: str | None = None, check: str = "", output: str = ""
+    ) -> Cluster:
+        return await self.registrations.update(heartbeat_call(cluster, load, status, check, output))
+
+    async def maintenance(self, cluster: str, reason: str | None) -> Cluster:
+        return await self.registrations.update(maintenance_call(cluster, reason))
 
     async def discover(self, service: str, *, near: Coordinates | None = None, limit: int = 10) -> Sequence[Candidate]:
         check_texts(service=service)

@@ -22,6 +22,7 @@ from mpreg_core.units import NS_PER_MS, seconds
 from mpreg_node.api.discovery import named
 from mpreg_node.crdt.value import decode_value
 from mpreg_node.features.node_core import NodeCore
+from mpreg_node.features.registry.health import redacted
 from mpreg_node.features.requests.frames import FlowKey
 from mpreg_node.features.requests.next_hop import NextHop
 from mpreg_node.features.state.decisions import Decree
@@ -179,7 +180,9 @@ class NodeViews:
         )
 
     def clusters(self) -> Sequence[Cluster]:
-        return [structs.replace(each, services=named(each.services)) for each in self._core.registry.instances()]
+        return [
+            structs.replace(redacted(each), services=named(each.services)) for each in self._core.registry.instances()
+        ]
 
     def route(self, to: str, policy: Policy = "optimal") -> RouteView:
         """Return the route that a request would take now, including its failover policy."""

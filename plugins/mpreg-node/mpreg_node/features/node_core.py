@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from functools import partial
 
+from mpreg_core.api.clusters import ClusterStatus
 from mpreg_core.deprecation import renamed
 from mpreg_core.ids import ClusterId
 from mpreg_node.compat.service_summaries import LegacySummaries
@@ -16,6 +17,7 @@ from mpreg_node.features.messages.messages import Messages
 from mpreg_node.features.probes.probes import Probes
 from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.registry.instances import Instances
+from mpreg_node.features.registry.owners import Owners
 from mpreg_node.features.registry.registrations import RegistrationStore
 from mpreg_node.features.registry.registry import NodeRegistry
 from mpreg_node.features.registry.takeover import Takeover
@@ -57,9 +59,11 @@ class NodeCore(Kernel):
         self.tables = Tables(state)
         self.registrations = RegistrationStore(state)
         self.directory = Directory(state, self.tables, Instances(state))
-        self.registrations.observers.append(self.directory.instances.on_registration)
+        if settings.tier != "cluster":  # else its hub forwards their requests
+            self.registrations.observers.append(self.directory.instances.on_registration)
         self.registry = NodeRegistry(state, self.registrations, self.directory)
         self.takeover = Takeover(state, self.tables, self.registrations, self.directory)
+        self.owners = Owners(state, self.tables, self.registrations, self.directory)
         super().__init__(state)
         self.hierarchy = Hierarchy(state, LegacySummaries(state, self.directory))
         self.clock = ClockSync(state)
@@ -87,7 +91,7 @@ class NodeCore(Kernel):
         self.handoff = RegistrationHandoff(state, self.registrations, self.takeover, self.requests)
         for feature in (
             self.clock, self.hierarchy, self.replication, self.decisions, self.compaction, self.rollback, self.leases,
-            self.registrations, self.directory, self.registry, self.takeover,
+            self.registrations, self.directory, self.registry, self.takeover, self.owners,
             self.messages.fanout.propagation, self.messages, self.requests,
             self.clients, self.succession, self.round_trips, self.failback, self.id_conflicts,
             self.handoff, self.tables, self.probes, self.picker,
@@ -134,10 +138,12 @@ class NodeCore(Kernel):
         self.state.core_errors.attempt("the end of a handler", ended)
         return self.finish()
 
-    def on_checked(self, now_ns: int, cluster: ClusterId, error: str) -> list[Action]:
-        """A health check ended: empty `error` when it passed."""
+    def on_checked(
+        self, now_ns: int, cluster: ClusterId, error: str, poll: int = 0, status: ClusterStatus = "unhealthy"
+    ) -> list[Action]:
+        """A health check ended: see `CheckHealth`."""
         self.step(now_ns)
-        self.state.core_errors.attempt(
-            "the end of a health check", self.registrations.checks.on_checked, cluster, error
-        )
+        checks = self.registrations.checks
+        ended = partial(checks.on_polled, cluster, poll, status) if poll else partial(checks.on_checked, cluster)
+        self.state.core_errors.attempt("the end of a health check", ended, error)
         return self.finish()

@@ -5,6 +5,7 @@ from typing import Any, TypeAlias
 from msgspec import Struct, structs
 
 from mpreg_client.wire.frames import RequestEnvelope
+from mpreg_core.api.clusters import HealthCheck
 from mpreg_core.contracts.events import Occurrence
 from mpreg_core.ids import ClusterId, Lane, NodeId, Plane, PoolId
 from mpreg_core.names import Endpoint
@@ -80,11 +81,16 @@ class Abandon(Struct, frozen=True):
 
 
 class CheckHealth(Struct, frozen=True):
-    """Run the health `check` of a registered instance. Call `on_checked(cluster, error)` within `timeout_ns`."""
+    """Run the health `check` of a registered instance. Call `on_checked(cluster, error)` within `timeout_ns`.
+
+    One of `Cluster.checks` has a `definition`. For that, call `on_checked(cluster, output, poll, status)`.
+    """
 
     cluster: ClusterId
     check: str
     timeout_ns: int
+    definition: HealthCheck | None = None
+    poll: int = 0
 
 
 class AskOutside(Struct, frozen=True):

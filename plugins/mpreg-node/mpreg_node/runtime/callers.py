@@ -9,6 +9,7 @@ from mpreg_client.runtime.handler_call import sendable
 from mpreg_client.wire.error_details import RETRY_AFTER_MS_MAX, ErrorDetails
 from mpreg_client.wire.outcomes import TIME_SPENT, effective_code
 from mpreg_client.wire.payload import BYTES_TYPE, encode_payload, from_content, to_content
+from mpreg_core.api.clusters import ClusterStatus, HealthCheck
 from mpreg_core.contracts.caller import Call, Caller, CallerSpec
 from mpreg_core.errors import (
     HandlerError,
@@ -86,34 +87,38 @@ class Callers:
             return "handler_failed", b"", sendable(why), True
 
     async def check(self, address: str, timeout_s: float) -> str:
-        """Run an application's health check. Return the error, or an empty string."""
+        """Run a `Cluster.check`. Return the error, or an empty string."""
+        return (await self.poll(HealthCheck(id="", address=address, timeout=timeout_s)))[1]
+
+    async def poll(self, check: HealthCheck) -> tuple[ClusterStatus, str]:
+        """Run a health check, and return its status and output. It never raises."""
         with anyio.CancelScope() as timeout:
-            error = await self._check(address, timeout_s, timeout)
-            self._hung.pop(address, None)
-            return error
-        self._hung[address] = None
+            result = await self._poll(check, timeout)
+            self._hung.pop(check.address, None)
+            return result
+        self._hung[check.address] = None
         if len(self._hung) > HUNG_REMEMBERED_MAX:
             del self._hung[next(iter(self._hung))]
-        return f"no response within {timeout_s:g} s"
+        return "unhealthy", f"no response within {check.timeout:g} s"
 
-    async def _check(self, address: str, timeout_s: float, timeout: anyio.CancelScope) -> str:
+    async def _poll(self, check: HealthCheck, timeout: anyio.CancelScope) -> tuple[ClusterStatus, str]:
         """The wait for a slot counts only against an application that is known to hang."""
         try:
-            caller = self._caller(address)
+            caller = self._caller(check.address)
             if hasattr(caller, "prepare"):
                 await caller.prepare()
-            if address not in self._hung:
+            if check.address not in self._hung:
                 async with self._checks:
-                    if address not in self._hung:  # an earlier check may have ended meanwhile
-                        timeout.deadline = anyio.current_time() + timeout_s
-                        return await caller.check(address)
-            timeout.deadline = anyio.current_time() + timeout_s
+                    if check.address not in self._hung:  # an earlier check may have ended meanwhile
+                        timeout.deadline = anyio.current_time() + check.timeout
+                        return await _result(caller, check)
+            timeout.deadline = anyio.current_time() + check.timeout
             async with self._hung_checks:
-                return await caller.check(address)
+                return await _result(caller, check)
         except (MpregError, OSError) as error:
-            return str(error) or type(error).__name__
-        except Exception as error:  # a check never raises
-            return in_words(error)
+            return "unhealthy", str(error) or type(error).__name__
+        except Exception as error:
+            return "unhealthy", in_words(error)
 
     async def close(self) -> None:
         """Close all connections to applications."""
@@ -126,6 +131,14 @@ class Callers:
             f"no plugin on this hub can call {address} (known: {known}): install the plugin mpreg-applications there, "
             "or register with another hub"
         )
+
+
+async def _result(caller: Caller, check: HealthCheck) -> tuple[ClusterStatus, str]:
+    if check.id and hasattr(caller, "poll"):
+        status, output = await caller.poll(check)
+        return status, output
+    failure = await caller.check(check.address)
+    return "unhealthy" if failure else "healthy", failure
 
 
 def _details(error: MpregError) -> ErrorDetails:

@@ -18,8 +18,8 @@ from mpreg_node.kernel.actions import CheckHealth, Invoke
 from mpreg_node.runtime import clock
 from mpreg_node.runtime.callers import Callers
 
-Checked = Callable[[str, str], None]
-"""Called with an instance and the error of its health check, which is empty if the check passed."""
+Checked = Callable[..., None]
+"""Called with the result of a health check, as `CheckHealth` says."""
 
 
 class Handlers:
@@ -76,4 +76,8 @@ class Handlers:
         self._tasks.start_soon(self._check, action)
 
     async def _check(self, action: CheckHealth) -> None:
-        self._checked(action.cluster, await self.callers.check(action.check, seconds(action.timeout_ns)))
+        if action.definition is None:
+            self._checked(action.cluster, await self.callers.check(action.check, seconds(action.timeout_ns)))
+        else:
+            status, output = await self.callers.poll(action.definition)
+            self._checked(action.cluster, output, action.poll, status)

@@ -27,6 +27,7 @@ from mpreg_core import (
     ns,
     seconds,
 )
+from mpreg_core.api.clusters import ClusterStatus
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.kernel.actions import Action, AskOutside, CheckHealth, Invoke, Resolve, Transmit, WriteRecord
 from mpreg_node.kernel.bindings import NodeSettings, PartsOf
@@ -386,8 +387,9 @@ class World:
 
     def _checked(self, node: SimNode, life: int, action: CheckHealth) -> None:
         if node.life == life and node.alive:
-            error = node.checks.get(action.cluster, "")
-            self._do(node, node.core.on_checked(self._now(node), action.cluster, error))
+            error = node.checks.get(action.check, node.checks.get(action.cluster, ""))
+            status: ClusterStatus = "unhealthy" if error else "healthy"
+            self._do(node, node.core.on_checked(self._now(node), action.cluster, error, action.poll, status))
 
     def _invoke(self, node: SimNode, action: Invoke) -> None:
         handler = node.handlers.get(action.service)

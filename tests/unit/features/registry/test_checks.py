@@ -98,7 +98,7 @@ def test_an_answer_about_a_cluster_that_is_gone_changes_nothing(fed):
     fed.world.command("l-us-1", lambda core: core.registrations.deregister("shop"))
     fed.world.command("l-us-1", lambda core: checks.on_checked("shop", "late"))
     assert shop(fed) is None
-    assert not checks._failures
+    assert not checks._monitors
 
 
 def test_a_long_error_is_cut_and_each_answer_is_counted(fed):

@@ -16,7 +16,7 @@ from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.events import DataReceived, RequestReceived, StreamEnded
 
-from mpreg_applications.caller import OUTPUT_BYTES_MAX, _reason
+from mpreg_applications.caller import OUTPUT_BYTES_MAX
 from mpreg_applications.lazy import LazyCaller
 from mpreg_applications.network import ConnectError
 from mpreg_applications.plugin import mpreg_callers
@@ -254,8 +254,8 @@ async def test_an_error_is_told_in_its_own_words_and_without_any_in_those_of_its
         error = ConnectError(text)
         error.__cause__ = ConnectError()
         error.__cause__.__cause__ = refused
-        assert _reason(error) == told
-    assert _reason(ConnectError("")) == "ConnectError"
+        assert reason_of(error) == told
+    assert reason_of(ConnectError("")) == "ConnectError"
 
 
 async def test_the_hubs_own_start_does_not_count_against_the_first_check(monkeypatch):

@@ -131,7 +131,7 @@ class RegistrationHandoff(Feature):
     def left(self) -> Iterator[Cluster]:
         """Yield the instances that are still to be lent."""
         away = (self._lent.keys() - self._changed) | self._in_flight
-        here = (each for each in self._registrations.known() if each.id not in away)
+        here = (each for each in self._registrations.known() if each.id not in away and not each.owner)
         return (each for each in here if self._refused.get(each.id, 0) < len(self._others(each)))
 
     def under_way(self) -> list[ClusterId]:

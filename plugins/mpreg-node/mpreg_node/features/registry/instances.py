@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from msgspec import Struct, structs
 
 from mpreg_core.api.catalog import InstanceKind
-from mpreg_core.api.clusters import Cluster, ClusterStatus
+from mpreg_core.api.clusters import MAINTENANCE, NODE_FAILED, Cluster, ClusterStatus
 from mpreg_core.ids import ZONE
 from mpreg_core.limits import LOST_INSTANCES_MAX
 from mpreg_node.features.registry.registrations import Removal
@@ -28,6 +28,7 @@ class LocalInstance(Struct, frozen=True):
 
     `node` is set for an application that was registered as served by a member. `reason` says why it is not healthy.
     `concurrency` is the most requests that it takes at once, or 0. If it `is_adaptive`, the limit may be lower.
+    One that `is_withdrawn` is in maintenance, or its owner has failed.
     """
 
     key: str
@@ -42,11 +43,12 @@ class LocalInstance(Struct, frozen=True):
     reason: str = ""
     concurrency: int = 0
     is_adaptive: bool = True
+    is_withdrawn: bool = False
 
     @property
     def takes_requests(self) -> bool:
-        """False for an application that is only there to be discovered."""
-        return self.kind != "application" or bool(self.endpoint or self.node)
+        """False for an application that is only there to be discovered, or gets none even if its service fails open."""
+        return self.kind != "application" or (bool(self.endpoint or self.node) and not self.is_withdrawn)
 
     @property
     def weight(self) -> float:
@@ -210,6 +212,7 @@ def _entries(instance: Cluster | None) -> Iterable[tuple[tuple[str, str], LocalI
             reason=instance.check_error,
             concurrency=instance.concurrency or 0,
             is_adaptive=instance.concurrency is None,
+            is_withdrawn=any(it.id in (MAINTENANCE, NODE_FAILED) for it in instance.checks),
         )
         for service in instance.services:
             yield (service, local.key), local

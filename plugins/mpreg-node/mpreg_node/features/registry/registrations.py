@@ -1,46 +1,47 @@
-"""Instances registered with this hub: admission, TTL heartbeats, health checks and tombstones.
+"""Instances registered with this node: admission, heartbeats, maintenance and tombstones.
 
-The driver performs the health checks. One failure makes an instance degraded, two in a row unhealthy, and one success
-healthy again. Check times have jitter, so that instances that registered together are not checked together.
+A node of the tier `cluster` has only those that it owns. Its hub has mirrors of them (`owners.py`).
 
 The public type of a registered instance is `Cluster`. Events, messages and metrics keep that old name, too.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Annotated, Literal, NamedTuple, TypeAlias
+from contextlib import suppress
+from typing import Literal, NamedTuple, TypeAlias
 
-from msgspec import Meta, MsgspecError, Struct, msgpack
+from msgspec import MsgspecError, Struct, msgpack
 from msgspec.structs import replace
 
-from mpreg_client.instance_checks import check_instance, place
-from mpreg_core.api.clusters import Cluster, ClusterStatus
+from mpreg_client.instance_checks import check_instance, check_reason, place, polled
+from mpreg_core.api.clusters import NODE_SERVICE, Cluster
 from mpreg_core.contracts.events import ClusterChanged, ClusterMisplaced
 from mpreg_core.contracts.members import great_circle_km
 from mpreg_core.deprecation import renamed
 from mpreg_core.errors import ConflictError, InvalidInputError, NotFoundError, ProtocolError, UnavailableError
 from mpreg_core.ids import ClusterId, NodeId
-from mpreg_core.limits import GUEST_CLUSTERS_MAX
-from mpreg_core.units import NS_PER_S, ns
+from mpreg_core.limits import GUEST_CLUSTERS_MAX, SERVICES_PER_NODE_MAX
+from mpreg_core.units import ns
+from mpreg_node.features.registry.checks import HealthChecks
+from mpreg_node.features.registry.health import (
+    continuing,
+    own_checks,
+    rated,
+    unrated,
+    with_maintenance,
+    with_node_checks,
+)
 from mpreg_node.features.shared.journaled_store import REGISTRATIONS_JOURNAL, JournaledStore
-from mpreg_node.kernel.actions import CheckHealth
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.member_table import MemberEntry
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import TimerQueue
 from mpreg_node.wire.hub_summary import HubSummary
+from mpreg_node.wire.registration_rows import VERSION_MAX, Version
 
 UNBOUNDED = 1_000_000
 SIBLINGS_NAMED = 3
 NEARER_KM = 500.0
 """Another hub suits an instance better if it is nearer by more than this, and at less than half the distance."""
-
-FIRST_WITHIN_NS = NS_PER_S
-TIMEOUT_S_MAX = 10.0
-ERROR_CHARACTERS_MAX = 200
-BY_FAILURES: tuple[ClusterStatus, ...] = ("healthy", "degraded", "unhealthy")
-
-VERSION_MAX = 1 << 62
-"""A registration's version is its time in ms by the wall clock, but above that of each earlier one that is known."""
 
 NO_COMMANDS = (
     "command health checks are disabled on this hub; set hubs.check_commands in its configuration to allow them"
@@ -56,14 +57,15 @@ Observer: TypeAlias = Callable[[Cluster | None, Cluster | None, Removal | None],
 class Deregistered(Struct, frozen=True, array_like=True):
     """The version and the place of a registration that was deregistered at this hub."""
 
-    version: Annotated[int, Meta(ge=0, le=VERSION_MAX)]
+    version: Version
     place: str
 
 
 class RegistrationRecord(Struct, frozen=True, array_like=True):
     """Journal record: the current state of some instances, and the ids that are `gone`.
 
-    `versions`, `tombstones` and `deregistered` cover the same ids.
+    `versions`, `tombstones` and `deregistered` cover the same ids. `expiries` has the end of each TTL check of the
+    owned ones, in ms of the wall clock.
     """
 
     instances: tuple[Cluster, ...]
@@ -71,6 +73,7 @@ class RegistrationRecord(Struct, frozen=True, array_like=True):
     versions: dict[ClusterId, int] = {}
     tombstones: dict[ClusterId, dict[NodeId, int]] = {}
     deregistered: dict[ClusterId, Deregistered] = {}
+    expiries: dict[ClusterId, dict[str, int]] = {}
 
 
 class RemoteRegistration(NamedTuple):
@@ -89,7 +92,7 @@ class RemoteRegistration(NamedTuple):
 
     def is_same(self, instance: Cluster) -> bool:
         """True if an instance with this id that registers here is the same application."""
-        return self.is_reachable and place(self.instance) == place(instance)
+        return self.is_reachable and place(self.instance) == place(replace(instance, owner=""))
 
 
 _records = msgpack.Decoder(RegistrationRecord)
@@ -103,6 +106,7 @@ class RegistrationStore(Feature):
 
     - `unsaved`: instances whose registration or status changed since the last journal record. A load change alone is
       not journaled.
+    - `owned`: the instances whose owner is this node. `_node_record` is the id of the one with its node checks.
     - `guests`: instances of other hubs that are served here for a while (see `takeover.py`). They do not count against
       the capacity. `restored` are the guests from an earlier process run.
     - `tombstones`: by id and home hub, the version below which a registration is invalid. `on_tombstone_added` is
@@ -116,6 +120,9 @@ class RegistrationStore(Feature):
         self._state = state
         self._instances: dict[ClusterId, Cluster] = {}
         self.held_keys = self._instances.keys
+        self.owned: dict[ClusterId, Cluster] = {}
+        self._node_record: ClusterId = ""
+        self._restored_expiries: dict[ClusterId, dict[str, int]] = {}
         self.guests: set[ClusterId] = set()
         self.observers: list[Observer] = []
         self.restored: set[ClusterId] = set()
@@ -136,18 +143,35 @@ class RegistrationStore(Feature):
 
     def start(self) -> None:
         """Restore the registrations of an earlier process run. Raises `StorageError`."""
-        if self._state.settings.tier == "cluster":
-            return
         self.journaled.restore(self.restore)
         self.restored.update(self.guests)
         for instance in self.known():
-            if self._may_check(instance):
-                self.checks.watch(instance)
-            else:
-                self._set(replace(instance, check_error=f"not checked: {NO_COMMANDS}"))
+            self._resume(instance)
+        self._restored_expiries.clear()
+
+    def _resume(self, instance: Cluster) -> None:
+        """Start the checks of a restored instance. An owned one may have gone down with its node, so it must pass."""
+        may_check, note = self._may_check(instance), f"not checked: {NO_COMMANDS}"
+        if instance.owner or not may_check:
+            output = "" if may_check else note
+            checks = tuple(replace(it, status=None, output=output) if it.address else it for it in instance.checks)
+            instance = self._set(replace(instance, checks=checks))
+        if not may_check:
+            self._set(replace(instance, check_error=note))
+            return
+        self.checks.watch(instance)
+        for check, until_ms in self._restored_expiries.get(instance.id, {}).items():
+            self.checks.renew(instance.id, check, until_ms)
 
     def _may_check(self, instance: Cluster) -> bool:
-        return self._state.settings.check_commands or not instance.check.startswith("command:")
+        return self._state.settings.check_commands or not any(it.startswith("command:") for it in polled(instance))
+
+    def owner_of(self, instance_id: ClusterId) -> NodeId:
+        """Return the owner of an instance. Empty if it has none, or is not here."""
+        return self._instances[instance_id].owner if instance_id in self._instances else ""
+
+    def _is_mirror(self, instance: Cluster) -> bool:
+        return instance.owner not in ("", self._state.id)
 
     def known(self) -> Sequence[Cluster]:
         """Return all instances, sorted by id."""
@@ -163,24 +187,79 @@ class RegistrationStore(Feature):
     def register(self, instance: Cluster, after: int = 0) -> Cluster:
         """Register an instance, or update one from the same place, and return it as stored.
 
-        The place is the member that serves it or, without one, its endpoints. If another hub of the region has the
+        The place is its owner, the member that serves it, or its endpoints. If another hub of the region has the
         instance, it moves here. Its `ttl` is how long it lives without a heartbeat, None for until it is deregistered.
         Its version is above `after`. Raises `InvalidInputError`, also at a node that is no hub, `ConflictError`,
         `UnavailableError`.
         """
         check_instance(instance)
         instance = replace(instance, home="")  # a program may pass on what it read from the list of instances
-        name, home = instance.id, self._state.id
+        rivals = self.rivals(instance)
+        held = self._instances.get(instance.id)
+        earlier = held or next((it.instance for it in rivals if it.is_same(instance)), None)
+        version = self._version_after(self.newest(instance.id), after)
+        kept = self._admit(continuing(instance, earlier), version)
+        for check in own_checks(instance):
+            if check.status is not None:
+                self.checks.renew(kept.id, check.id)
+        self._displace(kept, held, rivals)
+        return kept
+
+    def mirror(self, instance: Cluster) -> None:
+        """List an instance as its owner reports it. Raises `ConflictError`, `InvalidInputError`."""
+        check_instance(instance)
+        rivals, held = self.rivals(instance), self._instances.get(instance.id)
+        self.versions[instance.id] = self._version_after(self.newest(instance.id))
+        self.checks.forget(instance.id)
+        self.restored.discard(instance.id)
+        self._report(held, self._put(instance))
+        self._displace(instance, held, rivals)
+
+    def rivals(self, instance: Cluster) -> list[RemoteRegistration]:
+        """Return the region's other registrations of an id. Raises `ConflictError` if the id is not free for it."""
+        name = instance.id
         rivals = [it for it in self.copies(name) if it.is_near and not self.is_tombstoned(name, it.home, it.version)]
         if name not in self._instances and not any(it.is_present and it.is_same(instance) for it in rivals):
             for rival in (it for it in rivals if it.is_present):
                 raise _id_conflict(rival.instance, instance, rival.hub)
-        version = self._version_after(self.newest(name), after)
-        kept = self._admit(instance, version)
+        self._check_id(instance)
+        return rivals
+
+    def _check_id(self, instance: Cluster) -> None:
+        """An application may get an owner, but cannot lose or change it."""
+        state, held = self._state, self._instances.get(instance.id)
+        if held is None:
+            if instance.node != instance.id and any(instance.id in nodes for nodes in state.known_nodes()):
+                raise ConflictError(
+                    f"cluster id {instance.id!r} is the id of a node; choose another", where=f"hub {state.id}"
+                )
+        elif place(held) not in (place(instance), place(replace(instance, owner=""))):
+            raise _id_conflict(held, instance, state.id)
+        if (
+            instance.owner == state.id
+            and NODE_SERVICE in instance.services
+            and self._node_record not in ("", instance.id)
+        ):
+            raise ConflictError(f"{self._node_record!r} has the checks of this node; add them there", where=state.id)
+
+    def _displace(self, instance: Cluster, held: Cluster | None, rivals: Iterable[RemoteRegistration]) -> None:
+        """Invalidate the replicated registrations that a new one replaces."""
+        version = self.versions[instance.id]
         for rival in rivals:
-            if rival.home != home and (rival.is_same(instance) or not rival.is_present):
-                self.add_tombstone(name, rival.home, version)
-        return kept
+            is_replaced = rival.is_same(instance) or not rival.is_present
+            if is_replaced and (instance.owner or rival.home != self._state.id):
+                self.add_tombstone(instance.id, rival.home, version)
+        if instance.owner and held is not None and not held.owner:
+            self.add_tombstone(instance.id, self.home_of(held), version)
+
+    def maintenance(self, instance_id: ClusterId, reason: str | None) -> Cluster:
+        """Take an instance out of rotation, or with None put it back. Raises `NotFoundError`, `InvalidInputError`."""
+        check_reason(reason)
+        changed = with_maintenance(self.get(instance_id), reason)
+        check_instance(changed)
+        self.versions[instance_id] = self._version_after(self.newest(instance_id))
+        self.record_check(changed)
+        return self._instances[instance_id]
 
     def newest(self, instance_id: ClusterId) -> int:
         """The highest version of an id that this hub knows, of a registration or a tombstone; 0 for none."""
@@ -192,20 +271,18 @@ class RegistrationStore(Feature):
 
     def _admit(self, instance: Cluster, version: int) -> Cluster:
         state, settings = self._state, self._state.settings
-        if settings.tier == "cluster":
+        if self._is_mirror(instance):
+            message = f"owner: expected this node, {state.id}, got {instance.owner}; register it at its owner"
+            raise InvalidInputError(message, where=f"cluster {instance.id}")
+        if settings.tier == "cluster" and not instance.owner:
             raise InvalidInputError("clusters register with a hub, this node is of tier cluster", where=state.id)
         check_instance(instance)
         if not self._may_check(instance):
             raise InvalidInputError(f"check: {NO_COMMANDS}", where=f"cluster {instance.id}")
+        self._check_id(instance)
         held = self._instances.get(instance.id)
         if held is None:
-            if instance.node != instance.id and any(instance.id in nodes for nodes in state.known_nodes()):
-                raise ConflictError(
-                    f"cluster id {instance.id!r} is the id of a node; choose another", where=f"hub {state.id}"
-                )
-            self._check_room(is_guest=bool(instance.home))
-        elif place(held) != place(instance):
-            raise _id_conflict(held, instance, state.id)
+            self.check_room(instance)
         self.versions[instance.id] = version
         self.unsaved[instance.id] = None
         self.restored.discard(instance.id)
@@ -216,7 +293,7 @@ class RegistrationStore(Feature):
         elif held is not None and held.home not in ("", self.home_of(kept)):
             self.add_tombstone(kept.id, held.home, version)
         state.emit(None, ClusterChanged(kept.id, "registered" if held is None else "updated"))
-        if not kept.home:
+        if not (kept.home or kept.owner):
             self._look_for_nearer(kept)
         self.checks.watch(kept)
         return kept
@@ -244,8 +321,15 @@ class RegistrationStore(Feature):
         """
         held, me = self._instances.get(instance.id), self._state.id
         version = self._replicated_version(instance.id, me)
+        if held is not None and held.owner:
+            return held
         if held is not None and not held.home and version <= self.versions[held.id]:
-            return self.heartbeat(held.id, instance.load, instance.status)
+            if [it.definition() for it in held.checks] != [it.definition() for it in instance.checks]:
+                return self.heartbeat(held.id, instance.load)
+            for check in instance.checks:
+                with suppress(NotFoundError, InvalidInputError):  # heartbeats do not update it
+                    self.checks.report(held.id, check.id, check.status or "unhealthy", check.output)
+            return self.heartbeat(held.id, instance.load, unrated(instance).status)
         if self.is_tombstoned(instance.id, me, version):
             return instance
         return self._admit(instance, version or self._state.wall_ms)
@@ -270,7 +354,11 @@ class RegistrationStore(Feature):
         self.tombstones.setdefault(instance_id, {})[home] = version
         self.unsaved[instance_id] = None
         held = self._instances.get(instance_id)
-        if held is not None and self.is_tombstoned(instance_id, self.home_of(held), self.versions[instance_id]):
+        if (
+            held is not None
+            and not held.owner
+            and self.is_tombstoned(instance_id, self.home_of(held), self.versions[instance_id])
+        ):
             self.release(instance_id)
         self.on_tombstone_added(instance_id, home)
 
@@ -282,13 +370,19 @@ class RegistrationStore(Feature):
             self.deregistered.pop(instance_id, None)
         self.unsaved[instance_id] = None
 
-    def _check_room(self, *, is_guest: bool) -> None:
+    def check_room(self, instance: Cluster) -> None:
         """Raise `UnavailableError`, which names other hubs, if this hub takes no new instance."""
         state, settings = self._state, self._state.settings
         most = (settings.capacity if settings.tier == "local" else settings.clusters_max) or UNBOUNDED
-        if state.draining:
+        if instance.owner and NODE_SERVICE in instance.services:
+            return
+        if settings.tier == "cluster":
+            if len(self.owned) < SERVICES_PER_NODE_MAX:
+                return
+            error = UnavailableError(f"expected at most {SERVICES_PER_NODE_MAX} clusters at one node", where=state.id)
+        elif state.draining and not instance.owner:
             error = state.refusal()
-        elif is_guest:
+        elif instance.home:
             if len(self.guests) < GUEST_CLUSTERS_MAX:
                 return
             error = UnavailableError(f"expected at most {GUEST_CLUSTERS_MAX} clusters of other hubs", where=state.id)
@@ -330,6 +424,8 @@ class RegistrationStore(Feature):
         home, version = self.home_of(held), max(self.versions[instance_id], after + 1)
         versions = [it.version for it in self.copies(instance_id) if it.home == home]
         self._drop(instance_id, "deregistered")
+        if held.owner:
+            return
         # a sibling may miss the removal, if this hub fails now, and take the instance over
         may_have_siblings = self._state.remembered.has_peers or any(self._siblings())  # it may not have rejoined yet
         if held.home or versions or after or self._state.draining or may_have_siblings:
@@ -359,26 +455,48 @@ class RegistrationStore(Feature):
         self.get(instance_id)
         self._drop(instance_id, "released")
 
-    def heartbeat(self, instance_id: ClusterId, load: float | None = None, status: str | None = None) -> Cluster:
-        """Restart an instance's TTL, and update its load and status. Raises `NotFoundError`, `InvalidInputError`."""
+    def heartbeat(
+        self,
+        instance_id: ClusterId,
+        load: float | None = None,
+        status: str | None = None,
+        check: str = "",
+        output: str = "",
+    ) -> Cluster:
+        """Restart an instance's TTL, and update its load and status. Raises `NotFoundError`, `InvalidInputError`.
+
+        With `check`, the `status` and the `output` are those of that check.
+        """
         held = self.get(instance_id)
-        beating = replace(held, load=held.load if load is None else load, status=status or held.status)
-        check_instance(beating)
+        load = held.load if load is None else load
+        given = replace(held, load=load, status=status or "healthy", tags={}, checks=())
+        check_instance(given)
+        if check:
+            self.checks.report(instance_id, check, given.status, output)
+            held, status = self.get(instance_id), None
+            if held.owner:  # for the end of its TTL
+                self.unsaved[instance_id] = None
+        elif output:
+            raise InvalidInputError("expected a check to which the output belongs, got none", where="output")
         if held.ttl is not None:
             self._expiry.set(instance_id, self._state.now_ns + ns(held.ttl))
-        self._set(beating)
+        own = unrated(held)
+        beating = self._set(replace(own, load=load, status=status or own.status))
         if beating != held:
             self._state.emit(None, ClusterChanged(instance_id, "updated"))
         return beating
 
     def record_check(self, instance: Cluster) -> None:
-        """Store the result of a health check, given in the instance's `status` and `check_error`."""
-        held = self._instances[instance.id]
-        self._set(instance)
-        if instance.status != held.status:
-            self._state.emit(None, ClusterChanged(instance.id, "updated", instance.status, instance.check_error))
-        elif instance != held:
-            self._state.emit(None, ClusterChanged(instance.id, "updated"))
+        """Store an instance with a new result of a health check."""
+        self._report(self._instances[instance.id], self._set(instance))
+
+    def _report(self, before: Cluster | None, after: Cluster) -> None:
+        if before is None:
+            self._state.emit(None, ClusterChanged(after.id, "registered"))
+        elif after.status != before.status:
+            self._state.emit(None, ClusterChanged(after.id, "updated", after.status, after.check_error))
+        elif after != before:
+            self._state.emit(None, ClusterChanged(after.id, "updated"))
 
     def on_deadline(self) -> None:
         """Expire instances. A paused hub could not receive heartbeats, so TTLs restart after a pause."""
@@ -395,12 +513,13 @@ class RegistrationStore(Feature):
     def excerpt(self, instance_ids: Iterable[ClusterId]) -> bytes:
         """Return a journal record of some instances."""
         names = sorted(instance_ids)
-        known = tuple(self._instances[name] for name in names if name in self._instances)
-        gone = tuple(name for name in names if name not in self._instances)
+        known = tuple(it for it in map(self._instances.get, names) if it is not None and not self._is_mirror(it))
         versions = {instance.id: self.versions[instance.id] for instance in known}
+        gone = tuple(name for name in names if name not in versions)
+        expiries = {it.id: self.checks.expiries(it.id) for it in known if it.owner}
         tombstones = {name: self.tombstones[name] for name in names if name in self.tombstones}
         deregistered = {name: self.deregistered[name] for name in names if name in self.deregistered}
-        return msgpack.encode(RegistrationRecord(known, gone, versions, tombstones, deregistered))
+        return msgpack.encode(RegistrationRecord(known, gone, versions, tombstones, deregistered, expiries))
 
     def restore(self, record: bytes) -> None:
         """Replay a journal record, whatever the capacity is now. Raises `ProtocolError`.
@@ -415,95 +534,70 @@ class RegistrationStore(Feature):
             self.tombstones.pop(name, None)
             self.deregistered.pop(name, None)
         for instance in found.instances:
-            self.versions[instance.id] = found.versions.get(instance.id, 0)
-            self._put(instance)
-        for name in found.gone:
-            self.versions.pop(name, None)
-            self._notify(self._instances.pop(name, None), None, "released")
-            self.guests.discard(name)
-            self._expiry.cancel(name)
+            if instance.owner or self._state.settings.tier != "cluster":
+                self.versions[instance.id] = found.versions.get(instance.id, 0)
+                self._put(replace(instance, owner=instance.owner and self._state.id))
+        for name in filter(self._instances.__contains__, found.gone):
+            self._remove(name, "released")
+        self._restored_expiries.update(found.expiries)
         self.tombstones.update(found.tombstones)
         self.deregistered.update(found.deregistered)
 
     def _put(self, instance: Cluster) -> Cluster:
         """Store an instance and start its TTL."""
-        if instance.ttl is None:
+        if instance.ttl is None or self._is_mirror(instance):
             self._expiry.cancel(instance.id)
         else:
             self._expiry.set(instance.id, self._state.now_ns + ns(instance.ttl))
         services, settings = tuple(sorted(set(instance.services))), self._state.settings
         kept = replace(instance, services=services, hub=settings.id, region=settings.region, tags=dict(instance.tags))
-        self._set(kept)
-        return kept
+        return self._set(kept)
 
-    def _set(self, instance: Cluster) -> None:
-        held = self._instances.get(instance.id)
-        self._instances[instance.id] = instance
-        (self.guests.add if instance.home else self.guests.discard)(instance.id)
-        if held is None or replace(instance, load=held.load, check_error=held.check_error) != held:
-            self.unsaved[instance.id] = None
+    def _set(self, instance: Cluster) -> Cluster:
+        """Store an instance with the status that follows from its checks and those of its node, and return it."""
+        name, held = instance.id, self._instances.get(instance.id)
+        is_owned = instance.owner == self._state.id
+        is_node = is_owned and NODE_SERVICE in instance.services
+        if is_owned:
+            node = None if is_node or name == self._node_record else self.owned.get(self._node_record)
+            instance = with_node_checks(instance, node.checks if node is not None else ())
+        instance = self._instances[name] = rated(instance)
+        if is_owned:
+            self.owned[name] = instance
+        (self.guests.add if instance.home else self.guests.discard)(name)
+        is_changed = held is None or replace(instance, load=held.load, check_error=held.check_error) != held
+        if is_changed and not self._is_mirror(instance):
+            self.unsaved[name] = None
         self._notify(held, instance, None)
+        if is_changed and (is_node or name == self._node_record):
+            self._apply_node_checks(name if is_node else "")
+        return instance
+
+    def _apply_node_checks(self, record: ClusterId) -> None:
+        self._node_record = record
+        for instance in list(self.owned.values()):
+            self.record_check(instance)
 
     def _drop(self, instance_id: ClusterId, why: Removal) -> None:
         self.unsaved[instance_id] = None
+        self._remove(instance_id, why)
+        self._state.emit(None, ClusterChanged(instance_id, "expired" if why == "expired" else "deregistered"))
+
+    def _remove(self, instance_id: ClusterId, why: Removal) -> None:
         held = self._instances.pop(instance_id)
         del self.versions[instance_id]
+        self.owned.pop(instance_id, None)
         self.restored.discard(instance_id)
         self.guests.discard(instance_id)
         self._expiry.cancel(instance_id)
         self.checks.forget(instance_id)
         self._notify(held, None, why)
-        self._state.emit(None, ClusterChanged(instance_id, "expired" if why == "expired" else "deregistered"))
+        if instance_id == self._node_record:
+            self._apply_node_checks("")
 
     def _notify(self, before: Cluster | None, after: Cluster | None, why: Removal | None) -> None:
         for observer in self.observers if before != after else ():
             observer(before, after, why)
-
-
-class HealthChecks:
-    """Active health checks: the consecutive failures and the next check time of each instance."""
-
-    def __init__(self, state: NodeState, registrations: RegistrationStore) -> None:
-        self._state = state
-        self._registrations = registrations
-        self._rng = state.stream("checks")
-        self._failures: dict[ClusterId, int] = {}
-        self.due: TimerQueue[ClusterId] = TimerQueue(self.on_deadline)
-
-    def watch(self, instance: Cluster) -> None:
-        """Schedule the first check of a newly registered or restored instance, if it has a check."""
-        self.forget(instance.id)
-        if instance.check:
-            self._failures[instance.id] = BY_FAILURES.index(instance.status)
-            self._schedule(instance.id, self._rng.randrange(FIRST_WITHIN_NS))
-
-    def forget(self, instance_id: ClusterId) -> None:
-        """Stop checking an instance."""
-        self.due.cancel(instance_id)
-        self._failures.pop(instance_id, None)
-
-    def on_deadline(self) -> None:
-        """Start the checks that are due."""
-        for name in self.due.pop_due(self._state.now_ns):
-            instance = self._registrations.get(name)
-            timeout_ns = ns(min(instance.check_interval, TIMEOUT_S_MAX))
-            self._state.actions.append(CheckHealth(instance.id, instance.check, timeout_ns))
-            self._schedule(instance.id, round(ns(instance.check_interval) * self._rng.uniform(0.9, 1.1)))
-
-    def on_checked(self, name: ClusterId, error: str) -> None:
-        """Handle a check's result; `error` is empty if it passed. The instance may be gone by now."""
-        if name not in self._failures:
-            return
-        failures = self._failures[name] = self._failures[name] + 1 if error else 0
-        self._state.count("mpreg_cluster_checks_total", outcome="failed" if error else "passed")
-        if not error:
-            self._registrations.heartbeat(name)
-        status = BY_FAILURES[min(failures, len(BY_FAILURES) - 1)]
-        held = self._registrations.get(name)
-        self._registrations.record_check(replace(held, status=status, check_error=error[:ERROR_CHARACTERS_MAX]))
-
-    def _schedule(self, instance_id: ClusterId, in_ns: int) -> None:
-        self.due.set(instance_id, self._state.now_ns + in_ns)
 
 
 def _id_conflict(held: Cluster, instance: Cluster, hub: NodeId) -> ConflictError:

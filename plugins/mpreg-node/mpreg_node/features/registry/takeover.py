@@ -1,5 +1,7 @@
 """Failover of registrations: each hub replicates them to the other hubs of its region, and these take over.
 
+A registration with an owner takes no part in this: see `owners.py`.
+
 If a hub fails, stops, or restarts without its disk, its registrations are orphans. All hubs rank the possible
 successors of an orphan alike (rendezvous hashing, Thaler and Ravishankar 1998). The first one takes it in at once,
 runs its check and serves its requests. If it does not, the next one does so a moment later.
@@ -18,15 +20,14 @@ that one is deregistered first, its tombstone removes the lower one too.
 from collections.abc import Mapping
 from contextlib import suppress
 from hashlib import blake2b
-from typing import Annotated, TypeAlias
 
-from msgspec import Meta, Struct, msgpack, structs
+from msgspec import Struct, msgpack, structs
 
-from mpreg_client.instance_checks import check_instance, is_reachable, place
+from mpreg_client.instance_checks import is_reachable, place
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.contracts.events import ClusterTakenOver, MemberChanged, PoolLeft
 from mpreg_core.contracts.members import Member
-from mpreg_core.errors import InvalidInputError, MpregError
+from mpreg_core.errors import MpregError
 from mpreg_core.ids import ClusterId, NodeId, PoolTier
 from mpreg_core.limits import REAP_AFTER_NS
 from mpreg_core.names import Name
@@ -34,7 +35,6 @@ from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.compat.peers import has_tables
 from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.registry.registrations import (
-    VERSION_MAX,
     Deregistered,
     RegistrationStore,
     RemoteRegistration,
@@ -43,10 +43,20 @@ from mpreg_node.features.registry.registrations import (
 from mpreg_node.features.shared.tables import Tables
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
-from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.state import NodeState, has_protocol
 from mpreg_node.kernel.timers import TimerQueue
+from mpreg_node.wire.registration_rows import (
+    SINCE_PROTOCOL,
+    Version,
+    check_row,
+    decode_details,
+    decode_header,
+    decode_outline,
+    decode_rows,
+    encode_rows,
+)
 
-TOPIC = "registrations"
+TOPIC, DETAILS_TOPIC = "registrations", "registration details"
 
 TOMBSTONE = "-"
 """The key of a tombstone is this, the instance's id, a slash and the home hub. No id begins so."""
@@ -61,21 +71,12 @@ TOMBSTONE_NS = 10 * NS_PER_S
 """Interval at which a hub checks whether the home hub has applied a tombstone."""
 
 
-Version: TypeAlias = Annotated[int, Meta(ge=0, le=VERSION_MAX)]
-
-
 class Tombstone(Struct, frozen=True, array_like=True):
     """Invalidates the registrations of an id with `home` that are below `version`."""
 
     home: Name
     version: Version
     deregistered: Deregistered | None = None
-
-
-class Versioned(Struct, frozen=True):
-    """The part of a row that is not a field of its instance."""
-
-    version: Version = 0
 
 
 class Orphan(Struct, frozen=True):
@@ -90,9 +91,7 @@ class Orphan(Struct, frozen=True):
         return self.instance.home or self.holder.id
 
 
-_instances, _tombstones, _versions = msgpack.Decoder(Cluster), msgpack.Decoder(Tombstone), msgpack.Decoder(Versioned)
-_UNSET = Cluster(id="", services=())
-_REPLICATED = [name for name in Cluster.__struct_fields__ if name not in ("load", "check_error", "hub", "region")]
+_tombstones = msgpack.Decoder(Tombstone)
 
 
 class Takeover(Feature):
@@ -110,6 +109,8 @@ class Takeover(Feature):
         self._registrations = registrations
         registrations.observers.append(self._on_registration)
         registrations.copies, registrations.on_tombstone_added = self._copies, self._on_tombstone_added
+        self._details = tables.open(DETAILS_TOPIC, _gets_details, lambda _, row: decode_details(row), self._on_details)
+        self._replaced: dict[NodeId, dict[str, bytes | None]] = {}  # details that a row may still refer to
         self._table = tables.open(TOPIC, _subscribes, _check_row, self._on_rows)
         self._tier: PoolTier = "regional" if state.settings.tier == "regional" else state.upper  # the region's pool
         self._orphans: dict[ClusterId, Orphan] = {}
@@ -153,10 +154,13 @@ class Takeover(Feature):
     # what this hub replicates
 
     def _on_registration(self, before: Cluster | None, after: Cluster | None, removal: Removal | None) -> None:
-        name = (after or before or _UNSET).id
-        self._table.put(
-            self._tier, name, _encode(after, self._registrations.versions[name]) if after is not None else None
-        )
+        instance = after or before
+        assert instance is not None
+        name, row, details = instance.id, None, None
+        if after is not None and not after.owner:
+            row, details = encode_rows(after, self._registrations.versions[name])
+        self._details.put(self._tier, name, details)
+        self._table.put(self._tier, name, row)
         self._drop_orphan(name)
         if after is None or not after.home:
             self._adopted.pop(name, None)
@@ -225,10 +229,11 @@ class Takeover(Feature):
         ]
 
     def _copy(self, stack: PoolStack, hub: Member, row: bytes) -> RemoteRegistration:
-        instance, me = _instances.decode(row), stack.table.member(self._state.id) or hub
+        instance = self._decode(stack, hub.id, row) or decode_outline(row)
+        me = stack.table.member(self._state.id) or hub
         return RemoteRegistration(
             instance,
-            _versions.decode(row).version,
+            decode_header(row).version,
             hub.id,
             instance.home or hub.id,
             is_present=_is_present(stack, hub.id),
@@ -236,15 +241,27 @@ class Takeover(Feature):
             is_reachable=is_reachable(instance, hub.address.host, me.address.host),
         )
 
+    def _decode(self, stack: PoolStack, hub: NodeId, row: bytes) -> Cluster | None:
+        """Return a replicated registration, or None if its details have not arrived."""
+        name, replica = decode_outline(row).id, self._details.replicas(stack).get(hub)
+        current = replica.rows.get(name) if replica is not None else None
+        return decode_rows(row, current) or decode_rows(row, self._replaced.get(hub, {}).get(name))
+
+    def _on_details(self, stack: PoolStack, hub: NodeId, before: Mapping[str, bytes | None]) -> None:
+        """Details arrive before their rows, and the hub may fail in between."""
+        self._replaced.setdefault(hub, {}).update(each for each in before.items() if each[1] is not None)
+
     def _on_rows(self, stack: PoolStack, hub: NodeId, before: Mapping[str, bytes | None]) -> None:
         replica, member = self._table.replicas(stack).get(hub), stack.table.member(hub)
         if member is None:
             return
         if replica is None:  # it has restarted
             if self._orphaned.pop(hub, None) is None:
-                self._orphan(member, before, TURN_NS)
+                self._orphan(stack, member, before, TURN_NS)
+            self._replaced.pop(hub, None)
             return
         for key in before:
+            self._replaced.get(hub, {}).pop(key, None)
             row = replica.rows.get(key)
             if row is not None and key.startswith(TOMBSTONE):
                 name, tombstone = key[1:].partition("/")[0], _tombstones.decode(row)
@@ -292,7 +309,7 @@ class Takeover(Feature):
         if registrations.is_tombstoned(name, theirs.home, theirs.version):
             return
         self._drop_orphan(name)
-        if name not in registrations.held_keys() or me is None:
+        if name not in registrations.held_keys() or registrations.owner_of(name) or me is None:
             return
         mine = registrations.get(name)
         home = registrations.home_of(mine)
@@ -315,7 +332,7 @@ class Takeover(Feature):
         if member.status == "failed" or (member.status == "left" and member.draining):  # else it only moves
             if replica is not None and self._orphaned.get(member.id) != replica.started_ms:
                 self._orphaned[member.id] = replica.started_ms
-                self._orphan(member, replica.rows, 0)
+                self._orphan(stack, member, replica.rows, 0)
         elif member.status == "left" and replica is not None and member.region != self._state.settings.region:
             self._table.discard(stack, member.id)  # its own region has newer rows, and all tombstones
         elif member.status == "alive" and self._orphaned.get(member.id) == member.started_ms:
@@ -338,18 +355,20 @@ class Takeover(Feature):
             self._drop_orphan(name)
         for name, orphan in [each for each in self._adopted.items() if each[1].holder.id == hub.id]:
             guest = self._registrations.get(name)
-            if guest.home == hub.id and guest.ttl is not None:
+            if guest.home == hub.id and (guest.ttl is not None or guest.checks or orphan.instance.checks):
                 continue
             if guest.home == hub.id and not guest.check and guest.status != orphan.instance.status:
                 self.reported.add(name)
             else:
                 self._registrations.release(name)
 
-    def _orphan(self, holder: Member, rows: Mapping[str, bytes | None], grace_ns: int) -> None:
+    def _orphan(self, stack: PoolStack, holder: Member, rows: Mapping[str, bytes | None], grace_ns: int) -> None:
         for key, row in rows.items():
             if row is None or key.startswith(TOMBSTONE) or self._is_held(key, holder.id):
                 continue
-            orphan = Orphan(_instances.decode(row), holder, _versions.decode(row).version)
+            if (instance := self._decode(stack, holder.id, row)) is None:
+                continue
+            orphan = Orphan(instance, holder, decode_header(row).version)
             if self._registrations.is_tombstoned(key, orphan.home, orphan.version):
                 continue
             self._orphans[key] = orphan
@@ -380,6 +399,7 @@ class Takeover(Feature):
     def clean(self) -> None:
         """Forget the orphans of hubs that are forgotten."""
         known = self._state.member
+        self._replaced = {hub: details for hub, details in self._replaced.items() if known(hub) is not None}
         self._orphaned = {hub: started_ms for hub, started_ms in self._orphaned.items() if known(hub) is not None}
         for name in [name for name, orphan in self._orphans.items() if known(orphan.holder.id) is None]:
             self._drop_orphan(name)
@@ -402,22 +422,12 @@ def _subscribes(tier: PoolTier, writer: Member, member: Member) -> bool:
     return "cluster" not in (writer.tier, member.tier)
 
 
-def _encode(instance: Cluster, version: int) -> bytes:
-    """Without defaults, and without what changes often."""
-    values = ((name, getattr(instance, name)) for name in _REPLICATED)
-    fields = {name: value for name, value in values if value != getattr(_UNSET, name)}
-    return msgpack.encode({**fields, "version": version})
+def _gets_details(tier: PoolTier, writer: Member, member: Member) -> bool:
+    return _subscribes(tier, writer, member) and has_protocol(member, SINCE_PROTOCOL)
 
 
 def _check_row(key: str, row: bytes) -> None:
     if key.startswith(TOMBSTONE):
         _tombstones.decode(row)
-        return
-    instance = _instances.decode(row)
-    _versions.decode(row)
-    try:
-        check_instance(instance)
-    except InvalidInputError as error:
-        raise ValueError(str(error)) from None
-    if instance.id != key:
-        raise ValueError(f"a registration under another key: {key!r:.80}")
+    else:
+        check_row(key, row)

@@ -189,6 +189,11 @@ class Table:
             return set()
         return {key for key in (*export.rows, *export.pending) if export.pending.get(key, b"") is not None}
 
+    def is_confirmed(self, tier: PoolTier) -> bool:
+        """True if each subscriber has acknowledged all changes of this node's table for a tier."""
+        export = self._exports.get(tier)
+        return export is None or not (export.pending or export.behind)
+
     def lagging(self, for_ns: int) -> list[NodeId]:
         """The subscribers that have been behind for this time."""
         since_ns = self._state.now_ns - for_ns
