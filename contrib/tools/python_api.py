@@ -42,7 +42,8 @@ SECTIONS = {
     "Reply Message",
     "Large bodies": "request_body reply_body serving_body ReplyBody.*",
     "Service discovery": "Client.services Client.watch_services Client.catalog Client.discover Client.register "
-    "Client.heartbeat Client.deregister Cluster Coordinates Service Instance Traffic Concurrency Overload "
+    "Client.heartbeat Client.maintenance Client.deregister Cluster HealthCheck Coordinates "
+    "Service Instance Traffic Concurrency Overload "
     "Catalog Candidate",
     "Keys": "Client.state state.* Client.propose Watch StateEntry StateChange Decision",
     "Locks, elections, barriers and counters": "Client.lock Client.lead Client.semaphore Lease.* Client.barrier "

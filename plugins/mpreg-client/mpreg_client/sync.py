@@ -140,6 +140,7 @@ class Client(_Blocking):
     register = _blocking(AsyncClient.register)
     deregister = _blocking(AsyncClient.deregister)
     heartbeat = _blocking(AsyncClient.heartbeat)
+    maintenance = _blocking(AsyncClient.maintenance)
     members = _blocking(AsyncClient.members)
     fetch_members = _blocking(AsyncClient.fetch_members)
 

@@ -80,3 +80,25 @@ async def test_an_id_is_free_at_a_sibling_as_soon_as_it_is_deregistered(tree):
             await nodes["b"].register(other)
         await nodes["a"].deregister("shop")
         await nodes["b"].register(other)
+
+
+async def test_any_node_reaches_the_owner_of_an_instance(node):
+    top = node("g", "global", "us")
+    region = node("us", "regional", "us", above=top)
+    local = node("a", "local", "us", above=region)
+    async with top as g, region, local as a, node("m", "cluster", "us", above=local) as machine:
+        await until(machine.ready)
+        await a.register(shop("taken", endpoints=("http://other.test/",)))
+        with pytest.raises(ConflictError, match="is taken by"):
+            await machine.register(shop("taken", owner="m"))
+        await machine.register(shop("shop", owner="m", checks=[HealthCheck(id="beat", ttl=60, body="secret")]))
+        await until(lambda: g._core.directory.holders("shop"))
+        assert "secret" not in str((machine.clusters(), await g.catalog()))
+        for asked in (machine, a, g):
+            assert (await asked.heartbeat("shop", check="beat")).status == "healthy"
+            assert (await asked.maintenance("shop", "")).status == "unhealthy"
+            assert (await asked.maintenance("shop", None)).status == "healthy"
+        await g.deregister("shop")
+        await until(lambda: "shop" not in held(a) | held(machine))
+        with pytest.raises(NotFoundError):
+            await machine.heartbeat("shop")

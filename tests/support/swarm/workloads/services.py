@@ -9,6 +9,7 @@ from typing import Any
 import anyio
 
 from mpreg_core import Cluster, DeclinedError, NotFoundError
+from mpreg_core.api.clusters import CLUSTER_STATUSES, NODE_SERVICE
 from swarm.chance import log_uniform
 from swarm.federation import Host
 from swarm.workloads.workload import Outcome, Workload
@@ -117,3 +118,52 @@ class Registrations(Workload):
         self.require(not revived, f"{revived} were deregistered, and are listed")
         if not self.trouble.lost_registrations:
             self.require(self.stays.keys() <= listed, f"{sorted(self.stays.keys() - listed)} are not listed")
+
+
+class OwnedServices(Workload):
+    """The catalog has exactly what each node owns, with its tags and checks, and no better than its worst check."""
+
+    async def act(self, host: Host, rng: Random) -> None:
+        name, status = f"own-{rng.choice(self.federation.hubs).name}-{rng.randrange(2)}", rng.choice(CLUSTER_STATUSES)
+        operations = [
+            partial(host.api.heartbeat, name, check="beat", status=status, output=str(next(self.numbers))),
+            partial(host.api.maintenance, name, rng.choice((None, "work"))),
+            partial(host.api.deregister, name),
+        ]
+        if host in self.federation.hubs:
+            operations += [partial(host.api.register, self._instance(host.name, rng))] * 3
+        await self.attempt(rng, rng.choice(operations))
+
+    def _instance(self, owner: str, rng: Random) -> Cluster:
+        number = rng.randrange(2)
+        checks = [
+            HealthCheck(id="beat", ttl=rng.choice((1, 1e6)), status=rng.choice((None, *CLUSTER_STATUSES))),
+            HealthCheck(id="fixed", status=rng.choice(CLUSTER_STATUSES), deregister_after=rng.choice((None, 1))),
+        ]
+        return Cluster(
+            id=f"own-{owner}-{number}",
+            services=(NODE_SERVICE if number else "owned",),
+            endpoints=(f"http://198.19.0.1:9000/{rng.randrange(2)}",),
+            tags={f"tag-{it}": "x" * rng.randrange(400) for it in range(rng.choice((0, 2, 40)))},
+            owner=owner,
+            checks=rng.sample(checks, rng.randrange(3)),
+        )
+
+    async def check(self, client: Any) -> None:
+        listed = []
+        with suppress(NotFoundError):
+            listed = [it for service in await client.services("owned") for it in service.instances]
+        stores = {hub.name: hub.api._driver.core.registrations for hub in self.federation.hubs if hub.api is not None}
+        owned = [it for store in stores.values() for it in store.owned.values() if it.services == ("owned",)]
+        found, wanted = (
+            sorted(str((it.id, it.endpoints, it.checks, it.tags)) for it in each if it.owner in stores)
+            for each in (listed, owned)
+        )
+        self.require(found == wanted, f"catalog and owners differ in {[it[:300] for it in {*found} ^ {*wanted}]}")
+        for it in listed:
+            worst = (
+                max((CLUSTER_STATUSES.index(check.status) for check in it.checks), default=0)
+                if it.owner in stores
+                else 2
+            )
+            self.require(it.status not in CLUSTER_STATUSES[:worst], f"{it.id} is {it.status} with {it.checks}")

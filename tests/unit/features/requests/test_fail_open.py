@@ -77,3 +77,9 @@ def test_an_invalid_policy_is_refused(pay):
             put(pay, KEY, value)
     with pytest.raises(InvalidInputError, match="expected scope federation"):
         put(pay, KEY, {"fail_open": True}, "pool")
+
+
+def test_an_instance_in_maintenance_gets_nothing(pay):
+    withdrawn, left = unhealthy(pay, "l-us-1", "l-us-1")
+    pay.world.command("l-us-1", lambda core: core.registrations.maintenance(withdrawn, ""))
+    assert pay.stream("r-us", 1) == {left: 1}

@@ -16,10 +16,10 @@ from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.events import DataReceived, RequestReceived, StreamEnded
 
-from mpreg_applications.caller import OUTPUT_BYTES_MAX
 from mpreg_applications.lazy import LazyCaller
-from mpreg_applications.network import ConnectError
+from mpreg_applications.network import ConnectError, reason_of
 from mpreg_applications.plugin import mpreg_callers
+from mpreg_core.limits import CHECK_OUTPUT_BYTES_MAX
 from mpreg_node.runtime.callers import Callers
 
 pytestmark = pytest.mark.anyio
@@ -118,7 +118,7 @@ async def test_a_command_that_talks_without_end_does_not_fill_the_memory():
         _, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert found == "exit code 3: " + OUTPUT_BYTES_MAX * "."
+    assert found == "exit code 3: " + CHECK_OUTPUT_BYTES_MAX * "."
     assert peak < 4_000_000, "of 32 MB"
 
 
@@ -271,3 +271,52 @@ async def test_the_hubs_own_start_does_not_count_against_the_first_check(monkeyp
 
     monkeypatch.setattr(LazyCaller, "_built", built)
     assert await Callers(mpreg_callers()).check("tcp://127.0.0.1:1", 0.2) == ""
+
+
+def scripted(requests, *responses, tls=None):
+    """A server that gives the responses in turn, and the last one for ever."""
+
+    async def handler(stream):
+        async with stream:
+            with suppress(ssl.SSLError, anyio.BrokenResourceError, anyio.EndOfStream):
+                inner = await TLSStream.wrap(stream, ssl_context=tls, standard_compatible=False) if tls else stream
+                requests.append((await inner.receive()).decode().lower())
+                await inner.send(f"HTTP/1.1 {responses[min(len(requests), len(responses)) - 1]}\r\n\r\nfine".encode())
+
+    return handler
+
+
+@pytest.mark.parametrize(
+    ("responses", "follows", "status", "output"),
+    [
+        (["200 OK"], True, "healthy", "200 OK Output: fine"),
+        (["429 X"], True, "degraded", "429 Too Many Requests"),
+        (["302 X\r\nlocation: /b", "200 OK"], True, "healthy", "200 OK"),
+        (["302 X\r\nlocation: /b", "500 X"], True, "unhealthy", "500"),
+        (["302 X\r\nlocation: /b", "200 OK"], False, "unhealthy", "302"),
+        (["302 X\r\nlocation: /b"], True, "unhealthy", "stopped after 10 redirects"),
+        (["302 X\r\nlocation: file:///b"], True, "unhealthy", "expected a redirect to an HTTP URL"),
+    ],
+)
+async def test_http_status_decides_a_poll(responses, follows, status, output):
+    async with serving(scripted([], *responses)) as place, checker() as made:
+        found = await made.poll(HealthCheck(id="a", address=f"http://{place}/", follow_redirects=follows))
+    assert (found[0], output in found[1]) == (status, True)
+
+
+async def test_redirect_to_another_host_drops_credentials():
+    requests, headers = [], (("host", "shop"), ("Authorization", "x"), ("X-A", "1"), ("X-A", "2"))
+    async with serving(scripted(requests, "200 OK")) as other, checker() as made:
+        moved = f"307 X\r\nlocation: http://{other.replace('127.0.0.1', 'localhost')}/"
+        async with serving(scripted(requests, moved)) as place:
+            await made.poll(HealthCheck(id="a", address=f"http://{place}/", method="POST", headers=headers, body="b"))
+    assert [("host: shop" in it, "authorization" in it) for it in requests] == [(True, True), (False, False)]
+    assert all(it.startswith("post") and it.endswith("\nb") and it.count("x-a") == 2 for it in requests)
+
+
+async def test_certificate_is_verified_unless_the_check_skips_it():
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    trustme.CA().issue_cert("other.test").configure_cert(tls)
+    async with serving(scripted([], "200 OK", tls=tls)) as place, checker() as made:
+        checks = [HealthCheck(id="a", address=f"https://{place}/", tls_skip_verify=it) for it in (True, False)]
+        assert [(await made.poll(it))[0] for it in checks] == ["healthy", "unhealthy"]
