@@ -12,8 +12,12 @@ from mpreg_core.api.catalog import Overload as Overload
 from mpreg_core.api.catalog import Service as Service
 from mpreg_core.api.catalog import Traffic as Traffic
 from mpreg_core.api.catalog import sum_traffic as sum_traffic
+from mpreg_core.api.clusters import MAINTENANCE as MAINTENANCE
+from mpreg_core.api.clusters import NODE_FAILED as NODE_FAILED
+from mpreg_core.api.clusters import NODE_SERVICE as NODE_SERVICE
 from mpreg_core.api.clusters import Candidate as Candidate
 from mpreg_core.api.clusters import Cluster as Cluster
+from mpreg_core.api.clusters import ClusterStatus as ClusterStatus
 from mpreg_core.api.clusters import Coordinates as Coordinates
 from mpreg_core.api.clusters import HealthCheck as HealthCheck
 from mpreg_core.api.identity import ROLES as ROLES
@@ -211,6 +215,7 @@ from mpreg_core.ids import NodeId as NodeId
 from mpreg_core.ids import PoolId as PoolId
 from mpreg_core.ids import PoolTier as PoolTier
 from mpreg_core.ids import Region as Region
+from mpreg_core.limits import CHECK_OUTPUT_BYTES_MAX as CHECK_OUTPUT_BYTES_MAX
 from mpreg_core.limits import DATAGRAM_BYTES_MAX as DATAGRAM_BYTES_MAX
 from mpreg_core.limits import FRAME_BYTES_MAX as FRAME_BYTES_MAX
 from mpreg_core.limits import INCARNATION_STEP_MAX as INCARNATION_STEP_MAX

@@ -15,11 +15,16 @@ class Coordinates(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 ClusterStatus = Literal["healthy", "degraded", "unhealthy"]
+"""The health of a registered instance, or the result of a check."""
+
 CLUSTER_STATUSES: tuple[ClusterStatus, ...] = get_args(ClusterStatus)
 """Best first."""
 
-MAINTENANCE, NODE_FAILED = "mpreg.maintenance", "mpreg.node"
-"""The ids of the checks that the registry adds: for an instance in maintenance, and for one whose owner has failed."""
+MAINTENANCE = "mpreg.maintenance"
+"""The id of the check of an instance in maintenance. Its `notes` have the reason."""
+
+NODE_FAILED = "mpreg.node"
+"""The id of the check that a hub adds to an instance whose owner has failed."""
 
 NODE_SERVICE = "mpreg-node"
 """The checks of a registration of this service count for all registrations of its owner."""

@@ -62,10 +62,13 @@ FAILED_ONCE = (
 )
 """Each seed that ever failed on code that was committed, with its engine, and the parts that its plan lacked then."""
 
+LATER_PARTS = ("owned_services",)
+"""No plan of those seeds had these."""
+
 
 def as_it_failed(seed, engine, *without):
     plan = draw(seed, engine)
-    return plan.keeping(set(plan.parts) - set(without))
+    return plan.keeping(set(plan.parts) - {*without, *LATER_PARTS})
 
 
 def name_of(plan):

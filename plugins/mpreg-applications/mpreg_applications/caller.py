@@ -17,6 +17,7 @@ from mpreg_applications.statuses import status_error
 from mpreg_core import (
     REQUEST_BYTES_MAX,
     Call,
+    ClusterStatus,
     HandlerError,
     HealthCheck,
     OverloadedError,
@@ -25,7 +26,6 @@ from mpreg_core import (
     RequestTimeoutError,
     UnavailableError,
 )
-from mpreg_core.api.clusters import ClusterStatus
 from mpreg_core.sockets import connections_max
 
 CONNECTIONS_MAX = 1024

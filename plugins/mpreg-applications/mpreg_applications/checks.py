@@ -14,9 +14,7 @@ import anyio
 
 from mpreg_applications.http1 import FAILED, Connection, Url
 from mpreg_applications.network import Network, Trust, reason_of
-from mpreg_core import HealthCheck
-from mpreg_core.api.clusters import ClusterStatus
-from mpreg_core.limits import CHECK_OUTPUT_BYTES_MAX
+from mpreg_core import CHECK_OUTPUT_BYTES_MAX, ClusterStatus, HealthCheck
 
 REQUESTS_MAX = 10
 """Of one check, with its redirects."""

@@ -5,8 +5,7 @@ from typing import TYPE_CHECKING
 
 import anyio
 
-from mpreg_core import Call, HealthCheck
-from mpreg_core.api.clusters import ClusterStatus
+from mpreg_core import Call, ClusterStatus, HealthCheck
 
 if TYPE_CHECKING:
     from mpreg_applications.caller import ApplicationCaller

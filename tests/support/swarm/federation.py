@@ -214,7 +214,7 @@ class Federation:
             self.scope, self.pool = "region", f"regional:{home}"
             for hub, zone in zip(self.deciders, "xyzx" * plan.has_domains, strict=False):
                 hub.zone = zone
-        if plan.has_pods:  # else the first pods would vote in the local pool, and take its quorum along
+        if plan.has_pods or plan.has_owners:  # else the first pods would vote, and take the local quorum along
             self.leaves = [self.node(f"leaf-{n}", "cluster", self.hubs[-1].region, self.hubs[-1]) for n in (1, 2)]
 
     @property

@@ -104,6 +104,8 @@ class Run:
         first = federation.deciders[0]
         federation.call(first, lambda node: node.state.put("formed", 1, scope=federation.scope, if_absent=True))
         federation.pod_program = self._program
+        for leaf in federation.leaves * self.plan.has_owners:
+            leaf.run(self._program)
         self._rng.choice(federation.entries).run(self._program)
         for number in range(3):
             hubs = self._rng.sample(federation.entries, min(3, len(federation.entries)))

@@ -96,6 +96,8 @@ WRITES = [
     ("POST", "/api/registry/clusters", {"id": "known", "services": ["s"]}, False),
     ("POST", "/api/registry/clusters", {"id": "new", "services": ["s"]}, True),
     ("PUT", "/api/registry/clusters/{id}/heartbeat", {}, False),
+    ("PUT", "/api/registry/clusters/{id}/maintenance", {}, False),
+    ("DELETE", "/api/registry/clusters/{id}/maintenance", None, False),
     ("DELETE", "/api/registry/clusters/{id}", None, False),
     ("POST", "/api/gossip/test-message", None, False),
     *(("POST", f"/api/{kind}/{{name}}/acquire", None, True) for kind in ("locks", "leaders")),

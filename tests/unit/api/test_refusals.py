@@ -105,11 +105,11 @@ async def test_a_disk_that_takes_no_writes_refuses_and_one_that_is_slow_may_have
             {"verb": "steal", "key": "k", "scope": "pool", "timeout": 1},
             "put, take, get, delete or renew, got 'steal'",
         ),
-        ("mpreg.clusters", {"verb": "take"}, "register, lend, return, heartbeat, deregister or serving, got 'take'"),
+        ("mpreg.clusters", {"verb": "take"}, "admit, deregister or serving, got 'take'"),
         (
             "mpreg.clusters",
             {"verb": "register"},
-            "register, lend, return, heartbeat, deregister or serving, got 'register'",
+            "admit, deregister or serving, got 'register'",
         ),
         ("mpreg.discover", {}, "mpreg.discover: Object missing required field `service`"),
     ],

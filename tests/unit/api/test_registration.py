@@ -5,7 +5,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import pytest
 from real_nodes import until
 
-from mpreg_client import Cluster, ConflictError, NotFoundError
+from mpreg_client import Cluster, ConflictError, HealthCheck, NotFoundError
 
 pytestmark = pytest.mark.anyio
 

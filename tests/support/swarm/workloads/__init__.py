@@ -4,7 +4,7 @@ from swarm.workloads.keys import Counters, ExpiringKeys, OwnWrites, Registers, W
 from swarm.workloads.locks import Locks, Semaphores
 from swarm.workloads.messages import Messages
 from swarm.workloads.queues import Queues
-from swarm.workloads.services import Registrations, Requests
+from swarm.workloads.services import OwnedServices, Registrations, Requests
 
 WORKLOADS = {
     "registers": Registers,
@@ -18,4 +18,5 @@ WORKLOADS = {
     "messages": Messages,
     "requests": Requests,
     "registrations": Registrations,
+    "owned_services": OwnedServices,
 }

@@ -8,7 +8,7 @@ from typing import Any
 
 import anyio
 
-from mpreg_core import Cluster, DeclinedError, NotFoundError
+from mpreg_core import Cluster, DeclinedError, HealthCheck, NotFoundError
 from mpreg_core.api.clusters import CLUSTER_STATUSES, NODE_SERVICE
 from swarm.chance import log_uniform
 from swarm.federation import Host
@@ -123,14 +123,23 @@ class Registrations(Workload):
 class OwnedServices(Workload):
     """The catalog has exactly what each node owns, with its tags and checks, and no better than its worst check."""
 
+    runs_in_pods = True
+
+    @property
+    def _nodes(self) -> list[Host]:
+        return [*self.federation.hubs, *self.federation.leaves, *self.federation.pods]
+
     async def act(self, host: Host, rng: Random) -> None:
-        name, status = f"own-{rng.choice(self.federation.hubs).name}-{rng.randrange(2)}", rng.choice(CLUSTER_STATUSES)
+        name, status = (
+            f"own-{rng.choice([it for it in self._nodes if it.program] or [host]).name}-{rng.randrange(2)}",
+            rng.choice(CLUSTER_STATUSES),
+        )
         operations = [
             partial(host.api.heartbeat, name, check="beat", status=status, output=str(next(self.numbers))),
             partial(host.api.maintenance, name, rng.choice((None, "work"))),
             partial(host.api.deregister, name),
         ]
-        if host in self.federation.hubs:
+        if host in self._nodes:
             operations += [partial(host.api.register, self._instance(host.name, rng))] * 3
         await self.attempt(rng, rng.choice(operations))
 
@@ -153,7 +162,7 @@ class OwnedServices(Workload):
         listed = []
         with suppress(NotFoundError):
             listed = [it for service in await client.services("owned") for it in service.instances]
-        stores = {hub.name: hub.api._driver.core.registrations for hub in self.federation.hubs if hub.api is not None}
+        stores = {it.name: it.api._driver.core.registrations for it in self._nodes if it.api is not None}
         owned = [it for store in stores.values() for it in store.owned.values() if it.services == ("owned",)]
         found, wanted = (
             sorted(str((it.id, it.endpoints, it.checks, it.tags)) for it in each if it.owner in stores)

@@ -363,7 +363,12 @@ class FakeNode:
         if self.registered.pop(cluster, None) is None:
             raise NotFoundError("no such cluster", where=cluster)
 
-    async def heartbeat(self, cluster: str, *, load: float | None = None, status: str | None = None) -> Cluster:
+    async def maintenance(self, cluster: str, reason: str | None) -> Cluster:
+        return await self.heartbeat(cluster, status="healthy" if reason is None else "unhealthy")
+
+    async def heartbeat(
+        self, cluster: str, *, load: float | None = None, status: str | None = None, **check
+    ) -> Cluster:
         if cluster not in self.registered:
             raise NotFoundError("no such cluster", where=cluster)
         changes = {"load": load, "status": status}

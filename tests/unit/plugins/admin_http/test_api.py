@@ -46,6 +46,8 @@ SURFACE = [
     "GET /api/registry/clusters/{id}",
     "DELETE /api/registry/clusters/{id}",
     "PUT /api/registry/clusters/{id}/heartbeat",
+    "PUT /api/registry/clusters/{id}/maintenance",
+    "DELETE /api/registry/clusters/{id}/maintenance",
     "GET /api/registry/discover",
     "POST /api/requests",
     "POST /api/messages",
@@ -118,6 +120,8 @@ CALLS = [
     ("POST", "/api/registry/clusters", {"id": "n", "services": ["s"]}, 201, {"id": "n", "hub": "a"}),
     ("PUT", "/api/registry/clusters/k/heartbeat", None, 200, {"id": "k", "load": 0.0}),
     ("PUT", "/api/registry/clusters/k/heartbeat", {"load": 0.5}, 200, {"load": 0.5}),
+    ("PUT", "/api/registry/clusters/k/maintenance", None, 200, {"status": "unhealthy"}),
+    ("DELETE", "/api/registry/clusters/k/maintenance", None, 200, {"status": "healthy"}),
     ("DELETE", "/api/registry/clusters/k", None, 200, {"id": "k", "deregistered": True}),
     ("GET", "/api/registry/discover?service=s", None, 200, {"service": "s"}),
     ("POST", "/api/requests", {"service": "s", "payload": {"x": 1}}, 200, {"payload": {"x": 1}, "path": ["a"]}),
@@ -302,7 +306,7 @@ PUT = {"policy": "lww", "if_version": "v1", "if_absent": True, "ttl": 60.0, "eph
          ("t", None, {"at_least_once": False, "allow_no_receivers": True})),
         ("DELETE", "/api/registry/clusters/k", None, "deregister", ("k", {})),
         ("PUT", "/api/registry/clusters/k/heartbeat", {"load": 0.5, "status": "degraded"}, "heartbeat",
-         ("k", {"load": 0.5, "status": "degraded"})),
+         ("k", {"load": 0.5, "status": "degraded", "check": "", "output": ""})),
     ],
 )  # fmt: skip
 async def test_all_that_a_caller_says_gets_to_the_node(filled, client, monkeypatch, method, path, body, asked, fields):

@@ -19,6 +19,7 @@ from h2.events import DataReceived, RequestReceived, StreamEnded
 from mpreg_applications.lazy import LazyCaller
 from mpreg_applications.network import ConnectError, reason_of
 from mpreg_applications.plugin import mpreg_callers
+from mpreg_core import HealthCheck
 from mpreg_core.limits import CHECK_OUTPUT_BYTES_MAX
 from mpreg_node.runtime.callers import Callers
 

@@ -208,8 +208,10 @@ def test_a_cluster_is_registered_found_heard_and_removed(ask):
     near = data(ask("discover", "sail", "--near", "48.1,11.6"))["candidates"][0]
     assert near["distance_km"] < 1
     assert data(ask("routes", "shop"))["to"] == "shop"
+    assert data(ask("clusters", "maintenance", "shop", "--reason", "disk"))["check_error"] == "in maintenance: disk"
+    assert data(ask("clusters", "maintenance", "shop", "--end"))["status"] == "degraded"
     assert data(ask("clusters", "deregister", "shop")) == {"id": "shop", "deregistered": True}
-    for verb in ("deregister", "heartbeat"):
+    for verb in ("deregister", "heartbeat", "maintenance"):
         assert ask("clusters", verb, "shop").exit_code == 1
 
 

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from mpreg_core import NS_PER_MS, NS_PER_S, PARTS
+from mpreg_core.api.clusters import NODE_SERVICE
 from mpreg_node.features.operations.failing_services import FailingServices
 from mpreg_node.features.operations.findings import Finding, listed, shortened, summed_up
 from mpreg_node.features.operations.overloaded_services import overload_findings, overload_metrics
@@ -152,7 +153,7 @@ class ServiceFindings:
 def _judge(service: str, groups: Sequence[InstanceGroup], wall_ms: int) -> Finding | None:
     """The worst that is wrong with a service. Ejected instances alone are left to the node whose breaker is open."""
     counts = counts_of(groups)
-    if counts.status == "healthy":
+    if counts.status == "healthy" or service == NODE_SERVICE:  # the services of those nodes report it
         return None
     if counts.status == "unhealthy":
         what = f"service {service} has no healthy instance{_reasons(groups)}"
