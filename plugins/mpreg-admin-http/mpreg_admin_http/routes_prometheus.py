@@ -12,6 +12,7 @@ from mpreg_admin_http.route import AnyRoute, Route
 from mpreg_admin_http.routes_services import PAGE, NamedQuery
 from mpreg_admin_http.tags import CONSUL_META_PREFIX, CONSUL_PREFIX
 from mpreg_core import Endpoint, Instance, NotFoundError, UnavailableError
+from mpreg_core.api.clusters import NODE_SERVICE
 
 _NOT_IN_A_LABEL = re.compile(r"[^a-zA-Z0-9_]")
 
@@ -60,7 +61,8 @@ async def services(call: Call[NamedQuery, Nothing]) -> list[TargetGroup]:
             return groups
         if page.unreachable:
             raise UnavailableError(f"the list is incomplete: {', '.join(page.unreachable[:5])} did not respond")
-        groups += (_group(it, url) for service in page.services for it in service.instances for url in it.endpoints)
+        instances = (it for service in page.services if service.name != NODE_SERVICE for it in service.instances)
+        groups += (_group(it, url) for it in instances for url in it.endpoints)
         if not page.next:
             return groups
         after = page.next

@@ -1,213 +1,241 @@
-"""The writes of Consul's agent API: registrations, and the timers of TTL checks.
+"""The writes of Consul's agent API. This node owns their registrations, so its registry runs the checks."""
 
-In mpreg an expired TTL removes a registration. In Consul it makes the check critical, and the service stays. So the
-agent keeps these timers itself, and reports the status by heartbeats.
-"""
-
+import logging
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from functools import partial
 
 import anyio
 from msgspec import structs
 
-from mpreg_client.instance_checks import check_instance
-from mpreg_consul import registration
-from mpreg_consul.inputs import CheckDefinition, CheckStatus, ServiceDefinition, UnsupportedError
-from mpreg_consul.registration import AGENT, DEREGISTER, ORPHANED_S, STATUS_OF, TTL, check_id, number
-from mpreg_core import Cluster, ConflictError, Instance, MpregError, NodeApi, NotFoundError
-from mpreg_core.api.clusters import ClusterStatus
+from mpreg_consul import checks, registration
+from mpreg_consul.checks import LEGACY, NODE_MAINTENANCE, SERVICE_MAINTENANCE, STATUS_OF
+from mpreg_consul.inputs import CheckDefinition, CheckStatus, ServiceDefinition
+from mpreg_consul.registration import AGENT, ID, NODE, NodeRecord, as_instance, at_node, instance_id, node_of
+from mpreg_core import MAINTENANCE, NODE_SERVICE, Cluster, HealthCheck, Instance, MpregError, NodeApi, NotFoundError
 from mpreg_node import CatalogCache
 
-TICK_S = 0.1
-RETRY_S = 1.0
+_log = logging.getLogger(__name__)
+
+RECONCILE_S = 1.0
 VISIBLE_S = 1.0
 """Time that a write waits until this node's own answers show it."""
 
-OUTPUT_CHARACTERS_MAX = 4096
-EXPIRED = "TTL expired"
+LOCKS = 64
 
 
-@dataclass(slots=True)
-class TtlCheck:
-    """A TTL check. At `due_s` it expires, or the registration of an expired one is renewed."""
-
-    instance_id: str
-    service: str
-    ttl_s: float
-    due_s: float
-    status: str
-    output: str = ""
-    lock: anyio.Lock = field(default_factory=anyio.Lock)
+async def refresh(catalog: CatalogCache, services: Iterable[str]) -> None:
+    """Read some services into the cache, for `VISIBLE_S` at most."""
+    with anyio.move_on_after(VISIBLE_S):
+        for service in dict.fromkeys(services):
+            await catalog.refresh(service)
 
 
 class Agent:
-    """The services that registered through this node. The catalog has their state, apart from the `ttl_checks`."""
+    """The services and checks that registered through this node. A check's id is unique at its node."""
 
     def __init__(self, node: NodeApi, catalog: CatalogCache) -> None:
         self._node = node
         self._catalog = catalog
-        self.ttl_checks: dict[str, TtlCheck] = {}
-        self._own: dict[str, Instance] = {}
-        self._own_index = 0
-        self._critical_since: dict[str, float] = {}  # by instance id
+        self._host = node.status().node.routing.rpartition(":")[0].strip("[]")
+        self._locks = [anyio.Lock(fast_acquire=True) for _ in range(LOCKS)]  # striped by registration id
+        self._holders: dict[str, str] = {}  # check id -> registration id; may be outdated
+        self._adopted: dict[str, bool] = {}  # registration id -> whether that has succeeded
+        self._has_reconciled = False
 
-    @property
-    def instances(self) -> dict[str, Instance]:
-        """The instances that registered through this node, by instance id."""
-        catalog = self._catalog
-        if self._own_index != catalog.index:
-            everywhere = (it for service in catalog.services.values() for it in service.instances)
-            self._own = {it.id: it for it in everywhere if it.tags.get(AGENT) == catalog.node_id}
-            self._own_index = catalog.index
-        return self._own
+    def instances(self) -> list[Instance]:
+        """Return the services, and the registration with the node's checks."""
+        owned = self._catalog.owned.values()
+        return [as_instance(it) for it in owned if ID in it.tags or NODE_SERVICE in it.services]
 
-    def instance(self, service_id: str) -> Instance:
+    def record(self, service_id: str) -> Cluster:
         """Return a service by its Consul id. Raises `NotFoundError`."""
-        found = self.instances.get(registration.instance_id(service_id, self._catalog.node_id))
+        found = self._catalog.owned.get(instance_id(service_id, self._catalog.node_id))
         if found is None:
             raise NotFoundError(f"unknown service ID {service_id!r:.80} at {self._catalog.node_id}")
         return found
 
-    async def register(self, service: ServiceDefinition) -> None:
-        """Register a service, or replace the one with its id."""
-        host = self._node.status().node.routing.rpartition(":")[0].strip("[]")
-        await self._store(*registration.record_of(service, self._catalog.node_id, host))
+    async def register(self, service: ServiceDefinition, *, replaces_checks: bool) -> None:
+        """Register a service. One with its id keeps its other checks and its maintenance, unless `replaces_checks`."""
+        record = registration.record_of(service.name, service, self._catalog.node_id)
+        await self._change(lambda: record, checks.checks_of_service(service), keeps=lambda _: not replaces_checks)
+        if replaces_checks:
+            await self.service_maintenance(record.tags[ID], None)
 
     async def deregister(self, service_id: str) -> None:
         """Remove a service, if it is there."""
-        await self._remove(registration.instance_id(service_id, self._catalog.node_id))
+        name = instance_id(service_id, self._catalog.node_id)
+        async with self._lock(name):
+            before = self._catalog.owned.get(name)
+            with suppress(NotFoundError):
+                await self._node.deregister(name)
+        if before is not None:
+            await self._show(before)
+
+    async def override_tags(self, service_id: str, tags: list[str]) -> None:
+        """Replace the `Tags` of a service."""
+        await self._change(lambda: registration.with_tags(self.record(service_id), tags))
 
     async def add_check(self, check: CheckDefinition) -> None:
-        """Give a service its check, or replace that."""
-        if not check.service_id:
-            raise UnsupportedError("checks of a node: set ServiceID")
-        instance, name = self.instance(check.service_id), check.check_id or check.id or check.name
-        if _has_check(instance) and check_id(instance.tags, instance.id) != name:
-            raise UnsupportedError("more than one check for a service")
-        await self._store(_record_of(instance), structs.replace(check, check_id=name))
+        """Add a check to a service or to the node, or replace the one with its id."""
+        added = [checks.health_check(check, check.name)]
+        await self._change(lambda: self.record(check.service_id) if check.service_id else self._node_record(), added)
 
-    async def remove_check(self, name: str) -> None:
-        """Remove a check. Its service stays, and is passing."""
-        await self._store(_record_of(self._checked_by(name)), None)
+    async def remove_check(self, check_id: str) -> None:
+        """Remove a check, if it is there."""
+        with suppress(NotFoundError):
+            if check_id.startswith(SERVICE_MAINTENANCE):
+                await self.service_maintenance(check_id.removeprefix(SERVICE_MAINTENANCE), None)
+            else:
+                await self._change(lambda: self._find(check_id)[0], keeps=lambda it: it != check_id)
 
-    async def update(self, name: str, status: CheckStatus, output: str) -> None:
+    async def update(self, check_id: str, status: CheckStatus, output: str) -> None:
         """Set the status of a TTL check, and restart its timer."""
-        check = self.ttl_checks.get(name) or self._adopt(self._checked_by(name))
-        if check is None:
-            raise NotFoundError(f"the check {name!r:.80} has no TTL")
-        async with check.lock:
-            await self._report(name, check, STATUS_OF[status], output[:OUTPUT_CHARACTERS_MAX])
-            check.due_s = anyio.current_time() + check.ttl_s
+        record, check = self._find(check_id)
+        if check.ttl is None:
+            raise NotFoundError(f"the check {check_id!r:.80} has no TTL")
+        await self._node.heartbeat(record.id, check=check_id, status=STATUS_OF[status], output=output)
+        if (check.status, check.output) != (STATUS_OF[status], output):
+            await self._show(record)
+
+    async def service_maintenance(self, service_id: str, reason: str | None) -> None:
+        """Begin the maintenance of a service, or end it with None. The first reason stays."""
+        await self._maintenance(self.record(service_id), reason)
+
+    async def node_maintenance(self, reason: str | None) -> None:
+        """Begin the maintenance of the node, or end it with None. The first reason stays."""
+        if reason is None:
+            await self._maintenance(self._node_record(), None)  # mpreg's own command may have begun it
+            await self.remove_check(NODE_MAINTENANCE)
+        elif all(it.id not in (NODE_MAINTENANCE, MAINTENANCE) for it in self._node_record().checks):
+            await self._change(self._node_record, [checks.node_maintenance(reason)])
+
+    async def _maintenance(self, record: Cluster, reason: str | None) -> None:
+        if any(it.id == MAINTENANCE and not it.of_node for it in record.checks) == (reason is None):
+            await self._node.maintenance(record.id, reason)
+            await self._show(record)
+
+    def _node_record(self) -> Cluster:
+        found = (it for it in self._catalog.owned.values() if NODE_SERVICE in it.services)
+        return next(found, None) or registration.record_of_node(self._catalog.node_id)
+
+    def _described(self) -> NodeRecord:
+        known = self._catalog.nodes.get(self._catalog.node_id)
+        return NodeRecord(address=self._host, meta=dict(known.tags) if known is not None else {})
+
+    def _find(self, check_id: str) -> tuple[Cluster, HealthCheck]:
+        owned = self._catalog.owned
+        if check_id not in _checks_of(owned.get(self._holders.get(check_id, ""))):
+            ours = (it for it in owned.values() if ID in it.tags or NODE_SERVICE in it.services)
+            self._holders = {each: record.id for record in ours for each in _checks_of(record)}
+        if check_id not in self._holders:
+            node = self._catalog.node_id
+            raise NotFoundError(f"unknown check ID {check_id!r:.80} at {node}; register its service again")
+        record = owned[self._holders[check_id]]
+        return record, _checks_of(record)[check_id]
+
+    def _lock(self, name: str) -> anyio.Lock:
+        return self._locks[hash(name) % LOCKS]
+
+    async def _change(
+        self, read: Callable[[], Cluster], added: Sequence[HealthCheck] = (), keeps: Callable[[str], bool] = bool
+    ) -> None:
+        """Store the registration from `read`, with `added` and those of its present checks that it `keeps`.
+
+        As in Consul, a check with a known id keeps its result, whatever its `Status` and even at another service.
+        """
+        moved: dict[str, Cluster] = {}
+        async with self._lock(read().id):
+            record = read()
+            before = self._catalog.owned.get(record.id)
+            present = _checks_of(before)
+            wanted = {name: it.definition() for name, it in present.items() if keeps(name)}
+            for check in added:
+                wanted[check.id] = check
+                with suppress(NotFoundError):
+                    holder, earlier = self._find(check.id)
+                    wanted[check.id] = structs.replace(check, status=earlier.status, output=earlier.output)
+                    moved |= {check.id: holder} if holder.id != record.id else {}
+            await self._store(record, tuple(wanted.values()))
+        for holder in moved.values():
+            with suppress(NotFoundError):
+                await self._change(partial(self._owned, holder.id), keeps=lambda it: it not in moved)
+        await self._show(record, before or record)
+
+    def _owned(self, name: str) -> Cluster:
+        if name not in self._catalog.owned:
+            raise NotFoundError(f"{name} has been deregistered")
+        return self._catalog.owned[name]
+
+    async def _store(self, record: Cluster, wanted: tuple[HealthCheck, ...]) -> None:
+        if NODE_SERVICE in record.services and not wanted:
+            await self._node.deregister(record.id)
+            return
+        record = structs.replace(record, owner=self._catalog.node_id, checks=wanted, status="healthy", reported=None)
+        await self._node.register(at_node(record, self._described()))
+
+    async def _show(self, *records: Cluster) -> None:
+        changed = (*records, *self._catalog.owned.values()) if NODE_SERVICE in records[0].services else records
+        await refresh(self._catalog, (service for it in changed for service in it.services))
+
+    # registrations from before a restart
 
     async def run(self) -> None:
-        """Expire TTL checks, and remove services that were critical for too long, until cancelled."""
-        has_adopted, reap_s = False, 0.0
-        async with anyio.create_task_group() as tasks:
-            while True:
-                now_s = anyio.current_time()
-                if not has_adopted:  # TTL checks from before a restart or a reload
-                    has_adopted = not (self._catalog.is_stale or self._catalog.unreachable)
-                    for instance in self.instances.values():
-                        self._adopt(instance)
-                for name, check in self.ttl_checks.items():
-                    if check.due_s <= now_s and not check.lock.locked():
-                        check.due_s = now_s + RETRY_S
-                        tasks.start_soon(self._expire, name, check, check.due_s)
-                if reap_s <= now_s:
-                    reap_s = now_s + RETRY_S
-                    for instance_id in self._critical_for_too_long(now_s):
-                        tasks.start_soon(self._reap, instance_id)
-                await anyio.sleep(TICK_S if self.ttl_checks else RETRY_S / 2)
+        """Reconcile after each change of the catalog, and after a failure, until cancelled."""
+        index = 0
+        while True:
+            if index != (seen := self._catalog.index) and await self._reconcile():
+                index = seen
+            await anyio.sleep(RECONCILE_S)
 
-    def _checked_by(self, name: str) -> Instance:
-        for instance in self.instances.values():
-            if _has_check(instance) and check_id(instance.tags, instance.id) == name:
-                return instance
-        raise NotFoundError(f"unknown check ID {name!r:.80} at {self._catalog.node_id}; register its service again")
+    async def catch_up(self) -> None:
+        """Let the first requests after an upgrade find their services."""
+        if not self._has_reconciled:
+            await self._reconcile()
 
-    def _adopt(self, instance: Instance) -> TtlCheck | None:
-        """Start the timer of a TTL check that is in the catalog."""
-        if not (ttl_s := number(instance.tags, TTL)):
-            return None
-        check = TtlCheck(instance.id, instance.service, ttl_s, anyio.current_time() + ttl_s, instance.status)
-        return self.ttl_checks.setdefault(check_id(instance.tags, instance.id), check)
+    async def _reconcile(self) -> bool:
+        """Adopt what b37f0c74 stored, and update each copy of this node's description. Return False to be retried."""
+        catalog, described, is_done = self._catalog, self._described(), True
+        has_catalog = not catalog.is_stale and self._node.ready()
+        everywhere = (it for service in catalog.services.values() for it in service.instances)
+        unowned = [it for it in everywhere if it.tags.get(AGENT) == catalog.node_id and NODE not in it.tags]
+        for instance in unowned:
+            try:
+                await self._adopt(instance)
+            except MpregError as error:
+                if instance.id not in self._adopted:
+                    about = {"event": "AdoptionFailed", "cluster": instance.id, "error": str(error)}
+                    _log.warning("a service of an earlier release was not adopted; retrying", extra=about)
+                self._adopted[instance.id] = is_done = False
+        self._has_reconciled |= has_catalog
+        outdated = [it.id for it in catalog.owned.values() if NODE in it.tags and node_of(it.tags) != described]
+        for name in outdated if has_catalog else ():
+            try:
+                await self._change(partial(self._owned, name))
+            except MpregError:
+                is_done = False
+        return is_done and has_catalog
 
-    async def _store(self, record: Cluster, check: CheckDefinition | None) -> None:
-        record = registration.with_check(record, check)
-        check_instance(record)
-        name, before = check_id(record.tags, record.id), self.instances.get(record.id)
-        earlier = self.ttl_checks.get(name)
-        if check is not None and earlier is not None and earlier.instance_id != record.id:
-            raise ConflictError(f"check ID {name!r:.80} is in use by the service {earlier.service!r}; choose another")
-        if before is not None and before.endpoints != record.endpoints:
-            await self._remove(record.id)  # mpreg would take it for another application with the same id
-        elif before is not None and check is not None and check.status is None:
-            is_same_check = _has_check(before) and before.check == record.check
-            if is_same_check and before.status != "unknown":
-                record = structs.replace(record, status=before.status)
-        await self._node.register(record)
-        self._forget(record.id)
-        if ttl_s := number(record.tags, TTL):
-            due_s, output = anyio.current_time() + ttl_s, earlier.output if earlier is not None else ""
-            self.ttl_checks[name] = TtlCheck(record.id, record.services[0], ttl_s, due_s, record.status, output)
-        await self._show(*record.services, *([before.service] if before is not None else []))
-
-    async def _remove(self, instance_id: str) -> None:
-        before = self.instances.get(instance_id)
-        with suppress(NotFoundError):
-            await self._node.deregister(instance_id)
-        self._forget(instance_id)
-        if before is not None:
-            await self._show(before.service)
-
-    def _forget(self, instance_id: str) -> None:
-        for name in [name for name, check in self.ttl_checks.items() if check.instance_id == instance_id]:
-            del self.ttl_checks[name]
-
-    async def _report(self, name: str, check: TtlCheck, status: ClusterStatus, output: str) -> None:
-        check.output = output  # first, because the heartbeat wakes blocking queries
-        try:
-            await self._node.heartbeat(check.instance_id, status=status)
-        except NotFoundError:
-            if self.ttl_checks.get(name) is check:
-                del self.ttl_checks[name]
-            raise
-        if check.status != status:
-            check.status = status
-            await self._show(check.service)
-
-    async def _expire(self, name: str, check: TtlCheck, due_s: float) -> None:
-        """If the hub cannot be reached, the check is due again after `RETRY_S`."""
-        with suppress(MpregError):
-            async with check.lock:
-                if self.ttl_checks.get(name) is check and check.due_s == due_s:
-                    output = check.output
-                    if not output.startswith(EXPIRED):
-                        output = f"{EXPIRED} (last output before timeout follows): {output}" if output else EXPIRED
-                    await self._report(name, check, "unhealthy", output)
-                    check.due_s = anyio.current_time() + ORPHANED_S / 3
-
-    def _critical_for_too_long(self, now_s: float) -> list[str]:
-        critical = [it for it in self.instances.values() if it.status == "unhealthy" and DEREGISTER in it.tags]
-        since = self._critical_since = {it.id: self._critical_since.get(it.id, now_s) for it in critical}
-        return [it.id for it in critical if 0 < number(it.tags, DEREGISTER) <= now_s - since[it.id]]
-
-    async def _reap(self, instance_id: str) -> None:
-        with suppress(MpregError):  # the next round tries again
-            await self._remove(instance_id)
-
-    async def _show(self, *services: str) -> None:
-        with anyio.move_on_after(VISIBLE_S):
-            for service in dict.fromkeys(services):
-                await self._catalog.refresh(service)
+    async def _adopt(self, instance: Instance) -> None:
+        async with self._lock(instance.id):
+            if self._adopted.get(instance.id) or instance.id in self._catalog.owned:
+                return
+            stored = await self._node.heartbeat(instance.id)  # the catalog lacks the interval, and may be outdated
+            check = structs.replace(
+                checks.single_check(instance),
+                interval=stored.check_interval,
+                timeout=min(stored.check_interval, checks.TIMEOUT_S),
+                status=stored.reported or stored.status,
+                output=stored.check_error,
+            )
+            tags = {name: it for name, it in stored.tags.items() if not name.startswith(LEGACY)}
+            record = structs.replace(registration.as_record(instance), tags=tags)
+            await self._store(record, (check,) if checks.has_single_check(instance) else ())
+            self._adopted[instance.id] = True
+            for maintenance in (it for it in stored.checks if it.id == MAINTENANCE):
+                await self._node.maintenance(instance.id, maintenance.notes)
 
 
-def _has_check(instance: Instance) -> bool:
-    return bool(instance.check) or TTL in instance.tags
-
-
-def _record_of(instance: Instance) -> Cluster:
-    services = (instance.service,)
-    return Cluster(
-        id=instance.id, services=services, endpoints=instance.endpoints, capacity=instance.capacity, tags=instance.tags
-    )
+def _checks_of(record: Cluster | None) -> dict[str, HealthCheck]:
+    """Return the checks that were registered, by id."""
+    return {it.id: it for it in record.checks if not it.of_node and it.id != MAINTENANCE} if record else {}

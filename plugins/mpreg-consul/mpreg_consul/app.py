@@ -2,7 +2,7 @@
 
 import logging
 import random
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 from typing import NamedTuple
 
@@ -20,9 +20,14 @@ from mpreg_admin_http import (
     read_body,
     respond_now,
 )
+from mpreg_consul import shapes
 from mpreg_consul.agent import Agent
-from mpreg_consul.documents import AGENT, OF_ONE_SERVICE, Documents, Query, View, node_uuid, service_named
+from mpreg_consul.documents import CONSUL_VERSION, Document, Documents, member, node_uuid, worst
+from mpreg_consul.external import ExternalNodes
+from mpreg_consul.filters import parse_filter
 from mpreg_consul.inputs import (
+    CatalogDeregistration,
+    CatalogRegistration,
     CheckDefinition,
     CheckStatus,
     CheckUpdate,
@@ -32,9 +37,18 @@ from mpreg_consul.inputs import (
     decode,
     seconds,
 )
-from mpreg_consul.registration import service_id
+from mpreg_consul.registration import as_instance, service_id
 from mpreg_consul.results import Result, Results, encode
-from mpreg_core import InvalidInputError, MpregError, NotFoundError, UnauthenticatedError, UnavailableError
+from mpreg_consul.views import Query, View, Views, service_named
+from mpreg_core import (
+    NODE_SERVICE,
+    Instance,
+    InvalidInputError,
+    MpregError,
+    NotFoundError,
+    UnauthenticatedError,
+    UnavailableError,
+)
 
 _log = logging.getLogger(__name__)
 
@@ -58,6 +72,8 @@ FEATURES = {
 
 STATUSES = {**STATUS_OF, "unsupported": 501, "unauthenticated": 403, "no_datacenter": 500}
 """Consul's clients take 401 to mean that ACLs are disabled."""
+
+HEALTH_STATUSES = {"passing": 200, "warning": 429, "critical": 503, "maintenance": 503}
 
 _JSON = [(name.encode(), value.encode()) for name, value in {**HEADERS, "content-type": "application/json"}.items()]
 _TEXT = [*_JSON[:-1], (b"content-type", b"text/plain; charset=utf-8")]
@@ -99,17 +115,24 @@ class ConsulApi:
         self._context = context
         self._catalog = listener.catalog
         self._agent = Agent(context.node, self._catalog)
-        self._documents = Documents(self._catalog, self._agent.ttl_checks)
-        self._results = Results(self._catalog, self._documents.render)
+        self._documents = Documents(self._catalog)
+        self._external = ExternalNodes(context.node, self._catalog, self._agent)
+        self._views = Views(self._catalog, self._documents)
+        self._results = Results(self._catalog, self._views.render)
         context.tasks.start_soon(self._agent.run)
         context.tasks.start_soon(self._results.run)
         of_port = listener.counters
         listener.counters = lambda: {**of_port(), ("mpreg_consul_blocking_queries", ()): self._results.waiting()}
         table: Mapping[str, tuple[Handler, str]] = {
             "GET agent/self": (self._self, ""),
-            "GET agent/services": (self._own_services, ""),
+            "GET agent/services": (self._own_services, "filter"),
             "GET agent/service/": (self._own_service, ""),
-            "GET agent/checks": (self._own_checks, ""),
+            "GET agent/checks": (self._own_checks, "filter"),
+            "GET agent/members": (self._members, "wan filter"),
+            "GET agent/health/service/id/": (self._health_by_id, "format"),
+            "GET agent/health/service/name/": (self._health_by_name, "format"),
+            "PUT agent/maintenance": (self._node_maintenance, "enable reason"),
+            "PUT agent/service/maintenance/": (self._service_maintenance, "enable reason"),
             "PUT agent/service/register": (self._register, "replace-existing-checks"),
             "PUT agent/service/deregister/": (self._deregister, ""),
             "PUT agent/check/register": (self._add_check, ""),
@@ -119,13 +142,17 @@ class ConsulApi:
             "PUT agent/check/fail/": (self._setting("critical"), "note"),
             "PUT agent/check/update/": (self._update_check, ""),
             "GET catalog/datacenters": (self._datacenters, ""),
-            "GET catalog/services": (self._reading("services"), ""),
-            "GET catalog/service/": (self._reading("service"), "tag near"),
-            "GET catalog/nodes": (self._reading("nodes"), "near"),
-            "GET health/service/": (self._reading("health"), "tag near passing"),
-            "GET health/checks/": (self._reading("checks"), "near"),
-            "GET health/state/": (self._reading("state"), "near"),
-            "GET health/node/": (self._reading("node_checks"), ""),
+            "PUT catalog/register": (self._catalog_register, ""),
+            "PUT catalog/deregister": (self._catalog_deregister, ""),
+            "GET catalog/services": (self._reading("services"), "filter node-meta"),
+            "GET catalog/service/": (self._reading("service"), "filter node-meta tag near"),
+            "GET catalog/nodes": (self._reading("nodes"), "filter node-meta near"),
+            "GET catalog/node/": (self._reading("node"), "filter"),
+            "GET catalog/node-services/": (self._reading("node_services"), "filter"),
+            "GET health/service/": (self._reading("health"), "filter node-meta tag near passing"),
+            "GET health/checks/": (self._reading("checks"), "filter node-meta near"),
+            "GET health/state/": (self._reading("state"), "filter node-meta near"),
+            "GET health/node/": (self._reading("node_checks"), "filter"),
             "GET status/leader": (self._leader, ""),
             "GET status/peers": (self._peers, ""),
         }
@@ -160,15 +187,17 @@ class ConsulApi:
                 message = f"expected {route.method}, got {method[:20]}"
                 raise HttpError("method_not_allowed", message, headers={"allow": route.method})
             parameters.allow(route.parameters)
+            if scope["path"].startswith("/v1/agent/"):
+                await self._agent.catch_up()
             return await route.handler(Request(name, parameters, scope, receive))
 
     def _find(self, path: str) -> tuple[Route, str]:
         parts = path.split("/")
-        for length in (5, 4):
+        for length in (5, 4, 6):
             prefix, rest = "/".join(parts[:length]), "/".join(parts[length:])
             if len(parts) == length and prefix in self._routes and parts[-1]:
                 return self._routes[prefix], ""
-            if len(parts) >= length and f"{prefix}/" in self._routes and not rest.startswith("maintenance/"):
+            if len(parts) >= length and f"{prefix}/" in self._routes:
                 if not rest:
                     raise InvalidInputError(f"expected a name after {prefix}/, got none")
                 return self._routes[f"{prefix}/"], rest
@@ -187,7 +216,7 @@ class ConsulApi:
             if is_consistent:
                 known = service_named(catalog, query.name)
                 name = known.name if known is not None else query.name
-                is_whole = await (catalog.refresh(name) if view in OF_ONE_SERVICE else catalog.sweep())
+                is_whole = await (catalog.refresh(name) if query.is_of_one_service else catalog.sweep())
                 if not is_whole:
                     raise UnavailableError("no consistent answer: a part of the federation does not respond")
             self._check_age(may_be_stale=may_be_stale)
@@ -227,18 +256,15 @@ class ConsulApi:
         near = parameters.text("near")
         if near == "_ip":
             raise UnsupportedError("near=_ip")
-        if near not in ("", AGENT) and near not in self._catalog.nodes:
-            raise InvalidInputError(f"expected {AGENT} or a node of catalog/nodes, got {near!r:.80}", where="near")
-        if view == "state" and request.name not in ("any", "passing", "warning", "critical"):
-            raise InvalidInputError(f"expected any, passing, warning or critical, got {request.name!r:.40}")
         tags = frozenset(tag.lower() for tag in parameters.all("tag"))
         passing, pretty = parameters.flag("passing"), parameters.flag("pretty")
-        return Query(view, request.name, self._region(request), tags, passing, near, pretty)
+        expression, node_meta = parameters.text("filter"), tuple(parameters.all("node-meta"))
+        return Query(view, request.name, self._region(request), tags, passing, near, pretty, expression, node_meta)
 
-    def _region(self, request: Request) -> str:
-        region = request.parameters.text("dc")
+    def _region(self, request: Request, in_body: str = "") -> str:
+        region = in_body or request.parameters.text("dc")
         if region and region not in self._catalog.regions:
-            known = ", ".join(self._documents.datacenters()[:12])
+            known = ", ".join(self._views.datacenters()[:12])
             raise HttpError("no_datacenter", f"No path to datacenter {region!r:.80}: expected a region of {known}")
         return region
 
@@ -259,14 +285,14 @@ class ConsulApi:
         return headers
 
     async def _datacenters(self, request: Request) -> Reply:
-        return self._json(request, self._documents.datacenters())
+        return self._json(request, self._views.datacenters())
 
     async def _peers(self, request: Request) -> Reply:
-        return self._json(request, self._documents.hubs(self._region(request) or self._catalog.region))
+        return self._json(request, self._views.hubs(self._region(request) or self._catalog.region))
 
     async def _leader(self, request: Request) -> Reply:
         """Clients take an empty leader to mean that the datacenter is not usable."""
-        hubs = self._documents.hubs(self._region(request) or self._catalog.region)
+        hubs = self._views.hubs(self._region(request) or self._catalog.region)
         node = self._context.node
         return self._json(request, (hubs[0] if hubs else node.status().node.routing) if node.ready() else "")
 
@@ -274,41 +300,88 @@ class ConsulApi:
         self._check_age(may_be_stale=request.parameters.flag("stale"))
         return Reply(encode(document, pretty=request.parameters.flag("pretty")), [*_JSON, *self._freshness()])
 
+    async def _catalog_register(self, request: Request) -> Reply:
+        entry = decode(await read_body(request.scope, request.receive), CatalogRegistration)
+        self._check_writable(request, entry.datacenter)
+        await self._external.register(entry)
+        return Reply(b"true", _JSON)
+
+    async def _catalog_deregister(self, request: Request) -> Reply:
+        entry = decode(await read_body(request.scope, request.receive), CatalogDeregistration)
+        self._check_writable(request, entry.datacenter)
+        await self._external.deregister(entry)
+        return Reply(b"true", _JSON)
+
+    def _check_writable(self, request: Request, datacenter: str) -> None:
+        self._check_age()
+        if (region := self._region(request, datacenter)) not in ("", self._catalog.region):
+            raise UnsupportedError(f"a write to another datacenter; send it to a node of {region}")
+
     # the agent
 
     async def _self(self, request: Request) -> Reply:
-        node = self._context.node.status().node
+        self._check_age(may_be_stale=True)
+        node, instances = self._catalog.nodes[self._catalog.node_id], self._agent.instances()
         config = {
             "Datacenter": node.region,
             "NodeName": node.id,
             "NodeID": node_uuid(node.id),
-            "Server": node.hub_tier != "cluster",
-            "Version": node.version,
+            "Server": node.tier != "cluster",
+            "Version": CONSUL_VERSION,
+            "Revision": f"mpreg-{self._context.node.status().node.version}",
         }
-        host, _, port = node.routing.rpartition(":")
-        member = {
-            "Name": node.id,
-            "Addr": host.strip("[]"),
-            "Port": int(port),
-            "Tags": {"dc": node.region},
-            "Status": 1,
+        checks = sum(len(self._documents.agent_checks(it)) for it in instances)
+        document = {
+            "Config": config,
+            "DebugConfig": {"ConnectEnabled": False, "GRPCPort": -1},
+            "Coord": None,
+            "Member": member(node),
+            "Stats": {"agent": {"services": str(len(self._services())), "checks": str(checks)}},
+            "Meta": node.tags,
         }
-        return self._json(request, {"Config": config, "Member": member, "Meta": {}})
+        return _local(request, document)
+
+    async def _members(self, request: Request) -> Reply:
+        catalog, is_wan = self._catalog, request.parameters.flag("wan")
+        nodes = (
+            it for it in catalog.nodes.values() if (it.tier != "cluster" if is_wan else it.region == catalog.region)
+        )
+        return self._json(request, _filtered(request, shapes.MEMBER, (member(it, is_wan=is_wan) for it in nodes)))
+
+    def _services(self) -> list[Instance]:
+        return sorted((it for it in self._agent.instances() if it.service != NODE_SERVICE), key=service_id)
 
     async def _own_services(self, request: Request) -> Reply:
-        instances = self._agent.instances.values()
-        return self._json(request, {service_id(it): self._documents.agent_service(it) for it in instances})
+        services = map(self._documents.agent_service, self._services())
+        return _local(request, {it["ID"]: it for it in _filtered(request, shapes.SERVICE, services)})
 
     async def _own_service(self, request: Request) -> Reply:
-        self._check_age()
-        return self._json(request, self._documents.agent_service(self._agent.instance(request.name)))
+        return _local(request, self._documents.agent_service(as_instance(self._agent.record(request.name))))
 
     async def _own_checks(self, request: Request) -> Reply:
-        checks = (check for it in self._agent.instances.values() for check in self._documents.service_checks(it))
-        return self._json(request, {check["CheckID"]: check for check in checks})
+        checks = (check for it in self._agent.instances() for check in self._documents.agent_checks(it))
+        return _local(request, {it["CheckID"]: it for it in _filtered(request, shapes.CHECK, checks)})
+
+    async def _health_by_id(self, request: Request) -> Reply:
+        found = [self._documents.agent_health(it) for it in self._services() if service_id(it) == request.name]
+        missing = {"AggregatedStatus": "critical", "Service": None, "Checks": None}
+        return _health(request, "ServiceId", found, found[0] if found else missing)
+
+    async def _health_by_name(self, request: Request) -> Reply:
+        found = [self._documents.agent_health(it) for it in self._services() if it.service == request.name]
+        return _health(request, "ServiceName", found, found)
+
+    async def _node_maintenance(self, request: Request) -> Reply:
+        await self._agent.node_maintenance(_reason(request.parameters))
+        return Reply()
+
+    async def _service_maintenance(self, request: Request) -> Reply:
+        await self._agent.service_maintenance(request.name, _reason(request.parameters))
+        return Reply()
 
     async def _register(self, request: Request) -> Reply:
-        await self._agent.register(decode(await read_body(request.scope, request.receive), ServiceDefinition))
+        service = decode(await read_body(request.scope, request.receive), ServiceDefinition)
+        await self._agent.register(service, replaces_checks=request.parameters.flag("replace-existing-checks"))
         return Reply()
 
     async def _deregister(self, request: Request) -> Reply:
@@ -334,3 +407,26 @@ class ConsulApi:
             return Reply()
 
         return set_status
+
+
+def _local(request: Request, document: object, status: int = 200) -> Reply:
+    """Return an answer from this node's own state, which is right also if its catalog is stale."""
+    return Reply(encode(document, pretty=request.parameters.flag("pretty")), _JSON, status)
+
+
+def _filtered(request: Request, shape: shapes.Shape, entries: Iterable[Document]) -> list[Document]:
+    return list(filter(parse_filter(request.parameters.text("filter"), shape), entries))
+
+
+def _health(request: Request, key: str, found: list[Document], document: object) -> Reply:
+    text = worst(it["AggregatedStatus"] for it in found) if found else f"{key} {request.name} Not Found"
+    status, accept = HEALTH_STATUSES.get(text, 404), headers_of(request.scope).get("accept", "")
+    is_text = request.parameters.text("format") == "text" or accept.startswith("text/plain")
+    return Reply(text.encode(), status=status) if is_text else _local(request, document, status)
+
+
+def _reason(parameters: Parameters) -> str | None:
+    """Return the reason for maintenance, or None to end it."""
+    if not parameters.text("enable"):
+        raise InvalidInputError("expected true or false, got nothing", where="enable")
+    return parameters.text("reason") if parameters.flag("enable") else None

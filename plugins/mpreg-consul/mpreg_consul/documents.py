@@ -1,104 +1,63 @@
-"""The JSON documents of Consul's API, from the catalog cache. A region is a datacenter."""
+"""The JSON documents of Consul's API for one node, service or check. A region is a datacenter."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from functools import lru_cache
 from ipaddress import ip_address
-from math import inf
-from typing import Any, Literal, NamedTuple
+from typing import Any
 from uuid import NAMESPACE_DNS, uuid5
 
-from mpreg_consul import registration
-from mpreg_consul.agent import TtlCheck
-from mpreg_consul.inputs import CheckStatus
-from mpreg_consul.registration import CHECK_NAME, NOTES, OMITTED, TTL, WARNING_WEIGHT, agent_of, tags_of
-from mpreg_core import Endpoint, Instance
-from mpreg_core.contracts.members import great_circle_km
-from mpreg_node import CachedService, CatalogCache, KnownNode, addresses_of, distance_key
+from mpreg_consul import checks, registration
+from mpreg_consul.registration import OMITTED, OVERRIDE, WARNING_WEIGHT, agent_of, node_of, service_id, tags_of
+from mpreg_core import NODE_FAILED, HealthCheck, Instance
+from mpreg_node import CatalogCache, KnownNode
 
 Document = dict[str, Any]
-View = Literal["services", "service", "nodes", "health", "checks", "state", "node_checks"]
 
-OF_ONE_SERVICE: frozenset[View] = frozenset(("service", "health", "checks"))
-AGENT = "_agent"
-TIER_ORDER = ("global", "regional", "local")
+CONSUL_VERSION = "1.8.0"
+"""The version that clients see. Nomad places a job with services only beside an agent of 1.7 or later."""
 
-
-class Query(NamedTuple):
-    """A read of the catalog. `name` is a service, a node or a check status, as the `view` needs."""
-
-    view: View
-    name: str = ""
-    region: str = ""
-    tags: frozenset[str] = frozenset()
-    passing: bool = False
-    near: str = ""
-    pretty: bool = False
-
-
-def service_named(catalog: CatalogCache, name: str) -> CachedService | None:
-    """Return a service. Consul ignores the case of its name."""
-    services, lower = catalog.services, name.lower()
-    return services.get(name) or services.get(min((it for it in services if it.lower() == lower), default=name))
+_STATUSES: dict[str | None, str] = {ours: theirs for theirs, ours in checks.STATUS_OF.items()}
+_ALIVE, _FAILED = (
+    HealthCheck(id="serfHealth", name="Serf Health Status", status="healthy", output="Agent alive and reachable"),
+    HealthCheck(id="serfHealth", name="Serf Health Status", status="unhealthy", output="Agent not live or unreachable"),
+)
+_SERF_ALIVE, _SERF_FAILED = 1, 4
 
 
 class Documents:
-    """Renders queries. `ttl_checks` have the output of this node's TTL checks."""
+    """Renders an instance, its node or its checks."""
 
-    def __init__(self, catalog: CatalogCache, ttl_checks: Mapping[str, TtlCheck]) -> None:
+    def __init__(self, catalog: CatalogCache) -> None:
         self._catalog = catalog
-        self._ttl_checks = ttl_checks
 
-    def render(self, query: Query) -> object:
-        """Return the document for a query."""
-        match query.view:
-            case "services":
-                tags: dict[str, dict[str, None]] = {}
-                for instance in self._all_instances(query.region):
-                    tags.setdefault(instance.service, {}).update(dict.fromkeys(tags_of(instance)))
-                return {name: list(each) for name, each in tags.items()}
-            case "nodes":
-                return [self._node(it.id, it.region) for it in self._nodes(query)]
-            case "service":
-                return [self._catalog_service(it) for it in self._instances(query)]
-            case "health":
-                return [self._health(it) for it in self._instances(query)]
-            case "checks":
-                return [check for it in self._instances(query) for check in self.service_checks(it)]
-            case "state":
-                instances = self._all_instances(query.region or self._catalog.region)
-                checks = [self._node_check(it.id) for it in self._nodes(query)]
-                checks += (check for it in instances for check in self.service_checks(it))
-                return self._by_node([check for check in checks if query.name in ("any", check["Status"])], query.near)
-            case "node_checks":
-                instances = [it for it in self._all_instances(query.region) if agent_of(it) == query.name]
-                node = self._catalog.nodes.get(query.name)
-                is_known = instances or (node is not None and query.region in ("", node.region))
-                checks = [check for it in instances for check in self.service_checks(it)]
-                return self._by_node([self._node_check(query.name), *checks]) if is_known else []
-
-    def datacenters(self) -> list[str]:
-        """Return the regions, this node's first, then by distance."""
-        catalog, km = self._catalog, dict[str, float]()
-        for node in catalog.nodes.values():
-            km[node.region] = min(km.get(node.region, inf), self._km(catalog.node_id, node.id))
-        return sorted(catalog.regions, key=lambda region: (region != catalog.region, km.get(region, inf), region))
-
-    def hubs(self, region: str) -> list[str]:
-        """Return the addresses of the live hubs of a region, the highest first. They stand for Consul's servers."""
-        nodes = self._catalog.nodes.values()
-        hubs = [it for it in nodes if it.region == region and it.tier in TIER_ORDER and it.status != "failed"]
-        return [str(Endpoint(it.host, it.port)) for it in sorted(hubs, key=lambda it: TIER_ORDER.index(it.tier))]
+    def node(self, instance: Instance) -> Document:
+        """Return the node as `catalog/nodes` has it."""
+        name, copy = agent_of(instance), node_of(instance.tags)
+        known = None if copy.is_external else self._catalog.nodes.get(name)
+        host = known.host if known is not None else copy.address
+        has_defaults = host and not copy.is_external
+        tagged = dict.fromkeys(("lan", "wan", *_address_tags(host)), host) if has_defaults else copy.tagged_addresses
+        return {
+            "ID": copy.id if copy.is_external else node_uuid(name),
+            "Node": name,
+            "Address": host,
+            "Datacenter": instance.region,
+            "TaggedAddresses": tagged,
+            "Meta": known.tags if known is not None and known.tags else copy.meta,
+        }
 
     def agent_service(self, instance: Instance) -> Document:
         """Return the service as `agent/services` has it."""
-        omitted = instance.tags.get(OMITTED, "")
-        host, port = next(iter(addresses_of(instance)), ("", 0))
-        is_nodes = "address" in omitted and host == self._host(agent_of(instance))
-        warning = int(registration.number(instance.tags, WARNING_WEIGHT, 1))
-        host, port = "" if is_nodes else host, 0 if "port" in omitted else port
-        tagged = {tag: {"Address": host, "Port": port} for tag in _address_tags(host)}
+        tags, (host, port) = instance.tags, registration.address_of(instance)
+        if "address" in tags.get(OMITTED, "") and host == self.node(instance)["Address"]:
+            host = ""
+        defaults = () if node_of(tags).is_external else _address_tags(host)
+        tagged = {tag: {"Address": host, "Port": port} for tag in defaults}
+        for tag, given in registration.tagged_addresses_of(instance).items():
+            tagged[tag] = {"Address": given.address, "Port": given.port}
+        warning = int(registration.number(tags, WARNING_WEIGHT, 1))
         return {
-            "ID": registration.service_id(instance),
+            "ID": service_id(instance),
             "Service": instance.service,
             "Tags": tags_of(instance),
             "Meta": registration.meta_of(instance),
@@ -106,135 +65,96 @@ class Documents:
             "Port": port,
             **({"TaggedAddresses": tagged} if tagged else {}),
             "Weights": {"Passing": min(max(1, round(instance.capacity)), 65_535), "Warning": warning},
-            "EnableTagOverride": False,
-            "Datacenter": instance.region,
+            "EnableTagOverride": OVERRIDE in tags,
+            "Datacenter": instance.region or self._catalog.region,
         }
 
-    def service_checks(self, instance: Instance) -> list[Document]:
-        """Return the check of an instance. One without a check has none, unless it must show as not passing."""
-        status = _status(instance)
-        kind = "ttl" if TTL in instance.tags else instance.check.partition(":")[0].removesuffix("s")
-        if not kind and status == "passing":
-            return []
-        name, output = registration.check_id(instance.tags, instance.id), instance.output or instance.breaker_reason
-        own = self._ttl_checks.get(name)
-        return [
-            {
-                "Node": agent_of(instance),
-                "CheckID": name,
-                "Name": instance.tags.get(CHECK_NAME) or f"Service '{instance.service}' check",
-                "Status": status,
-                "Notes": instance.tags.get(NOTES, ""),
-                "Output": own.output if own is not None and own.instance_id == instance.id else output,
-                "ServiceID": registration.service_id(instance),
-                "ServiceName": instance.service,
-                "ServiceTags": tags_of(instance),
-                "Type": "script" if kind == "command" else kind,
-                "Definition": {},
-                **self._indexes(instance),
-            }
-        ]
+    def service(self, instance: Instance) -> Document:
+        """Return the service as `catalog/node` has it."""
+        return self.agent_service(instance) | self._indexes(instance)
 
-    def _instances(self, query: Query) -> list[Instance]:
-        """Without a region: those that should get the traffic, and the local ones that do not because they are down."""
-        service, here = service_named(self._catalog, query.name), self._catalog.region
-        if service is None:
-            return []
-        # Clients pick any entry and connect to it, so entries without an address are listed only if none has one.
-        listed = [it for it in service.instances if it.endpoints] or service.instances
-        found = [it for it in listed if query.tags <= {tag.lower() for tag in tags_of(it)}]
-        if query.region:
-            found = [it for it in found if it.region == query.region]
-        else:
-            preferred = service.preferred(found, here)
-            weighted = {(it.id, it.node): it for it in preferred}
-            regions = {it.region for it in preferred} or {here}
-            found = [
-                weighted.get((it.id, it.node), it)
-                for it in found
-                if it.region in regions or (it.region == here and not it.is_available)
-            ]
-        return self._sorted((it for it in found if not query.passing or it.is_available), query.near)
-
-    def _has_failed(self, name: str, instance: Instance | None = None) -> bool:
-        """An application outlives the node through which it registered, so that failure does not count for it."""
-        node = self._catalog.nodes.get(name)
-        return node is not None and node.status == "failed" and (instance is None or not instance.is_available)
-
-    def _all_instances(self, region: str) -> list[Instance]:
-        services = (service for _, service in sorted(self._catalog.services.items()))
-        return [it for service in services for it in service.instances if region in ("", it.region)]
-
-    def _sorted(self, instances: Iterable[Instance], near: str) -> list[Instance]:
-        by_name = sorted(instances, key=lambda it: (agent_of(it), registration.service_id(it)))
-        if near in (AGENT, self._catalog.node_id):
-            return sorted(by_name, key=lambda it: (agent_of(it) != self._catalog.node_id, distance_key(it)))
-        return sorted(by_name, key=lambda it: self._km(near, agent_of(it))) if near else by_name
-
-    def _by_node(self, checks: list[Document], near: str = "") -> list[Document]:
-        origin = self._catalog.node_id if near == AGENT else near
-        return sorted(checks, key=lambda it: (self._km(origin, it["Node"]), it["Node"], it["CheckID"]))
-
-    def _nodes(self, query: Query) -> list[KnownNode]:
-        catalog = self._catalog
-        nodes = [it for it in catalog.nodes.values() if it.region == (query.region or catalog.region)]
-        near = catalog.node_id if query.near == AGENT else query.near
-        return sorted(nodes, key=lambda it: self._km(near, it.id)) if near else nodes
-
-    def _km(self, origin: str, other: str) -> float:
-        """Return the distance of two nodes. A node comes before others in the same place."""
-        if origin == other:
-            return -1.0
-        a, b = (node.coordinates if (node := self._catalog.nodes.get(it)) else None for it in (origin, other))
-        return great_circle_km(a, b) if a is not None and b is not None else inf
-
-    def _host(self, name: str) -> str:
-        node = self._catalog.nodes.get(name)
-        return node.host if node is not None else ""
-
-    def _node(self, name: str, region: str) -> Document:
-        host = self._host(name)
-        return {
-            "ID": node_uuid(name),
-            "Node": name,
-            "Address": host,
-            "Datacenter": region,
-            "TaggedAddresses": dict.fromkeys(("lan", "wan", *_address_tags(host)), host) if host else {},
-            "Meta": {},
-        }
-
-    def _node_check(self, name: str, instance: Instance | None = None) -> Document:
-        has_failed = self._has_failed(name, instance)
-        return {
-            "Node": name,
-            "CheckID": "serfHealth",
-            "Name": "Serf Health Status",
-            "Status": "critical" if has_failed else "passing",
-            "Notes": "",
-            "Output": "Agent not live or unreachable" if has_failed else "Agent alive and reachable",
-            "ServiceID": "",
-            "ServiceName": "",
-            "ServiceTags": [],
-            "Type": "",
-            "Definition": {},
-        }
-
-    def _health(self, instance: Instance) -> Document:
-        return {
-            "Node": self._node(agent_of(instance), instance.region),
-            "Service": self.agent_service(instance) | self._indexes(instance),
-            "Checks": [self._node_check(agent_of(instance), instance), *self.service_checks(instance)],
-        }
-
-    def _catalog_service(self, instance: Instance) -> Document:
-        node, service = self._node(agent_of(instance), instance.region), self.agent_service(instance)
+    def catalog_service(self, instance: Instance) -> Document:
+        """Return an entry of `catalog/service`."""
+        node, service = self.node(instance), self.agent_service(instance)
         node["NodeMeta"], service["Name"] = node.pop("Meta"), service.pop("Service")
         del service["Datacenter"]
         return node | {f"Service{name}": value for name, value in service.items()} | self._indexes(instance)
 
+    def health(self, instance: Instance) -> Document:
+        """Return an entry of `health/service`."""
+        found = self.node_checks(instance) + self.service_checks(instance)
+        return {"Node": self.node(instance), "Service": self.service(instance), "Checks": found}
+
+    def agent_health(self, instance: Instance) -> Document:
+        """Return an entry of `agent/health/service`."""
+        found = _checks(instance, checks.node_checks(instance)) + self.service_checks(instance)
+        status = worst("maintenance" if it["Type"] == "maintenance" else it["Status"] for it in found)
+        return {"AggregatedStatus": status, "Service": self.agent_service(instance), "Checks": found}
+
+    def agent_checks(self, instance: Instance) -> list[Document]:
+        """Return the checks that a registration adds to `agent/checks`."""
+        of_node = [it for it in checks.node_checks(instance) if not it.of_node]
+        return _checks(instance, of_node) + self.service_checks(instance)
+
+    def service_checks(self, instance: Instance) -> list[Document]:
+        """Return the checks of the service."""
+        if not (found := checks.service_checks(instance)):
+            return []
+        own = {"ServiceID": service_id(instance), "ServiceName": instance.service, "ServiceTags": tags_of(instance)}
+        return _checks(instance, found, own | self._indexes(instance))
+
+    def node_checks(self, instance: Instance) -> list[Document]:
+        """Return the checks of the node. Its failure does not count for an application that has outlived it."""
+        found = checks.node_checks(instance)
+        if not node_of(instance.tags).is_external:
+            node = self._catalog.nodes.get(agent_of(instance))
+            has_failed = not instance.is_available and (
+                (node is not None and node.status == "failed") or any(it.id == NODE_FAILED for it in instance.checks)
+            )
+            found.append(_FAILED if has_failed else _ALIVE)
+        return _checks(instance, found)
+
     def _indexes(self, instance: Instance) -> Document:
-        indexes = self._catalog.services[instance.service].indexes[instance.id, instance.node]
-        return {"CreateIndex": indexes.created, "ModifyIndex": indexes.modified}
+        service = self._catalog.services.get(instance.service)
+        created, modified = service.indexes.get((instance.id, instance.node), (0, 0)) if service else (0, 0)
+        return {"CreateIndex": created, "ModifyIndex": modified}
+
+
+def _checks(instance: Instance, found: list[HealthCheck], of_service: Document | None = None) -> list[Document]:
+    node, definitions, documents = agent_of(instance), node_of(instance.tags).definitions, []
+    for check in sorted(found, key=lambda it: it.id.lower()):
+        kind, definition = definitions.get(check.id) or (checks.type_of(check), {})
+        documents.append(
+            {
+                "Node": node,
+                "CheckID": check.id,
+                "Name": check.name,
+                "Status": _STATUSES.get(check.status, "critical"),
+                "Notes": check.notes,
+                "Output": check.output,
+                "Type": kind,
+                "Definition": definition,
+                **(of_service or {"ServiceID": "", "ServiceName": "", "ServiceTags": []}),
+            }
+        )
+    return documents
+
+
+def worst(statuses: Iterable[str]) -> str:
+    """Return the `AggregatedStatus`."""
+    return max(statuses, key=("passing", "warning", "critical", "maintenance").index, default="passing")
+
+
+def member(node: KnownNode, *, is_wan: bool = False) -> Document:
+    """Return an entry of `agent/members`. Hubs stand for Consul's servers."""
+    role = {"role": "node"} if node.tier == "cluster" else {"role": "consul", "port": str(node.port)}
+    return {
+        "Name": f"{node.id}.{node.region}" if is_wan else node.id,
+        "Addr": node.host,
+        "Port": node.port,
+        "Tags": {"dc": node.region, "id": node_uuid(node.id), "build": f"{CONSUL_VERSION}:", "segment": "", **role},
+        "Status": _SERF_FAILED if node.status == "failed" else _SERF_ALIVE,
+    }
 
 
 @lru_cache(maxsize=4096)
@@ -243,15 +163,11 @@ def node_uuid(name: str) -> str:
     return str(uuid5(NAMESPACE_DNS, f"{name}.node.mpreg"))
 
 
-def _address_tags(host: str) -> list[str]:
+@lru_cache(maxsize=4096)
+def _address_tags(host: str) -> tuple[str, ...]:
     """Return the keys of `TaggedAddresses` for an IP address. A host name has none."""
     try:
-        return [f"{network}_ipv{ip_address(host).version}" for network in ("lan", "wan")]
+        version = ip_address(host).version
     except ValueError:
-        return []
-
-
-def _status(instance: Instance) -> CheckStatus:
-    if instance.is_available:
-        return "passing"
-    return "warning" if instance.status in ("healthy", "degraded") else "critical"
+        return ()
+    return f"lan_ipv{version}", f"wan_ipv{version}"

@@ -5,11 +5,13 @@ Anything that would change Consul's answer and has no effect here raises `Unsupp
 
 import re
 from collections.abc import Collection
-from typing import Annotated, Any, Literal, TypeVar
+from functools import cache
+from types import UnionType
+from typing import Annotated, Any, Literal, TypeVar, get_args, get_origin
 from urllib.parse import parse_qsl
 
 import msgspec
-from msgspec import Meta, Struct, field
+from msgspec import Meta, Struct, structs
 
 from mpreg_admin_http import check_encoding
 from mpreg_core import InvalidInputError, MpregError
@@ -22,7 +24,15 @@ PARAMETERS_MAX = 64
 
 _UNITS_S = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
 _DURATION_PART = r"([0-9]{1,12}(?:\.[0-9]{1,12})?)(ns|us|µs|ms|s|m|h)"
-_BOOLEANS = {"": True, "1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
+BOOLEANS = {"": True, "1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
+_NEUTRAL = {
+    "ns": ("", "default"),
+    "partition": ("", "default"),
+    "segment": ("", "_all"),
+    "filter": ("",),
+    "peer": ("",),
+}
+"""Values of parameters that select everything."""
 
 
 class UnsupportedError(MpregError):
@@ -47,8 +57,7 @@ class Parameters:
     def allow(self, names: Collection[str]) -> None:
         """Raise `UnsupportedError` for any other parameter, unless its value selects everything."""
         for name, value in self._pairs:
-            is_neutral = (name in ("ns", "partition") and value in ("", "default")) or (name, value) == ("filter", "")
-            if name not in names and not is_neutral:
+            if name not in names and value not in _NEUTRAL.get(name, ()):
                 raise UnsupportedError(f"the query parameter {name!r:.80} on this endpoint")
 
     def text(self, name: str) -> str:
@@ -61,7 +70,7 @@ class Parameters:
 
     def flag(self, name: str) -> bool:
         """Return a boolean. A parameter without a value is true."""
-        value = _BOOLEANS.get(self._last.get(name, "0").lower())
+        value = BOOLEANS.get(self._last.get(name, "0").lower())
         if value is None:
             raise InvalidInputError(f"expected true or false, got {self._last[name]!r:.40}", where=name)
         return value
@@ -87,6 +96,8 @@ def seconds(duration: str | int, where: str) -> float:
 
 Duration = str | Annotated[int, Meta(ge=0, le=2**62)]
 Weight = Annotated[int, Meta(ge=0, le=65_535)]
+Port = Annotated[int, Meta(ge=0, le=65_535)]
+Count = Annotated[int, Meta(ge=0, le=2**31)]
 
 
 class CheckDefinition(Struct, kw_only=True):
@@ -104,30 +115,96 @@ class CheckDefinition(Struct, kw_only=True):
     grpc: str = ""
     grpc_use_tls: bool = False
     method: str = "GET"
+    header: dict[str, list[str]] = {}
+    body: str = ""
+    disable_redirects: bool = False
+    tls_skip_verify: bool = False
+    tls_server_name: str = ""
+    success_before_passing: Count = 1
+    failures_before_warning: Count | None = None
+    failures_before_critical: Count = 1
     interval: Duration = ""
     timeout: Duration = ""
     deregister_critical_service_after: Duration = ""
 
 
-class Weights(Struct, kw_only=True):
+class Weights(Struct, frozen=True, kw_only=True):
     """The weights of an instance in SRV records."""
 
     passing: Weight = 1
-    warning: Weight = 1
+    warning: Weight = 0
 
 
-class ServiceDefinition(Struct, kw_only=True):
-    """The body of `agent/service/register`."""
+class TaggedAddress(Struct, kw_only=True):
+    """A further address of a service."""
 
-    name: str
+    address: str = ""
+    port: Port = 0
+
+
+class ServiceFields(Struct, kw_only=True):
+    """The fields that a service has both at an agent and in the catalog."""
+
     id: str = ""
     tags: list[str] = []
     meta: dict[str, str] = {}
     address: str = ""
-    port: Annotated[int, Meta(ge=0, le=65_535)] = 0
-    weights: Weights = field(default_factory=Weights)
+    port: Port = 0
+    tagged_addresses: dict[str, TaggedAddress] = {}
+    weights: Weights = Weights(warning=1)
+    enable_tag_override: bool = False
+
+
+class ServiceDefinition(ServiceFields, kw_only=True):
+    """The body of `agent/service/register`."""
+
+    name: str
     check: CheckDefinition | None = None
     checks: list[CheckDefinition] = []
+
+
+class CatalogService(ServiceFields, kw_only=True):
+    """A service in `catalog/register`."""
+
+    service: str
+
+
+class CatalogCheck(Struct, kw_only=True):
+    """A check in `catalog/register`. Nobody runs it: `definition` is stored for an external monitor."""
+
+    node: str = ""
+    check_id: str = ""
+    name: str = ""
+    notes: str = ""
+    service_id: str = ""
+    status: CheckStatus = "critical"
+    output: str = ""
+    type: str = ""
+    definition: dict[str, str | int | bool | list[str] | dict[str, list[str]] | None] = {}
+
+
+class CatalogRegistration(Struct, kw_only=True):
+    """The body of `catalog/register`."""
+
+    node: str
+    id: str = ""
+    address: str = ""
+    datacenter: str = ""
+    tagged_addresses: dict[str, str] = {}
+    node_meta: dict[str, str] = {}
+    skip_node_update: bool = False
+    service: CatalogService | None = None
+    check: CatalogCheck | None = None
+    checks: list[CatalogCheck] = []
+
+
+class CatalogDeregistration(Struct, kw_only=True):
+    """The body of `catalog/deregister`. Without a service or a check, it means the node."""
+
+    node: str
+    datacenter: str = ""
+    service_id: str = ""
+    check_id: str = ""
 
 
 class CheckUpdate(Struct, kw_only=True):
@@ -137,7 +214,15 @@ class CheckUpdate(Struct, kw_only=True):
     output: str = ""
 
 
-_NESTED: dict[str, type[Struct]] = {"weights": Weights, "check": CheckDefinition, "checks": CheckDefinition}
+_WITHOUT_EFFECT: dict[type, tuple[str, ...]] = {
+    CatalogService: ("createindex", "modifyindex", "contenthash", "datacenter"),
+    CatalogCheck: ("createindex", "modifyindex", "servicename", "servicetags"),
+    CatalogRegistration: ("writerequest",),
+    CatalogDeregistration: ("writerequest", "address"),
+}
+"""Fields that Consul computes itself. Clients send them back with an entry that they have read."""
+
+_DEFAULTS = (("namespace", "default"), ("partition", "default"), ("outputmaxsize", 4096))
 
 
 def decode(raw: bytes, kind: type[T]) -> T:
@@ -150,23 +235,39 @@ def decode(raw: bytes, kind: type[T]) -> T:
         raise InvalidInputError("expected JSON with less nesting", where="body") from None
 
 
-def _normalized(value: Any, kind: type[Struct]) -> Any:
+def _normalized(value: Any, kind: Any) -> Any:
     """Rename keys to the fields of `kind`, as Consul ignores their case and underscores. Drop Go's zero values."""
-    if isinstance(value, list):
-        return [_normalized(each, kind) for each in value]
-    if not isinstance(value, dict):
+    origin, arguments = get_origin(kind), get_args(kind)
+    if origin is UnionType:
+        return _normalized(value, arguments[0])
+    if origin is list and isinstance(value, list):
+        return [_normalized(each, arguments[0]) for each in value]
+    if origin is dict and isinstance(value, dict):
+        return {key: _normalized(each, arguments[1]) for key, each in value.items()}
+    if not (isinstance(value, dict) and hasattr(kind, "__struct_fields__")):
         return value
-    fields, found = {name.replace("_", ""): name for name in kind.__struct_fields__}, {}
+    fields, found = _fields_of(kind), {}
     for key, item in value.items():
-        name = fields.get(key.lower().replace("_", ""))
-        if _is_zero(item) and not (name == "meta" or (name is not None and kind is Weights)):
-            continue
-        if name is None:
-            raise UnsupportedError(f"the field {key!r:.80}")
-        if item is not None:
-            found[name] = _normalized(item, _NESTED[name]) if name in _NESTED else item
+        name = _plain(key)
+        if (field := fields.get(name)) is None:
+            if not (_is_zero(key, item) or (name, item) in _DEFAULTS or name in _WITHOUT_EFFECT.get(kind, ())):
+                raise UnsupportedError(f"the field {key!r:.80}")
+        elif item is not None and (kind is Weights or get_origin(field.type) is dict or not _is_zero(key, item)):
+            found[field.name] = _normalized(item, field.type) if isinstance(item, list | dict) else item
     return found
 
 
-def _is_zero(value: Any) -> bool:
-    return all(map(_is_zero, value.values())) if isinstance(value, dict) else not value
+@cache
+def _fields_of(kind: type[Struct]) -> dict[str, structs.FieldInfo]:
+    return {_plain(field.name): field for field in structs.fields(kind)}
+
+
+def _plain(key: str) -> str:
+    return key.lower().replace("_", "")
+
+
+def _is_zero(key: str, value: Any) -> bool:
+    """An empty `SidecarService` is not zero: it asks for a sidecar with the default settings."""
+    if not isinstance(value, dict):
+        return not value
+    return _plain(key) != "sidecarservice" and all(_is_zero(*item) for item in value.items())

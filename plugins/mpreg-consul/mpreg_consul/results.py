@@ -3,13 +3,15 @@
 All requests with the same query share one result. A change renders it once, and wakes them only if its bytes differ.
 """
 
+import re
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 
 import anyio
 import msgspec
 
-from mpreg_consul.documents import OF_ONE_SERVICE, Query, service_named
+from mpreg_consul.views import Query, service_named
+from mpreg_core import InvalidInputError
 from mpreg_node import CatalogCache
 
 CACHED_BYTES_MAX, BYTES_PER_RESULT = 64 * 1024 * 1024, 2048
@@ -20,10 +22,12 @@ WHOLE_CATALOG_S = 0.1
 
 STALE_CHECK_S = 1.0
 
+_MODIFY_INDEX = re.compile(rb'"ModifyIndex": ?[0-9]+')
+
 
 @dataclass(slots=True)
 class Result:
-    """`body` has been the answer since `index`. It was rendered from `source`.
+    """`body` has been the answer since `index`. It was rendered from `source`, unless that gave an `error`.
 
     Each of the `waiters` has a function that delivers a new body, and may keep the encoded response in `response` for
     the next ones. Cancelling a waiter wakes its task.
@@ -31,6 +35,7 @@ class Result:
 
     body: bytes = b""
     index: int = 0
+    error: str = ""
     source: tuple[object, object] = (None, None)
     waiters: dict[anyio.CancelScope, Callable[[], None]] = field(default_factory=dict)
     response: bytes | None = None
@@ -67,15 +72,17 @@ class Results:
         self._changed = anyio.Event()
 
     def get(self, query: Query) -> Result:
-        """Return the current result."""
+        """Return the current result. Raises `InvalidInputError` for its filter."""
         if self._added_bytes > CACHED_BYTES_MAX:
             self._drop_unwatched()
-        results = self._results.setdefault(query.name.lower() if query.view in OF_ONE_SERVICE else None, {})
+        results = self._results.setdefault(query.name.lower() if query.is_of_one_service else None, {})
         result = results.get(query)
         if result is None:
             result = results[query] = Result()
-            self._added_bytes += BYTES_PER_RESULT + len(query.name) + len(query.near) + sum(map(len, query.tags))
+            self._added_bytes += BYTES_PER_RESULT + len(repr(query))
         self._update(query, result)
+        if result.error:
+            raise InvalidInputError(result.error)
         return result
 
     def waiting(self) -> int:
@@ -111,14 +118,24 @@ class Results:
 
     def _update(self, query: Query, result: Result) -> None:
         catalog = self._catalog
-        version = service_named(catalog, query.name) if query.view in OF_ONE_SERVICE else catalog.index
+        version = service_named(catalog, query.name) if query.is_of_one_service else catalog.index
         if result.source[0] is version and result.source[1] is catalog.nodes:
             return
-        body, result.source = encode(self._render(query), pretty=query.pretty), (version, catalog.nodes)
-        if body != result.body:
+        try:
+            body, result.error = encode(self._render(query), pretty=query.pretty), ""
+        except InvalidInputError as error:
+            body, result.error = result.body, str(error)
+            result.wake()
+        result.source = (version, catalog.nodes)
+        if _differ(body, result.body):
             self._added_bytes += max(0, len(body) - len(result.body))
             result.publish(body, catalog.index)
 
     def _drop_unwatched(self) -> None:
         watched = {name: {q: it for q, it in each.items() if it.waiters} for name, each in self._results.items()}
         self._results, self._added_bytes = {name: each for name, each in watched.items() if each}, 0
+
+
+def _differ(body: bytes, other: bytes) -> bool:
+    """`ModifyIndex` alone does not count: it also grows with changes of an instance that this answer does not show."""
+    return len(body) != len(other) or (body != other and _MODIFY_INDEX.sub(b"", body) != _MODIFY_INDEX.sub(b"", other))

@@ -3,18 +3,15 @@
 import json
 import random
 import time
-from contextlib import asynccontextmanager
-from types import SimpleNamespace
 
 import anyio
-import httpx2
 import pytest
 from msgspec import structs
 from real_nodes import until
 from seeds import seeds
 
-from mpreg_consul import agent, results
-from mpreg_consul.documents import Documents
+from mpreg_consul import checks, results
+from mpreg_consul.views import Views
 from mpreg_core import Cluster
 from mpreg_node import ConfigProblems
 from mpreg_node.api import catalog_cache
@@ -23,35 +20,6 @@ pytestmark = pytest.mark.anyio
 
 SECRET = "s" * 32
 WEB = {"ID": "web:1", "Name": "web", "Address": "10.0.0.1", "Port": 80, "Tags": ["a=1", "a=2", "b", "b=", "=c"]}
-
-
-@pytest.fixture
-def serving(node):
-    @asynccontextmanager
-    async def opened(name="g", tier="global", region="eu", options=None, **sections):
-        options = {"consul": {"port": 0}, **(options or {})}
-        runner = node(name, tier, region, services=True, monitoring={"metrics_port": 0}, options=options, **sections)
-        async with runner as running:
-            endpoint = runner.served["consul"]
-            async with httpx2.AsyncClient(base_url=f"http://{endpoint}/v1/", trust_env=False, timeout=20) as http:
-
-                async def get(path):
-                    response = await http.get(path)
-                    assert response.status_code == 200, response.text
-                    return response.json()
-
-                async def put(path, body=None):
-                    response = await http.put(path, json=body)
-                    assert response.status_code == 200, response.text
-
-                async def ids(path):
-                    return [each["Service"]["ID"] for each in await get(f"health/service/{path}")]
-
-                yield SimpleNamespace(
-                    node=running, runner=runner, port=endpoint.port, http=http, get=get, put=put, ids=ids
-                )
-
-    return opened
 
 
 def waiting(node):
@@ -72,7 +40,7 @@ async def test_a_registration_comes_back_whole_and_can_move(serving):
         }  # fmt: skip
         assert [(each.endpoints, each.capacity) for each in it.node.clusters()] == [(("http://10.0.0.1:80/",), 5)]
         await it.put("agent/service/register", {**WEB, "Name": "api", "Address": "fd00::1"})
-        assert [*await it.get("catalog/services")] == ["api"]
+        assert [*await it.get("catalog/services")] == ["api", "consul"]
         assert [each["ServiceAddress"] for each in await it.get("catalog/service/api?tag=B&tag=a=2")] == ["fd00::1"]
         assert await it.get("catalog/service/api?tag=b&tag=z") == []
         await it.put("agent/service/deregister/web:1")
@@ -141,7 +109,7 @@ async def test_a_node_below_a_hub_reads_its_own_writes(serving, node):
 
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_ttl_check_expires_stays_registered_and_is_reaped(serving, monkeypatch):
-    monkeypatch.setattr(agent, "RETRY_S", 0.05)
+    monkeypatch.setattr(checks, "DEREGISTER_S_MIN", 0.05)
     async with serving() as it:
         await it.put("agent/service/register", WEB)
         await it.put("agent/check/register", {"Name": "beat", "ServiceID": "web:1", "TTL": "1h"})
@@ -201,8 +169,8 @@ async def test_a_change_of_another_listener_does_not_end_a_blocking_query(servin
 async def test_blocking_queries_share_one_rendering_and_wake_only_for_their_own_change(
     serving, monkeypatch, anyio_backend_name
 ):
-    rendered, render, got = [], Documents.render, []
-    monkeypatch.setattr(Documents, "render", lambda self, query: rendered.append(query) or render(self, query))
+    rendered, render, got = [], Views.render, []
+    monkeypatch.setattr(Views, "render", lambda self, query: rendered.append(query) or render(self, query))
 
     async def watch(path):
         index = (await it.http.get(path)).headers["x-consul-index"]
@@ -217,7 +185,7 @@ async def test_blocking_queries_share_one_rendering_and_wake_only_for_their_own_
         monkeypatch.setattr(results, "CACHED_BYTES_MAX", 0)  # a full cache keeps what is waited for
         await it.put("agent/service/register", {"Name": "other"})
         await until(lambda: got)
-        assert (got.pop(), waiting(it.node)) == (("catalog/services", True, 2), 20)
+        assert (got.pop(), waiting(it.node)) == (("catalog/services", True, 3), 20)
         monkeypatch.setattr(results, "CACHED_BYTES_MAX", 10**9)
         rendered.clear()
         await it.put("agent/service/register", {**WEB, "ID": "web:2"})
@@ -296,36 +264,45 @@ async def test_a_stale_catalog_is_an_error_unless_the_client_allows_it(serving, 
 REFUSED = [
     ("GET", "kv/a", None, 501, "key-value store"),
     ("PUT", "session/create", None, 501, "sessions"),
-    ("GET", "agent/members", None, 501, "/v1/agent/members"),
-    ("PUT", "agent/service/maintenance/web", None, 501, "maintenance"),
-    ("GET", "health/service/web?filter=Service.Port==80", None, 501, "'filter'"),
-    ("GET", "catalog/nodes?node-meta=a:b", None, 501, "'node-meta'"),
+    ("GET", "agent/metrics", None, 501, "/v1/agent/metrics"),
+    ("PUT", "agent/service/maintenance/web", None, 400, "enable"),
+    ("PUT", "agent/service/maintenance/web?enable=true", None, 404, "unknown service ID"),
+    ("GET", "health/service/web?filter=Service.Prot==80", None, 400, "filter: position 8"),
+    ("GET", "agent/checks?filter=(", None, 400, "filter: position 2"),
+    ("PUT", "catalog/register", {"Node": "db"}, 400, "Address"),
+    ("PUT", "catalog/register", {"Node": "g", "Address": "a.test"}, 409, "has an agent"),
+    ("PUT", "catalog/register", {"Node": "db", "Address": "a.test", "Datacenter": "mars"}, 500, "No path"),
+    ("PUT", "catalog/register", {"Node": "db", "Address": "a.test", "Service": {"Service": "a b"}}, 400, "services"),
+    ("PUT", "catalog/register", {"Node": "db", "Address": "a.test", "Check": {"ServiceID": "a"}}, 404, "unknown"),
     ("GET", "catalog/services?tag=a", None, 501, "'tag'"),
     ("GET", "catalog/services?ns=team", None, 501, "'ns'"),
     ("GET", "catalog/service/web?near=_ip", None, 501, "near=_ip"),
-    ("GET", "catalog/service/web?near=nobody", None, 400, "near"),
     ("GET", "catalog/services?dc=mars", None, 500, "No path to datacenter"),
     ("GET", "catalog/services?index=-1", None, 400, "index"),
     ("GET", "catalog/services?wait=5", None, 400, "duration"),
     ("GET", "health/service/web?passing=maybe", None, 400, "true or false"),
     ("GET", "health/service/", None, 400, "expected a name"),
-    ("GET", "health/state/fine", None, 400, "critical"),
     ("GET", "agent/service/register", None, 405, "PUT"),
     ("PUT", "agent/check/pass/none", None, 404, "unknown check ID"),
-    ("PUT", "agent/check/register", {"Name": "disk", "TTL": "1s"}, 501, "checks of a node"),
+    ("PUT", "agent/check/register", {"TTL": "1s"}, 400, "a Name or an ID"),
     *(
         ("PUT", "agent/service/register", {"Name": "web", **more}, status, text)
         for more, status, text in [
             ({"Connect": {"Native": True}}, 501, "'Connect'"),
-            ({"Checks": [{"TTL": "1s"}, {"TTL": "2s"}]}, 501, "more than one check"),
+            ({"Connect": {"SidecarService": {}}}, 501, "'Connect'"),
+            ({"connect": {"sidecar_service": {"port": 0}}}, 501, "'connect'"),
+            ({"TaggedAddresses": {"wan": {"Host": "a.test"}}}, 501, "'Host'"),
+            ({"Check": {"TTL": "1s", "Interval": "1s"}}, 400, "none with TTL"),
+            ({"Check": {"TTL": "1s", "ServiceID": "other"}}, 400, "ServiceID"),
+            ({"Check": {"TTL": "1s", "CheckID": "mpreg.maintenance"}}, 400, "reserved"),
             ({"Check": {"Args": ["/bin/true"], "Interval": "1s"}}, 501, "'Args'"),
             ({"Check": {"HTTP": "command:/bin/true", "Interval": "1s"}}, 400, "http://"),
-            ({"Check": {"TCP": "a.test:1"}}, 400, "check_interval"),
+            ({"Check": {"TCP": "a.test:1"}}, 400, "an Interval"),
             ({"Check": {"Name": "nothing"}}, 400, "one of TTL"),
             ({"Port": "80"}, 400, "port"),
             ({"Address": "a.test/x"}, 400, "Address"),
-            ({"Tags": ["consul.agent=x"]}, 400, "Tags"),
-            ({"Tags": list("abcdefghijklmn")}, 400, "at most 13 Tags and Meta"),
+            ({"Name": "mpreg-node"}, 400, "another service name"),
+            ({"Tags": ["x" * 140_000]}, 400, "at most 131072 bytes"),
         ]
     ),
 ]
@@ -367,7 +344,7 @@ async def test_without_authentication_it_stays_on_loopback(serving):
 
 
 ODD = (None, -1, 2**70, 1.5, True, "", "x" * 300, "\0", "a b", "[", ":", "1s", [], [[]], [None], [1], {}, {"TTL": []})
-FIELDS = ("Name", "ID", "Tags", "Meta", "Address", "Port", "Weights", "Check", "Checks")
+FIELDS = ("Name", "ID", "Tags", "Meta", "Address", "Port", "Weights", "Check", "Checks", "TaggedAddresses")
 
 
 @pytest.mark.parametrize("seed", seeds(2, 100))

@@ -1,0 +1,177 @@
+"""`catalog/register` and `catalog/deregister`: nodes without an agent, and their services and checks.
+
+Their registrations have no owner, so they outlive a hub, and their checks keep the status that was given. One of
+`NODE_SERVICE` stands for the node. Each of its services has a copy of the node's description and checks.
+"""
+
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+import anyio
+from msgspec import structs
+
+from mpreg_client.instance_checks import check_instance
+from mpreg_consul import registration
+from mpreg_consul.agent import Agent, refresh
+from mpreg_consul.checks import STATUS_OF, valid_id
+from mpreg_consul.inputs import CatalogCheck, CatalogDeregistration, CatalogRegistration
+from mpreg_consul.registration import ID, OVERRIDE, NodeRecord, agent_of, as_record, at_node, node_of
+from mpreg_core import (
+    MAINTENANCE,
+    NODE_FAILED,
+    NODE_SERVICE,
+    Cluster,
+    ConflictError,
+    HealthCheck,
+    Instance,
+    InvalidInputError,
+    NodeApi,
+    NotFoundError,
+)
+from mpreg_node import CatalogCache
+
+
+class _Check(NamedTuple):
+    service_id: str
+    result: HealthCheck
+    definition: tuple[str, dict[str, Any]] | None
+
+
+@dataclass(slots=True)
+class _ExternalNode:
+    """`records` are by service id. The empty one is that of the node, also in `checks`."""
+
+    description: NodeRecord | None = None
+    records: dict[str, Cluster] = field(default_factory=dict)
+    checks: dict[str, _Check] = field(default_factory=dict)
+
+    @classmethod
+    def of(cls, instances: list[Instance]) -> "_ExternalNode":
+        node = cls()
+        for instance in sorted(instances, key=lambda it: it.service == NODE_SERVICE):
+            service_id, node.description = instance.tags.get(ID, ""), node_of(instance.tags)
+            node.records[service_id] = as_record(instance)
+            for check in (it for it in instance.checks if not it.of_node and it.id != MAINTENANCE):
+                node.checks[check.id] = _Check(service_id, check, node.description.definitions.get(check.id))
+        return node
+
+    def add(self, check: CatalogCheck) -> None:
+        if check.service_id not in self.records:
+            raise NotFoundError(f"unknown service ID {check.service_id!r:.80}; register the service before its check")
+        name, output = valid_id(check.check_id or check.name), check.output
+        result = HealthCheck(id=name, name=check.name, notes=check.notes, status=STATUS_OF[check.status], output=output)
+        definition = {key: it for key, it in check.definition.items() if it and it != "0s"}
+        kind = check.type or next((it for it in map(str.lower, definition) if it in ("http", "tcp", "grpc")), "")
+        self.checks[name] = _Check(check.service_id, result, (kind, definition) if kind or definition else None)
+
+    def registrations(self) -> list[Cluster]:
+        found, checks = [], [it for _, it in sorted(self.checks.items())]
+        for service_id, record in sorted(self.records.items()):
+            own = [it for it in checks if it.service_id in ("", service_id)]
+            results = tuple(structs.replace(it.result, of_node=it.service_id != service_id) for it in own)
+            definitions = {it.result.id: it.definition for it in own if it.definition}
+            description = structs.replace(self.description or NodeRecord(), definitions=definitions)
+            found.append(at_node(structs.replace(record, checks=results), description))
+        return found
+
+
+class ExternalNodes:
+    """The writes of Consul's catalog API, for this node's region."""
+
+    def __init__(self, node: NodeApi, catalog: CatalogCache, agent: Agent) -> None:
+        self._node = node
+        self._catalog = catalog
+        self._agent = agent
+        self._lock = anyio.Lock()
+
+    async def register(self, entry: CatalogRegistration) -> None:
+        """Add or replace a node, and the service and the checks that come with it. Its others stay."""
+        async with self._lock:
+            before = await self._read(entry.node, entry.service.service if entry.service else "")
+            if self._has_agent(entry.node, before):
+                await self._override_tags(entry)
+                return
+            node = _ExternalNode.of(before)
+            if node.description is None or not entry.skip_node_update:
+                node.description = NodeRecord(
+                    address=entry.address, meta=entry.node_meta, is_external=True, id=entry.id,
+                    tagged_addresses=entry.tagged_addresses,
+                )  # fmt: skip
+            node.records[""] = registration.record_of_node(entry.node)
+            if entry.service is not None:
+                record = registration.record_of(entry.service.service, entry.service, entry.node)
+                node.records[record.tags[ID]] = record
+            for check in filter(None, (entry.check, *entry.checks)):
+                if check.node not in ("", entry.node):
+                    raise InvalidInputError(f"expected {entry.node!r:.80}, got {check.node!r:.80}", where="Check.Node")
+                node.add(check)
+            await self._write(before, node.registrations())
+
+    async def deregister(self, entry: CatalogDeregistration) -> None:
+        """Remove a service, or else a check, or else the node. It also removes the services of a failed agent."""
+        async with self._lock:
+            before = await self._read(entry.node)
+            if self._has_agent(entry.node, before):
+                named = [it for it in before if entry.service_id in ("", it.tags.get(ID))]
+                has_failed = all(any(check.id == NODE_FAILED for check in it.checks) for it in named)
+                if not has_failed or (entry.check_id and not entry.service_id):
+                    raise _of_an_agent(entry.node)
+                await self._write(named, [])
+                return
+            node = _ExternalNode.of(before)
+            if entry.service_id:
+                node.records.pop(entry.service_id, None)
+            elif entry.check_id:
+                node.checks.pop(entry.check_id, None)
+            else:
+                node.records.clear()
+            await self._write(before, node.registrations())
+
+    def _has_agent(self, name: str, instances: list[Instance]) -> bool:
+        return name in self._catalog.nodes or not all(node_of(it.tags).is_external for it in instances)
+
+    async def _override_tags(self, entry: CatalogRegistration) -> None:
+        """Consul's agent would undo any other change of its entries."""
+        service = entry.service
+        if entry.node != self._catalog.node_id or service is None or entry.check or entry.checks:
+            raise _of_an_agent(entry.node)
+        held = self._catalog.owned.get(registration.instance_id(service.id or service.service, entry.node))
+        if held is None or OVERRIDE not in held.tags:
+            raise _of_an_agent(entry.node)
+        await self._agent.override_tags(held.tags[ID], service.tags)
+
+    async def _read(self, name: str, service: str = "") -> list[Instance]:
+        """Return the instances of a node. They may have just been written through another node."""
+        await refresh(self._catalog, (NODE_SERVICE, service or NODE_SERVICE))
+        if service:
+            await refresh(self._catalog, {it.service for it in self._cached(name)} - {NODE_SERVICE, service})
+        else:
+            await self._catalog.sweep()
+        return self._cached(name)
+
+    def _cached(self, name: str) -> list[Instance]:
+        everywhere = (it for service in self._catalog.services.values() for it in service.instances)
+        return [it for it in everywhere if agent_of(it) == name and it.region == self._catalog.region]
+
+    async def _write(self, before: list[Instance], after: list[Cluster]) -> None:
+        held = {it.id: as_record(it) for it in before}
+        changed, endpoints = [it for it in after if it != held.get(it.id)], {it.id: it.endpoints for it in after}
+        for record in changed:
+            check_instance(record)
+        # with other endpoints, the registry would take it for another application with the same id
+        removed = [it for it in held.values() if it.endpoints != endpoints.get(it.id)]
+        for record in removed:
+            with suppress(NotFoundError):
+                await self._node.deregister(record.id)
+        for record in changed:
+            await self._node.register(record)
+        touched = (*removed, *changed, *(held[it.id] for it in changed if it.id in held))
+        await refresh(self._catalog, (it.services[0] for it in touched))
+
+
+def _of_an_agent(name: str) -> ConflictError:
+    return ConflictError(
+        f"the node {name!r:.80} has an agent; use its /v1/agent/ endpoints, "
+        "or its catalog/register for the Tags of a service with EnableTagOverride"
+    )
