@@ -114,7 +114,7 @@ class Run:
     async def _program(self, host: Host) -> None:
         async with anyio.create_task_group() as tasks:
             for workload in self.workloads:
-                if workload.runs_in_pods or host not in self.federation.pods:
+                if workload.runs_in_pods or host not in (*self.federation.pods, *self.federation.leaves):
                     tasks.start_soon(
                         workload.run, host, Random(f"{self.plan.seed}/{workload.name}/{host.name}/{host.life}")
                     )

@@ -83,10 +83,12 @@ async def test_an_id_is_free_at_a_sibling_as_soon_as_it_is_deregistered(tree):
 
 
 async def test_any_node_reaches_the_owner_of_an_instance(node):
-    top = node("g", "global", "us")
-    region = node("us", "regional", "us", above=top)
-    local = node("a", "local", "us", above=region)
-    async with top as g, region, local as a, node("m", "cluster", "us", above=local) as machine:
+    async with (
+        (top := node("g", "global", "us")) as g,
+        (region := node("us", "regional", "us", above=top)),
+        (local := node("a", "local", "us", above=region)) as a,
+        node("m", "cluster", "us", above=local) as machine,
+    ):
         await until(machine.ready)
         await a.register(shop("taken", endpoints=("http://other.test/",)))
         with pytest.raises(ConflictError, match="is taken by"):

@@ -52,6 +52,9 @@ POLL_S = 0.05
 SWEEP_S, SWEEP_S_MAX, SWEEP_S_PER_INSTANCE = 1.0, 10.0, 0.001
 """The pause between sweeps grows with the catalog, so that they take a bounded share of the node's time."""
 
+INSTANCE_CHARACTERS = 1024
+"""So much text in tags and outputs counts as one more instance."""
+
 STALE_S = 30.0
 """The copy is stale if no sweep has succeeded for this long."""
 
@@ -238,7 +241,7 @@ class CatalogCache:
             while True:
                 self._sweep_wanted = anyio.Event()
                 await self.sweep()
-                instances = sum(len(service.instances) for service in self.services.values())
+                instances = sum(_cost(it) for service in self.services.values() for it in service.instances)
                 pause_s = min(max(SWEEP_S, instances * SWEEP_S_PER_INSTANCE), SWEEP_S_MAX)
                 await anyio.sleep(pause_s / 10)
                 with anyio.move_on_after(pause_s * 0.9):
@@ -475,6 +478,11 @@ class CatalogCache:
             await self._read(name)
         finally:
             self._reading.discard(name)
+
+
+def _cost(instance: Instance) -> int:
+    texts = (*instance.tags, *instance.tags.values(), *(check.output for check in instance.checks))
+    return 1 + sum(map(len, texts)) // INSTANCE_CHARACTERS
 
 
 def _updated(

@@ -7,6 +7,7 @@ from random import Random
 from typing import Any
 
 import anyio
+from msgspec import json
 
 from mpreg_core import Cluster, DeclinedError, HealthCheck, NotFoundError
 from mpreg_core.api.clusters import CLUSTER_STATUSES, NODE_SERVICE
@@ -146,8 +147,8 @@ class OwnedServices(Workload):
     def _instance(self, owner: str, rng: Random) -> Cluster:
         number = rng.randrange(2)
         checks = [
-            HealthCheck(id="beat", ttl=rng.choice((1, 1e6)), status=rng.choice((None, *CLUSTER_STATUSES))),
-            HealthCheck(id="fixed", status=rng.choice(CLUSTER_STATUSES), deregister_after=rng.choice((None, 1))),
+            HealthCheck(id="beat", ttl=rng.choice((1.0, 1e6)), status=rng.choice((None, *CLUSTER_STATUSES))),
+            HealthCheck(id="fixed", status=rng.choice(CLUSTER_STATUSES), deregister_after=rng.choice((None, 1.0))),
         ]
         return Cluster(
             id=f"own-{owner}-{number}",
@@ -165,7 +166,7 @@ class OwnedServices(Workload):
         stores = {it.name: it.api._driver.core.registrations for it in self._nodes if it.api is not None}
         owned = [it for store in stores.values() for it in store.owned.values() if it.services == ("owned",)]
         found, wanted = (
-            sorted(str((it.id, it.endpoints, it.checks, it.tags)) for it in each if it.owner in stores)
+            sorted(json.encode((it.id, it.endpoints, it.checks, it.tags)) for it in each if it.owner in stores)
             for each in (listed, owned)
         )
         self.require(found == wanted, f"catalog and owners differ in {[it[:300] for it in {*found} ^ {*wanted}]}")
