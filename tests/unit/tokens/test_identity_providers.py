@@ -2,12 +2,18 @@
 
 import json
 import time
+from base64 import b64encode
+from datetime import datetime
 from itertools import count
 
 import anyio
 import httpx2
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding
 from issuers import issuing
+from joserfc import jwt
 from joserfc.jwk import ECKey, RSAKey
 
 from mpreg_client import Client
@@ -79,6 +85,35 @@ def test_a_providers_token_gives_the_role_in_the_configured_claim(issuer, keys, 
     verifier = Verifier(issuer, roles_claim=roles_claim)
     assert verifier.problems() == []
     assert verifier.identify(issuer.token(RSA, {"alg": "RS256", **head}, **claims)).role == "operator"
+
+
+def chain_of(key):
+    """Return an `x5c` with the size of four real certificates."""
+    name = x509.Name.from_rfc4514_string("CN=signer")
+    builder = x509.CertificateBuilder(name, name, key.public_key, 1, datetime(2020, 1, 1), datetime(2040, 1, 1))
+    certificate = builder.sign(key.private_key, SHA256()).public_bytes(Encoding.DER)
+    return [b64encode(it).decode() for it in (certificate, *[bytes(1800)] * 3)]
+
+
+def test_a_header_may_have_a_certificate_chain_and_a_full_media_type_but_brings_no_key(issuer):
+    issuer.documents["/keys"] = {"keys": [issuer.key.as_dict(private=False), PUBLIC]}
+    verifier, stranger = Verifier(issuer), RSAKey.generate_key(2048)
+    verifier.problems()
+
+    def identify(key, **head):
+        claims = {"iss": issuer.url, "sub": "ann", "aud": "mpreg", "exp": int(time.time()) + 3600, "role": "ops"}
+        return verifier.identify(jwt.encode({"alg": "RS256", **head}, claims, key))
+
+    for typ in ("application/jwt", "Application/JWT", "application/at+jwt", "JOSE"):
+        assert identify(RSA, kid="rsa", typ=typ, x5c=chain_of(RSA)).role == "operator"
+    assert identify(RSA, x5c=chain_of(RSA)).role == identify(RSA, x5t="rsa").role == "operator"
+    with pytest.raises(UnauthenticatedError, match="expected an access token"):
+        identify(RSA, kid="rsa", typ="application/logout+jwt")
+    for chain in (chain_of(stranger), chain_of(RSA), [], ["é"], ["AAAA"]):
+        for named in ({}, {"kid": "rsa"}):
+            with pytest.raises((UnauthenticatedError, UnavailableError)):
+                identify(stranger, x5c=chain, **named)
+    verifier.problems()
 
 
 def test_a_token_without_the_claim_is_told_the_key_and_own_tokens_keep_their_role(issuer):

@@ -22,7 +22,7 @@ from mpreg_client.files import version_of
 from mpreg_core.api.identity import ROLES, Identity, Role
 from mpreg_core.errors import ConfigError, ForbiddenError, UnauthenticatedError, UnavailableError
 from mpreg_node.security.claims import role_names
-from mpreg_node.security.key_sets import ALGORITHMS, allows
+from mpreg_node.security.key_sets import ALGORITHMS, allows, named_by_certificate
 from mpreg_node.security.token_files import public_keys, read_revocations, revocations
 
 if TYPE_CHECKING:
@@ -33,10 +33,12 @@ logger = logging.getLogger("mpreg.tokens")
 MS_PER_S = 1_000
 
 WITH_SECRET = "HS256"
-TYPES = ("jwt", "at+jwt", "application/at+jwt")
-"""Accepted `typ` headers (RFC 8725, 3.11). Other types are issued for other uses."""
+TYPES = ("jwt", "at+jwt", "jose")
+"""Accepted `typ` headers (RFC 8725, 3.11), also after `application/`. Other types are issued for other uses."""
 
-TOKEN_BYTES_MAX = 8 * 1024
+TOKEN_BYTES_MAX = 15 * 1024
+"""Room for a chain of certificates, within the 16 KiB of an HTTP head. A longer token is refused."""
+
 LEEWAY_S = 30
 """Allowed clock skew between the issuer and this host."""
 
@@ -75,6 +77,7 @@ class Tokens:
         self._crlf_secret = OctKey.import_key(f"{secret}\r".encode()) if secret else None
         algorithms = [WITH_SECRET] * bool(secret) + [*ALGORITHMS] * bool(keys_file or provider)
         self._registry = JWSRegistry(algorithms=algorithms, strict_check_header=False)  # RFC 7515, 4: but for `crit`
+        self._registry.max_header_length = self._registry.max_signature_length = TOKEN_BYTES_MAX
         self._roles_claim = roles_claim
         self._provider = provider
         self._fetched = KeySet([])  # the provider's keys with which the tokens in `_known` were verified
@@ -197,7 +200,7 @@ class Tokens:
             with warnings.catch_warnings():
                 warnings.simplefilter("ignore", SecurityWarning)  # RFC 9864 has a new name for EdDSA; few use it yet
                 found = self._decode(token)
-            if str(found.header.get("typ", "jwt")).lower() not in TYPES:
+            if str(found.header.get("typ", "jwt")).lower().removeprefix("application/") not in TYPES:
                 raise ValueError(f"expected an access token, got {found.header['typ']!r:.40}")
             is_own = found.header["alg"] == WITH_SECRET
             jwt.JWTClaimsRegistry(
@@ -234,6 +237,8 @@ class Tokens:
         kid = head.get("kid")
         keys: list[Key] = [*self._public, *self._fetched]
         named = [key for key in keys if key.kid == kid or (kid is None and len(keys) == 1)]
+        if kid is None and not named:
+            named = named_by_certificate(keys, head)
         if not named:
             self._await_key(kid)
             raise InvalidKeyIdError(f"No key for kid: {kid!r:.80}")

@@ -2,9 +2,12 @@
 
 import json
 import warnings
-from collections.abc import Mapping
+from base64 import b64decode
+from collections.abc import Mapping, Sequence
 from typing import Any
 
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
 from joserfc.errors import JoseError, SecurityWarning
 from joserfc.jwk import JWKRegistry, Key, KeySet
 
@@ -60,6 +63,15 @@ def _verifying_key(members: Mapping[str, Any]) -> Key:
     if key.key_type == "RSA" and key.public_key.key_size < 2048:  # type: ignore[union-attr]
         raise ValueError("Key size should be >= 2048 bits")  # RFC 7518, section 3.3
     return key
+
+
+def named_by_certificate(keys: Sequence[Key], head: Mapping[str, Any]) -> list[Key]:
+    """Return those of the trusted `keys` that a header names by `x5c`, or by a thumbprint that is their `kid`."""
+    try:
+        public = x509.load_der_x509_certificate(b64decode(head["x5c"][0])).public_key()
+    except (LookupError, ValueError, x509.InvalidVersion, UnsupportedAlgorithm):
+        return [key for key in keys if key.kid and key.kid in (head.get("x5t"), head.get("x5t#S256"))]
+    return [key for key in keys if key.public_key == public]
 
 
 def allows(key: Key, algorithm: str) -> bool:
