@@ -53,7 +53,7 @@ class Peer:
 
     async def head(self, method="GET", upgrade=()):
         """Read the next head. A client names the method of its request."""
-        rest, self._parser = self.rest, h11.Connection(self._role)
+        rest, self._parser = self.rest, h11.Connection(self._role, max_incomplete_event_size=1 << 20)
         if self._role is h11.CLIENT:
             self._parser.send(h11.Request(method=method, target="/", headers=[("host", "x"), *upgrade]))
         if rest:

@@ -12,13 +12,18 @@ from mpreg_node import Authentication
 
 
 async def authenticate(
-    authentication: Authentication, head: Head, certificate: Mapping[str, object] | None
+    authentication: Authentication, head: Head, certificate: Mapping[str, object] | None, connect: Head | None
 ) -> Identity:
     """Return the caller, and remove each of mpreg's tokens from the head. Raises `RefusalError`.
 
     The credential is the first of these: `Proxy-Authorization`, a token of mpreg in `Authorization`, the certificate.
+    A request in a tunnel has the credential of its `connect`.
     """
     shown = head.noted.get(b"proxy-authorization")
+    if connect is not None:
+        shown = connect.noted.get(b"proxy-authorization") or (
+            None if certificate else connect.noted.get(b"authorization")
+        )
     others = head.noted.get(b"authorization", ())
     own = {value: identity for value in others if (identity := _owner(authentication, value)) is not None}
     if own:

@@ -67,11 +67,15 @@ class Report(Struct, array_like=True):
 
 
 class Open(Struct, array_like=True, tag=1):
-    """Opens a tunnel to a registered endpoint. The hub closes it after `idle_s` without a call."""
+    """Opens a tunnel to a registered endpoint. The hub closes it after `idle_s` without a call.
+
+    `is_raw`: the hub begins no TLS, also to an https endpoint.
+    """
 
     service: str
     key: str
     idle_s: Seconds
+    is_raw: bool = False
 
 
 class Write(Struct, array_like=True, tag=2):

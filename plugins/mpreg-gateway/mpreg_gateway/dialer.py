@@ -46,8 +46,11 @@ class Dialer:
         self._streams = streams
         self._tls: ssl.SSLContext | None = None
 
-    async def connect(self, endpoint: str, allows: Callable[[str], bool]) -> SocketStream:
-        """Connect to an address of the endpoint that `allows` accepts. Raises `ConnectionError` with the reason."""
+    async def connect(self, endpoint: str, allows: Callable[[str], bool], *, is_raw: bool = False) -> SocketStream:
+        """Connect to an address of the endpoint that `allows` accepts. Raises `ConnectionError` with the reason.
+
+        A connection that `is_raw` leaves TLS to the client.
+        """
         try:
             url = base_url(endpoint)
             with anyio.fail_after(CONNECT_S):
@@ -56,7 +59,7 @@ class Dialer:
                 if not allowed:
                     raise ValueError("its address is not allowed: see hubs.application_networks in the configuration")
                 connected = await race(alternate(allowed))
-            if url.is_secure:
+            if url.is_secure and not is_raw:
                 connected = await self._secure(connected, url.address.host)
         except (OSError, ValueError) as error:
             reason = getattr(error, "strerror", None) or str(error) or "timed out"

@@ -2,31 +2,35 @@
 
 import time
 from collections.abc import Callable
-from contextlib import suppress
 
 import anyio
 
+from mpreg_gateway.forwarded import Origin
 from mpreg_gateway.http1 import UNTIL_CLOSE, Body, Head, Reader, parse_response
 from mpreg_gateway.options import GatewayOptions
 from mpreg_gateway.refusal import RefusalError
+from mpreg_gateway.relay import Relay
 from mpreg_gateway.rewrite import Routed
 from mpreg_gateway.streams import SocketStream, Stream
 from mpreg_gateway.tunnels import RelayError, StaleError
 
-INTERIM_MAX = 16
+INTERIM_MAX = 1_000
 """Responses with a status of 1xx before the final one."""
 
 
 class Client:
     """A client's connection. `keeps_alive` is false once it must be closed after the current response.
 
-    `status` is that of the current response, and 0 until its head is sent.
+    `status` is that of the current response, and 0 until its head is sent. `tunnel` is the `CONNECT` that its requests
+    follow, if any.
     """
 
-    def __init__(self, stream: SocketStream, peer: tuple[str, int]) -> None:
+    def __init__(self, stream: SocketStream, peer: tuple[str, int], origin: Origin) -> None:
         self.stream = stream
         self.reader = Reader(stream)
         self.peer = peer
+        self.origin = origin
+        self.tunnel: Routed | None = None
         self.keeps_alive = True
         self.status = 0
 
@@ -161,33 +165,23 @@ class Exchange:
                 reader.buffer += more
                 self.has_response = True
             response = parse_response(data, request.head.method)
-            if response.status >= 200 or (response.status == 101 and request.is_websocket):
+            if response.status >= 200:
                 return response
             if response.status == 101:
-                raise ConnectionError("switched protocols, which the request did not ask for")
+                if request.upgrade and {*response.tokens(b"upgrade")} <= {b"", *request.head.tokens(b"upgrade")}:
+                    return response
+                raise ConnectionError("switched to a protocol that the request did not ask for")
             if request.head.is_modern:
                 await self._to_client(_head(response, b""))
         raise ConnectionError(f"sent more than {INTERIM_MAX} interim responses")
 
     async def _switch(self, response: Head) -> None:
-        """Relay the bytes of a WebSocket, until both directions have ended or one breaks."""
+        """Relay the bytes of a WebSocket or another upgrade, until both directions have ended or one breaks."""
         client = self._client
         client.keeps_alive, client.stream.on_end = False, None
-        await self._to_client(_head(response, b"Connection: Upgrade\r\nUpgrade: websocket\r\n"))
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(self._copy, client.reader, self._upstream, tasks.cancel_scope)
-            tasks.start_soon(self._copy, self._reader, client.stream, tasks.cancel_scope)
-
-    async def _copy(self, source: Reader, target: Stream, both: anyio.CancelScope) -> None:
-        idle_s = self._options.idle_timeout
-        with suppress(OSError):
-            data = source.buffer or await source.stream.receive(idle_s)
-            while data:
-                await target.send(data, idle_s)
-                data = await source.stream.receive(idle_s)
-            await target.send_eof()
-            return
-        both.cancel()
+        protocol = b", ".join(response.noted.get(b"upgrade", ())) or self._request.upgrade
+        await self._to_client(_head(response, b"Connection: Upgrade\r\nUpgrade: %b\r\n" % protocol))
+        await Relay(client.reader, self._reader, self._options.idle_timeout).run()
 
     async def _to_client(self, data: bytes) -> None:
         try:

@@ -23,20 +23,22 @@ HOP_BY_HOP = frozenset((
     b"transfer-encoding", b"upgrade",
 ))  # fmt: skip
 TIMEOUT = b"x-mpreg-timeout-ms"
-_NOTED = HOP_BY_HOP | {
-    b"authorization",
-    b"content-length",
-    b"forwarded",
-    b"host",
-    b"retry-after",
-    b"traceparent",
-    TIMEOUT,
-}
+FORWARDING = re.compile(rb"x[-_](?:forwarded[-_:]|real[-_]ip:|scheme:)|forwarded:", re.IGNORECASE)
+"""The start of a line in which a proxy describes its client. CGI and WSGI take `_` for `-`."""
+
+AUTHORITY = re.compile(rb"(?:[\w.~-]{1,300}|\[[0-9A-Fa-f:.]{2,45}\])(?::(\d{0,5}))?")
+"""A host, and its port as the group."""
+
+_NOTED = HOP_BY_HOP | {b"authorization", b"content-length", b"host", b"retry-after", TIMEOUT}
 _ESSENTIAL = frozenset((b"content-length", b"host"))
+_NO_TRAILERS = _NOTED - {b"retry-after"}
 _NO_OPTIONS: frozenset[bytes] = frozenset()
 
 _METHODS = frozenset((b"GET", b"HEAD", b"POST", b"PUT", b"DELETE", b"OPTIONS", b"PATCH"))
 _TOKEN = re.compile(rb"[\w!#$%&'*+.^`|~-]{1,64}")
+_NON_ASCII = re.compile(rb"[\x80-\xff]")
+_EMPTY_LINE = re.compile(rb"\n\r?\n")
+_FOLD = re.compile(rb"\n[ \t]+")
 _CHUNKED_HEAD = b"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n"
 
 
@@ -72,6 +74,10 @@ class Head:
         """True if the sender allows another message on its connection."""
         return b"close" not in self.options and (self.is_modern or b"keep-alive" in self.options)
 
+    def tokens(self, name: bytes) -> list[bytes]:
+        """Return the members of a noted list, in lower case."""
+        return [it.strip() for it in b",".join(self.noted.get(name, ())).lower().split(b",")]
+
     def drop(self, names: Collection[bytes]) -> None:
         """Remove the fields with these lower-case names."""
         self.lines = [line for line in self.lines if line[: line.index(b":")].lower() not in names]
@@ -84,7 +90,7 @@ class Head:
             self.is_modern = False
         noted = self.noted
         if b"connection" in noted:
-            self.options = frozenset(it.strip() for it in b",".join(noted[b"connection"]).lower().split(b","))
+            self.options = frozenset(self.tokens(b"connection"))
             if named := self.options - HOP_BY_HOP - _ESSENTIAL:
                 self.drop(named)
         if b"transfer-encoding" in noted:
@@ -104,22 +110,52 @@ class Head:
 
 def parse_request(data: bytes) -> Head:
     """Parse the head of a request. Raises `RefusalError`."""
+    if not data.endswith(b"\r\n\r\n"):
+        raise RefusalError("malformed", f"expected HTTP/1.1 with CRLF line ends, got {shown(data)}")
     head = Head()
     head.method = method = data[: data.find(b" ")]
     if method not in _METHODS:
         if not _TOKEN.fullmatch(method):
             raise RefusalError("malformed", f"expected an HTTP request, got {shown(data)}")
-        if method == b"CONNECT":
-            raise RefusalError("unsupported", "CONNECT is not supported: send requests to http://NAME.service.mpreg")
-        data = b"GET" + data[len(method) :]  # the parser has a fixed list of methods
-    _feed(httptools.HttpRequestParser(head), data)
+        if method != b"CONNECT":
+            data = b"GET" + data[len(method) :]  # the parser has a fixed list of methods
     end = data.find(b"\r\n")
+    if data.isascii():
+        _feed(httptools.HttpRequestParser(head), data)
+    else:  # the parser takes only ASCII in a target, but curl sends a query as it was typed
+        line = data[:end]
+        _feed(httptools.HttpRequestParser(head), _NON_ASCII.sub(lambda it: b"%%%02X" % ord(it[0]), line) + data[end:])
+        path, mark, _ = head.target.partition(b"?")
+        head.target = path + mark + line.partition(b"?")[2].partition(b" ")[0]
     head.finish(data[max(0, end - 8) : end], 0)
     return head
 
 
 def parse_response(data: bytes, method: bytes) -> Head:
     """Parse the head of the response to a request with this method. Raises `RefusalError`."""
+    try:
+        return _parse_response(data, method)
+    except RefusalError:
+        return _parse_response(_repaired(data), method)
+
+
+def _repaired(data: bytes) -> bytes:
+    """Return a response's head without the flaws that clients tolerate (RFC 9112, sections 2.2, 4, 5 and 6.3)."""
+    status, *fields = _FOLD.sub(b" ", data.replace(b"\r\n", b"\n")).rstrip(b"\n").split(b"\n")
+    lines, length = [b" ".join(status.split(None, 2))], None
+    for field in fields:
+        name, colon, value = field.partition(b":")
+        name = name.rstrip(b" \t")
+        if name.lower() == b"content-length":
+            if value.strip() == length:
+                continue
+            length = value.strip()
+        if b" " not in name or not colon:
+            lines.append(name + colon + value)
+    return b"\r\n".join(lines) + b"\r\n\r\n"
+
+
+def _parse_response(data: bytes, method: bytes) -> Head:
     head = Head()
     parser = httptools.HttpResponseParser(head)
     _feed(parser, data)
@@ -158,14 +194,14 @@ class Reader:
     def take_head(self, searched: int = 0) -> bytes | None:
         """Consume a head, if it is complete. The first `searched` bytes have no end of one. Raises `RefusalError`."""
         buffer, start = self.buffer, max(0, searched - 3)
-        end = buffer.find(b"\r\n\r\n", start, HEAD_BYTES_MAX)
-        if end >= 0:
-            self.buffer = buffer[end + 4 :]
-            return buffer[: end + 4]
+        if found := _EMPTY_LINE.search(buffer, start, HEAD_BYTES_MAX):
+            end = found.end()
+            self.buffer = buffer[end:]
+            return buffer[:end]
         if len(buffer) >= HEAD_BYTES_MAX:
             raise RefusalError("head_too_large", f"expected a head of at most {HEAD_BYTES_MAX} bytes")
-        if buffer.find(b"\n\n", start) >= 0 or (buffer and not _TOKEN.match(buffer)):
-            raise RefusalError("malformed", f"expected HTTP/1.1 with CRLF line ends, got {shown(buffer)}")
+        if buffer and not _TOKEN.match(buffer):
+            raise RefusalError("malformed", f"expected HTTP/1.1, got {shown(buffer)}")
         return None
 
 
@@ -221,11 +257,13 @@ class ChunkDecoder:
         self._overhead = 0  # bytes since the last data
         self.on_body = self._parts.append
         self._parser = httptools.HttpRequestParser(self)
+        self._parser.set_dangerous_leniencies(lenient_spaces_after_chunk_size=True)  # each chunk is written anew
         self._parser.feed_data(_CHUNKED_HEAD)
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        if name.lower() not in _NOTED:  # RFC 9110, section 6.5.1
-            self.trailers += b"%b: %b\r\n" % (name, value)
+        line = b"%b: %b\r\n" % (name, value)
+        if name.lower() not in _NO_TRAILERS and not FORWARDING.match(line):  # RFC 9110, section 6.5.1
+            self.trailers += line
 
     def on_message_complete(self) -> None:
         self.is_complete = True

@@ -1,5 +1,7 @@
 """The options of `gateway`."""
 
+from ipaddress import ip_network
+
 from msgspec import Struct
 
 TIMEOUT_S_MAX = 86_400
@@ -14,13 +16,17 @@ class GatewayOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     - `host`: the address to listen on. The default is that of the HTTP API. Without authentication, it must be a
       loopback address.
     - `timeout`: the seconds that an application may take to begin its response. Then the client gets 504.
-    - `idle_timeout`: the seconds after which a body or a WebSocket is closed if no byte has moved in either direction.
+    - `idle_timeout`: the seconds after which a body, a WebSocket or a tunnel is closed if no byte has moved in either
+      direction.
+    - `trusted_proxies`: the addresses or networks, such as `10.0.0.0/24`, of proxies in front of the gateway. Only
+      their `X-Forwarded-*`, `X-Real-Ip` and `Forwarded` headers reach applications.
     """
 
     port: int | None = None
     host: str | None = None
     timeout: float = 60.0
     idle_timeout: float = 300.0
+    trusted_proxies: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
         if self.port is not None and not 0 <= self.port <= 65_535:
@@ -28,3 +34,9 @@ class GatewayOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         for name, seconds in (("timeout", self.timeout), ("idle_timeout", self.idle_timeout)):
             if not 0 < seconds <= TIMEOUT_S_MAX:
                 raise ValueError(f"expected {name} above 0 and up to {TIMEOUT_S_MAX} seconds, got {seconds}")
+        for text in self.trusted_proxies:
+            try:
+                ip_network(text)
+            except ValueError as error:
+                expected = "expected addresses or networks such as 10.0.0.0/24 as trusted_proxies"
+                raise ValueError(f"{expected}: {error!s:.200}") from None

@@ -8,6 +8,7 @@ hand, and no byte of a response has arrived. A response is never retried, whatev
 import time
 from collections import Counter
 
+import anyio
 from anyio.abc import TaskGroup
 from msgspec import Struct
 
@@ -22,6 +23,7 @@ from mpreg_gateway.exchange import Client, ClientGoneError, Exchange
 from mpreg_gateway.http1 import Body, Head
 from mpreg_gateway.options import GatewayOptions
 from mpreg_gateway.refusal import RefusalError
+from mpreg_gateway.relay import ConnectRelay
 from mpreg_gateway.rewrite import Routed
 from mpreg_gateway.search import SHEDS_MAX, Search
 from mpreg_gateway.streams import Stream, Streams
@@ -154,6 +156,7 @@ class Proxy:
         self._waiter = RouteWaiter(api.access.node)
         self._timeout_ns = ns(options.timeout)
         self._client_timeouts = ClientTimeouts()
+        self._reserved: dict[Client, tuple[Attempt, Ticket]] = {}  # by a `CONNECT`, for the first request in its tunnel
 
     async def forward(self, client: Client, request: Routed, body: Body) -> None:
         """Relay a request and its response. Raises `RefusalError` and `ClientGoneError`."""
@@ -180,6 +183,11 @@ class Proxy:
                     now_ns = time.monotonic_ns()
                     self._client_timeouts.on_disconnect(request.service, client.peer[0], now_ns - began_ns, now_ns)
 
+    def release(self, client: Client) -> None:
+        """Free the slot that a client's `CONNECT` has reserved, unless a request has taken it."""
+        if reserved := self._reserved.pop(client, None):
+            reserved[0].end(None)
+
     def budget_ns(self, pending: Pending) -> int:
         """Return how long the client of a request is expected to wait in all."""
         if pending.request.timeout_ms is not None:
@@ -198,10 +206,13 @@ class Proxy:
     async def _dispatch(self, pending: Pending) -> None:
         """Try one instance after the other. The error `no_route` means that none has received the request."""
         search, was_retried = Search(), False
-        while len(search.failed) < ATTEMPTS_MAX and (local := self._claim(pending, search)) is not None:
+        while len(search.failed) < ATTEMPTS_MAX:
+            local, ticket = self._reserved.pop(pending.client, None) or (self._claim(pending, search), None)
+            if local is None:
+                break
             attempt = HttpAttempt(self, local, pending, was_retried=was_retried)
             try:
-                ticket = await self._ticket(attempt, search)
+                ticket = ticket or await self._ticket(attempt, search)
                 if ticket is None or not (local.has_slot or await self._wait(attempt, ticket, search)):
                     continue
                 attempt.ticket, attempt.sent_ns = ticket, time.monotonic_ns()
@@ -210,7 +221,8 @@ class Proxy:
                 attempt.end(None)
                 raise
             finally:
-                attempt.end("abandoned" if attempt.is_delivered else None)
+                if pending.client not in self._reserved:
+                    attempt.end("abandoned" if attempt.is_delivered else None)
             if refusal is None:
                 if search.first_full and search.first_full != ticket.key:
                     self._balancer.count_shed(ticket.service, local.pick)
@@ -293,6 +305,8 @@ class Proxy:
             url = base_url(ticket.endpoint)
         except ValueError as error:
             return self._failed(attempt, "refused", ConnectionError(f"has an invalid endpoint: {error}"))
+        if request.is_connect:
+            return await self._try_connect(attempt, ticket, url)
         upstream: Stream | None = self.upstreams.reuse(ticket)
         while True:
             is_reused = upstream is not None
@@ -326,6 +340,41 @@ class Proxy:
                 else:
                     upstream.close()
             upstream = None
+
+    async def _try_connect(self, attempt: HttpAttempt, ticket: Ticket, url: BaseUrl) -> RefusalError | None:
+        """Make one attempt of a `CONNECT`, and relay until the tunnel ends or carries HTTP/1."""
+        pending, client, idle_s = attempt.pending, attempt.pending.client, self._options.idle_timeout
+        try:
+            with anyio.fail_after(seconds(pending.timeout_ns - pending.waited_ns)):
+                upstream = await self.upstreams.connect(ticket, is_raw=True)
+        except TimeoutError:
+            raise RefusalError("timeout", f"no connection within {seconds(pending.timeout_ns):g} s") from None
+        except ConnectionError as error:
+            return self._failed(attempt, "refused", error)
+        is_direct = type(upstream) is not TunnelStream
+        relay = ConnectRelay(client.reader, upstream, idle_s, lambda: attempt.end("ok"))
+        try:
+            client.status = 200
+            self._counts[DIRECT if is_direct else RELAYED] += 1
+            await client.stream.send(b"HTTP/1.1 200 Connection established\r\n\r\n", idle_s)
+            await (relay.expect_http() if url.path or url.query else relay.run())  # bytes could leave the base URL
+        except anyio.get_cancelled_exc_class():
+            client.stream.reset_on_close()
+            raise
+        finally:
+            if relay.is_http and is_direct and not (relay.is_used or url.is_secure):  # a hub would still be reading
+                self.upstreams.keep(ticket, upstream)
+            else:
+                upstream.close()
+        client.keeps_alive = relay.is_http
+        if relay.is_http:
+            client.tunnel = pending.request
+            if attempt.local.is_open:
+                self._reserved[client] = attempt.local, ticket
+        elif relay.is_broken:
+            client.stream.reset_on_close()
+            raise ClientGoneError
+        return None
 
     def _failed(self, attempt: HttpAttempt, result: Result, error: OSError) -> RefusalError:
         """End an attempt, and return the error for the client."""

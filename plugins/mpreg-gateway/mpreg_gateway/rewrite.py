@@ -2,50 +2,54 @@
 
 import re
 from functools import lru_cache
-from random import getrandbits
 from urllib.parse import unquote_to_bytes
 
 from mpreg_core import INTERNAL
 from mpreg_core.limits import NAME_CHARACTERS_MAX
 from mpreg_gateway.dialer import BaseUrl
-from mpreg_gateway.http1 import CHUNKED, TIMEOUT, Head, shown
+from mpreg_gateway.forwarded import Origin, replace_forwarded
+from mpreg_gateway.http1 import AUTHORITY, CHUNKED, TIMEOUT, Head, shown
 from mpreg_gateway.refusal import RefusalError
 
-GATEWAYS_MAX = 8
-"""A request that has passed this many gateways is in a loop."""
-
 _HOST = re.compile(rb"([\w.~-]+)\.service\.mpreg\.?(?::\d{0,5})?", re.IGNORECASE)
-_ABSOLUTE = re.compile(rb"http://([^/?#]*)(.*)", re.IGNORECASE)
-_TRACEPARENT = re.compile(rb"(?!ff)[0-9a-f]{2}-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}(-.*)?")
+_ABSOLUTE = re.compile(rb"http://(?:[^/?#@]*@)?([^/?#]*)(.*)", re.IGNORECASE)
+_CARRIES_HTTP = re.compile(rb"\b(?:h2c?|http|tls)\b", re.IGNORECASE)
 _PARENT_SEGMENT = re.compile(rb"[/\\]\.\.(?:[/\\;#]|$)")
-_BY = b"by=_mpreg"
 
 
 class Routed:
-    """A request for a service. `peer` is the client's address, and `scheme` that of the port. Raises `RefusalError`.
+    """A request for a service. `tunnel` is the `CONNECT` that it follows, if any. Raises `RefusalError`.
 
-    `timeout_ms` is the timeout that the client has stated, or None.
+    `timeout_ms` is the timeout that the client has stated, or None. `upgrade` has the protocols that it asks for.
     """
 
-    __slots__ = ("_fields", "head", "is_websocket", "service", "target", "timeout_ms")
+    __slots__ = ("_fields", "head", "is_connect", "service", "target", "timeout_ms", "upgrade")
 
-    def __init__(self, head: Head, peer: str, scheme: bytes) -> None:
+    def __init__(self, head: Head, origin: Origin, tunnel: "Routed | None") -> None:
         noted, target = head.noted, head.target
-        hosts = noted.get(b"host", ())
+        self.is_connect = head.method == b"CONNECT"
+        hosts = (target,) if self.is_connect else noted.get(b"host", ())
         if len(hosts) > 1 or (not hosts and head.is_modern):  # RFC 9112, section 3.2
             raise RefusalError("malformed", f"expected one Host header, got {len(hosts)}")
-        host = hosts[0] if hosts else b""
-        if absolute := None if target.startswith(b"/") else _ABSOLUTE.fullmatch(target):  # section 3.2.2
+        host = hosts[0] if hosts else tunnel.target if tunnel else b""
+        if self.is_connect:
+            if tunnel is not None:
+                raise RefusalError("unsupported", "CONNECT in a tunnel is not supported: open another connection")
+            head.length = 0  # RFC 9110, section 9.3.6
+        elif absolute := None if target.startswith(b"/") else _ABSOLUTE.fullmatch(target):  # section 3.2.2
             host, target = absolute[1], b"/" + absolute[2].removeprefix(b"/")
             head.drop((b"host",))
             head.lines.insert(0, b"Host: %b\r\n" % host)
         elif not target.startswith(b"/") and (head.method, target) != (b"OPTIONS", b"*"):
             raise RefusalError("malformed", f"expected a path or an http URL, got {shown(target)}")
-        self.head, self.target, self.service = head, target, _service_of(host)
-        if b"forwarded" in noted and b",".join(noted[b"forwarded"]).count(_BY) >= GATEWAYS_MAX:
-            why = f"the request has passed {GATEWAYS_MAX} gateways: check the endpoints of {self.service!r}"
-            raise RefusalError("loop", why)
-        self._fields = _forwarded(peer, host, scheme)
+        if tunnel is not None and not AUTHORITY.fullmatch(host):
+            raise RefusalError("malformed", f"expected a host and an optional port as Host, got {shown(host)}")
+        if not hosts and target is head.target:
+            head.lines.insert(0, b"Host: %b\r\n" % host)
+        self.head = head
+        self.target: bytes = target
+        self.service: str = _service_of(host) if tunnel is None else tunnel.service
+        self._fields = replace_forwarded(head, origin, host)
         self.timeout_ms: int | None = None
         if TIMEOUT in noted:
             digits = b",".join(noted[TIMEOUT])
@@ -53,16 +57,16 @@ class Routed:
                 raise RefusalError("malformed", f"expected a whole number as {TIMEOUT.decode()}, got {shown(digits)}")
             self.timeout_ms = int(digits)
             head.drop((TIMEOUT,))
-        traces = noted.get(b"traceparent", ())
-        if len(traces) != 1 or not _TRACEPARENT.fullmatch(traces[0]):  # W3C Trace Context, section 4.3
-            if traces:
-                head.drop((b"traceparent", b"tracestate"))
-            self._fields += b"traceparent: 00-%032x-%016x-01\r\n" % (getrandbits(128) or 1, getrandbits(64) or 1)
-        # Other upgrades are ignored (RFC 9110, section 7.8): after h2c, a client's requests would bypass the gateway.
-        is_upgrade = b"upgrade" in head.options and head.is_modern and not head.length
-        self.is_websocket = is_upgrade and b",".join(noted.get(b"upgrade", ())).lower() == b"websocket"
-        if self.is_websocket:
-            self._fields += b"Connection: Upgrade\r\nUpgrade: websocket\r\n"
+        if b"te" in noted and b"trailers" in head.tokens(b"te"):
+            self._fields += b"TE: trailers\r\n"
+        self.upgrade = b""
+        if b"upgrade" in head.options and head.is_modern and not head.length:
+            asked = b", ".join(noted.get(b"upgrade", ()))
+            # An upgrade may be ignored (RFC 9110, section 7.8). After h2c, requests would bypass the gateway.
+            if not _CARRIES_HTTP.search(asked):
+                self.upgrade = b"websocket" if asked.lower() == b"websocket" else asked
+        if self.upgrade:
+            self._fields += b"Connection: Upgrade\r\nUpgrade: %b\r\n" % self.upgrade
         elif head.length == CHUNKED:
             self._fields += b"Transfer-Encoding: chunked\r\n"
 
@@ -87,11 +91,3 @@ def _service_of(host: bytes) -> str:
     if not service or len(service) > NAME_CHARACTERS_MAX or service.startswith(INTERNAL):
         raise RefusalError("wrong_host", f"expected the host NAME.service.mpreg, got {shown(host)}")
     return service
-
-
-@lru_cache(maxsize=1_024)
-def _forwarded(peer: str, host: bytes, scheme: bytes) -> bytes:
-    """Return this hop's `Forwarded` line (RFC 7239). It follows those that the client sent."""
-    peer = peer.removeprefix("::ffff:").partition("%")[0]
-    client = f'"[{peer}]"' if ":" in peer else peer
-    return b'Forwarded: for=%b;host="%b";proto=%b;%b\r\n' % (client.encode(), host, scheme, _BY)

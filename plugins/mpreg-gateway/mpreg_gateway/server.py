@@ -2,12 +2,14 @@
 
 import errno
 import logging
+import re
 import socket
 import ssl
 import time
 from collections import Counter
 from collections.abc import Mapping
 from contextlib import ExitStack, suppress
+from ipaddress import ip_network
 
 import anyio
 from anyio.abc import TaskStatus
@@ -22,6 +24,7 @@ from mpreg_core.sockets import certificate_of, connections_max, not_inherited, s
 from mpreg_gateway.access import authenticate
 from mpreg_gateway.api import GatewayApi
 from mpreg_gateway.exchange import Client, ClientGoneError
+from mpreg_gateway.forwarded import Origin
 from mpreg_gateway.http1 import CHUNKED, Body, Head, parse_request
 from mpreg_gateway.options import GatewayOptions
 from mpreg_gateway.proxy import CUT_OFF, DIRECT, RELAYED, REPORTS_LOST, Proxy
@@ -42,10 +45,14 @@ HEAD_S, KEEP_ALIVE_S = 10.0, 75.0
 LINGER_S = 2.0
 """A connection that is closed on unread bytes is reset, and loses its response. So they are discarded for this time."""
 
+CREDENTIALS_S = 1.0
+"""Interval at which tunnels are closed if their credentials have expired or were revoked."""
+
 CLIENT_CLOSED = 499
 """The status that the audit log has for a request without a response, as in nginx."""
 
 DROPPED: CounterKey = "mpreg_gateway_connections_dropped_total", ()
+_USERINFO = re.compile(rb"^(\w+://)?[^/]*@")
 _OUT_OF_RESOURCES = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 _BROKEN = (errno.EBADF, errno.EINVAL, errno.ENOTSOCK)
 
@@ -78,6 +85,7 @@ class Server:
         self._tasks = port.tasks
         self._tls = port.tls
         self._scheme = b"https" if port.tls is not None else b"http"
+        self._trusted = [ip_network(it) for it in options.trusted_proxies]
         self._audit = port.audit
         self._authentication = Authentication(context) if context.authenticator is not None else None
         zeros = (DIRECT, RELAYED, CUT_OFF, REPORTS_LOST, DROPPED, *map(_errors, STATUS_OF))
@@ -87,9 +95,11 @@ class Server:
         self._proxy = Proxy(api, self.streams, port.tasks, options, self._counts)
         self._busy: dict[Client, str] = {}  # with the service of the request
         self._idle: dict[anyio.CancelScope, None] = {}  # those without a request, the longest first
+        self._tunnels: dict[anyio.CancelScope, tuple[Identity, Mapping[str, object] | None]] = {}  # with credentials
 
     async def sweep(self) -> None:
         """Check the timeouts, and hand the counts to the node, until cancelled."""
+        check_at = 0.0
         while True:
             if self._counts:
                 with self._api.access.step():
@@ -99,6 +109,12 @@ class Server:
             now = time.monotonic()
             self.streams.sweep(now)
             self._proxy.sweep(now)
+            if self._authentication is not None and now >= check_at:
+                check_at = now + CREDENTIALS_S
+                for scope, (caller, certificate) in self._tunnels.items():
+                    has_expired = 0 < caller.expires_ms <= time.time() * 1000
+                    if has_expired or self._authentication.is_revoked(caller, certificate):
+                        scope.cancel()
 
     async def accept(self, listener: socket.socket) -> None:
         """Accept connections until cancelled. Raises `OSError` if the listener breaks."""
@@ -149,7 +165,10 @@ class Server:
                     with anyio.fail_after(HEAD_S):
                         connected = await secure(connected, self._tls.incoming("routing"), server_side=True)
                     certificate = certificate_of(stack.enter_context(connected))
-                client = Client(SocketStream(connected, self.streams), peer)
+                client = Client(
+                    SocketStream(connected, self.streams), peer, Origin.of(peer[0], self._scheme, self._trusted)
+                )
+                stack.callback(self._proxy.release, client)
                 stack.callback(client.stream.close)
                 wait_s = HEAD_S
                 while await self._next(client, certificate, scope, wait_s):
@@ -167,6 +186,7 @@ class Server:
     ) -> bool:
         """Handle the next request of a connection. Return True if another one may follow."""
         api, stream, client.status = self._api, client.stream, 0
+        tunnel = client.tunnel
         head: Head | None = None
         body: Body | None = None
         caller: Identity | None = None
@@ -176,16 +196,20 @@ class Server:
                 return False
             self._idle.pop(scope, None)
             head = parse_request(data)
-            client.keeps_alive = head.keeps_alive
-            request = Routed(head, client.peer[0], self._scheme)
-            caller = (
-                ANYBODY if self._authentication is None else await authenticate(self._authentication, head, certificate)
-            )
+            client.keeps_alive = head.keeps_alive and head.method != b"CONNECT"  # bytes for the tunnel may follow
+            request = Routed(head, client.origin, tunnel)
+            if self._authentication is None:
+                caller = ANYBODY
+            else:
+                caller = await authenticate(self._authentication, head, certificate, tunnel.head if tunnel else None)
             self._check(caller)
             body = Body(client.reader, head.length, as_chunks=head.length == CHUNKED)
             self._check_share(client, request.service)
             self._busy[client] = request.service
-            stream.on_end = scope.cancel  # a client that leaves cancels its request
+            if request.is_connect:
+                self._tunnels[scope] = caller, certificate
+            else:
+                stream.on_end = scope.cancel  # a client that leaves cancels its request
             api.in_flight += 1
             try:
                 await self._proxy.forward(client, request, body)
@@ -193,6 +217,8 @@ class Server:
                 api.in_flight -= 1
                 del self._busy[client]
                 stream.on_end = None
+                if request.is_connect:
+                    del self._tunnels[scope]
         except RefusalError as refusal:
             self._counts[_errors(refusal.code)] += 1
             if client.status:
@@ -203,6 +229,8 @@ class Server:
             has_body = head is None or head.method != b"HEAD"
             await stream.send(refusal.response(has_body=has_body, connection=connection), HEAD_S)
         finally:
+            if tunnel is not None:
+                self._proxy.release(client)
             if self._audit is not None and head is not None:
                 self._note(self._audit, client, head, caller)
         self._idle[scope] = None
@@ -250,9 +278,12 @@ class Server:
             raise RefusalError("overloaded", f"{why}; retry later")
 
     def _note(self, audit: Audit, client: Client, head: Head, caller: Identity | None) -> None:
-        """Audit a request. Its path begins with the host, and has no query."""
+        """Audit a request. Its path begins with the host, and has no query and no password."""
         path = head.target.partition(b"?")[0]
-        if path.startswith(b"/"):
+        path = _USERINFO.sub(rb"\1", path)
+        if client.tunnel is not None and head is not client.tunnel.head:
+            path = b"%b://%b/%b" % (self._scheme, client.tunnel.target, path.removeprefix(b"/"))
+        elif path.startswith(b"/"):
             path = b"%b://%b%b" % (self._scheme, head.noted.get(b"host", [b""])[0], path)
         scope = {"method": head.method.decode(), "path": path.decode("latin-1"), "client": client.peer}
         audit.note({**scope, "user": caller} if caller is not None else scope, client.status or CLIENT_CLOSED)

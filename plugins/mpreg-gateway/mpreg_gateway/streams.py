@@ -5,6 +5,7 @@ sweep checks all timeouts, because a timer for each wait would cost as much as t
 """
 
 import socket
+import struct
 import time
 from collections import deque
 from collections.abc import Callable
@@ -133,6 +134,11 @@ class SocketStream:
             self._wake(in_time=True)
             anyio.notify_closing(self.socket)
             self.socket.close()
+
+    def reset_on_close(self) -> None:
+        """Have `close` reset the connection, so that the peer cannot take it for the regular end of the bytes."""
+        with suppress(OSError):
+            self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
     def sweep(self, now: float) -> None:
         """Time out a wait. Also renew the watch: libuv drops it after a reset, which a read with data misses."""

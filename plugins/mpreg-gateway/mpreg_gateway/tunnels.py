@@ -95,7 +95,7 @@ class Tunnels:
             raise OverloadedError(f"this hub relays {held} connections to {call.service!r}, the limit for one service")
         self._opening.append(call.service)
         try:
-            stream = await self._dialer.connect(endpoint, self._allows)
+            stream = await self._dialer.connect(endpoint, self._allows, is_raw=call.is_raw)
         finally:
             self._opening.remove(call.service)
         name = secrets.token_hex(16)
@@ -133,10 +133,12 @@ class TunnelStream:
         self._since = 0.0
 
     @classmethod
-    async def open(cls, access: FeatureAccess, tasks: TaskGroup, ticket: Ticket, idle_s: float) -> "TunnelStream":
+    async def open(
+        cls, access: FeatureAccess, tasks: TaskGroup, ticket: Ticket, idle_s: float, *, is_raw: bool
+    ) -> "TunnelStream":
         """Have the ticket's hub connect. Raises `RelayError`, or `ConnectionError` if it cannot reach the instance."""
         stream = cls(access, tasks, ticket.hub)
-        call = Open(ticket.service, ticket.key, idle_s)
+        call = Open(ticket.service, ticket.key, idle_s, is_raw)
         stream._name = (await stream._call(GATEWAY_TUNNEL, call, CONNECT_S + HANDSHAKE_S)).tunnel
         return stream
 

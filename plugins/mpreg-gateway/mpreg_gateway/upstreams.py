@@ -51,15 +51,16 @@ class Upstreams:
             stream.close()
         return None
 
-    async def connect(self, ticket: Ticket) -> Stream:
+    async def connect(self, ticket: Ticket, *, is_raw: bool = False) -> Stream:
         """Open a connection. Raises `ConnectionError`, which is a `RelayError` if the instance may be fine."""
         if ticket.hub == self._id:
-            return await self._dialer.connect(ticket.endpoint, self._egress.allows)
+            return await self._dialer.connect(ticket.endpoint, self._egress.allows, is_raw=is_raw)
         key = ticket.hub, ticket.endpoint
         if key not in self._relayed:
             with suppress(ConnectionError):
-                return await self._dialer.connect(ticket.endpoint, partial(self._allows, ticket))
-        stream = await TunnelStream.open(self._access, self._tasks, ticket, self._idle_timeout_s)
+                return await self._dialer.connect(ticket.endpoint, partial(self._allows, ticket), is_raw=is_raw)
+        self._retry_direct(ticket)
+        stream = await TunnelStream.open(self._access, self._tasks, ticket, self._idle_timeout_s, is_raw=is_raw)
         self._relayed.setdefault(key, time.monotonic())
         return stream
 

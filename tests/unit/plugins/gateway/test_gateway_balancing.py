@@ -148,7 +148,7 @@ async def test_a_hub_that_does_not_respond_is_passed_over_and_ejected(site, monk
 
 @pytest.mark.usefixtures("virtual_clock")
 async def test_an_instance_that_does_not_accept_the_gateway_is_reached_through_the_hubs(site, monkeypatch):
-    async def refuse(endpoint, allows):
+    async def refuse(endpoint, allows, **more):
         raise ConnectionError("timed out")
 
     create, made = upstreams.Upstreams.__init__, []

@@ -76,7 +76,7 @@ REFUSED = [
     (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "malformed"),
     (b"\x16\x03\x01\x02\x00\x01", "malformed"),
     (POST + b"X: " + b"a" * 70_000 + b"\r\n\r\n", "head_too_large"),
-    (b"CONNECT 127.0.0.1:1 HTTP/1.1\r\n" + HOST + b"\r\n", "unsupported"),
+    (b"CONNECT 127.0.0.1:1 HTTP/1.1\r\n" + HOST + b"\r\n", "wrong_host"),
     (b"GET http://127.0.0.1:1/ HTTP/1.1\r\n" + HOST + b"\r\n", "wrong_host"),
     (b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n", "wrong_host"),
     (b"GET / HTTP/1.1\r\nHost: mpreg.echo.service.mpreg\r\n\r\n", "wrong_host"),
@@ -97,7 +97,7 @@ async def test_smuggling_and_other_malformed_requests_are_refused_and_counted(si
                 assert await client.is_closed(), raw[:100]
         assert it.app.requests == []
         await until(lambda: errors(it) == len(REFUSED))
-        assert it.count("errors", code="wrong_host") == 3
+        assert it.count("errors", code="wrong_host") == 4
 
 
 @pytest.mark.parametrize("seed", seeds(2, 50))

@@ -1,6 +1,5 @@
 """Requests and responses pass the gateway unchanged, directly and through the hubs."""
 
-import re
 from hashlib import sha256
 from random import Random
 
@@ -29,13 +28,13 @@ def answering(raw, then=None):
 
 
 @pytest.mark.parametrize("path", ["own", "direct", "hubs"])
-async def test_only_hop_by_hop_fields_forwarded_and_traceparent_change(site, path):
+async def test_only_hop_by_hop_and_forwarded_fields_change(site, path):
     async with site(path) as it:
         client, page = await it.client(), b"<h1>not \xff here</h1>"
         sent = b"Set-Cookie: a=1\r\ncontent-TYPE: text/html\r\nSet-Cookie: b=2\r\nContent-Length: 19\r\n"
         hop = b"Connection: x-hop\r\nX-Hop: 1\r\nKeep-Alive: timeout=5\r\n"
         it.app.handle = answering(b"HTTP/1.1 404 Not Around\r\n" + hop + sent + b"\r\n" + page)
-        fields = "X-A: 1\r\nAuthorization: Bearer mine\r\nx-a: 2\r\nForwarded: for=192.0.2.1\r\nX-Empty: \r\n"
+        fields = "X-A: 1\r\nAuthorization: Bearer mine\r\nx-a: 2\r\nX-Empty: \r\n"
         hops = "Connection: X-Hop, host, content-length\r\nX-Hop: 1\r\nTE: gzip\r\nProxy-Authorization: Bearer x\r\n"
         for method in ("GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "PROPFIND", "FROBNICATE"):
             got = await client.ask("web", method, "/a%2Fb//../c?q=1&q=%20+", fields + hops, b"\0\xff")
@@ -44,11 +43,12 @@ async def test_only_hop_by_hop_fields_forwarded_and_traceparent_change(site, pat
             assert (got.status, got.head.reason, got.body) == (404, b"Not Around", page)
         assert request.head.target == b"/a%2Fb//../c?q=1&q=%20+"
         assert b"".join(b"%b: %b\r\n" % each for each in got.fields) == sent
-        assert "".join(f"{name.decode()}: {value.decode()}\r\n" for name, value in request.fields[:-1]) == (
+        assert "".join(f"{name.decode()}: {value.decode()}\r\n" for name, value in request.fields) == (
             f"Host: web.service.mpreg\r\n{fields}Content-Length: 2\r\n"
+            "X-Forwarded-For: 127.0.0.1\r\nX-Forwarded-Host: web.service.mpreg\r\nX-Forwarded-Proto: http\r\n"
+            "X-Forwarded-Port: 80\r\nX-Real-Ip: 127.0.0.1\r\n"
             'Forwarded: for=127.0.0.1;host="web.service.mpreg";proto=http;by=_mpreg\r\n'
         )
-        assert re.fullmatch(r"00-\w{32}-\w{16}-01", *request.values("traceparent"))
         await client.ask(fields=f"traceparent: {TRACE}\r\n")
         assert it.app.requests[-1].values("traceparent") == [TRACE]
         assert it.app.connections < 9, "connections to the application are reused"
@@ -60,6 +60,7 @@ async def test_each_framing_of_a_response_keeps_the_connection_in_step(site, pat
     trailers = b"3\r\nabc\r\n2;x=y\r\nde\r\n0\r\nX-Sum: 5\r\n\r\n"
     cases = [
         ("HEAD", b"HTTP/1.1 200 OK\r\nContent-Length: 500\r\n\r\n", None, (200, b"", ["500"], [], [])),
+        ("GET", b"HTTP/1.1 200 OK\nX : a\n b\nContent-Length: 4\n\n\r\n\r\n", None, (200, b"\r\n\r\n", ["4"], [], [])),
         ("HEAD", CHUNKED, None, (200, b"", [], [], [])),
         ("GET", b"HTTP/1.1 204 No Content\r\n\r\n", None, (204, b"", [], [], [])),
         ("GET", b"HTTP/1.1 304 Not Modified\r\nContent-Length: 7\r\n\r\n", None, (304, b"", ["7"], [], [])),
@@ -209,7 +210,7 @@ async def test_a_client_that_leaves_closes_the_connection_to_the_application(sit
 
 
 @PATHS
-async def test_a_websocket_passes_and_other_upgrades_are_ignored(site, path):
+async def test_a_websocket_passes_and_an_upgrade_to_http2_is_ignored(site, path):
     async def echo(peer, request):
         await peer.send(b"HTTP/1.1 101 Switching\r\nUpgrade: websocket\r\nConnection: upgrade\r\nX-Key: k\r\n\r\nhello")
         async for data in peer.stream:

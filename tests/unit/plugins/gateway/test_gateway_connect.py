@@ -1,0 +1,182 @@
+"""`CONNECT` leads to an instance of its service and to nothing else, under the rules of all requests."""
+
+import json
+import socket
+import ssl
+import struct
+import time
+from contextlib import suppress
+from functools import partial
+from random import Random
+
+import anyio
+import h11
+import pytest
+from anyio.streams.tls import TLSListener, TLSStream
+from certificates import Files
+from http_peers import BROKEN, Application, Peer
+from real_nodes import until
+
+from mpreg_gateway import relay, server
+from mpreg_node.security.jwt import LEEWAY_S
+
+pytestmark = pytest.mark.anyio
+
+PATHS = pytest.mark.parametrize("path", ["own", "hubs"])
+
+
+async def connect(it, service="web", fields="", early=b"", status=200):
+    client = await it.client()
+    await client.send(f"CONNECT {service}.service.mpreg:1 HTTP/1.0\r\n{fields}\r\n".encode() + early)
+    assert (await client.head("CONNECT")).status == status
+    return client
+
+
+async def rest(client):
+    return client.rest + b"".join([data async for data in client.stream])
+
+
+@pytest.fixture
+def echoing(monkeypatch):
+    """Applications echo bytes, and end with their name. `greeter` speaks first. The word `reset` resets."""
+
+    async def echo(app, stream):
+        app.open += 1
+        with suppress(*BROKEN):
+            async with stream:
+                if app.name == "greeter":
+                    await stream.send(b"!")
+                async for data in stream:
+                    if data == b"reset":
+                        raw = stream.extra(anyio.abc.SocketAttribute.raw_socket)
+                        raw.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+                        if hasattr(stream, "_transport"):  # asyncio would send an end first
+                            stream._transport.abort()
+                        return
+                    await stream.send(data)
+                await stream.send(app.name.encode())
+        app.open -= 1
+
+    monkeypatch.setattr(Application, "on_connection", echo)
+
+
+@PATHS
+async def test_bytes_pass_with_early_data_half_close_and_reset_whoever_speaks_first(site, path, echoing):
+    async def upload(client, data):
+        await client.send(data)
+        await client.stream.send_eof()
+
+    async with site(path) as it:
+        for data in (b"x" * 200_000, Random(1).randbytes(1_000_000), b"\r\nGET / HTTP/1.1\r\n\r\n"):
+            client = await connect(it, early=b"\r\nearly")
+            it.tasks.start_soon(upload, client, data)
+            assert await rest(client) == b"\r\nearly" + data + b"web-1"
+        await until(lambda: not it.app.open and not it.gateway.api.remaining().requests)
+        await it.application("greeter", it.hub, "mail_out")
+        client = await connect(it, "mail_out")
+        assert (client.rest or await client.stream.receive()) == b"!"
+        await client.send(b"reset")
+        with pytest.raises(anyio.BrokenResourceError):
+            await client.stream.receive()
+
+
+@PATHS
+async def test_tunnels_are_balanced_and_avoid_a_dead_instance(site, path, echoing):
+    async def instance():
+        client = await connect(it)
+        await client.stream.send_eof()
+        return await rest(client)
+
+    async with site(path) as it:
+        other, seen = await it.application("web-2", it.hub), set()
+        while seen != {b"web-1", b"web-2"}:
+            seen.add(await instance())
+        other.scope.cancel()
+        await until(lambda: not other.url)
+        assert {await instance() for _ in range(6)} == {b"web-1"}
+        await connect(it, "nothing", status=503)
+        await connect(it, "mpreg.echo", status=421)
+
+
+@PATHS
+async def test_http_in_a_tunnel_cannot_choose_its_address_service_or_base_url(site, path):
+    raw = b"\r\nPURGE /a HTTP/1.1\r\nHost: based.service.mpreg\r\nX-Forwarded-For: forged\r\n\r\n"
+    async with site(path) as it:
+        based = await it.application("based-1", it.hub, "based", path="/v1")
+        for cut in (1, 4, 10, 20, 30):
+            client = await connect(it, early=raw[:cut])
+            await client.send(raw[cut:] + raw)
+            assert [(await client.read()).body for _ in range(2)] == [b"web-1"] * 2
+        assert [each.values("x-forwarded-for") for each in it.app.requests] == [["127.0.0.1"]] * 10
+        assert (await client.ask(method="CONNECT", target="based.service.mpreg:80")).status == 501
+        assert (await (await connect(it, "based", early=b"PRI * HTTP/2.0\r\n\r\n")).read()).status == 400
+        await (await connect(it, "based")).ask(target="/a")
+        assert [each.head.target for each in based.requests] == [b"/v1/a"]
+
+
+async def test_the_first_request_takes_the_tunnels_slot_and_no_slot_is_lost(site, monkeypatch):
+    async with site("own") as it:
+        app = await it.application("one-1", it.hub, "one", concurrency=1)
+        await connect(it, "one")  # it stays silent
+        assert (await it.ask("one")).status == 200
+        monkeypatch.setattr(relay, "FIRST_REQUEST_S", 60)
+        assert (await (await connect(it, "one", early=b"GET / HTTP/1.1\r\n\r\n")).read()).status == 400
+        await (await connect(it, "one", early=b"GET / HT")).stream.aclose()
+        assert (await (await connect(it, "one")).ask()).body == b"one-1"
+        app.handle = lambda peer, request: anyio.sleep_forever()
+        await connect(it, "one", early=b"GET / HTTP/1.0\r\n\r\n")
+        await until(lambda: len(app.requests) == 2)
+        await connect(it, "one", "X-Mpreg-Timeout-Ms: 100\r\n", status=503)
+
+
+@PATHS
+async def test_an_https_instance_gets_the_clients_tls_or_else_the_gateways(site, path, tmp_path, monkeypatch):
+    files, context = Files(tmp_path / "certificates"), ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.load_cert_chain(*files.node("app"))
+    monkeypatch.setenv("SSL_CERT_FILE", files.ca)
+    async with site(path) as it:
+        await it.application(
+            "safe-1", it.hub, "safe", wrap=partial(TLSListener, ssl_context=context, standard_compatible=False)
+        )
+        secured = await TLSStream.wrap((await connect(it, "safe")).stream, hostname="127.0.0.1")
+        for client in (Peer(secured, h11.CLIENT), await connect(it, "safe")):
+            assert (await client.ask()).body == b"safe-1"
+
+
+@pytest.mark.slow
+async def test_a_tunnel_needs_an_operator_for_as_long_as_it_lasts(site, tmp_path):
+    audit, revoked = tmp_path / "audit.log", tmp_path / "revoked"
+    revoked.touch()
+    security = {"authentication": {"secret_key": "0123456789abcdef" * 3, "revoked_file": str(revoked)}}
+    async with site("own", security=security, options={"admin-http": {"audit_file": str(audit)}}) as it:
+        issue = it.gateway.api.plan.authenticator.issue
+        token, viewer = (
+            f"Authorization: Bearer {issue(role, role, int(time.time()), 600)}\r\n" for role in ("operator", "viewer")
+        )
+        await connect(it, status=407)
+        await connect(it, fields=f"Proxy-{viewer}", status=403)
+        assert not it.app.connections
+        expiring = issue("brief", "operator", int(time.time()) - LEEWAY_S, 3)
+        assert await (await connect(it, fields=f"Proxy-Authorization: Bearer {expiring}\r\n")).is_closed()
+        silent, http = [await connect(it, fields=f"Proxy-{token}") for _ in range(2)]
+        assert (await http.ask("other", "POST", "/pay", token)).status == 200
+        assert it.app.requests[0].values("authorization") == []
+        revoked.write_text("sub operator\n")
+        assert (await silent.is_closed(), (await http.ask()).status) == (True, 401)
+    lines = {(it["method"], it["path"], it["who"]) for it in map(json.loads, audit.read_text().splitlines())}
+    assert lines >= {
+        ("CONNECT", "web.service.mpreg:1", "operator"),
+        ("POST", "http://web.service.mpreg:1/pay", "operator"),
+    }
+
+
+async def test_tunnels_keep_the_networks_the_idle_timeout_and_the_limit_of_connections(site, monkeypatch):
+    async with site("direct", hubs={"application_networks": ["192.0.2.0/24"]}) as it:
+        await connect(it, status=502)
+    async with site("own", gateway={"idle_timeout": 0.1}) as it:
+        assert await (await connect(it)).is_closed()
+        await until(lambda: not it.app.open)
+    monkeypatch.setattr(server, "connections_max", lambda at_most: 1)
+    async with site("own") as it:
+        await connect(it)
+        assert (await (await it.client()).read()).values("x-mpreg-error") == ["overloaded"]
