@@ -12,13 +12,16 @@ CACHE_S, CACHED_MAX = 5.0, 10_000
 FETCHES_MAX = 32
 """UDP queries that may wait for a fetch. Further ones get SERVFAIL."""
 
+NODES_MAX = 64
+"""Nodes that one query fetches. The next query fetches further ones."""
+
 
 class NotFetchedError(Exception):
-    """The answer depends on a node that must be fetched first."""
+    """The answer depends on nodes that must be fetched first."""
 
-    def __init__(self, node: str) -> None:
-        super().__init__(node)
-        self.node = node
+    def __init__(self, *nodes: str) -> None:
+        super().__init__(*nodes)
+        self.nodes = nodes
 
 
 class RemoteNodes:

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address
 from typing import Literal
 
+import anyio
 import dns.exception
 import dns.message
 import dns.name
@@ -19,9 +20,10 @@ from dns import flags, opcode, rcode, rdataclass, rdatatype
 from dns.rdtypes.ANY.SOA import SOA
 from dns.rdtypes.IN.SRV import SRV
 
+from mpreg_dns.aliases import Aliases
 from mpreg_dns.options import DnsOptions
-from mpreg_dns.remote_nodes import NotFetchedError, RemoteNodes
-from mpreg_dns.zone import NAME_SERVER, Target, Zone
+from mpreg_dns.remote_nodes import NODES_MAX, NotFetchedError, RemoteNodes
+from mpreg_dns.zone import NAME_SERVER, Found, Host, Target, Zone
 from mpreg_node import CatalogCache
 
 Outcome = Literal["answer", "nodata", "nxdomain", "truncated", "servfail", "refused", "unsupported", "malformed"]
@@ -43,7 +45,7 @@ _RECORD = struct.Struct("!HHIH")
 
 @dataclass(slots=True)
 class Response:
-    """A response without its id. `count` of the `records` go between the `question` and the `tail`."""
+    """A response without its id. `count` of the `records` go between the `chain` of CNAMEs and the `tail`."""
 
     outcome: Outcome
     header: bytes
@@ -51,6 +53,7 @@ class Response:
     records: Sequence[bytes] = ()
     count: int = 0
     tail: bytes = b""
+    chain: bytes = b""
     service: str = ""
     turn: int = 0
     may_be_cached: bool = True
@@ -59,9 +62,9 @@ class Response:
         """Return all after the question. Each call begins with the next record."""
         records, turn = self.records, self.turn
         if len(records) < 2:
-            return b"".join(records) + self.tail
+            return self.chain + b"".join(records) + self.tail
         self.turn = (turn + 1) % len(records)
-        return b"".join([*records[turn:], *records[:turn]][: self.count]) + self.tail
+        return self.chain + b"".join([*records[turn:], *records[:turn]][: self.count]) + self.tail
 
 
 class Responder:
@@ -73,6 +76,7 @@ class Responder:
         self._remote_nodes = remote_nodes
         self._zone = Zone(catalog, remote_nodes, own_host)
         self._domain = dns.name.from_text(options.domain)
+        self._domain_text = options.domain.lower().removesuffix(".")
         self._name_server = dns.name.from_text(NAME_SERVER, self._domain)
         self._ttl = options.ttl
         self._cache: dict[tuple[bytes, bytes, bytes, bool], Response] = {}
@@ -97,7 +101,7 @@ class Responder:
             self._is_stale = not self._is_stale
             self._clear()
 
-    def respond(self, query: bytes, *, is_tcp: bool = False) -> bytes | None:
+    def respond(self, query: bytes, *, is_tcp: bool = False, has_fetched: bool = False) -> bytes | None:
         """Return the response, or None for bytes that must get none. Raises `NotFetchedError`: see `respond_after`."""
         end = query.find(0, HEADER_BYTES)
         name = query[HEADER_BYTES:end]
@@ -107,7 +111,7 @@ class Responder:
             if not _is_query(query):
                 self.outcomes["malformed"] += 1
                 return None
-            response = self._build(query, is_tcp)
+            response = self._build(query, is_tcp, has_fetched)
             if not (response.may_be_cached and response.question and query.startswith(response.question, HEADER_BYTES)):
                 self.outcomes[response.outcome] += 1
                 return query[:2] + response.header + response.question + response.body()
@@ -117,10 +121,12 @@ class Responder:
         return query[:2] + response.header + question + response.body()
 
     async def respond_after(self, missing: NotFetchedError, query: bytes, *, is_tcp: bool = False) -> bytes | None:
-        """Fetch the node that `respond` lacked, and return the response."""
-        await self._remote_nodes.fetch(missing.node)
+        """Fetch the nodes that `respond` lacked, and return the response."""
+        async with anyio.create_task_group() as tasks:
+            for node in missing.nodes[:NODES_MAX]:
+                tasks.start_soon(self._remote_nodes.fetch, node)
         try:
-            return self.respond(query, is_tcp=is_tcp)
+            return self.respond(query, is_tcp=is_tcp, has_fetched=True)
         except NotFetchedError:
             return self.fail(query)
 
@@ -148,7 +154,7 @@ class Responder:
         self._cache[key] = response
         self._keys.setdefault(response.service, []).append(key)
 
-    def _build(self, wire: bytes, is_tcp: bool) -> Response:
+    def _build(self, wire: bytes, is_tcp: bool, has_fetched: bool) -> Response:
         if opcode.from_flags(wire[2] << 8) != opcode.QUERY:
             return Response("unsupported", _header_only(wire, rcode.NOTIMP))
         query = _parse(wire)
@@ -167,38 +173,66 @@ class Responder:
             return message.answer([self._soa()])
         if not labels and kind == rdatatype.NS:
             return message.answer([self._record(_QUESTION_NAME, rdatatype.NS, self._name_server.to_digestable())])
-        found = self._zone.find(labels)
-        response = self._answer(message, kind, found.targets)
-        if response is None and self._catalog.unreachable and not (found.targets or found.is_certain):
+        return self._look_up(query, message, labels, has_fetched)
+
+    def _look_up(
+        self, query: dns.message.Message, message: "_Message", labels: list[str], has_fetched: bool
+    ) -> Response:
+        kind, response = query.question[0].rdtype, None
+        found, aliases = self._zone.find(labels), Aliases(self._zone, self._domain_text)
+        if kind == rdatatype.SRV:
+            response = self._services(message, found.targets, aliases)
+        elif kind in (rdatatype.A, rdatatype.AAAA, rdatatype.ANY, rdatatype.CNAME):
+            response = self._hosts(message, kind, found, aliases, is_recursive=bool(query.flags & flags.RD))
+        if aliases.missing and not (has_fetched and response):
+            raise NotFetchedError(*aliases.missing)
+        is_certain = (found.targets or found.is_certain) and aliases.is_certain
+        if response is None and self._catalog.unreachable and not is_certain:
             response = message.error("servfail", rcode.SERVFAIL)
         response = response or message.negative(self._soa(), exists=found.exists)
-        response.service, response.may_be_cached = found.service, not found.is_fetched
+        response.service = "" if aliases.followed else found.service
+        response.may_be_cached = not (found.is_fetched or aliases.is_fetched)
+        if response.records and (query.options or not response.may_be_cached):  # with a new cookie, no query is a hit
+            response.turn = query.id % len(response.records)
         return response
 
-    def _answer(self, message: "_Message", kind: int, targets: Sequence[Target]) -> Response | None:
-        """Return the records of a type, or None if there are none. ANY gets one type (RFC 8482, 4.1)."""
-        if kind == rdatatype.SRV:
-            named = [(it, name) for it in targets if it.port and (name := self._name_of(it.host)) is not None]
-            records = [
-                self._record(_QUESTION_NAME, kind, SRV(1, kind, 1, it.weight, it.port, name).to_digestable())  # type: ignore[no-untyped-call]
-                for it, name in named
-            ]
-            glue = {it.host: name.to_digestable() for it, name in named if not isinstance(it.host, str)}
-            return (
-                message.answer(records, [self._address(name, host) for host, name in glue.items()]) if records else None
-            )
-        if kind not in (rdatatype.A, rdatatype.AAAA, rdatatype.ANY, rdatatype.CNAME):
-            return None
-        hosts = list(dict.fromkeys(target.host for target in targets))
-        if ips := [host for host in hosts if not isinstance(host, str)]:
-            versions: dict[int, int] = {rdatatype.A: 4, rdatatype.AAAA: 6, rdatatype.ANY: min(ip.version for ip in ips)}
-            records = [self._address(_QUESTION_NAME, ip) for ip in ips if ip.version == versions.get(kind)]
-            return message.answer(records) if records else None
-        names = [name.to_digestable() for host in hosts if (name := self._name_of(host)) is not None]
-        aliases = [self._record(_QUESTION_NAME, rdatatype.CNAME, name) for name in names]
-        return message.answer(aliases, count=1) if aliases else None  # a name has one alias (RFC 2181, 10.1)
+    def _services(self, message: "_Message", targets: Sequence[Target], aliases: Aliases) -> Response | None:
+        """Return the SRV records with the addresses of their targets, or None if there are none."""
+        records, glue = [], {}
+        for host, port, weight in targets:
+            if port is not None and (name := self._name_of(host)) is not None:
+                data = SRV(1, rdatatype.SRV, 1, weight, port, name)  # type: ignore[no-untyped-call]
+                records.append(self._record(_QUESTION_NAME, rdatatype.SRV, data.to_digestable()))
+                glue[name.to_digestable()] = host
+        ips = [(name, it) for name, host in glue.items() for it in aliases.flatten([host]) if not isinstance(it, str)]
+        return message.answer(records, [self._address(*it) for it in ips]) if records else None
 
-    def _name_of(self, host: IPv4Address | IPv6Address | str) -> dns.name.Name | None:
+    def _hosts(
+        self, message: "_Message", kind: int, found: Found, aliases: Aliases, *, is_recursive: bool
+    ) -> Response | None:
+        """Return addresses or a CNAME, or None if there are none. ANY gets one type (RFC 8482, 4.1).
+
+        An iterating resolver gets no CNAME within the zone. It asks for A before SRV (RFC 9156), and would follow it.
+        """
+        hosts = list(dict.fromkeys(target.host for target in found.targets))
+        ends = aliases.flatten(hosts)
+        owner, chain = _QUESTION_NAME, []
+        for name in self._names(aliases.chain(hosts) if ends and is_recursive and found.may_be_alias else ()):
+            chain.append(self._record(owner, rdatatype.CNAME, name))
+            owner = name
+        if chain and kind == rdatatype.CNAME:
+            return message.answer(chain[:1])
+        if ips := [host for host in ends if not isinstance(host, str)]:
+            versions: dict[int, int] = {rdatatype.A: 4, rdatatype.AAAA: 6, rdatatype.ANY: min(ip.version for ip in ips)}
+            records = [self._address(owner, ip) for ip in ips if ip.version == versions.get(kind)]
+            return message.answer(records, chain=chain) if records or chain else None
+        records = [self._record(owner, rdatatype.CNAME, name) for name in self._names(ends) if found.may_be_alias]
+        return message.answer(records, count=1, chain=chain) if records else None  # one alias (RFC 2181, 10.1)
+
+    def _names(self, hosts: Sequence[Host]) -> list[bytes]:
+        return [name.to_digestable() for host in hosts if (name := self._name_of(host)) is not None]
+
+    def _name_of(self, host: Host) -> dns.name.Name | None:
         """Return the name of a target, or None if its URL has a host that DNS cannot express."""
         if not isinstance(host, str):
             return dns.name.Name((host.packed.hex(), "addr", *self._domain.labels))
@@ -230,17 +264,25 @@ class _Message:
         self._room = limit - HEADER_BYTES - len(self._question) - len(self._opt(rcode.NOERROR))
         self._truncated = 0 if is_tcp else flags.TC  # TCP has nothing to fall back to
 
-    def answer(self, records: Sequence[bytes], glue: Sequence[bytes] = (), count: int | None = None) -> Response:
+    def answer(
+        self,
+        records: Sequence[bytes],
+        glue: Sequence[bytes] = (),
+        count: int | None = None,
+        chain: Sequence[bytes] = (),
+    ) -> Response:
         """Omit glue that does not fit, and set TC only if answers are omitted (RFC 2181, section 9)."""
-        count = count or len(records)
-        room = self._room - sum(sorted(map(len, records))[-count:])
+        count, before = count or len(records), b"".join(chain)
+        if len(before) > self._room:
+            return Response("truncated", self._header(flags.AA | flags.TC, 0, 0, 0), self._question, tail=self._opt(0))
+        room = self._room - len(before) - sum(sorted(map(len, records))[-count:])
         if room < 0:
-            count = self._room // max(map(len, records))
-            header = self._header(flags.AA | self._truncated, count, 0, 0)
-            return Response("truncated", header, self._question, records if count else (), count, self._opt(0))
+            count = (self._room - len(before)) // max(map(len, records))
+            header = self._header(flags.AA | self._truncated, len(chain) + count, 0, 0)
+            return Response("truncated", header, self._question, records if count else (), count, self._opt(0), before)
         fitting = [record for record in glue if (room := room - len(record)) >= 0]
-        header = self._header(flags.AA, count, 0, len(fitting))
-        return Response("answer", header, self._question, records, count, b"".join(fitting) + self._opt(0))
+        header = self._header(flags.AA, len(chain) + count, 0, len(fitting))
+        return Response("answer", header, self._question, records, count, b"".join(fitting) + self._opt(0), before)
 
     def negative(self, soa: bytes, *, exists: bool) -> Response:
         """Return NODATA or NXDOMAIN, with the SOA in the authority section (RFC 2308, section 3)."""

@@ -10,13 +10,16 @@ names below it exists without records, because NXDOMAIN would deny those, too (R
 """
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import NamedTuple
 
-from mpreg_core import Instance
+from msgspec import structs
+
+from mpreg_core import NODE_SERVICE, Instance
 from mpreg_core.names import is_id
+from mpreg_dns import consul
 from mpreg_dns.remote_nodes import RemoteNodes
 from mpreg_node import CatalogCache, addresses_of, is_live
 
@@ -24,12 +27,17 @@ KINDS = ("service", "node", "addr")
 NAME_SERVER = "ns"
 WEIGHT_MAX = 65_535
 
+NO_CAPACITY = 1e-30
+"""Stands for the weight 0. A failover policy divides by capacities."""
+
+Host = IPv4Address | IPv6Address | str
+
 
 class Target(NamedTuple):
     """An address or a host name. Only a target with a port has an SRV record."""
 
-    host: IPv4Address | IPv6Address | str
-    port: int = 0
+    host: Host
+    port: int | None = None
     weight: int = 1
 
 
@@ -37,8 +45,10 @@ class Target(NamedTuple):
 class Found:
     """The result of a lookup. It changes only with `service`, or with anything if that is empty.
 
-    `is_certain`: no unreachable node could have a target for a name that has none here.
+    `is_certain`: no unreachable node could have a target for a name that has none here. An empty non-terminal
+    counts as certain, because SERVFAIL would stop a resolver on its way to the names below (RFC 9156).
     `is_fetched`: it comes from `RemoteNodes`, and expires there.
+    `may_be_alias`: false for a name of RFC 2782. A resolver that has seen a CNAME there asks its target for SRV.
     """
 
     exists: bool
@@ -46,6 +56,7 @@ class Found:
     service: str = ""
     is_certain: bool = False
     is_fetched: bool = False
+    may_be_alias: bool = True
 
 
 MISSING, EMPTY = Found(False), Found(True, is_certain=True)
@@ -63,7 +74,8 @@ class Zone:
 
     @cached_property
     def _services(self) -> dict[str, str]:
-        return {name.lower(): name for name in sorted(self._catalog.services)}
+        names = (consul.SERVERS, *sorted(self._catalog.services))
+        return {name.lower(): name for name in names if name != NODE_SERVICE}
 
     @cached_property
     def _service_suffixes(self) -> set[str]:
@@ -107,27 +119,43 @@ class Zone:
             name, tag = ".".join(labels[:-1])[1:], labels[-1][1:]
             if name not in self._services:
                 return MISSING
-            return self._instances(name, "" if tag in ("tcp", "udp") else tag, region)
+            return replace(self._instances(name, "" if tag in ("tcp", "udp") else tag, region), may_be_alias=False)
         whole = ".".join(labels[:-1] if labels[-1].startswith("_") else labels)
         found = MISSING
         for at in range(len(labels)):
             if (name := ".".join(labels[at:])) in self._services:
                 found = self._instances(name, ".".join(labels[:at]), region)
                 break
-        return Found(True, service=found.service) if not found.exists and whole in self._service_suffixes else found
+        if not found.exists and whole in self._service_suffixes:
+            return Found(True, service=found.service, is_certain=True)
+        return found
 
     def _instances(self, name: str, tag: str, region: str) -> Found:
-        service = self._catalog.services[self._services[name]]
+        service = self._catalog.services.get(self._services[name])
+        if service is None:
+            return MISSING if tag else self._hubs(region or self._catalog.region.lower())
         in_region = [it for it in service.instances if region in ("", it.region.lower())]
         matching = [it for it in in_region if not tag or tag in _tags(it)]
         if not matching:
-            return Found(any(tag in _suffixes(_tags(it)) for it in in_region), service=service.name)
-        usable = [it for it in matching if it.endpoints]
+            is_suffix = any(tag in _suffixes(_tags(it)) for it in in_region)
+            return Found(is_suffix, service=service.name, is_certain=is_suffix)
+        usable = [self._with_warning(it) for it in matching if it.endpoints]
         if region:
             chosen = [it for it in usable if it.is_available] or [it for it in usable if is_live(it)]
         else:
             chosen = service.preferred(usable, self._catalog.region)
         return Found(True, _targets(chosen), service.name)
+
+    def _with_warning(self, instance: Instance) -> Instance:
+        """Return an instance as healthy if Consul would list it, unless it may be behind an unreachable hub."""
+        weight = consul.warning_weight(instance)
+        if weight is None or (self._catalog.unreachable and instance.region != self._catalog.region):
+            return instance
+        return structs.replace(instance, status="healthy", capacity=float(weight) or NO_CAPACITY)
+
+    def _hubs(self, region: str) -> Found:
+        hubs = (it for it in self._catalog.nodes.values() if it.tier != "cluster" and it.status != "failed")
+        return Found(True, [Target(_host(it.host), it.port) for it in hubs if it.region.lower() == region])
 
     def _node(self, name: str, region: str) -> Found:
         if self._hosts_index != self._catalog.index:
@@ -146,7 +174,12 @@ class Zone:
         hosts: dict[str, dict[str, list[str]]] = {}
         instances = [it for service in self._catalog.services.values() for it in service.instances]
         named = [(it.id, it.region, [it.host]) for it in self._catalog.nodes.values()]
-        named += ((it.id, it.region, [host for host, _ in addresses_of(it)]) for it in instances)
+        named += (
+            (it.id, it.region, [host for host, _ in addresses_of(it)]) for it in instances if it.service != NODE_SERVICE
+        )
+        for it in instances:
+            if (node := consul.node_of(it)) and node[0] not in self._catalog.nodes:
+                named.append((node[0], it.region, [node[1]]))
         named += ((it.node, it.region, []) for it in instances)
         for name, region, own in named:
             for suffix in _suffixes([name.lower()]):
@@ -165,16 +198,24 @@ def _address(label: str) -> Found:
 
 def _targets(instances: Sequence[Instance]) -> list[Target]:
     """Return a target for each endpoint. Weights are the capacities, scaled if they are no integers of 16 bits."""
-    weights: dict[tuple[str, int], float] = {}
+    weights: dict[tuple[Host, int], float] = {}
+    without_srv: list[Target] = []
     for instance in instances:
-        for address in (own := addresses_of(instance)):
-            weights[address] = weights.get(address, 0.0) + instance.capacity / len(own)
+        capacity = 0.0 if instance.capacity == NO_CAPACITY else instance.capacity
+        for text, port in (own := addresses_of(instance)):
+            host, hosts = _host(text), list[Host](consul.lan_addresses(instance))
+            if type(host) not in map(type, hosts):
+                is_tagged = instance.owner and isinstance(host, IPv6Address)  # an agent sets lan_ipv6 to it
+                hosts.insert(0 if is_tagged else len(hosts), host)
+            address = hosts[0], port if consul.has_port(instance) else 0
+            weights[address] = weights.get(address, 0.0) + capacity / len(own)
+            without_srv += map(Target, hosts[1:])
     fit = all(weight.is_integer() and weight <= WEIGHT_MAX for weight in weights.values())
     scale = 1.0 if fit else WEIGHT_MAX / max(weights.values())
-    return [Target(_host(host), port, max(1, round(weight * scale))) for (host, port), weight in weights.items()]
+    return [Target(*address, max(1, round(it * scale)) if it else 0) for address, it in weights.items()] + without_srv
 
 
-def _host(text: str) -> IPv4Address | IPv6Address | str:
+def _host(text: str) -> Host:
     try:
         return ip_address("127.0.0.1" if text == "localhost" else text.partition("%")[0])
     except ValueError:

@@ -8,6 +8,7 @@ from functools import partial
 from types import SimpleNamespace
 
 import anyio
+import dns.edns
 import dns.flags
 import dns.message
 import dns.query
@@ -16,7 +17,7 @@ import pytest
 from real_nodes import until
 from seeds import seeds
 
-from mpreg_core import Cluster
+from mpreg_core import NODE_SERVICE, Cluster, HealthCheck
 from mpreg_dns import remote_nodes, server
 from mpreg_dns.options import DnsOptions
 from mpreg_dns.remote_nodes import NotFetchedError, RemoteNodes
@@ -66,6 +67,8 @@ ANSWERS = [
     ("_billing.total._tcp.service.mpreg", "SRV", ["1 1 90 0a000101.addr.mpreg."]),
     ("db.service.mpreg", "A", ["db.example.com."]),
     ("db.service.mpreg", "SRV", ["1 1 5432 db.example.com."]),
+    ("_db._tcp.service.mpreg", "A", NODATA),
+    ("consul.service.mpreg", "A", ["127.0.0.1"]),
     ("g.node.mpreg", "A", ["127.0.0.1"]),
     ("bill.1.node.eu.west.mpreg", "A", ["10.0.1.1"]),
     ("0a000001.addr.mpreg", "A", ["10.0.0.1"]),
@@ -145,6 +148,58 @@ async def test_cached_answers_rotate_and_follow_each_kind_of_change(serving):
         assert await addresses("new.service.consul") == ["10.0.3.1"]
 
 
+async def test_answers_rotate_for_clients_with_a_new_cookie_in_each_query(serving):
+    async with serving() as it:
+        for n in range(4):
+            got = await it.ask("web.service.mpreg", id=n, options=[dns.edns.CookieOption(bytes([n]) * 8, b"")])
+            assert texts(got.answer)[0] == WEB[n % 2]
+
+
+async def test_a_host_name_in_the_zone_comes_with_its_present_addresses(serving):
+    async def answer(name, kind="A", **how):
+        return texts((await it.ask(f"{name}.service.mpreg", kind, **how)).answer)
+
+    hosts = {"a": "web", "b": "a", "out": "db", "loop": "loop", "dead": "down", "link0": "web"}
+    hosts |= {f"link{n + 1}": f"link{n}" for n in range(16)}
+    async with serving([*APPS, *(app(name, name, f"{host}.service.mpreg") for name, host in hosts.items())]) as it:
+        chain = ["a.service.mpreg.", "web.service.mpreg."]
+        assert [await answer("b"), await answer("b")] == [chain + WEB, chain + WEB[::-1]]
+        assert await answer("b", "CNAME") == chain[:1]
+        assert await answer("b", flags=0) == await answer("_b._tcp") == WEB
+        assert await answer("out") == ["db.service.mpreg.", "db.example.com."]
+        assert await answer("loop") == await answer("dead") == await answer("link16") == []
+        assert (await it.ask("link15.service.mpreg")).flags & dns.flags.TC
+        assert (await answer("link15", tcp=True))[16:] == WEB
+        assert texts((await it.ask("b.service.mpreg", "SRV")).additional) == [*WEB, "fd00::2"]
+        await it.node.deregister("web-1")
+        await it.node.catalog_cache.sweep()
+        assert await answer("b") == [*chain, "10.0.0.2"]
+
+
+async def test_the_fields_of_a_consul_registration_count_and_wrong_ones_do_not(serving):
+    async def answer(name, kind="A"):
+        return sorted(texts((await it.ask(f"{name}.mpreg", kind)).answer))
+
+    def of_consul(n, service, status, **fields):
+        tags = {f"consul.{name}": value for name, value in {"id": "x", **fields}.items()}
+        return app(
+            f"c{n}", service, f"10.0.0.{n}:80", tags=tags, capacity=5, checks=[HealthCheck(id="c", status=status)]
+        )
+
+    apps = [
+        of_consul(1, "api", "healthy", addresses='{"lan_ipv6": {"address": "::1"}}'),
+        of_consul(2, "api", "degraded", warning="0", omitted="port"),
+        of_consul(3, "api", "degraded", warning="many", addresses="[", node="7", agent="wrong"),
+        of_consul(4, NODE_SERVICE, "healthy", agent="Ext.1", node='{"address": "10.0.0.4"}'),
+    ]
+    async with serving(apps) as it:
+        assert await answer("api.service") == ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
+        targets = ("1 0 0 0a000002", "1 1 80 0a000003", f"1 5 80 {1:032}")
+        assert await answer("api.service", "SRV") == [f"{each}.addr.mpreg." for each in targets]
+        assert await answer("ext.1.node") == ["10.0.0.4"]
+        assert await answer(f"{NODE_SERVICE}.service") == await answer("c4.node") == await answer("wrong.node") == []
+
+
 async def test_without_a_region_the_nearest_healthy_one_answers(serving, node):
     async with serving() as it, node("r", "regional", "us", above=it.runner) as r:
         cache = it.node.catalog_cache
@@ -175,6 +230,9 @@ async def test_a_node_outside_the_pools_is_fetched(serving, node, monkeypatch):
                     lambda: "leaf.1" in it.node._state.known_nodes()[0] and "us" in it.node.catalog_cache.regions
                 )
                 assert "leaf.1" not in it.node.catalog_cache.nodes
+                await it.node.register(app("far-1", "far", "leaf.1.node.mpreg", "leaf.3.node.mpreg"))
+                await it.node.catalog_cache.sweep()
+                assert await answer("far.service.mpreg") == ["127.0.0.1"]
                 assert await answer("leaf.1.node.mpreg") == ["127.0.0.1"]
                 assert await answer("l.node.us.mpreg", tcp=True) == ["127.0.0.1"]
                 assert await answer("leaf.1.node.eu.west.mpreg") == await answer("leaf.2.node.mpreg") == NXDOMAIN
@@ -208,6 +266,7 @@ async def test_an_uncertain_or_stale_answer_is_a_server_failure(serving, monkeyp
 
         cache.unreachable = ("r-us",)
         assert [code("web"), code("down"), code("nothing")] == ["NOERROR", "SERVFAIL", "SERVFAIL"]
+        assert [code("total"), code("total._tcp"), code("2.web")] == ["NOERROR"] * 3  # on the way to known names
         assert (await it.ask("web.service.mpreg")).rcode() == dns.rcode.NOERROR
         monkeypatch.setattr(catalog_cache, "STALE_S", -1)
         assert code("web") == "SERVFAIL"
