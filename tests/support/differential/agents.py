@@ -18,7 +18,7 @@ META = {"hub": {"rack": "a"}, "machine": {"rack": "b"}}
 TIMEOUT_S = 20
 
 UPPER_HUBS = ("global", "regional")
-"""A local hub needs these nodes above it. Consul's side has no counterparts, so lists of nodes are read without them."""
+"""A local hub needs these nodes above it. Consul has no counterparts, so lists of nodes are read without them."""
 
 
 class Reply(NamedTuple):
@@ -60,10 +60,10 @@ class Agent:
 
 
 class BlockingQuery:
-    """A query that waits for the answer after the present one."""
+    """A query that waits for the answer after the present one, `before`."""
 
     def __init__(self, agent, path):
-        index = agent.call("GET", path).consul_index
+        _, self.before, index = agent.call("GET", path)
         self._connection = agent.send("GET", f"{path}{'&' if '?' in path else '?'}index={index}&wait=3m")
 
     def has_woken(self):

@@ -7,7 +7,7 @@ from pathlib import Path
 import dns.rcode
 from dns import rdatatype
 
-from differential.agents import UPPER_HUBS
+from differential.agents import UPPER_HUBS, ConsulAgent
 
 MANUAL = Path(__file__).parents[3] / "docs" / "consul.md"
 
@@ -17,10 +17,10 @@ ORDERLESS = ("catalog/services", "agent/members", "agent/health/")
 
 @cache
 def allow(subject):
-    """Fail unless a row of "Differences from Consul" begins with `subject`."""
+    """Fail unless a row of "Differences from Consul" has `subject` in its first cell."""
     section = MANUAL.read_text().partition("\n## Differences from Consul\n")[2].partition("\n## ")[0]
     rows = [cell.replace("`", "") for cell in re.findall(r"^\| ([^|]+) \|", section, re.MULTILINE)]
-    assert any(row.startswith(subject) for row in rows), f"{MANUAL.name} allows no difference in {subject!r}: {rows}"
+    assert any(subject in row for row in rows), f"{MANUAL.name} allows no difference in {subject!r}: {rows}"
 
 
 def answer(agent, read):
@@ -33,9 +33,23 @@ def answer(agent, read):
         return {"status": status}
     if isinstance(body, list):
         body = [it for it in body if it.get("Node", it.get("Name")) not in UPPER_HUBS]
+    if isinstance(agent, ConsulAgent):
+        _refresh_tags(body, cache(lambda node: (agent.get(f"catalog/node/{node}") or {}).get("Services", {})))
     if read == "agent/members":  # the rest describes Serf's protocol
         body = [{key: it[key] for key in ("Name", "Addr", "Status")} for it in body]
     return {"status": status, "body": _document(body, read.startswith(ORDERLESS))}
+
+
+def _refresh_tags(value, services_of):
+    """Give each check the present tags of its service."""
+    if isinstance(value, dict) and "CheckID" in value:
+        service = value["ServiceID"] and services_of(value["Node"]).get(value["ServiceID"])
+        if service and (service["Tags"] or []) != (value["ServiceTags"] or []):
+            allow("ServiceTags")
+            value["ServiceTags"] = service["Tags"]
+    elif isinstance(value, dict | list):
+        for it in value.values() if isinstance(value, dict) else value:
+            _refresh_tags(it, services_of)
 
 
 def _document(value, is_orderless):

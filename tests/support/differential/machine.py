@@ -38,7 +38,10 @@ SERVICES = fields(
     Meta=one_of({"team": "pay"}, {"team": "ops", "long": "x" * 500}),
     Weights=one_of({"Passing": 5, "Warning": 2}, {"Passing": 3, "Warning": 0}),
     EnableTagOverride=st.booleans(),
-    TaggedAddresses=one_of(*({tag: {"Address": "127.64.1.9", "Port": 90}} for tag in ("wan", "lan", "lan_ipv4"))),
+    TaggedAddresses=one_of(
+        *({tag: {"Address": "127.64.1.9", "Port": 90}} for tag in ("wan", "lan", "lan_ipv4")),
+        {"lan_ipv6": {"Address": "::1", "Port": 91}},
+    ),
 )
 FILTERS = {
     "health/service/web": (

@@ -1,6 +1,7 @@
 """Consul and mpreg side by side: a call goes to both, and a step ends when their answers agree."""
 
 import json
+import re
 import time
 from contextlib import ExitStack, closing, contextmanager
 
@@ -28,7 +29,7 @@ OF_AGENT = ("agent/services", "agent/checks")
 
 
 class Disagreement(BaseException):
-    """No `Exception`, so that Hypothesis neither repeats nor shrinks the run: each attempt would wait for `WITHIN_S`."""
+    """No `Exception`, so Hypothesis neither repeats nor shrinks the run: each attempt would wait for `WITHIN_S`."""
 
 
 class Pair:
@@ -54,11 +55,14 @@ class Pair:
 
     def put(self, node, path, body=None):
         """Both must accept a write, or both refuse it."""
-        self.calls.append(f"{node}: PUT {path} {json.dumps(body) if body else '':.900}")
+        self.calls.append(f"{node}: PUT {path} {_abridged(body) if body else ''}")
         ours = self.mpreg[node].call("PUT", path, body)
         if ours.status == 501 and "Connect" in (body or ()):
             allow("KV")
             return
+        if ours.status == 409 and path == "catalog/register" and body["Node"] in HOSTS:
+            allow("catalog/register")
+            ours = self.mpreg[body["Node"]].call("PUT", path, body)
         theirs = self.consul[node].call("PUT", path, body)
         if (theirs.status == 200) != (ours.status == 200):
             self.fail([f"{path}: Consul {theirs[:2]}, mpreg {ours[:2]}"])
@@ -99,6 +103,8 @@ class Pair:
                     is_same = answer(self.consul["hub"], path) == before[path]
                     if is_same and theirs and not ours:
                         allow("X-Consul-Index")
+                    elif ours and not theirs and not is_same and self.consul["hub"].get(path) == both[0].before:
+                        allow("ServiceTags")
                     elif theirs != ours and not (is_same and may_flap):
                         yield f"the blocking query {path} woke only at {'Consul' if theirs else 'mpreg'}"
 
@@ -143,3 +149,7 @@ class Pair:
                 for it in checks.values():
                     if it["Notes"] in POLLED and not (it["Output"] and it["Status"] == POLLED[it["Notes"]][0]):
                         yield f"Consul has not run {it}"
+
+
+def _abridged(body):
+    return re.sub(r'("traefik[^"]*", )+"[^"]*"|x{100,}', "...", json.dumps(body))
