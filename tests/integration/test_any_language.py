@@ -201,7 +201,7 @@ def prometheus():
 
 def test_prometheus(prometheus, hubs, web, tmp_path):
     def targets():
-        found = re.findall(r'"discoveredLabels":({.*?})', fetch(f"{HOST}:{port}/api/v1/targets"))
+        found = re.findall(r'"discoveredLabels":({.*?})', fetch(f"{HOST}:{port}/api/v1/targets?state=active"))
         labels = ("__address__", "__meta_consul_dc", "__meta_consul_service_id", "__meta_consul_health")
         return {tuple(json.loads(each)[label] for label in labels) for each in found}
 
@@ -245,7 +245,7 @@ def scenario(host, port, app, until, directory):
 
     until(lambda: '"eu"' in fetch(f"{host}:{port}/v1/health/state/passing"), WITHIN_S, "the agent is up")
     until(lambda: catalog.nodes()[1][0]["Meta"] is not None, WITHIN_S, "the agent has copied its node to the catalog")
-    yield "self", {key: value for key, value in agent.self()["Config"].items() if key != "Version"}
+    yield "self", {key: value for key, value in agent.self()["Config"].items() if key not in ("Version", "Revision")}
     yield "nodes", [catalog.nodes()[1], catalog.datacenters()[0], client.status.leader().partition(":")[0]]
     more = {"tags": ["primary", "v=2"], "meta": {"team": "pay"}, "weights": {"Passing": 3, "Warning": 2}}
     agent.service.register("api", "api:1", "127.64.1.9", 81, check=consul.Check.ttl("1h"), **more)
@@ -269,6 +269,13 @@ def scenario(host, port, app, until, directory):
     yield from everything("expired")
     listed = output("consul", "catalog", "services", address, "-tags").splitlines()
     yield "command: services", [line.split() for line in listed if not line.startswith("consul")]
+    members = [line.split() for line in output("consul", "members", address).splitlines()]
+    yield "command: members", [(it[0], *it[2:4]) for it in members]
+    for subject in ((), ("-service=db",)):
+        output("consul", "maint", address, "-enable", "-reason=kernel", *subject)
+        yield f"command: maint {subject}", output("consul", "maint", address)
+        output("consul", "maint", address, "-disable", *subject)
+    until(lambda: len(health.node("eu")[1]) == 3, WITHIN_S, "the maintenance has ended")
     yield "command: nodes", output("consul", "catalog", "nodes", address).split()
     yield "command: datacenters", output("consul", "catalog", "datacenters", address).split()[0]
     yield "command: watch", json.loads(output("consul", "watch", address, "-type=service", "-service=api"))

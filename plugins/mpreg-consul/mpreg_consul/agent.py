@@ -190,13 +190,16 @@ class Agent:
 
     async def catch_up(self) -> None:
         """Let the first requests after an upgrade find their services."""
-        if not self._has_reconciled:
+        if not self._has_reconciled and self._node.ready():
             await self._reconcile()
 
     async def _reconcile(self) -> bool:
         """Adopt what b37f0c74 stored, and update each copy of this node's description. Return False to be retried."""
         catalog, described, is_done = self._catalog, self._described(), True
         has_catalog = not catalog.is_stale and self._node.ready()
+        if has_catalog and not self._has_reconciled:  # the cache may be from before this node had a hub
+            with anyio.move_on_after(VISIBLE_S):
+                await catalog.sweep()
         everywhere = (it for service in catalog.services.values() for it in service.instances)
         unowned = [it for it in everywhere if it.tags.get(AGENT) == catalog.node_id and NODE not in it.tags]
         for instance in unowned:

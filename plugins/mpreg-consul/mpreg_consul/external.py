@@ -59,8 +59,10 @@ class _ExternalNode:
     def add(self, check: CatalogCheck) -> None:
         if check.service_id not in self.records:
             raise NotFoundError(f"unknown service ID {check.service_id!r:.80}; register the service before its check")
-        name, output = valid_id(check.check_id or check.name), check.output
-        result = HealthCheck(id=name, name=check.name, notes=check.notes, status=STATUS_OF[check.status], output=output)
+        name = valid_id(check.check_id or check.name)
+        result = HealthCheck(
+            id=name, name=check.name, notes=check.notes, status=STATUS_OF[check.status], output=check.output
+        )
         definition = {key: it for key, it in check.definition.items() if it and it != "0s"}
         kind = check.type or next((it for it in map(str.lower, definition) if it in ("http", "tcp", "grpc")), "")
         self.checks[name] = _Check(check.service_id, result, (kind, definition) if kind or definition else None)
@@ -142,25 +144,31 @@ class ExternalNodes:
         await self._agent.override_tags(held.tags[ID], service.tags)
 
     async def _read(self, name: str, service: str = "") -> list[Instance]:
-        """Return the instances of a node. They may have just been written through another node."""
-        await refresh(self._catalog, (NODE_SERVICE, service or NODE_SERVICE))
-        if service:
-            await refresh(self._catalog, {it.service for it in self._cached(name)} - {NODE_SERVICE, service})
-        else:
-            await self._catalog.sweep()
-        return self._cached(name)
-
-    def _cached(self, name: str) -> list[Instance]:
-        everywhere = (it for service in self._catalog.services.values() for it in service.instances)
-        return [it for it in everywhere if agent_of(it) == name and it.region == self._catalog.region]
+        """Return the instances of a node. External ones come from their hubs: the cache may lack the last write."""
+        catalog = self._catalog
+        await refresh(catalog, (NODE_SERVICE, service or NODE_SERVICE))
+        if not service:
+            await catalog.sweep()
+        everywhere = (it for each in catalog.services.values() for it in each.instances)
+        cached = [it for it in everywhere if agent_of(it) == name and it.region == catalog.region]
+        if self._has_agent(name, cached):
+            return cached
+        found = []
+        for instance_id in {it.id for it in cached}:
+            with suppress(NotFoundError):
+                found.append(registration.as_instance(await self._node.heartbeat(instance_id)))
+        return found
 
     async def _write(self, before: list[Instance], after: list[Cluster]) -> None:
         held = {it.id: as_record(it) for it in before}
         changed, endpoints = [it for it in after if it != held.get(it.id)], {it.id: it.endpoints for it in after}
         for record in changed:
             check_instance(record)
-        # with other endpoints, the registry would take it for another application with the same id
-        removed = [it for it in held.values() if it.endpoints != endpoints.get(it.id)]
+        # at another hub or with other endpoints, the registry would take it for a second application
+        status = self._node.status()
+        hub = status.parent_hub if status.node.hub_tier == "cluster" else status.node.id
+        moved = {it.id for it in before if it.hub != hub} & {it.id for it in changed}
+        removed = [it for it in held.values() if it.id in moved or it.endpoints != endpoints.get(it.id)]
         for record in removed:
             with suppress(NotFoundError):
                 await self._node.deregister(record.id)
