@@ -244,3 +244,17 @@ anyio.run(main)
     assert done.stdout.split() == [
         f"mpreg_{name}.{part}" for name in ("consul", "dns") for part in ("options", "plugin")
     ]
+
+
+async def test_applications_of_a_failed_hub_that_owns_them_stay_unhealthy(node):
+    async with node("g", "global", "eu") as g:
+        cache, owned = g.catalog_cache, instance("one", "eu", owner="n", endpoints=("http://one.test/",))
+        cache._apply(1, {"s": [owned]})
+        cache.nodes = {"n": catalog_cache.KnownNode("n", "eu", "local", "failed", "n.test", 1, None)}
+        for read in (2, 3):
+            cache._apply(read, {"s": []}, unreachable=["n"])
+            (kept,) = cache.services["s"].instances
+            assert (kept.status, kept.endpoints, len(kept.checks)) == ("unhealthy", owned.endpoints, 1)
+        cache.nodes = {}
+        cache._apply(4, {"s": []})
+        assert not cache.services
