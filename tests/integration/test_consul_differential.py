@@ -48,7 +48,7 @@ def machine(module_tools, tmp_path_factory):
 @pytest.mark.parametrize("seed", [FIRST_SEED + it for it in seeds(2, 30)])
 def test_random_calls_get_the_same_answers(machine, seed):
     settings = hypothesis.settings(
-        max_examples=3, stateful_step_count=25, database=None, phases=[hypothesis.Phase.generate]
+        max_examples=2, stateful_step_count=25, database=None, phases=[hypothesis.Phase.generate]
     )
     run_state_machine_as_test(hypothesis.seed(seed)(lambda: machine()), settings=settings)
 

@@ -8,6 +8,7 @@ import dns.rcode
 from dns import rdatatype
 
 from differential.agents import UPPER_HUBS, ConsulAgent
+from differential.checked import POLLED
 
 MANUAL = Path(__file__).parents[3] / "docs" / "consul.md"
 
@@ -62,7 +63,9 @@ def _document(value, is_orderless):
     for key in fields.keys() & {"CreateIndex", "ModifyIndex", "ContentHash"}:
         allow("X-Consul-Index")
         del fields[key]
-    if fields.get("Type") in ("http", "tcp"):
+    if fields.get("Type") == "" and fields["Definition"]:
+        del fields["Type"]  # this version of Consul lacks it in agent/health
+    if fields.get("Type") in ("http", "tcp") or fields.get("Notes") in POLLED:
         allow("Output")
         fields["Output"] = bool(fields["Output"])
     fields.pop("consul-network-segment", None)  # empty, except in Consul Enterprise
@@ -115,4 +118,4 @@ def _label(item, default):
 
 
 def _is_empty(value):
-    return all(map(_is_empty, value.values())) if isinstance(value, dict) else not value
+    return all(map(_is_empty, value.values())) if isinstance(value, dict) else not value or value == "0s"
