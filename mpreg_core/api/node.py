@@ -483,6 +483,20 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
     async def maintenance(self, cluster: str, reason: str | None) -> Cluster:
         """Take a registered instance out of rotation, or with None put it back. Raises `NotFoundError`."""
 
+    async def set_tags(self, cluster: str, tags: dict[str, str]) -> Cluster:
+        """Replace the tags of a registered instance, at whichever node has it.
+
+        :param cluster: the id of the registered application.
+        :param tags: all its new tags.
+        :returns: the updated `Cluster`.
+        :raises NotFoundError: no node has this id.
+
+        Example::
+
+            await node.register(Cluster(id="db-1", services=["db"]))
+            await node.set_tags("db-1", {"role": "primary"})
+        """
+
     async def register_cluster(self, cluster: Cluster) -> Cluster:
         """Deprecated: use `register`."""
         warn_renamed("register_cluster", "register")

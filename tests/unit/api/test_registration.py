@@ -100,6 +100,8 @@ async def test_any_node_reaches_the_owner_of_an_instance(node):
             assert (await asked.heartbeat("shop", check="beat")).status == "healthy"
             assert (await asked.maintenance("shop", "")).status == "unhealthy"
             assert (await asked.maintenance("shop", None)).status == "healthy"
+        await g.set_tags("shop", {"role": "primary"})
+        assert held(machine)["shop"].tags == {"role": "primary"}
         await g.deregister("shop")
         await until(lambda: "shop" not in held(a) | held(machine))
         with pytest.raises(NotFoundError):

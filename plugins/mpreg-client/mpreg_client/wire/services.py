@@ -125,6 +125,7 @@ class ClustersCall(msgspec.Struct, forbid_unknown_fields=True):
     check: str | msgspec.UnsetType = msgspec.UNSET  # that a heartbeat is for
     output: str | msgspec.UnsetType = msgspec.UNSET
     reason: str | msgspec.UnsetType = msgspec.UNSET  # without one, `maintenance` ends it
+    tags: dict[str, str] | msgspec.UnsetType = msgspec.UNSET  # of `set_tags`
 
 
 def heartbeat_call(cluster: str, load: float | None, status: str | None, check: str, output: str) -> ClustersCall:

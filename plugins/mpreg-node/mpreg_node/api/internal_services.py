@@ -66,7 +66,7 @@ def handlers(node: RunningNode, core: NodeCore) -> dict[str, Handler]:
                 return to_json(calls.Late(late.stamp))
         if call.verb in ("register", "lend", "return") and call.cluster is not None:
             return to_json(await node.registrations.register(call.cluster, call.verb, after, call.version or None))
-        if call.verb in ("heartbeat", "maintenance"):
+        if call.verb in ("heartbeat", "maintenance", "set_tags"):
             return to_json(await node.registrations.update(call, passed=passed))
         if call.verb == "admit" and call.cluster is not None:
             return node.registrations.refusal(call.cluster)
@@ -77,7 +77,7 @@ def handlers(node: RunningNode, core: NodeCore) -> dict[str, Handler]:
             found = await node.fetcher.gather(GatherCall(call.id[:NAME_CHARACTERS_MAX], timeout=0.9))
             best = caller_of(core.itself, call.near).rank(it for it in found.instances if it.status != "unknown")
             return to_json([as_cluster(instance) for instance in best[: min(call.limit, 100)]])
-        verbs = "register, lend, return, heartbeat, maintenance, admit, deregister or serving"
+        verbs = "register, lend, return, heartbeat, maintenance, set_tags, admit, deregister or serving"
         raise InvalidInputError(f"expected {verbs}, got {call.verb!r:.40}")
 
     return {

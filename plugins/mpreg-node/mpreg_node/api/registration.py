@@ -199,13 +199,15 @@ class Registrations:
                 raise
 
     async def update(self, call: ClustersCall, *, passed: bool = False) -> Cluster:
-        """Apply a `heartbeat` or `maintenance` at whichever node has the instance."""
+        """Apply a `heartbeat`, `maintenance` or `set_tags` at whichever node has the instance."""
         answers = await self._elsewhere(call, passed=passed)
         if answers and answers[0] is not None:
             return answers[0]
         if call.verb == "maintenance":
             reason = None if call.reason is UNSET else call.reason
             kept = await self._write(lambda core: core.registrations.maintenance(call.id, reason))
+        elif call.verb == "set_tags":
+            kept = await self._write(lambda core: core.registrations.set_tags(call.id, call.tags or {}))
         else:
             with self._driver.step() as core:
                 kept = core.registrations.heartbeat(

@@ -21,6 +21,7 @@ from mpreg_client.wire.payload import encode_payload
 from mpreg_client.wire.services import (
     CATALOG_HUBS,
     PROPOSE,
+    ClustersCall,
     ProposeCall,
     heartbeat_call,
     maintenance_call,
@@ -467,6 +468,9 @@ class RunningNode(Federation, NodeApi):
         self, cluster: str, *, load: float | None = None, status: str | None = None, check: str = "", output: str = ""
     ) -> Cluster:
         return await self.registrations.update(heartbeat_call(cluster, load, status, check, output))
+
+    async def set_tags(self, cluster: str, tags: dict[str, str]) -> Cluster:
+        return await self.registrations.update(ClustersCall("set_tags", id=cluster, tags=tags))
 
     async def maintenance(self, cluster: str, reason: str | None) -> Cluster:
         return await self.registrations.update(maintenance_call(cluster, reason))

@@ -142,6 +142,7 @@ class OwnedServices(Workload):
         ]
         if host in self._nodes:
             operations += [partial(host.api.register, self._instance(host.name, rng))] * 3
+            operations.append(partial(host.api.set_tags, name, {"role": status}))
         await self.attempt(rng, rng.choice(operations))
 
     def _instance(self, owner: str, rng: Random) -> Cluster:

@@ -255,11 +255,19 @@ class RegistrationStore(Feature):
     def maintenance(self, instance_id: ClusterId, reason: str | None) -> Cluster:
         """Take an instance out of rotation, or with None put it back. Raises `NotFoundError`, `InvalidInputError`."""
         check_reason(reason)
-        changed = with_maintenance(self.get(instance_id), reason)
+        return self._revise(with_maintenance(self.get(instance_id), reason))
+
+    def set_tags(self, instance_id: ClusterId, tags: dict[str, str]) -> Cluster:
+        """Replace the tags of an instance. Raises `NotFoundError`, `InvalidInputError`."""
+        return self._revise(replace(self.get(instance_id), tags=dict(tags)))
+
+    def _revise(self, changed: Cluster) -> Cluster:
+        """Store a change as a new version, so that the home hub of a guest takes it, too."""
         check_instance(changed)
-        self.versions[instance_id] = self._version_after(self.newest(instance_id))
-        self.record_check(changed)
-        return self._instances[instance_id]
+        if rated(changed) != self._instances[changed.id]:
+            self.versions[changed.id] = self._version_after(self.newest(changed.id))
+            self.record_check(changed)
+        return self._instances[changed.id]
 
     def newest(self, instance_id: ClusterId) -> int:
         """The highest version of an id that this hub knows, of a registration or a tombstone; 0 for none."""

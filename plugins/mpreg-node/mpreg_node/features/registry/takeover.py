@@ -355,7 +355,8 @@ class Takeover(Feature):
             self._drop_orphan(name)
         for name, orphan in [each for each in self._adopted.items() if each[1].holder.id == hub.id]:
             guest = self._registrations.get(name)
-            if guest.home == hub.id and (guest.ttl is not None or guest.checks or orphan.instance.checks):
+            is_revised = self._registrations.versions[name] > orphan.version
+            if guest.home == hub.id and (guest.ttl is not None or guest.checks or is_revised):
                 continue
             if guest.home == hub.id and not guest.check and guest.status != orphan.instance.status:
                 self.reported.add(name)
