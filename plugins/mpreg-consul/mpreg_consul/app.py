@@ -55,8 +55,8 @@ _log = logging.getLogger(__name__)
 WAIT_S, WAIT_S_MAX, JITTER_SHARE = 300.0, 600.0, 1 / 16
 """The default and the longest wait of a blocking query, and the random time on top, as in Consul."""
 
-ALWAYS = frozenset(("token", "pretty", "dc", "stale", "consistent", "cached", "index", "wait"))
-"""Clients send these with any request. Consul ignores them where they have no meaning."""
+ALWAYS = frozenset(("token", "pretty", "dc", "stale", "consistent", "cached", "index", "wait", "merge-central-config"))
+"""Clients send these with any request. Consul ignores them where they have no meaning. Nothing is there to merge."""
 
 FEATURES = {
     "kv": "Consul's key-value store",
@@ -192,6 +192,8 @@ class ConsulApi:
             return await route.handler(Request(name, parameters, scope, receive))
 
     def _find(self, path: str) -> tuple[Route, str]:
+        if path == "/":
+            return Route("GET", _root, ALWAYS), ""
         parts = path.split("/")
         for length in (5, 4, 6):
             prefix, rest = "/".join(parts[:length]), "/".join(parts[length:])
@@ -291,10 +293,12 @@ class ConsulApi:
         return self._json(request, self._views.hubs(self._region(request) or self._catalog.region))
 
     async def _leader(self, request: Request) -> Reply:
+        return self._json(request, self._leader_of(self._region(request) or self._catalog.region))
+
+    def _leader_of(self, region: str) -> str:
         """Clients take an empty leader to mean that the datacenter is not usable."""
-        hubs = self._views.hubs(self._region(request) or self._catalog.region)
-        node = self._context.node
-        return self._json(request, (hubs[0] if hubs else node.status().node.routing) if node.ready() else "")
+        hubs, node = self._views.hubs(region), self._context.node
+        return (hubs[0] if hubs else node.status().node.routing) if node.ready() else ""
 
     def _json(self, request: Request, document: object) -> Reply:
         self._check_age(may_be_stale=request.parameters.flag("stale"))
@@ -336,7 +340,10 @@ class ConsulApi:
             "DebugConfig": {"ConnectEnabled": False, "GRPCPort": -1},
             "Coord": None,
             "Member": member(node),
-            "Stats": {"agent": {"services": str(len(self._services())), "checks": str(checks)}},
+            "Stats": {
+                "agent": {"services": str(len(self._services())), "checks": str(checks)},
+                "consul": {"leader_addr": self._leader_of(node.region)},
+            },
             "Meta": node.tags,
         }
         return _local(request, document)
@@ -407,6 +414,11 @@ class ConsulApi:
             return Reply()
 
         return set_status
+
+
+async def _root(_: Request) -> Reply:
+    """Consul answers `/`, and probes of its port rely on that."""
+    return Reply(b"mpreg serves Consul's API below /v1/\n")
 
 
 def _local(request: Request, document: object, status: int = 200) -> Reply:

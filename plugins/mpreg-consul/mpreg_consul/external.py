@@ -174,6 +174,9 @@ class ExternalNodes:
                 await self._node.deregister(record.id)
         for record in changed:
             await self._node.register(record)
+            for check in held[record.id].checks if record.id in held else ():
+                if check.id == MAINTENANCE:
+                    await self._node.maintenance(record.id, check.notes)
         touched = (*removed, *changed, *(held[it.id] for it in changed if it.id in held))
         await refresh(self._catalog, (it.services[0] for it in touched))
 

@@ -174,3 +174,17 @@ async def test_a_blocking_query_is_refused_when_its_filter_becomes_too_costly(se
             await it.put(REGISTER, {"Name": "web", "Meta": {"a": "a" * 500}})
         await it.put(REGISTER, {"Name": "web", "Meta": {"a": "b"}})
         assert await it.get(path) == {"web": []}
+
+
+async def test_an_external_service_stays_in_maintenance_when_its_address_changes(serving):
+    async with serving() as it:
+        await it.put("catalog/register", DB)
+        await it.node.maintenance("db.rds", "restore")
+        await it.put("catalog/register", {**DB, "Address": "10.0.0.6"})
+        assert await checks(it, "db") == {"_service_maintenance:db": "critical"}
+
+
+async def test_the_root_and_the_leader_show_that_the_agent_is_up(serving):
+    async with serving() as it:
+        assert (await it.http.get(f"http://127.0.0.1:{it.port}/")).status_code == 200
+        assert [(await it.get("agent/self"))["Stats"]["consul"]["leader_addr"]] == await it.get("status/peers")
