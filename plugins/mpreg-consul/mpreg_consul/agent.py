@@ -39,7 +39,7 @@ class Agent:
         self._catalog = catalog
         self._host = node.status().node.routing.rpartition(":")[0].strip("[]")
         self._locks = [anyio.Lock(fast_acquire=True) for _ in range(LOCKS)]  # striped by registration id
-        self._holders: dict[str, str] = {}  # check id -> registration id; may be outdated
+        self._holders = self._all_holders()  # check id -> registration id; it may have removed checks, too
         self._adopted: dict[str, bool] = {}  # registration id -> whether that has succeeded
         self._has_reconciled = False
 
@@ -123,11 +123,14 @@ class Agent:
         known = self._catalog.nodes.get(self._catalog.node_id)
         return NodeRecord(address=self._host, meta=dict(known.tags) if known is not None else {})
 
+    def _all_holders(self) -> dict[str, str]:
+        ours = (it for it in self._catalog.owned.values() if ID in it.tags or NODE_SERVICE in it.services)
+        return {check_id: record.id for record in ours for check_id in _checks_of(record)}
+
     def _find(self, check_id: str) -> tuple[Cluster, HealthCheck]:
         owned = self._catalog.owned
         if check_id not in _checks_of(owned.get(self._holders.get(check_id, ""))):
-            ours = (it for it in owned.values() if ID in it.tags or NODE_SERVICE in it.services)
-            self._holders = {each: record.id for record in ours for each in _checks_of(record)}
+            self._holders = self._all_holders()
         if check_id not in self._holders:
             node = self._catalog.node_id
             raise NotFoundError(f"unknown check ID {check_id!r:.80} at {node}; register its service again")
@@ -151,11 +154,11 @@ class Agent:
             present = _checks_of(before)
             wanted = {name: it.definition() for name, it in present.items() if keeps(name)}
             for check in added:
-                wanted[check.id] = check
-                with suppress(NotFoundError):
-                    holder, earlier = self._find(check.id)
-                    wanted[check.id] = structs.replace(check, status=earlier.status, output=earlier.output)
-                    moved |= {check.id: holder} if holder.id != record.id else {}
+                holder = before if check.id in present else self._catalog.owned.get(self._holders.get(check.id, ""))
+                earlier = (present if holder is before else _checks_of(holder)).get(check.id, check)
+                wanted[check.id] = structs.replace(check, status=earlier.status, output=earlier.output)
+                if holder is not None and holder is not before and earlier is not check:
+                    moved[check.id] = holder
             await self._store(record, tuple(wanted.values()))
         for holder in moved.values():
             with suppress(NotFoundError):
@@ -173,6 +176,7 @@ class Agent:
             return
         record = structs.replace(record, owner=self._catalog.node_id, checks=wanted, status="healthy", reported=None)
         await self._node.register(at_node(record, self._described()))
+        self._holders |= {check.id: record.id for check in wanted}
 
     async def _show(self, *records: Cluster) -> None:
         changed = (*records, *self._catalog.owned.values()) if NODE_SERVICE in records[0].services else records
@@ -211,6 +215,7 @@ class Agent:
                     _log.warning("a service of an earlier release was not adopted; retrying", extra=about)
                 self._adopted[instance.id] = is_done = False
         self._has_reconciled |= has_catalog
+        self._holders = self._all_holders()
         outdated = [it.id for it in catalog.owned.values() if NODE in it.tags and node_of(it.tags) != described]
         for name in outdated if has_catalog else ():
             try:

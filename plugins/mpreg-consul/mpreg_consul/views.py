@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable, Mapping
 from math import inf
-from typing import Literal, NamedTuple
+from typing import Generic, Literal, NamedTuple, TypeVar
 
 from msgspec import structs
 
@@ -15,6 +15,8 @@ from mpreg_core import Endpoint, HealthCheck, Instance
 from mpreg_core.api.clusters import CLUSTER_STATUSES, NODE_FAILED, NODE_SERVICE
 from mpreg_core.contracts.members import great_circle_km
 from mpreg_node import CachedService, CatalogCache, KnownNode, distance_key
+
+T = TypeVar("T")
 
 View = Literal["services", "service", "nodes", "node", "node_services", "health", "checks", "state", "node_checks"]
 
@@ -56,17 +58,45 @@ def service_named(catalog: CatalogCache, name: str) -> CachedService | None:
     return services.get(name) or services.get(min((it for it in services if it.lower() == lower), default=name))
 
 
+class _Memo(Generic[T]):
+    """Caches a function of an instance, so that one change does not render all instances again."""
+
+    def __init__(self, catalog: CatalogCache, render: Callable[[Instance], T]) -> None:
+        self._catalog = catalog
+        self._render = render
+        self._nodes = catalog.nodes
+        self._entries: dict[tuple[str, str, str], tuple[Instance, object, T]] = {}
+        self._entries_max = 0
+
+    def __call__(self, instance: Instance) -> T:
+        catalog, key = self._catalog, (instance.service, instance.id, instance.node)
+        if self._nodes is not catalog.nodes or len(self._entries) > self._entries_max:
+            self._nodes, self._entries = catalog.nodes, {}
+            self._entries_max = 2 * (len(catalog.nodes) + sum(len(it.instances) for it in catalog.services.values()))
+        entry = self._entries.get(key)
+        if entry is None or entry[0] is not instance:
+            service = catalog.services.get(instance.service)
+            indexes = service.indexes.get(key[1:]) if service is not None else None
+            value = entry[2] if entry is not None and entry[:2] == (instance, indexes) else self._render(instance)
+            entry = self._entries[key] = instance, indexes, value
+        return entry[2]
+
+
 class Views:
     """Renders queries."""
 
     def __init__(self, catalog: CatalogCache, documents: Documents) -> None:
         self._catalog = catalog
         self._documents = documents
+        self._health = _Memo(catalog, documents.health)
+        self._catalog_service = _Memo(catalog, documents.catalog_service)
+        self._service_checks = _Memo(catalog, documents.service_checks)
+        self._tags = _Memo(catalog, tags_of)
 
     def render(self, query: Query) -> object:
         """Return the answer to a query. Raises `InvalidInputError` for its filter."""
         documents, test = self._documents, parse_filter(query.filter, _SHAPES[query.view])
-        entry = documents.health if query.view == "health" else documents.catalog_service
+        entry = self._health if query.view == "health" else self._catalog_service
 
         def is_selected(instance: Instance) -> bool:
             return not query.filter or test(entry(instance))
@@ -75,7 +105,7 @@ class Views:
             case "services":
                 tags: dict[str, set[str]] = {}
                 for instance in filter(is_selected, self._services(query, query.region)):
-                    tags.setdefault(instance.service, set()).update(tags_of(instance))
+                    tags.setdefault(instance.service, set()).update(self._tags(instance))
                 return {name: sorted(each) for name, each in sorted(tags.items())}
             case "service" | "health":
                 return [entry(it) for it in self._instances(query, is_selected)]
@@ -108,12 +138,12 @@ class Views:
     def _checks(self, query: Query) -> list[Document]:
         documents = self._documents
         if query.view == "checks":
-            return [check for it in self._instances(query, lambda _: True) for check in documents.service_checks(it)]
+            return [check for it in self._instances(query, lambda _: True) for check in self._service_checks(it)]
         region, status = query.region, "any"
         if query.view == "state":
             region, status = region or self._catalog.region, query.name
         found = [check for it in self._nodes(query, region) for check in documents.node_checks(it)]
-        found += (check for it in self._services(query, region) for check in documents.service_checks(it))
+        found += (check for it in self._services(query, region) for check in self._service_checks(it))
         return [check for check in found if status in ("any", check["Status"])]
 
     def _instances(self, query: Query, is_selected: Callable[[Instance], bool]) -> list[Instance]:
@@ -125,7 +155,7 @@ class Views:
         # Clients pick any entry and connect to it, so entries without an address are listed only if none has one.
         found = self._at_nodes([it for it in instances if it.endpoints] or instances, query, query.region)
         if query.tags:
-            found = [it for it in found if query.tags <= {tag.lower() for tag in tags_of(it)}]
+            found = [it for it in found if query.tags <= {tag.lower() for tag in self._tags(it)}]
         found = list(filter(is_selected, found))
         if service is not None and not query.region:
             preferred = service.preferred(found, here)
@@ -146,12 +176,13 @@ class Views:
     def _nodes(self, query: Query, region: str) -> list[Instance]:
         """Return one instance for each node, which has the node's description and checks."""
         catalog = self._catalog
-        described = (it for each in catalog.services.values() for it in each.instances if registration.NODE in it.tags)
-        others = (
-            it for each in catalog.services.values() for it in each.instances if agent_of(it) not in catalog.nodes
-        )
-        best_last = (*others, *map(self._as_server, catalog.nodes.values()), *described, *self._node_records())
-        return self._at_nodes({(it.region, agent_of(it)): it for it in best_last}.values(), query, region)
+        nodes = {(it.region, it.id): self._as_server(it) for it in catalog.nodes.values()}
+        for service in catalog.services.values():
+            for it in service.instances:
+                if (key := (it.region, agent_of(it))) not in nodes or registration.NODE in it.tags:
+                    nodes[key] = it
+        nodes |= {(it.region, agent_of(it)): it for it in self._node_records()}
+        return self._at_nodes(nodes.values(), query, region)
 
     def _at_nodes(self, instances: Iterable[Instance], query: Query, region: str) -> list[Instance]:
         """Return the instances whose nodes a query selects."""
