@@ -12,7 +12,17 @@ from mpreg_consul import checks, registration
 from mpreg_consul.checks import LEGACY, NODE_MAINTENANCE, SERVICE_MAINTENANCE, STATUS_OF
 from mpreg_consul.inputs import CheckDefinition, CheckStatus, ServiceDefinition
 from mpreg_consul.registration import AGENT, ID, NODE, NodeRecord, as_instance, at_node, instance_id, node_of
-from mpreg_core import MAINTENANCE, NODE_SERVICE, Cluster, HealthCheck, Instance, MpregError, NodeApi, NotFoundError
+from mpreg_core import (
+    MAINTENANCE,
+    NODE_SERVICE,
+    Cluster,
+    HealthCheck,
+    Instance,
+    InvalidInputError,
+    MpregError,
+    NodeApi,
+    NotFoundError,
+)
 from mpreg_node import CatalogCache
 
 _log = logging.getLogger(__name__)
@@ -72,14 +82,13 @@ class Agent:
         if before is not None:
             await self._show(before)
 
-    async def override_tags(self, service_id: str, tags: list[str]) -> None:
-        """Replace the `Tags` of a service."""
-        await self._change(lambda: registration.with_tags(self.record(service_id), tags))
-
     async def add_check(self, check: CheckDefinition) -> None:
         """Add a check to a service or to the node, or replace the one with its id."""
         added = [checks.health_check(check, check.name)]
-        await self._change(lambda: self.record(check.service_id) if check.service_id else self._node_record(), added)
+        try:
+            await self._change(partial(self.record, check.service_id) if check.service_id else self._node_record, added)
+        except NotFoundError as error:  # py-consul raises nothing for a 404
+            raise InvalidInputError(error.message, where="ServiceID") from None
 
     async def remove_check(self, check_id: str) -> None:
         """Remove a check, if it is there."""

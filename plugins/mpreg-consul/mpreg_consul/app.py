@@ -37,9 +37,9 @@ from mpreg_consul.inputs import (
     decode,
     seconds,
 )
-from mpreg_consul.registration import as_instance, service_id
+from mpreg_consul.registration import as_instance, name_of, service_id, stored_name
 from mpreg_consul.results import Result, Results, encode
-from mpreg_consul.views import Query, View, Views, service_named
+from mpreg_consul.views import OF_A_SERVICE, Query, View, Views, service_named
 from mpreg_core import (
     NODE_SERVICE,
     Instance,
@@ -116,7 +116,7 @@ class ConsulApi:
         self._catalog = listener.catalog
         self._agent = Agent(context.node, self._catalog)
         self._documents = Documents(self._catalog)
-        self._external = ExternalNodes(context.node, self._catalog, self._agent)
+        self._external = ExternalNodes(context.node, self._catalog)
         self._views = Views(self._catalog, self._documents)
         self._results = Results(self._catalog, self._views.render)
         context.tasks.start_soon(self._agent.run)
@@ -261,7 +261,8 @@ class ConsulApi:
         tags = frozenset(tag.lower() for tag in parameters.all("tag"))
         passing, pretty = parameters.flag("passing"), parameters.flag("pretty")
         expression, node_meta = parameters.text("filter"), tuple(parameters.all("node-meta"))
-        return Query(view, request.name, self._region(request), tags, passing, near, pretty, expression, node_meta)
+        name = stored_name(request.name) if view in OF_A_SERVICE else request.name
+        return Query(view, name, self._region(request), tags, passing, near, pretty, expression, node_meta)
 
     def _region(self, request: Request, in_body: str = "") -> str:
         region = in_body or request.parameters.text("dc")
@@ -375,7 +376,7 @@ class ConsulApi:
         return _health(request, "ServiceId", found, found[0] if found else missing)
 
     async def _health_by_name(self, request: Request) -> Reply:
-        found = [self._documents.agent_health(it) for it in self._services() if it.service == request.name]
+        found = [self._documents.agent_health(it) for it in self._services() if name_of(it) == request.name]
         return _health(request, "ServiceName", found, found)
 
     async def _node_maintenance(self, request: Request) -> Reply:

@@ -7,7 +7,7 @@ from typing import Any
 from uuid import NAMESPACE_DNS, uuid5
 
 from mpreg_consul import checks, registration
-from mpreg_consul.registration import OMITTED, OVERRIDE, WARNING_WEIGHT, agent_of, node_of, service_id, tags_of
+from mpreg_consul.registration import OMITTED, OVERRIDE, WARNING_WEIGHT, agent_of, name_of, node_of, service_id, tags_of
 from mpreg_core import NODE_FAILED, HealthCheck, Instance
 from mpreg_node import CatalogCache, KnownNode
 
@@ -58,7 +58,7 @@ class Documents:
         warning = int(registration.number(tags, WARNING_WEIGHT, 1))
         return {
             "ID": service_id(instance),
-            "Service": instance.service,
+            "Service": name_of(instance),
             "Tags": tags_of(instance),
             "Meta": registration.meta_of(instance),
             "Address": host,
@@ -100,7 +100,7 @@ class Documents:
         """Return the checks of the service."""
         if not (found := checks.service_checks(instance)):
             return []
-        own = {"ServiceID": service_id(instance), "ServiceName": instance.service, "ServiceTags": tags_of(instance)}
+        own = {"ServiceID": service_id(instance), "ServiceName": name_of(instance), "ServiceTags": tags_of(instance)}
         return _checks(instance, found, own | self._indexes(instance))
 
     def node_checks(self, instance: Instance) -> list[Document]:

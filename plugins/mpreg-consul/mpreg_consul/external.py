@@ -13,7 +13,7 @@ from msgspec import structs
 
 from mpreg_client.instance_checks import check_instance
 from mpreg_consul import registration
-from mpreg_consul.agent import Agent, refresh
+from mpreg_consul.agent import refresh
 from mpreg_consul.checks import STATUS_OF, valid_id
 from mpreg_consul.inputs import CatalogCheck, CatalogDeregistration, CatalogRegistration
 from mpreg_consul.registration import ID, OVERRIDE, NodeRecord, agent_of, as_record, at_node, node_of
@@ -58,7 +58,7 @@ class _ExternalNode:
 
     def add(self, check: CatalogCheck) -> None:
         if check.service_id not in self.records:
-            raise NotFoundError(f"unknown service ID {check.service_id!r:.80}; register the service before its check")
+            raise InvalidInputError(f"unknown service ID {check.service_id!r:.80}; register the service first")
         name = valid_id(check.check_id or check.name)
         result = HealthCheck(
             id=name, name=check.name, notes=check.notes, status=STATUS_OF[check.status], output=check.output
@@ -81,16 +81,17 @@ class _ExternalNode:
 class ExternalNodes:
     """The writes of Consul's catalog API, for this node's region."""
 
-    def __init__(self, node: NodeApi, catalog: CatalogCache, agent: Agent) -> None:
+    def __init__(self, node: NodeApi, catalog: CatalogCache) -> None:
         self._node = node
         self._catalog = catalog
-        self._agent = agent
         self._lock = anyio.Lock()
 
     async def register(self, entry: CatalogRegistration) -> None:
         """Add or replace a node, and the service and the checks that come with it. Its others stay."""
         async with self._lock:
-            before = await self._read(entry.node, entry.service.service if entry.service else "")
+            before = await self._read(
+                entry.node, registration.stored_name(entry.service.service) if entry.service else ""
+            )
             if self._has_agent(entry.node, before):
                 await self._override_tags(entry)
                 return
@@ -136,12 +137,14 @@ class ExternalNodes:
     async def _override_tags(self, entry: CatalogRegistration) -> None:
         """Consul's agent would undo any other change of its entries."""
         service = entry.service
-        if entry.node != self._catalog.node_id or service is None or entry.check or entry.checks:
-            raise _of_an_agent(entry.node)
-        held = self._catalog.owned.get(registration.instance_id(service.id or service.service, entry.node))
-        if held is None or OVERRIDE not in held.tags:
-            raise _of_an_agent(entry.node)
-        await self._agent.override_tags(held.tags[ID], service.tags)
+        if service is not None and not (entry.check or entry.checks):
+            with suppress(NotFoundError):
+                held = await self._node.heartbeat(registration.instance_id(service.id or service.service, entry.node))
+                if OVERRIDE in held.tags:
+                    await self._node.set_tags(held.id, registration.with_tags(held, service.tags).tags)
+                    await refresh(self._catalog, held.services)
+                    return
+        raise _of_an_agent(entry.node)
 
     async def _read(self, name: str, service: str = "") -> list[Instance]:
         """Return the instances of a node. External ones come from their hubs: the cache may lack the last write."""
@@ -183,6 +186,6 @@ class ExternalNodes:
 
 def _of_an_agent(name: str) -> ConflictError:
     return ConflictError(
-        f"the node {name!r:.80} has an agent; use its /v1/agent/ endpoints, "
-        "or its catalog/register for the Tags of a service with EnableTagOverride"
+        f"the node {name!r:.80} has an agent; use its /v1/agent/ endpoints. "
+        "The catalog takes only the Tags of a service with EnableTagOverride"
     )

@@ -33,7 +33,7 @@ from mpreg_node import addresses_of
 
 PREFIX, META = CONSUL_PREFIX, CONSUL_META_PREFIX
 ID, AGENT, OMITTED, WARNING_WEIGHT = (f"{PREFIX}{it}" for it in ("id", "agent", "omitted", "warning"))
-NODE, ADDRESSES, OVERRIDE = (f"{PREFIX}{it}" for it in ("node", "addresses", "override"))
+NAME, NODE, ADDRESSES, OVERRIDE = (f"{PREFIX}{it}" for it in ("name", "node", "addresses", "override"))
 
 ORDER = f"{PREFIX}order"
 """The `Tags` as indexes into their sorted set, unless they are that set. mpreg's tags have no order."""
@@ -60,8 +60,15 @@ class NodeRecord(Struct, frozen=True, kw_only=True, omit_defaults=True):
 def instance_id(service_id: str, agent: str) -> str:
     """Return `ID.NODE`. If that is no valid id, return its valid characters and a hash."""
     whole = f"{service_id}.{agent}"
-    if is_id(whole):
-        return whole
+    return whole if is_id(whole) else _hashed(whole)
+
+
+def stored_name(service: str) -> str:
+    """Return the name of a service in the registry. Consul allows any character, and ignores the case."""
+    return service if is_id(service) else _hashed(service.lower())
+
+
+def _hashed(whole: str) -> str:
     readable = re.sub(r"[^A-Za-z0-9]+", "-", whole).strip("-")[:46] or "consul"
     return f"{readable}-{sha256(whole.encode()).hexdigest()[:16]}"
 
@@ -72,6 +79,7 @@ def record_of(name: str, service: ServiceFields, node: str) -> Cluster:
         raise InvalidInputError(f"expected another service name than {name}, which holds the checks of nodes")
     own = {
         ID: service.id or name,
+        NAME: "" if is_id(name) else name,
         AGENT: node,
         OMITTED: ",".join(it for it, value in (("address", service.address), ("port", service.port)) if not value),
         WARNING_WEIGHT: str(service.weights.warning) if service.weights.warning != 1 else "",
@@ -80,7 +88,7 @@ def record_of(name: str, service: ServiceFields, node: str) -> Cluster:
     }
     record = Cluster(
         id=instance_id(own[ID], node),
-        services=(name,),
+        services=(stored_name(name),),
         endpoints=(endpoint_of(service.address or "localhost", service.port),),
         capacity=float(service.weights.passing),
         tags={META + key: value for key, value in service.meta.items()} | {key: it for key, it in own.items() if it},
@@ -152,6 +160,12 @@ def as_record(instance: Instance) -> Cluster:
 def service_id(instance: Instance) -> str:
     """Return the instance's id for Consul's clients."""
     return instance.tags.get(ID, instance.id)
+
+
+def name_of(instance: Instance) -> str:
+    """Return the name of the instance's service for Consul's clients."""
+    name = instance.tags.get(NAME)
+    return name if name and stored_name(name) == instance.service else instance.service
 
 
 def agent_of(instance: Instance) -> str:

@@ -20,6 +20,7 @@ T = TypeVar("T")
 
 View = Literal["services", "service", "nodes", "node", "node_services", "health", "checks", "state", "node_checks"]
 
+OF_A_SERVICE: frozenset[View] = frozenset(("service", "health", "checks"))
 AGENT = "_agent"
 TIER_ORDER = ("global", "regional", "local")
 
@@ -49,7 +50,7 @@ class Query(NamedTuple):
     @property
     def is_of_one_service(self) -> bool:
         """True if the answer depends on no other service than `name`."""
-        return self.view in ("service", "health", "checks") and self.name.lower() != SERVERS
+        return self.view in OF_A_SERVICE and self.name.lower() != SERVERS
 
 
 def service_named(catalog: CatalogCache, name: str) -> CachedService | None:
@@ -105,7 +106,7 @@ class Views:
             case "services":
                 tags: dict[str, set[str]] = {}
                 for instance in filter(is_selected, self._services(query, query.region)):
-                    tags.setdefault(instance.service, set()).update(self._tags(instance))
+                    tags.setdefault(registration.name_of(instance), set()).update(self._tags(instance))
                 return {name: sorted(each) for name, each in sorted(tags.items())}
             case "service" | "health":
                 return [entry(it) for it in self._instances(query, is_selected)]

@@ -109,13 +109,14 @@ async def test_a_far_node_shows_tags_in_their_order_and_the_meta_of_their_node(s
 
 async def test_only_tags_with_override_change_through_the_catalog(serving):
     entry = {"Node": "g", "Address": "127.0.0.1", "Service": {"Service": "web", "Tags": ["primary"]}}
-    async with serving() as it:
+    async with serving() as it, serving("r", "regional", above=it.runner) as other:
         for override, status, tags in ((False, 409, ["replica"]), (True, 200, ["primary"])):
             await it.put(
                 REGISTER, {"Name": "web", "Tags": ["replica"], "EnableTagOverride": override, "Check": PASSING}
             )
-            assert (await it.http.put("catalog/register", json=entry)).status_code == status
-            assert ((await it.get("catalog/services"))["web"], await checks(it)) == (tags, {"service:web": "passing"})
+            await until(lambda: "web" in other.node.catalog_cache.services)
+            assert (await other.http.put("catalog/register", json=entry)).status_code == status
+            assert ((await it.get("agent/service/web"))["Tags"], await checks(it)) == (tags, {"service:web": "passing"})
         assert (await it.http.put("catalog/deregister", json={"Node": "g", "ServiceID": "web"})).status_code == 409
 
 
@@ -188,3 +189,11 @@ async def test_the_root_and_the_leader_show_that_the_agent_is_up(serving):
     async with serving() as it:
         assert (await it.http.get(f"http://127.0.0.1:{it.port}/")).status_code == 200
         assert [(await it.get("agent/self"))["Stats"]["consul"]["leader_addr"]] == await it.get("status/peers")
+
+
+async def test_a_service_may_have_a_name_that_the_registry_does_not_take(serving):
+    async with serving() as it:
+        await it.put(REGISTER, {"Name": "Shop: cart/v1", "ID": "1", "Check": PASSING})
+        assert [*await it.get("catalog/services")] == ["Shop: cart/v1", "consul"]
+        assert [each["ServiceName"] for each in await it.get("health/checks/shop: cart/v1")] == ["Shop: cart/v1"]
+        assert len(await it.get("agent/health/service/name/Shop: cart/v1")) == 1
