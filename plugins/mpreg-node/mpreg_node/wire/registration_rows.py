@@ -65,8 +65,7 @@ def encode_rows(instance: Cluster, version: int) -> tuple[bytes, bytes | None]:
         return msgpack.encode(fields), None
     details = msgpack.encode(Details(fields.pop("tags", {}), tuple(it.definition() for it in instance.checks)))
     fields |= {"details": crc32(details), "statuses": [it.status for it in instance.checks]}
-    if instance.owner:
-        fields["outputs"] = [it.output for it in instance.checks]
+    fields["outputs"] = [it.output if instance.owner or not (it.address or it.ttl) else "" for it in instance.checks]
     return msgpack.encode(fields), details
 
 

@@ -166,6 +166,16 @@ def test_maintenance_outlasts_checks_registrations_and_takeover(pay):
     assert list(pay.copies()) == [hub]
 
 
+def test_fixed_result_survives_a_takeover_and_an_older_copy(pay):
+    hub, passed = "l-us-2", HealthCheck(id="ping", status="healthy", output="1 ms")
+    pay.add(hub, passed, owner="")
+    (copy,) = pay.core(HUB).registrations.copies("app")
+    assert copy.instance.checks == (passed,)
+    pay.add(hub, HealthCheck(id="ping", status="unhealthy"), owner="")
+    pay.do(hub, "take_back", copy.instance)
+    assert pay.statuses() == ["unhealthy"]
+
+
 def test_owner_replaces_a_registration_without_one(pay):
     pay.add("l-us-2", owner="")
     pay.add(NODE)

@@ -180,6 +180,12 @@ class HealthChecks:
         self.renew(name, key)
         self._record(name, key, status, output)
 
+    def take_reports(self, guest: Cluster) -> None:
+        """Apply the heartbeats that another hub received. A TTL that expired there may have been renewed here."""
+        for check in guest.checks:
+            if check.id in self._monitors.get(guest.id, ()) and not (check.address or check.output.startswith(EXPIRED)):
+                self.report(guest.id, check.id, check.status or "unhealthy", check.output)
+
     def renew(self, name: ClusterId, key: str, until_ms: int | None = None) -> None:
         """Restart the TTL of a check, if it has one. It ends at `until_ms` of the wall clock at the latest."""
         monitor, now_ms = self._monitors.get(name, {}).get(key), self._state.wall_ms

@@ -6,7 +6,6 @@ The public type of a registered instance is `Cluster`. Events, messages and metr
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
 from typing import Literal, NamedTuple, TypeAlias
 
 from msgspec import MsgspecError, Struct, msgpack
@@ -334,9 +333,8 @@ class RegistrationStore(Feature):
         if held is not None and not held.home and version <= self.versions[held.id]:
             if [it.definition() for it in held.checks] != [it.definition() for it in instance.checks]:
                 return self.heartbeat(held.id, instance.load)
-            for check in instance.checks:
-                with suppress(NotFoundError, InvalidInputError):  # heartbeats do not update it
-                    self.checks.report(held.id, check.id, check.status or "unhealthy", check.output)
+            if version == self.versions[held.id]:
+                self.checks.take_reports(instance)
             return self.heartbeat(held.id, instance.load, unrated(instance).status)
         if self.is_tombstoned(instance.id, me, version):
             return instance
