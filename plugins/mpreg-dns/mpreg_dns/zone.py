@@ -154,7 +154,11 @@ class Zone:
         return structs.replace(instance, status="healthy", capacity=float(weight) or NO_CAPACITY)
 
     def _hubs(self, region: str) -> Found:
-        hubs = (it for it in self._catalog.nodes.values() if it.tier != "cluster" and it.status != "failed")
+        """Return the hubs that have not failed, and have no failing check of their node."""
+        checked = self._catalog.services.get(NODE_SERVICE)
+        down = {it.owner for it in checked.instances if not is_live(it)} if checked else set()
+        nodes = self._catalog.nodes.values()
+        hubs = (it for it in nodes if it.tier != "cluster" and it.status != "failed" and it.id not in down)
         return Found(True, [Target(_host(it.host), it.port) for it in hubs if it.region.lower() == region])
 
     def _node(self, name: str, region: str) -> Found:

@@ -198,6 +198,10 @@ async def test_the_fields_of_a_consul_registration_count_and_wrong_ones_do_not(s
         assert await answer("api.service", "SRV") == [f"{each}.addr.mpreg." for each in targets]
         assert await answer("ext.1.node") == ["10.0.0.4"]
         assert await answer(f"{NODE_SERVICE}.service") == await answer("c4.node") == await answer("wrong.node") == []
+        assert await answer("consul.service") == ["127.0.0.1"]
+        await it.node.register(app("own", NODE_SERVICE, "g", owner="g", checks=[HealthCheck(id="disk", ttl=60)]))
+        await it.node.catalog_cache.sweep()
+        assert await answer("consul.service") == []
 
 
 async def test_without_a_region_the_nearest_healthy_one_answers(serving, node):
