@@ -17,7 +17,7 @@ HOSTS = {"hub": "127.0.0.1", "machine": "127.64.0.3"}
 META = {"hub": {"rack": "a"}, "machine": {"rack": "b"}}
 TIMEOUT_S = 20
 
-UPPER_HUBS = ("global", "regional")
+UPPER_HUBS, UPPER_HOST = ("global", "regional"), "127.64.0.4"
 """A local hub needs these nodes above it. Consul has no counterparts, so lists of nodes are read without them."""
 
 
@@ -118,18 +118,23 @@ class MpregAgent(Agent):
 
         def below(parent, node, **sections):
             node |= {"region": "dc1", "parent_hub": parent and parent.id, "data_dir": str(directory / node["id"])}
-            peers = {parent.id: tools.peer_of(parent.ports)} if parent else {}
-            config = {"node": node, "federation": {"peers": peers}, **sections}
+            peers = {parent.id: tools.peer_of(parent.ports) | {"host": _host_of(parent.id)}} if parent else {}
+            network = dict.fromkeys(("listen_host", "advertise_host"), _host_of(node["id"]))
+            config = {"node": node, "network": network, "federation": {"peers": peers}, **sections}
             return tools.node(directory, config, ports=tools.free_ports())
 
         parent = hub and hub.process
         for tier in () if hub else UPPER_HUBS:
             parent = below(parent, {"id": tier, "hub_tier": tier}).start()
+            tools.until(lambda it=parent: "the node is ready" in it.log(), 60, f"the {tier} hub is ready")
         listeners = {"consul": {"port": self.http}, "dns": {"port": self.dns, "host": self.host, "domain": "consul"}}
         self.process = below(
             parent,
             {"id": name, "hub_tier": "cluster" if hub else "local", "tags": META[name]},
-            network={"listen_host": self.host, "advertise_host": self.host},
             plugins={"options": listeners},
         )
         self.start, self.kill = self.process.start, self.process.kill
+
+
+def _host_of(node):
+    return HOSTS.get(node, UPPER_HOST)

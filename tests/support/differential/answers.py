@@ -7,7 +7,7 @@ from pathlib import Path
 import dns.rcode
 from dns import rdatatype
 
-from differential.agents import UPPER_HUBS, ConsulAgent
+from differential.agents import UPPER_HOST, UPPER_HUBS, ConsulAgent
 from differential.checked import POLLED
 
 MANUAL = Path(__file__).parents[3] / "docs" / "consul.md"
@@ -36,6 +36,8 @@ def answer(agent, read):
         body = [it for it in body if it.get("Node", it.get("Name")) not in UPPER_HUBS]
     if isinstance(agent, ConsulAgent):
         _refresh_tags(body, cache(lambda node: (agent.get(f"catalog/node/{node}") or {}).get("Services", {})))
+    if re.search(r"[?&]passing", read):  # Consul fills the place of each entry that it drops with its last one
+        body.sort(key=lambda it: (it["Node"]["Node"], it["Service"]["ID"]))
     if read == "agent/members":  # the rest describes Serf's protocol
         body = [{key: it[key] for key in ("Name", "Addr", "Status")} for it in body]
     return {"status": status, "body": _document(body, read.startswith(ORDERLESS))}
@@ -88,7 +90,7 @@ def _records(response):
         else str(it)
         for (it,) in response.answer
     }
-    return ", ".join(sorted(found))
+    return ", ".join(sorted(found - {UPPER_HOST}))
 
 
 def differences(theirs, ours, where):

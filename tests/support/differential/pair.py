@@ -60,9 +60,6 @@ class Pair:
         if ours.status == 501 and "Connect" in (body or ()):
             allow("KV")
             return
-        if ours.status == 409 and path == "catalog/register" and body["Node"] in HOSTS:
-            allow("catalog/register")
-            ours = self.mpreg[body["Node"]].call("PUT", path, body)
         theirs = self.consul[node].call("PUT", path, body)
         if (theirs.status == 200) != (ours.status == 200):
             self.fail([f"{path}: Consul {theirs[:2]}, mpreg {ours[:2]}"])
