@@ -45,7 +45,8 @@ def replace_forwarded(head: Head, origin: Origin, host: bytes) -> bytes:
             head.lines.append(line)
             continue
         name, _, value = line.partition(b":")
-        if b"_" not in name and (value := value.strip()):  # a proxy passes its client's X_Forwarded_For unchecked
+        # a proxy passes its client's X_Forwarded_For unchecked
+        if b"_" not in name and b"." not in name and (value := value.strip()):
             claimed.setdefault(name.title(), []).append(value)
     fields = {name: b", ".join(values) for name, values in claimed.items()}
     passed = sum(int(digit or 1) for digit in _BY.findall(fields.get(b"Forwarded", b"")))

@@ -23,8 +23,8 @@ HOP_BY_HOP = frozenset((
     b"transfer-encoding", b"upgrade",
 ))  # fmt: skip
 TIMEOUT = b"x-mpreg-timeout-ms"
-FORWARDING = re.compile(rb"x[-_](?:forwarded[-_:]|real[-_]ip:|scheme:)|forwarded:", re.IGNORECASE)
-"""The start of a line in which a proxy describes its client. CGI and WSGI take `_` for `-`."""
+FORWARDING = re.compile(rb"x[-_.](?:forwarded[-_.:]|real[-_.]ip:|scheme:)|forwarded:", re.IGNORECASE)
+"""The start of a line in which a proxy describes its client. CGI and WSGI take `_` for `-`, and PHP also `.`."""
 
 AUTHORITY = re.compile(rb"(?:[\w.~-]{1,300}|\[[0-9A-Fa-f:.]{2,45}\])(?::(\d{0,5}))?")
 """A host, and its port as the group."""

@@ -3,6 +3,7 @@
 Many clients send plain HTTP/1 after `CONNECT`. As bytes, it would bypass the forwarded headers, the base URL, limits
 and breakers. So a `ConnectRelay` stops at a request line, and the gateway handles those requests like all others.
 An incomplete first line is relayed meanwhile, because a client of another protocol may be waiting for its response.
+Some other first lines are requests to a lenient server. After one of those, a forwarded header breaks the tunnel.
 """
 
 import re
@@ -11,7 +12,7 @@ from contextlib import suppress
 
 import anyio
 
-from mpreg_gateway.http1 import HEAD_BYTES_MAX, Reader
+from mpreg_gateway.http1 import FORWARDING, HEAD_BYTES_MAX, Reader
 from mpreg_gateway.streams import Stream
 from mpreg_gateway.tunnels import RelayError
 
@@ -21,6 +22,11 @@ FIRST_REQUEST_S = 0.25
 _REQUEST_START = re.compile(rb"(?:GET|HEAD|POST|PUT|PATCH|DELETE|OPTIONS)[ \t]+(?:/|https?://)")
 _REQUEST_END = re.compile(rb"\sHTTP/[\d.]+\s*\Z", re.IGNORECASE)
 _HTTP2 = b"PRI * HTTP/2.0\r"
+_LENIENT_REQUEST = re.compile(rb"[A-Z_-]++\s++\S++(?:\s++(?:RTSP|ICE)/\S++)?\s*+")
+_METHOD = re.compile(rb"[\w!#$%&'*+.^`|~-]++(?:\s|\Z)")
+_FORWARDING_LINE = re.compile(rb"[\r\n](?:%b)" % FORWARDING.pattern, re.IGNORECASE)
+_TAIL_BYTES = 32
+"""More than a match of `_FORWARDING_LINE`, which may span several reads."""
 
 
 class Relay:
@@ -72,6 +78,7 @@ class ConnectRelay(Relay):
         super().__init__(client, Reader(instance), idle_s)
         self._release = release
         self._line: bytes | None = b""  # the client's first line so far; None once the protocol is another one
+        self._tail: bytes | None = None  # the client's last bytes, if a server might take them for HTTP
         self.is_http = self.is_used = False
 
     async def run(self) -> None:
@@ -93,6 +100,8 @@ class ConnectRelay(Relay):
         self._release()
 
     def _passes(self, source: Reader, data: bytes) -> bool:
+        if self._tail is not None and source is self._client:
+            return self._lacks_forwarding(self._tail + data)
         if self._line is None or self.is_http:
             return not self.is_http
         if source is self._client and data:
@@ -104,6 +113,14 @@ class ConnectRelay(Relay):
             self.is_used = True
             if not ended and len(line) < HEAD_BYTES_MAX:
                 return True
+            may_be_http = _LENIENT_REQUEST.fullmatch(line) if ended else _METHOD.match(line)
+            if may_be_http and not self._lacks_forwarding(self._line):
+                return False
         self._line = None
         self._release()
         return True
+
+    def _lacks_forwarding(self, data: bytes) -> bool:
+        self._tail = data[-_TAIL_BYTES:]
+        self.is_broken |= bool(_FORWARDING_LINE.search(data))
+        return not self.is_broken

@@ -114,6 +114,25 @@ async def test_http_in_a_tunnel_cannot_choose_its_address_service_or_base_url(si
         assert [each.head.target for each in based.requests] == [b"/v1/a"]
 
 
+async def test_a_line_that_a_lenient_server_takes_for_http_carries_no_forwarded_header(site, echoing, monkeypatch):
+    monkeypatch.setattr(relay, "HEAD_BYTES_MAX", 100)
+    async with site("own") as it:
+        for line in (b"PURGE /\r\n", b"GET *\n", b"OPTIONS * RTSP/1.0\n", b"SOURCE / ICE/1.0\n", b"x /" + b"a" * 100):
+            client = await connect(it)
+            for part in (line, b"\r\nCSeq: 1\r\n\r\nGET / HTTP/1.1\r\nX-Forw"):
+                await client.send(part)
+                echoed = b""
+                while echoed != part:
+                    echoed += await client.stream.receive()
+            await client.send(b"arded-For: forged\r\n\r\n")
+            with pytest.raises(anyio.BrokenResourceError):
+                await client.stream.receive()
+        client = await connect(it)
+        await client.send(b"PURGE /\nx-real-ip: forged\n\n")
+        with pytest.raises(anyio.BrokenResourceError):
+            await client.stream.receive()
+
+
 async def test_the_first_request_takes_the_tunnels_slot_and_no_slot_is_lost(site, monkeypatch):
     async with site("own") as it:
         app = await it.application("one-1", it.hub, "one", concurrency=1)

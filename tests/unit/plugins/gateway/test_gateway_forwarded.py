@@ -13,7 +13,7 @@ pytestmark = pytest.mark.anyio
 
 FORGED = (
     "X-Forwarded-For: forged\r\nx-forwarded-PROTO: forged\r\nX_Forwarded-For: forged\r\nX-Forwarded-Ssl: forged\r\n"
-    "X-Real-IP: forged\r\nForwarded: for=forged\r\nX-Forwarded-Host: forged\r\n"
+    "X-Real-IP: forged\r\nForwarded: for=forged\r\nX-Forwarded-Host: forged\r\nX.Forwarded.For: forged\r\n"
 )
 
 
@@ -34,6 +34,7 @@ async def test_a_trusted_proxys_values_are_kept_and_a_loop_still_ends(site, path
     own = 'for=127.0.0.1;host="web.service.mpreg";proto=http;by=_mpreg'
     async with site(path, gateway={"trusted_proxies": ["::1", "127.0.0.1"]}) as it:
         chain = 'X-Forwarded-For: 2001:db8::1\r\nX-Forwarded-For: a";b\r\nX_Forwarded_For: forged\r\n'
+        chain += "X.Real.Ip: forged\r\n"
         await it.ask(fields=f"{chain}X-Forwarded-Proto: https\r\nX-Forwarded-Host: shop.example\r\n")
         assert {name.decode(): value.decode() for name, value in it.app.requests[0].fields[1:]} == {
             "X-Forwarded-For": '2001:db8::1, a";b, 127.0.0.1',
