@@ -77,10 +77,11 @@ def valid_id(check_id: str) -> str:
 
 def _addresses(check: CheckDefinition) -> list[str]:
     """Go dials localhost for `:PORT`, and takes an IPv4 address in brackets, which fabio sends."""
-    if check.http and not check.http.startswith(("http://", "https://")):
+    if check.http and not check.http.lower().startswith(("http://", "https://")):
         raise InvalidInputError(f"expected a URL with http:// or https://, got {check.http!r:.80}", where="HTTP")
     grpc = "grpcs://" if check.grpc_use_tls else "grpc://"
-    urls = [scheme + rest for scheme, rest in (("", check.http), ("tcp://", check.tcp), (grpc, check.grpc)) if rest]
+    http = re.sub(r"^\w+", lambda it: it[0].lower(), check.http)
+    urls = [scheme + rest for scheme, rest in (("", http), ("tcp://", check.tcp), (grpc, check.grpc)) if rest]
     unusual_host = re.compile(r"^(\w+://)(?:\[([0-9.]+)\]|(?=:[0-9]+(?:[/?]|$)))")
     return [unusual_host.sub(lambda it: it[1] + (it[2] or "localhost"), url) for url in urls]
 

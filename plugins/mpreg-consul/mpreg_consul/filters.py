@@ -12,8 +12,6 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
-import msgspec
-
 from mpreg_consul.inputs import BOOLEANS
 from mpreg_consul.patterns import Pattern
 from mpreg_consul.shapes import ANY_KEY, Shape
@@ -30,6 +28,7 @@ _TOKEN = re.compile(
     r"|(?P<sign>[()]|[=!]=)|(?P<other>\S.*)",
     re.ASCII | re.DOTALL,
 )
+_ESCAPE = re.compile(rb'\\(?:([abfnrtv\\"]|x[0-9a-fA-F]{2}|[0-3][0-7]{2})|u[0-9a-fA-F]{4}|U[0-9a-fA-F]{8})?')
 
 Test = Callable[[Any], bool]
 
@@ -179,10 +178,16 @@ class _Parser:
 def _text(token: _Token) -> str:
     if token.kind != "string":
         return token.text
+    inner = token.text[1:-1]
     try:
-        return token.text[1:-1] if token.text[0] == "`" else msgspec.json.decode(token.text, type=str)
-    except msgspec.DecodeError:
+        return inner if token.text[0] == "`" else _ESCAPE.sub(_unescaped, inner.encode()).decode()
+    except UnicodeError:
         raise token.error("valid escapes, or a raw string in backticks") from None
+
+
+def _unescaped(escape: re.Match[bytes]) -> bytes:
+    """An escape of Go is a byte or a code point. Of an unknown one, only the backslash matches, and fails to decode."""
+    return escape[0].decode("unicode_escape").encode("latin-1" if escape[1] else "utf-8")
 
 
 def _scalar(token: _Token, kind: type) -> str | int | bool:

@@ -22,8 +22,8 @@ CheckStatus = Literal["passing", "warning", "critical"]
 
 PARAMETERS_MAX = 64
 
-_UNITS_S = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
-_DURATION_PART = r"([0-9]{1,12}(?:\.[0-9]{1,12})?)(ns|us|µs|ms|s|m|h)"
+_UNITS_S = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "\u03bcs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
+_DURATION_PART = r"([0-9]{1,19}(?:\.[0-9]{0,30})?|\.[0-9]{1,30})(ns|[uµ\u03bc]s|ms|s|m|h)"
 BOOLEANS = {"": True, "1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
 _NEUTRAL = {
     "ns": ("", "default"),
@@ -83,18 +83,18 @@ class Parameters:
         return int(value)
 
 
-def seconds(duration: str | int, where: str) -> float:
+def seconds(duration: str | float, where: str) -> float:
     """Parse a duration of Go, such as `1m30s`. A number is in nanoseconds, and the empty string is 0."""
-    if isinstance(duration, int):
+    if not isinstance(duration, str):
         return duration / 1e9
     if duration in ("", "0"):
         return 0.0
-    if not re.fullmatch(f"(?:{_DURATION_PART}){{1,8}}", duration):
+    if not re.fullmatch(f"[+]?(?:{_DURATION_PART}){{1,8}}", duration):
         raise InvalidInputError(f"expected a duration such as 10s or 1m30s, got {duration!r:.40}", where=where)
     return sum(float(number) * _UNITS_S[unit] for number, unit in re.findall(_DURATION_PART, duration))
 
 
-Duration = str | Annotated[int, Meta(ge=0, le=2**62)]
+Duration = str | Annotated[float, Meta(ge=0, le=2**62)]
 Weight = Annotated[int, Meta(ge=0, le=65_535)]
 Port = Annotated[int, Meta(ge=0, le=65_535)]
 Count = Annotated[int, Meta(ge=0, le=2**31)]
@@ -238,7 +238,9 @@ def decode(raw: bytes, kind: type[T]) -> T:
 def _normalized(value: Any, kind: Any) -> Any:
     """Rename keys to the fields of `kind`, as Consul ignores their case and underscores. Drop Go's zero values."""
     origin, arguments = get_origin(kind), get_args(kind)
-    if origin is UnionType:
+    if value is None and (kind is str or origin is list):  # in a list or a map
+        return kind()
+    if origin is UnionType and value is not None:
         return _normalized(value, arguments[0])
     if origin is list and isinstance(value, list):
         return [_normalized(each, arguments[0]) for each in value]

@@ -33,6 +33,7 @@ _ANCHORS: dict[str, Callable[[str, str], bool]] = {
 }
 """Tests of the `_KINDS` of the characters around a position. Beyond the text, the kind is empty."""
 
+_CATEGORY = "C[cfos]?|L[lmotu]?|M[cen]?|N[dlo]?|P[cdefios]?|S[ckmo]?|Z[lps]?"
 _REPEAT = r"(?:([*+?])|\{([0-9]{1,9})(,([0-9]{0,9}))?\})\??"
 
 
@@ -208,8 +209,8 @@ class _Parser:
     def _class(self) -> Callable[[str], bool] | None:
         if found := self._take(r"\\([dswDSW])"):
             return _within(_CLASSES[found[1].lower()], is_negated=found[1].isupper())
-        if found := self._take(r"\\([pP])(?:([CLMNPSZ])|\{([CLMNPSZ][a-z]?)\})"):
-            category, is_wanted = found[2] or found[3], found[1] == "p"
+        if found := self._take(rf"\\([pP])(?:([CLMNPSZ])|\{{(\^)?({_CATEGORY})\}})"):
+            category, is_wanted = found[2] or found[4], (found[1] == "p") != bool(found[3])
             return lambda it: unicodedata.category(it).startswith(category) == is_wanted
         return None
 

@@ -34,6 +34,7 @@ _OF_SERVICE: dict[str, Shape] = {
         **_strings("DestinationServiceID DestinationServiceName LocalServiceAddress Mode"),
         "LocalServicePort": int,
         "MeshGateway": _strings("Mode"),
+        "Expose": {"Checks": bool, "Paths": [{**_strings("Path Protocol"), "ListenerPort": int, "LocalPathPort": int}]},
         "TransparentProxy": {"OutboundListenerPort": int},
         "Upstreams": [_UPSTREAM],
     },

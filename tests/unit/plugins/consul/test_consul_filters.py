@@ -18,6 +18,8 @@ ENTRY = {
     "Checks": [{"Status": "passing", "ServiceTags": []}, {"Status": "warning", "ServiceTags": ["x"]}],
 }
 TRUE = [
+    r'Node.Node == "\x6e\061" and Node.Node == "\U0000006e1" and Node.Node matches "^\303\251?n\\d\v?$"',
+    r"Node.Node matches `^\P{^Ll}\p{^L}` and Service.Proxy.Expose.Checks == false",
     'Service.Port==80 and Service.Port != "81"',
     "v1.2 in Service.Tags and Service.Tags contains `a b` and a not in Service.Tags",
     'env in Service.Meta and ro in Service.Meta.env and Node.Meta[ "rack-id" ] == "\\u00722"',
@@ -38,6 +40,8 @@ def test_operators(text):
 
 
 REFUSED = [
+    (r"Node.Node matches `\p{Lz}`", 19, "known escapes"),
+    (r'Node.Node == "\ud800"', 14, "valid escapes"),
     ("Service.Port ==", 16, "a selector, a number"),
     ("Service.Port = 1", 14, "'=='"),
     ("Service.Port == x", 17, "an integer"),
