@@ -152,7 +152,7 @@ def draw_instances(answer: Answer) -> "RenderableType":
                 instance[first],
                 state_of(instance),
                 instance["region"],
-                instance["node"],
+                instance.get("owner") or instance["node"],
                 endpoints(instance),
                 ", ".join(f"{tag}={value}" for tag, value in instance["tags"].items()) or None,
                 millis(instance["rtt_ms"]),

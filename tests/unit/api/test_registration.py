@@ -93,6 +93,9 @@ async def test_any_node_reaches_the_owner_of_an_instance(node):
         await a.register(shop("taken", endpoints=("http://other.test/",)))
         with pytest.raises(ConflictError, match="is taken by"):
             await machine.register(shop("taken", owner="m"))
+        await a.register(shop("resting"))
+        await a.maintenance("resting", "disk")
+        assert (await machine.register(shop("resting", owner="m"))).check_error == "in maintenance: disk"
         await machine.register(shop("shop", owner="m", checks=[HealthCheck(id="beat", ttl=60, body="secret")]))
         await until(lambda: g._core.directory.holders("shop"))
         assert "secret" not in str((machine.clusters(), await g.catalog()))
@@ -106,3 +109,12 @@ async def test_any_node_reaches_the_owner_of_an_instance(node):
         await until(lambda: "shop" not in held(a) | held(machine))
         with pytest.raises(NotFoundError):
             await machine.heartbeat("shop")
+
+
+async def test_owner_lists_its_applications_without_a_hub(node):
+    async with (top := node("g", "global", "us")), node("m", "cluster", "us", above=top) as machine:
+        await machine.register(shop("shop", owner="m"))
+        await machine.maintenance("shop", "disk")
+        for name in ("", "shop-pay"):
+            (service,) = (await machine.catalog(name)).services
+            assert [it.output for it in service.instances] == ["in maintenance: disk"]

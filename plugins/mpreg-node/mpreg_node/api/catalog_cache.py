@@ -388,11 +388,12 @@ class CatalogCache:
         return [*(it for it in found if it.id not in kept), *last_known]
 
     def _with_failed(self, before: CachedService, found: Sequence[Instance]) -> Sequence[Instance]:
-        """Keep the applications that a failed hub owns, as unhealthy. No other node has their details."""
+        """Keep the applications of a failed owner as unhealthy, also where no hub can report that."""
         state, failed = self._core.state, {}
-        for it in (it for it in before.instances if it.owner == it.node != self.node_id):
-            hub = state.member(it.owner) or self.nodes.get(it.owner)
-            if hub is not None and hub.status == "failed":
+        of_hubs = (it for it in before.instances if it.owner == it.node != self.node_id)
+        for it in (*of_hubs, *(it for it in found if it.owner and it.status == "degraded")):
+            owner = state.member(it.owner) or self.nodes.get(it.owner)
+            if owner is not None and owner.status == "failed":
                 checks = (*(check for check in it.checks if check.id != NODE_FAILED), node_failed(it.owner))
                 failed[it.id, it.node] = structs.replace(
                     it, status="unhealthy", output=checks[-1].output, checks=checks
@@ -404,6 +405,7 @@ class CatalogCache:
         seen = [it for it in found if it.status != "unknown"]
         nodes, ids = {self.node_id, *(it.node for it in seen)}, {it.id for it in seen}
         last = self.services[name].instances if name in self.services else ()
+        ids.update(it.id for it in last if it.owner == self.node_id and it.id not in self.owned)
         return [it for it in last if it.node not in nodes and it.id not in ids and it.endpoints and is_live(it)]
 
     def _records(self) -> dict[NodeId, HubSummary | Member]:

@@ -5,12 +5,13 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from msgspec import structs
 
 from mpreg_core.api.catalog import NO_TRAFFIC, Instance, InstanceStatus, Traffic, sum_traffic
-from mpreg_core.api.clusters import Candidate, Coordinates
+from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
 from mpreg_core.ids import ZONE, NodeId
 from mpreg_core.names import BODY, PARTS
 from mpreg_core.units import NS_PER_MS, seconds
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.registry.directory import Advertisement
+from mpreg_node.features.registry.health import redacted
 from mpreg_node.features.registry.instances import LocalInstance
 from mpreg_node.features.registry.selection import CallerLocation
 from mpreg_node.features.requests.breakers import Backend
@@ -39,17 +40,7 @@ def _instance(core: NodeCore, service: str, entries: Sequence[LocalInstance]) ->
     """An application's breaker is that of its best endpoint."""
     instance, breakers = _described(core, service, entries[0]), core.requests.locator.planner.breakers
     if instance.kind == "application":
-        registered = core.registrations.get(instance.id)
-        instance = structs.replace(
-            instance,
-            endpoints=registered.endpoints,
-            tags=registered.tags,
-            coordinates=registered.coordinates or instance.coordinates,
-            capacity=registered.capacity,
-            check=registered.check,
-            owner=registered.owner,
-            checks=tuple(it.redacted() for it in registered.checks),
-        )
+        instance = _as_registered(instance, core.registrations.get(instance.id))
     instance = structs.replace(instance, traffic=sum_traffic(_traffic(core, service, it) for it in entries))
     backends = [backend for local in entries if (backend := breakers.find(service, local.key)) is not None]
     if not backends:
@@ -58,6 +49,26 @@ def _instance(core: NodeCore, service: str, entries: Sequence[LocalInstance]) ->
     if all(failures) and instance.status == "healthy" and not any(it.is_ejected for it in backends):
         instance = structs.replace(instance, is_failing=True, output=failures[0])
     return behind(instance, min(backends, key=lambda it: (it.is_ejected, it.state != "closed")), core.state.id)
+
+
+def owned_here(core: NodeCore) -> Iterator[Instance]:
+    """The applications of a node of the tier `cluster`. They are not in its directory, but in that of its hub."""
+    for it in core.registrations.owned.values() if core.state.settings.tier == "cluster" else ():
+        local = LocalInstance(it.id, it.id, "application", status=it.status, load=it.load, reason=it.check_error)
+        yield from (_as_registered(_described(core, service, local), it) for service in it.services)
+
+
+def _as_registered(instance: Instance, registered: Cluster) -> Instance:
+    return structs.replace(
+        instance,
+        endpoints=registered.endpoints,
+        tags=registered.tags,
+        coordinates=registered.coordinates or instance.coordinates,
+        capacity=registered.capacity,
+        check=registered.check,
+        owner=registered.owner,
+        checks=redacted(registered).checks,
+    )
 
 
 def _traffic(core: NodeCore, service: str, local: LocalInstance) -> Traffic:

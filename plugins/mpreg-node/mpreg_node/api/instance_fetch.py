@@ -24,7 +24,7 @@ from mpreg_core.ids import NodeId
 from mpreg_core.names import Name
 from mpreg_core.units import MIB, NS_PER_MS, NS_PER_S
 from mpreg_node.api.commands import Commands
-from mpreg_node.api.discovery import instances_here, lost_here, named, samples, through
+from mpreg_node.api.discovery import instances_here, lost_here, named, owned_here, samples, through
 from mpreg_node.compat.peers import has_tables
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.registry.directory import Advertisement
@@ -122,16 +122,26 @@ class InstanceFetcher:
             return await self._from_pools(call, call.below, only_below=True)
         parent = state.parent if state.upper != "global" else None
         if parent is None:
-            return await self._at_top(call)
-        above = await self._query(parent, call, self._core.directory.version) if self._core.uplink.hub else None
+            return self._with_owned(await self._at_top(call), call)
+        hub = state.member(parent)
+        responds = self._core.uplink.hub or (hub is not None and hub.status == "alive" and hub.draining)
+        above = await self._query(parent, call, self._core.directory.version) if responds else None
         if above is None:
             found = await self._at_top(structs.replace(call, timeout=call.timeout * (1 - LEFT_FOR_NEXT)))
             found.unreachable.append(parent)
-            return found
+            return self._with_owned(found, call)
         names = self._names(structs.replace(call, limit=SERVICES_MAX))
         names = tuple(name for name in names if not above.next or name <= above.next)
         own = await self._from_pools(structs.replace(call, timeout=call.timeout / 4), names, only_below=True)
         return self._merged(parent, above, own)
+
+    def _with_owned(self, found: Gathered, call: GatherCall) -> Gathered:
+        """Add the applications that this node's hub would report for it."""
+        for it in owned_here(self._core):
+            is_in_page = call.after < it.service and (not found.next or it.service <= found.next)
+            if call.name in (it.service, it.id) if call.name else is_in_page:
+                found.instances.append(it)
+        return found
 
     def _merged(self, parent: NodeId, above: Gathered, own: Gathered) -> Gathered:
         """Merge the parent's result with the local one. The local instances are fresher; the parent's breakers count,

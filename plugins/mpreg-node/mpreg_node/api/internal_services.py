@@ -69,7 +69,7 @@ def handlers(node: RunningNode, core: NodeCore) -> dict[str, Handler]:
         if call.verb in ("heartbeat", "maintenance", "set_tags"):
             return to_json(await node.registrations.update(call, passed=passed))
         if call.verb == "admit" and call.cluster is not None:
-            return node.registrations.refusal(call.cluster)
+            return to_json(node.registrations.admission(call.cluster))
         if call.verb == "deregister":
             await node.registrations.deregister(call.id, passed=passed, after=after)
             return None

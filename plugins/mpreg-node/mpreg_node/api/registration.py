@@ -6,7 +6,7 @@ from functools import partial
 from typing import TypeVar
 
 import anyio
-from msgspec import UNSET, structs
+from msgspec import UNSET, Struct, structs
 
 from mpreg_client.instance_checks import check_instance, place, polled
 from mpreg_client.runtime.background import spawn_detached
@@ -29,6 +29,7 @@ from mpreg_node.api.instance_fetch import GatherCall, InstanceFetcher
 from mpreg_node.api.linearizable import LEAD_MS_MAX
 from mpreg_node.compat.peers import has_tables
 from mpreg_node.features.node_core import NodeCore
+from mpreg_node.features.registry.health import maintenance_of
 from mpreg_node.features.shared.journaled_store import REGISTRATIONS_JOURNAL
 from mpreg_node.kernel.state import has_protocol
 from mpreg_node.runtime.driver import Driver
@@ -47,6 +48,13 @@ MIRRORED_S, MIRRORED_LOOK_S = 1.0, 0.003
 
 REPLICATED_S = 0.25
 """An id that another hub has just given up is known to be free after this time."""
+
+
+class Admission(Struct, frozen=True):
+    """A hub's response to `admit`: why it has no room, and the maintenance of the registration that is replaced."""
+
+    refusal: str = ""
+    maintenance: str | None = None
 
 
 class Registrations:
@@ -121,17 +129,19 @@ class Registrations:
     ) -> Cluster:
         """`verb` (register, lend or return) and `version` are those of a `ClustersCall`. `after` is from `admit`."""
         check_instance(instance)
+        maintenance = None
         if self._core.state.settings.tier == "cluster":
             self._check_hub_release(instance)
             if not instance.owner:
                 return await self._at_parent(ClustersCall("register", instance), Cluster)
             if instance.id not in self._core.registrations.owned:
-                await self._ask_for_room(instance)
+                maintenance = (await self._ask_for_room(instance)).maintenance
         self._driver.handlers.callers.need([*instance.endpoints, *polled(instance)])
 
         def change(core: NodeCore) -> Cluster:
             if verb == "register":
-                return core.registrations.register(instance, after)
+                kept = core.registrations.register(instance, after)
+                return kept if maintenance is None else core.registrations.maintenance(kept.id, maintenance)
             return (
                 core.registrations.take_in(instance, version)
                 if verb == "lend"
@@ -162,27 +172,28 @@ class Registrations:
             message = f"an owner, checks and large tags need a hub newer than 0.2.0; upgrade {hub.id}"
             raise InvalidInputError(message, where=f"cluster {instance.id}")
 
-    async def _ask_for_room(self, instance: Cluster) -> None:
+    async def _ask_for_room(self, instance: Cluster) -> Admission:
         """Raise if the hub would not list an instance of this node. A hub that does not respond refuses nothing."""
-        call, refusal = ClustersCall("admit", structs.replace(instance, tags={}, checks=())), ""
+        call, found = ClustersCall("admit", structs.replace(instance, tags={}, checks=())), Admission()
         with (
             anyio.move_on_after(MIRRORED_S),
             suppress(NoRouteError, OverloadedError, RequestTimeoutError, UnavailableError),
         ):
-            refusal = await self._at_parent(call, str)
-        if refusal:
-            raise UnavailableError(refusal, where=f"hub {self._core.state.parent}")
+            found = await self._at_parent(call, Admission)
+        if found.refusal:
+            raise UnavailableError(found.refusal, where=f"hub {self._core.state.parent}")
+        return found
 
-    def refusal(self, instance: Cluster) -> str:
-        """Return why this hub has no room for an instance, or an empty string. Raises `ConflictError`."""
+    def admission(self, instance: Cluster) -> Admission:
+        """Say whether this hub would list a new instance of an owner. Raises `ConflictError`."""
         registrations = self._core.registrations
-        registrations.rivals(instance)
+        earlier = registrations.predecessor(instance, registrations.rivals(instance))
         try:
             if instance.id not in registrations.held_keys():
                 registrations.check_room(instance)
         except UnavailableError as error:
-            return error.message
-        return ""
+            return Admission(error.message)
+        return Admission(maintenance=maintenance_of(earlier) if earlier is not None and not earlier.owner else None)
 
     async def deregister(self, instance_id: ClusterId, *, passed: bool = False, after: int = 0) -> None:
         """Remove a registration, or the report of a lost instance, at whichever node has it."""
@@ -296,12 +307,14 @@ class Registrations:
         return []
 
     async def _at_owner(self, owner: NodeId, call: ClustersCall) -> list[Cluster | None]:
-        """Forward a call about a mirror. That of a failed owner can only be removed, until the owner returns."""
+        """Forward a call about a mirror. That of an absent owner can only be removed, until the owner returns."""
         member = self._core.state.member(owner)
-        if member is None or member.status != "failed":
+        if member is not None and member.status != "failed":
             return [await self._forward(owner, call)]
         if call.verb != "deregister":
-            raise UnavailableError(f"its node {owner} has failed; retry when that runs", where=f"cluster {call.id}")
+            raise UnavailableError(
+                f"its node {owner} has failed or has no hub; retry at that node", where=f"cluster {call.id}"
+            )
         return []
 
     async def _holder(self, instance_id: ClusterId, refused: Collection[NodeId]) -> NodeId | None:

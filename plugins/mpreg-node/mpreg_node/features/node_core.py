@@ -20,6 +20,7 @@ from mpreg_node.features.registry.instances import Instances
 from mpreg_node.features.registry.owners import Owners
 from mpreg_node.features.registry.registrations import RegistrationStore
 from mpreg_node.features.registry.registry import NodeRegistry
+from mpreg_node.features.registry.stranded import StrandedOwners
 from mpreg_node.features.registry.takeover import Takeover
 from mpreg_node.features.requests.hold_policy import HoldPolicy
 from mpreg_node.features.requests.locator import Locator
@@ -64,6 +65,7 @@ class NodeCore(Kernel):
         self.registry = NodeRegistry(state, self.registrations, self.directory)
         self.takeover = Takeover(state, self.tables, self.registrations, self.directory)
         self.owners = Owners(state, self.tables, self.registrations, self.directory)
+        stranded = StrandedOwners(state, self.tables, self.registrations, self.directory)
         super().__init__(state)
         self.hierarchy = Hierarchy(state, LegacySummaries(state, self.directory))
         self.clock = ClockSync(state)
@@ -91,7 +93,7 @@ class NodeCore(Kernel):
         self.handoff = RegistrationHandoff(state, self.registrations, self.takeover, self.requests)
         for feature in (
             self.clock, self.hierarchy, self.replication, self.decisions, self.compaction, self.rollback, self.leases,
-            self.registrations, self.directory, self.registry, self.takeover, self.owners,
+            self.registrations, self.directory, self.registry, self.takeover, self.owners, stranded,
             self.messages.fanout.propagation, self.messages, self.requests,
             self.clients, self.succession, self.round_trips, self.failback, self.id_conflicts,
             self.handoff, self.tables, self.probes, self.picker,

@@ -4,7 +4,7 @@ The first row is a `Cluster` without defaults, with the fields of `Header`. The 
 any. Hubs of 0.2.0 get only the first, so it has the tags of a registration that they could take over.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from typing import Annotated, TypeAlias
 from zlib import crc32
 
@@ -21,6 +21,9 @@ SINCE_PROTOCOL = 7
 
 VERSION_MAX = 1 << 62
 """A registration's version is its time in ms by the wall clock, but above that of each earlier one that is known."""
+
+DETAILS = "+"
+"""If one table has both rows, the key of the second is this and the id. No id begins so."""
 
 Version: TypeAlias = Annotated[int, Meta(ge=0, le=VERSION_MAX)]
 
@@ -79,6 +82,26 @@ def decode_rows(row: bytes, details: bytes | None) -> Cluster | None:
     found, statuses, outputs = decode_details(details), iter(header.statuses), iter(header.outputs)
     checks = tuple(replace(it, status=next(statuses, None), output=next(outputs, "")) for it in found.checks)
     return replace(instance, tags=found.tags, checks=checks)
+
+
+def keyed_rows(name: str, instance: Cluster | None) -> tuple[tuple[str, bytes | None], ...]:
+    """Return the changes that put both rows into one table, or with None remove them."""
+    row, details = encode_rows(instance, 0) if instance is not None else (None, None)
+    return (DETAILS + name, details), (name, row)
+
+
+def registration_in(rows: Mapping[str, bytes | None], name: str) -> Cluster | None:
+    """Return a registration from a table with both rows, if it is whole."""
+    row = rows.get(name)
+    return decode_rows(row, rows.get(DETAILS + name)) if row is not None else None
+
+
+def check_either_row(key: str, row: bytes) -> None:
+    """Validate a row of a table with both. Raises one of `topics.UNREADABLE`."""
+    if key.startswith(DETAILS):
+        decode_details(row)
+    else:
+        check_row(key, row)
 
 
 def check_row(key: str, row: bytes) -> None:

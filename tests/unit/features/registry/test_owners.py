@@ -74,6 +74,35 @@ def test_instance_follows_its_owner_to_the_next_hub_and_back(pay):
     assert not pay.copies()
 
 
+@pytest.mark.parametrize("has_crashed", [True, False])
+def test_regional_hub_lists_instances_whose_owner_has_no_hub_left(pay, has_crashed):
+    pay.add(NODE, tags=TAGS)
+    for hub in [it for it in pay.world.nodes if it.startswith("l-") and it != HUB]:
+        pay.world.crash(hub)
+    pay.world.run(15)
+    if has_crashed:
+        pay.world.crash(HUB)
+    else:
+        pay.world.leave(HUB)
+        pay.world.run(50)
+        assert pay.statuses() == ["healthy"]
+    pay.world.run(15)
+    assert {hub: (it.status, it.tags) for hub, it in pay.copies().items()} == {"r-us": ("degraded", TAGS)}
+    pay.world.start(HUB)
+    assert pay.world.run_until(lambda: "r-us" not in pay.copies(), 30) < 30
+    assert pay.statuses() == ["healthy"]
+
+
+@pytest.mark.parametrize("fields", [{"check": PORT.address}, {"checks": [PORT]}])
+def test_polled_instance_must_pass_after_a_restart_of_its_owner(pay, fields):
+    pay.add(NODE, **fields)
+    pay.world.run(2)
+    pay.world.crash(NODE)
+    assert pay.world.start(NODE).core.registrations.get("app").status == "unhealthy"
+    pay.world.run(3)
+    assert pay.statuses() == ["healthy"]
+
+
 def test_removed_instance_of_a_failed_owner_stays_removed(pay):
     pay.add(NODE)
     pay.world.crash(NODE)

@@ -5,6 +5,7 @@ from collections.abc import Collection, Iterator
 from msgspec import Struct
 
 from mpreg_core import Member, NodeId, PoolTier, Tier
+from mpreg_core.api.clusters import NODE_SERVICE
 from mpreg_core.ids import ZONE
 from mpreg_core.names import Name
 from mpreg_node.features.registry.instances import LocalInstance
@@ -114,7 +115,9 @@ def _instances(context: FeatureContext) -> Iterator[tuple[str, InstancePlace]]:
         return (me.id, *sorted(by_zone.values()))
 
     def nodes_of(local: LocalInstance) -> tuple[NodeId, ...]:
-        """A client reconnects to another hub of its region, and an application is taken over."""
+        """A client reconnects to another hub of its region, and an application without an owner is taken over."""
+        if local.kind == "application" and local.id in clusters and clusters[local.id].owner:
+            return (clusters[local.id].owner,)
         if local.kind == "application" and not local.node and local.id in clusters:
             return with_spares(context.takeover.successors(clusters[local.id], me))
         return of_clients if local.kind == "client" else (local.node or me.id,)
@@ -122,7 +125,7 @@ def _instances(context: FeatureContext) -> Iterator[tuple[str, InstancePlace]]:
     of_clients = with_spares(hubs if me.tier != "cluster" else [])
     for service in directory.instances.services():
         for local in directory.instances.of(service):
-            if local.status != "unhealthy":
+            if local.status != "unhealthy" and service != NODE_SERVICE:
                 yield service, InstancePlace(region, _zone(region, local.zone), nodes_of(local))
     for member, rows in directory.tables(pool):
         if member.tier == "cluster" and member.status != "failed":

@@ -65,6 +65,11 @@ def continuing(instance: Cluster, earlier: Cluster | None) -> Cluster:
     return replace(instance, checks=(*checks, *filter(None, [known.get(MAINTENANCE)])))
 
 
+def maintenance_of(instance: Cluster) -> str | None:
+    """Return the reason for an instance's own maintenance, or None."""
+    return next((it.notes for it in own_checks(instance) if it.id == MAINTENANCE), None)
+
+
 def with_maintenance(instance: Cluster, reason: str | None) -> Cluster:
     """Return an instance in maintenance, or with None out of it."""
     checks = [it for it in own_checks(instance) if it.id != MAINTENANCE]

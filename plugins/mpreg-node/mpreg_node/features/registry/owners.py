@@ -1,8 +1,8 @@
 """Anti-entropy between a node of the tier `cluster` and its hub, for the registrations that the node owns.
 
 The owner is authoritative: it stores them, runs their checks, and writes them into a table. Its hub mirrors that table
-in its own registry, and adds what only it can know: that the owner has failed. So nothing is replicated between hubs.
-After a failover or a restart of the hub, the owner sends the table again.
+in its own registry, and adds what only it can know: that the owner has failed. No hub takes them over: after a
+failover or a restart of the hub, the owner sends the table again. `stranded.py` covers the time without a hub.
 """
 
 from collections.abc import Iterable
@@ -23,12 +23,9 @@ from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState, has_protocol
 from mpreg_node.kernel.timers import TimerQueue
-from mpreg_node.wire.registration_rows import SINCE_PROTOCOL, check_row, decode_details, decode_rows, encode_rows
+from mpreg_node.wire.registration_rows import DETAILS, SINCE_PROTOCOL, check_either_row, keyed_rows, registration_in
 
 TOPIC = "owned registrations"
-
-DETAILS = "+"
-"""The key of a registration's second row is this and its id. No id begins so."""
 
 MOVING_NS = NS_PER_S
 """The mirrors of an owner that has restarted or moved stay for this time, in which it sends its table again."""
@@ -46,7 +43,7 @@ class Owners(Feature):
         self._state = state
         self._registrations = registrations
         self._directory = directory
-        self._table = tables.open(TOPIC, _subscribes, _check_row, self._on_rows)
+        self._table = tables.open(TOPIC, _subscribes, check_either_row, self._on_rows)
         self._mirrored: dict[NodeId, set[ClusterId]] = {}
         self._refused: dict[NodeId, set[ClusterId]] = {}
         self._reviews: TimerQueue[NodeId] = TimerQueue(self._on_deadline)
@@ -61,9 +58,8 @@ class Owners(Feature):
     def _export(self, before: Cluster | None, after: Cluster | None, removal: Removal | None) -> None:
         instance = after or before
         assert instance is not None
-        row, details = encode_rows(redacted(after), 0) if after is not None else (None, None)
-        self._table.put("local", DETAILS + instance.id, details)
-        self._table.put("local", instance.id, row)
+        for key, row in keyed_rows(instance.id, after and redacted(after)):
+            self._table.put("local", key, row)
 
     def is_confirmed(self) -> bool:
         """True if no change is on its way to the hub."""
@@ -114,7 +110,7 @@ class Owners(Feature):
                 refused.discard(name)
                 if is_held:
                     self._registrations.release(name)
-            elif (instance := decode_rows(rows[name], rows.get(DETAILS + name))) is not None:
+            elif (instance := registration_in(rows, name)) is not None:
                 checks = (*instance.checks, node_failed(owner)) if has_failed else instance.checks
                 mirrored.add(name)
                 self._mirror(replace(instance, owner=owner, home="", checks=checks), refused)
@@ -137,10 +133,3 @@ class Owners(Feature):
 
 def _subscribes(tier: PoolTier, writer: Member, member: Member) -> bool:
     return writer.tier == "cluster" and member.leads(tier) and has_protocol(member, SINCE_PROTOCOL)
-
-
-def _check_row(key: str, row: bytes) -> None:
-    if key.startswith(DETAILS):
-        decode_details(row)
-    else:
-        check_row(key, row)

@@ -154,6 +154,8 @@ class RegistrationStore(Feature):
         if instance.owner or not may_check:
             output = "" if may_check else note
             checks = tuple(replace(it, status=None, output=output) if it.address else it for it in instance.checks)
+            if instance.owner and instance.check:
+                instance = replace(unrated(instance), status="unhealthy", check_error="not checked since the restart")
             instance = self._set(replace(instance, checks=checks))
         if not may_check:
             self._set(replace(instance, check_error=note))
@@ -169,7 +171,8 @@ class RegistrationStore(Feature):
         """Return the owner of an instance. Empty if it has none, or is not here."""
         return self._instances[instance_id].owner if instance_id in self._instances else ""
 
-    def _is_mirror(self, instance: Cluster) -> bool:
+    def is_mirror(self, instance: Cluster) -> bool:
+        """True if another node owns the instance."""
         return instance.owner not in ("", self._state.id)
 
     def known(self) -> Sequence[Cluster]:
@@ -194,8 +197,7 @@ class RegistrationStore(Feature):
         check_instance(instance)
         instance = replace(instance, home="")  # a program may pass on what it read from the list of instances
         rivals = self.rivals(instance)
-        held = self._instances.get(instance.id)
-        earlier = held or next((it.instance for it in rivals if it.is_same(instance)), None)
+        held, earlier = self._instances.get(instance.id), self.predecessor(instance, rivals)
         version = self._version_after(self.newest(instance.id), after)
         kept = self._admit(continuing(instance, earlier), version)
         for check in own_checks(instance):
@@ -223,6 +225,10 @@ class RegistrationStore(Feature):
                 raise _id_conflict(rival.instance, instance, rival.hub)
         self._check_id(instance)
         return rivals
+
+    def predecessor(self, instance: Cluster, rivals: Iterable[RemoteRegistration]) -> Cluster | None:
+        """Return the earlier registration of an application, here or among its rivals."""
+        return self._instances.get(instance.id) or next((it.instance for it in rivals if it.is_same(instance)), None)
 
     def _check_id(self, instance: Cluster) -> None:
         """An application may get an owner, but cannot lose or change it."""
@@ -278,7 +284,7 @@ class RegistrationStore(Feature):
 
     def _admit(self, instance: Cluster, version: int) -> Cluster:
         state, settings = self._state, self._state.settings
-        if self._is_mirror(instance):
+        if self.is_mirror(instance):
             message = f"owner: expected this node, {state.id}, got {instance.owner}; register it at its owner"
             raise InvalidInputError(message, where=f"cluster {instance.id}")
         if settings.tier == "cluster" and not instance.owner:
@@ -393,12 +399,13 @@ class RegistrationStore(Feature):
                 return
             error = UnavailableError(f"expected at most {GUEST_CLUSTERS_MAX} clusters of other hubs", where=state.id)
         elif len(self._instances) - len(self.guests) >= most:
-            message = f"expected at most {most} clusters (hubs.max_clusters); register with another hub"
+            advice = "raise that at this hub" if instance.owner else "register with another hub"
+            message = f"expected at most {most} clusters (hubs.max_clusters); {advice}"
             error = UnavailableError(message, where=f"hub {state.id}")
         else:
             return
         others = [hub.hub for hub in self.hubs_with_room() if hub.tier == state.settings.tier]
-        if others:
+        if others and not instance.owner:
             error.message += f", such as {' or '.join(others[:SIBLINGS_NAMED])}"
         raise error
 
@@ -519,7 +526,7 @@ class RegistrationStore(Feature):
     def excerpt(self, instance_ids: Iterable[ClusterId]) -> bytes:
         """Return a journal record of some instances."""
         names = sorted(instance_ids)
-        known = tuple(it for it in map(self._instances.get, names) if it is not None and not self._is_mirror(it))
+        known = tuple(it for it in map(self._instances.get, names) if it is not None and not self.is_mirror(it))
         versions = {instance.id: self.versions[instance.id] for instance in known}
         gone = tuple(name for name in names if name not in versions)
         expiries = {it.id: self.checks.expiries(it.id) for it in known if it.owner}
@@ -551,7 +558,7 @@ class RegistrationStore(Feature):
 
     def _put(self, instance: Cluster) -> Cluster:
         """Store an instance and start its TTL."""
-        if instance.ttl is None or self._is_mirror(instance):
+        if instance.ttl is None or self.is_mirror(instance):
             self._expiry.cancel(instance.id)
         else:
             self._expiry.set(instance.id, self._state.now_ns + ns(instance.ttl))
@@ -572,7 +579,7 @@ class RegistrationStore(Feature):
             self.owned[name] = instance
         (self.guests.add if instance.home else self.guests.discard)(name)
         is_changed = held is None or replace(instance, load=held.load, check_error=held.check_error) != held
-        if is_changed and not self._is_mirror(instance):
+        if is_changed and not self.is_mirror(instance):
             self.unsaved[name] = None
         self._notify(held, instance, None)
         if is_changed and (is_node or name == self._node_record):
