@@ -35,6 +35,7 @@ from mpreg_node.kernel.item_store import make_stamp
 from mpreg_node.kernel.member_table import intern
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import Round
 from mpreg_node.kernel.topics import UNREADABLE
 from mpreg_node.wire.channels import TABLE_CHANNEL
 
@@ -167,7 +168,9 @@ class Table:
         subscribes: Subscribes,
         check: Callable[[str, bytes], object],
         on_change: OnChange,
+        timer: Round,
     ) -> None:
+        self._timer = timer
         self._state = state
         self._topic = topic
         self._subscribes = subscribes
@@ -213,7 +216,11 @@ class Table:
             export.pending.pop(key, None)
         else:
             export.pending[key] = row
-            self.due_ns = min(self.due_ns, self._state.now_ns + BATCH_NS)
+            self._hurry(self._state.now_ns + BATCH_NS)
+
+    def _hurry(self, by_ns: int) -> None:
+        self.due_ns = min(self.due_ns, by_ns)
+        self._timer.hurry(by_ns)
 
     def on_deadline(self) -> None:
         """Send the pending changes, and probe the subscribers whose acknowledgement is overdue."""
@@ -249,7 +256,7 @@ class Table:
             subscriber = self._expect(export, node, 0)
             if subscriber.unsent is None:
                 subscriber.probe_ns, subscriber.backoff_ns = self._state.now_ns, GREET_NS
-                self.due_ns = self._state.now_ns
+                self._hurry(self._state.now_ns)
 
     def push(self, stack: PoolStack, leader: Member) -> None:
         """Push a small table to a new hub, which saves a round trip. Until it arrives, no route leads to its rows."""
@@ -283,7 +290,7 @@ class Table:
         if subscriber is None:
             now_ns = self._state.now_ns
             subscriber = export.behind[node] = Subscriber(now_ns, now_ns + within_ns, PROBE_NS)
-            self.due_ns = min(self.due_ns, subscriber.probe_ns)
+            self._hurry(subscriber.probe_ns)
         return subscriber
 
     def _send_page(self, export: Export, to: Member, subscriber: Subscriber, tier: PoolTier, *, is_first: bool) -> None:
@@ -385,6 +392,9 @@ class Tables(Feature):
     def __init__(self, state: NodeState) -> None:
         self._state = state
         self._tables: dict[str, Table] = {}
+        self._timer = Round(state, lambda: PROBE_NS, self._on_deadline)  # one for all: each step reads each timer
+        self._timer.due_ns = NEVER_NS
+        self.timed = (self._timer,)
         self.frames = {TABLES: dict.fromkeys((Delta, Page, Ack), self._on_frame)}
         self.events = {MemberChanged: self._on_member, SuccessionChanged: self._on_role}
 
@@ -392,9 +402,14 @@ class Tables(Feature):
         self, topic: str, subscribes: Subscribes, check: Callable[[str, bytes], object], on_change: OnChange
     ) -> Table:
         """The table of a topic. The name must differ from those of gossip topics."""
-        table = self._tables[topic] = Table(self._state, topic, subscribes, check, on_change)
-        self.timed = tuple(self._tables.values())
+        table = self._tables[topic] = Table(self._state, topic, subscribes, check, on_change, self._timer)
         return table
+
+    def _on_deadline(self) -> None:
+        for table in self._tables.values():
+            if table.due_ns <= self._state.now_ns:
+                table.on_deadline()
+        self._timer.due_ns = min(table.due_ns for table in self._tables.values())
 
     def lagging(self, for_ns: int) -> list[NodeId]:
         """The members whose copy of one of this node's tables has been out of date for this time."""
