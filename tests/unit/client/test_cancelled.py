@@ -81,6 +81,7 @@ async def registrations(client, other):
     await client.register(Cluster(id="shop", services=("shop",), endpoints=("http://127.0.0.1:1/",)))
     try:
         await client.heartbeat("shop")
+        await client.maintenance("shop", "work")
     finally:
         await client.deregister("shop")
 
