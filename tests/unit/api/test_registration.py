@@ -103,6 +103,8 @@ async def test_any_node_reaches_the_owner_of_an_instance(node):
             assert (await asked.heartbeat("shop", check="beat")).status == "healthy"
             assert (await asked.maintenance("shop", "")).status == "unhealthy"
             assert (await asked.maintenance("shop", None)).status == "healthy"
+        with pytest.raises(NotFoundError, match="for a handler, drain its node"):
+            await g.maintenance("m", "")
         await g.set_tags("shop", {"role": "primary"})
         assert held(machine)["shop"].tags == {"role": "primary"}
         await g.deregister("shop")

@@ -260,6 +260,9 @@ class RegistrationStore(Feature):
     def maintenance(self, instance_id: ClusterId, reason: str | None) -> Cluster:
         """Take an instance out of rotation, or with None put it back. Raises `NotFoundError`, `InvalidInputError`."""
         check_reason(reason)
+        if instance_id not in self._instances:
+            message = f"expected a registered application, got {instance_id!r:.80}; for a handler, drain its node"
+            raise NotFoundError(message, where=f"hub {self._state.id}")
         return self._revise(with_maintenance(self.get(instance_id), reason))
 
     def set_tags(self, instance_id: ClusterId, tags: dict[str, str]) -> Cluster:
