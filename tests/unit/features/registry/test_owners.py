@@ -103,6 +103,15 @@ def test_polled_instance_must_pass_after_a_restart_of_its_owner(pay, fields):
     assert pay.statuses() == ["healthy"]
 
 
+def test_regional_hub_reports_an_instance_that_it_cannot_list(pay):
+    pay.add(NODE)
+    pay.add("r-us")
+    for hub in ("l-us-2", "l-us-3", HUB):
+        pay.world.crash(hub)
+        pay.world.run(15)
+    assert [it.event.owner for it in pay.world.nodes["r-us"].events if isinstance(it.event, ClusterRefused)] == [NODE]
+
+
 def test_removed_instance_of_a_failed_owner_stays_removed(pay):
     pay.add(NODE)
     pay.world.crash(NODE)

@@ -7,13 +7,12 @@ status for the time of a restart.
 """
 
 from collections.abc import Mapping
-from contextlib import suppress
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from mpreg_core.api.clusters import Cluster
-from mpreg_core.contracts.events import MemberChanged
+from mpreg_core.contracts.events import ClusterRefused, MemberChanged
 from mpreg_core.contracts.members import Member
 from mpreg_core.errors import ConflictError, InvalidInputError
 from mpreg_core.ids import ClusterId, NodeId, PoolTier
@@ -102,9 +101,11 @@ class StrandedOwners(Feature):
         for name in sorted(key for key in rows if not key.startswith(DETAILS)):
             instance = registration_in(rows, name)
             if instance is not None and registrations.is_mirror(instance):
-                with suppress(ConflictError, InvalidInputError):  # it is then reported as lost with its hub
+                try:
                     registrations.mirror(instance)
                     self._listings[name] = Listing(hub, self._state.now_ns + trusted_ns)
+                except (ConflictError, InvalidInputError) as error:
+                    self._state.emit(None, ClusterRefused(name, instance.owner, error.message))
         self._reviewing.hurry()
 
     def _review(self) -> None:
