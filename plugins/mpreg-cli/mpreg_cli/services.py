@@ -18,6 +18,7 @@ from mpreg_cli.watch_option import WatchOption, watchable
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
+TAGS_CHARACTERS_MAX = 160
 TRAFFIC = ("REQ/S", "ERR/S", "P50", "P99")
 LIMITS = ("LIMIT", "ACTIVE", "WAITING", "QUEUE TIME")
 OVERLOAD = ("REFUSED/S", "MOVED/S", "LEFT REGION")
@@ -154,7 +155,7 @@ def draw_instances(answer: Answer) -> "RenderableType":
                 instance["region"],
                 instance.get("owner") or instance["node"],
                 endpoints(instance),
-                ", ".join(f"{tag}={value}" for tag, value in instance["tags"].items()) or None,
+                _tags(instance["tags"]),
                 millis(instance["rtt_ms"]),
                 *_traffic(instance["traffic"]),
             )
@@ -216,6 +217,13 @@ def _overload(traffic: Answer) -> tuple[str, ...]:
     if not (it := traffic.get("overload")):
         return ("-",) * len(OVERLOAD)
     return f"{it['refused_rate']:.1f}", f"{it['moved_rate']:.1f}", f"{100 * it['cross_region_share']:.1f} %"
+
+
+def _tags(tags: dict[str, str]) -> str | None:
+    text = ", ".join(f"{tag}={value}" for tag, value in tags.items())
+    if len(text) > TAGS_CHARACTERS_MAX:
+        return f"{text[:TAGS_CHARACTERS_MAX]}... (all {len(tags)}: --output json)"
+    return text or None
 
 
 def _traffic(traffic: Answer) -> tuple[str, ...]:

@@ -215,6 +215,15 @@ def test_a_cluster_is_registered_found_heard_and_removed(ask):
         assert ask("clusters", verb, "shop").exit_code == 1
 
 
+def test_a_table_shortens_large_tags_and_says_so(ask):
+    data(ask("clusters", "register", "tagged-1", "--service", "tagged", "--tag", f"rule={'z' * 9000}"))
+    table, whole = (ask("services", "tagged", "--output", form).stdout for form in ("table", "json"))
+    data(ask("clusters", "deregister", "tagged-1"))
+    assert table.count("z") < 200
+    assert "(all 1: --output json)" in table
+    assert "z" * 9000 in whole
+
+
 def test_a_hub_without_clusters_says_how_to_see_the_services_of_others(ask, monkeypatch):
     monkeypatch.setattr("mpreg_cli.clusters.show", lambda *_: {"clusters": []})
     result = ask("clusters", "list")
