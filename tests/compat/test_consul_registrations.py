@@ -40,6 +40,9 @@ def test_a_rolling_update_keeps_services_and_their_checks(release, tmp_path):
     def passing():
         return len(call(hub, "GET", "health/service/web?passing"))
 
+    def node_addresses():
+        return {it["Node"]["Address"] for it in call(hub, "GET", "health/service/web")}
+
     def owned(node):
         records = hub.must("GET", "/api/registry/clusters")["clusters"]
         return [it for it in records if it.get("owner") == node.name]
@@ -68,6 +71,8 @@ def test_a_rolling_update_keeps_services_and_their_checks(release, tmp_path):
             for service in services:
                 call(node, "PUT", "agent/service/register", {"Name": "web", **service})
         until(lambda: passing() == 6, "all are passing")
+        # Until the release knows a node, it shows the node's address as that of each service without one.
+        until(lambda: node_addresses() == {HOST}, "the hub knows both nodes")
         before = shown(hub)
 
         for node, stop in ((hub, signal.SIGKILL), (agent, signal.SIGTERM)):
