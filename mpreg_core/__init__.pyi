@@ -22,6 +22,7 @@ from mpreg_core.api.clusters import Coordinates as Coordinates
 from mpreg_core.api.clusters import HealthCheck as HealthCheck
 from mpreg_core.api.identity import ROLES as ROLES
 from mpreg_core.api.identity import Identity as Identity
+from mpreg_core.api.identity import Principal as Principal
 from mpreg_core.api.identity import Role as Role
 from mpreg_core.api.identity import client_uri as client_uri
 from mpreg_core.api.identity import node_uri as node_uri
@@ -78,6 +79,8 @@ from mpreg_core.contracts.effects import Effects as Effects
 from mpreg_core.contracts.effects import Emit as Emit
 from mpreg_core.contracts.effects import Persist as Persist
 from mpreg_core.contracts.effects import Send as Send
+from mpreg_core.contracts.events import AccessRefused as AccessRefused
+from mpreg_core.contracts.events import Actor as Actor
 from mpreg_core.contracts.events import BreakerChanged as BreakerChanged
 from mpreg_core.contracts.events import ChannelRefused as ChannelRefused
 from mpreg_core.contracts.events import Closed as Closed
@@ -110,6 +113,7 @@ from mpreg_core.contracts.events import RequestPassed as RequestPassed
 from mpreg_core.contracts.events import RollbackStarted as RollbackStarted
 from mpreg_core.contracts.events import RoundTrip as RoundTrip
 from mpreg_core.contracts.events import RouteChanged as RouteChanged
+from mpreg_core.contracts.events import ServingChanged as ServingChanged
 from mpreg_core.contracts.events import SnapshotInstalled as SnapshotInstalled
 from mpreg_core.contracts.events import SpreadMeasured as SpreadMeasured
 from mpreg_core.contracts.events import StateChanged as StateChanged

@@ -12,7 +12,7 @@ from typing import Literal, get_args
 from msgspec import Struct
 
 from mpreg_core.errors import ForbiddenError
-from mpreg_core.names import TIERS
+from mpreg_core.names import TIERS, is_id
 
 SCHEME = "spiffe"
 
@@ -31,7 +31,17 @@ Role = Literal["viewer", "operator", "admin"]
 """`viewer` reads and subscribes, `operator` also writes, calls, serves and publishes, `admin` also stops nodes."""
 
 ROLES: tuple[Role, ...] = get_args(Role)
-"""All roles, the weakest first: each may do what those before it may."""
+"""The built-in roles, the weakest first: each may do what those before it may."""
+
+
+class Principal(Struct, frozen=True, array_like=True, gc=False):
+    """A caller as the first node verified it, by its token or certificate.
+
+    `roles` has its built-in role, if any, and then its roles of `security.authorization.roles`.
+    """
+
+    subject: str
+    roles: tuple[str, ...] = ()
 
 
 class Identity(Struct, frozen=True):
@@ -39,14 +49,19 @@ class Identity(Struct, frozen=True):
 
     `is_node`: its certificate is that of a node of the federation, and `tier` the only tier that it is good for; empty:
     all. `token_id`: the `jti` of its token.
+
+    `role` is its built-in role, or `none` if it has only roles with grants. `claimed` are the role names in its
+    credential, known here or not. If that `is_token`, they also decide its built-in role after a reload.
     """
 
     subject: str
-    role: Role
+    role: Literal[Role, "none"]
     expires_ms: int = 0
     is_node: bool = False
     token_id: str = ""
     tier: str = ""
+    claimed: tuple[str, ...] = ()
+    is_token: bool = False
 
     @property
     def node(self) -> str:
@@ -55,6 +70,8 @@ class Identity(Struct, frozen=True):
 
     def require(self, role: Role, what: str) -> None:
         """Raise `ForbiddenError` if this caller's role is weaker than `role`."""
+        if self.role == "none":
+            raise ForbiddenError(f"{what} needs the role {role}, and {self.subject[:100]!r} has no built-in role")
         if ROLES.index(self.role) < ROLES.index(role):
             raise ForbiddenError(f"{what} needs the role {role}, and {self.subject[:100]!r} has the role {self.role}")
 
@@ -74,6 +91,8 @@ def identify(certificate: Mapping[str, object] | None, federation: str) -> Ident
             for known in ROLES:
                 if role == known:
                     return Identity(name, known, expires_ms)
+            if is_id(role):
+                return Identity(name, "none", expires_ms, claimed=(role,))
     one, got = f"{SCHEME}://{federation or 'FEDERATION'}", ", ".join(uris)[:200] or "none"
     raise ForbiddenError(f"expected a certificate with one name, {one}/node/ID or {one}/client/NAME/ROLE, got {got}")
 

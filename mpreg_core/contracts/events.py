@@ -404,3 +404,30 @@ class StorageFailed(Event, frozen=True):
     """The node cannot write its journal: the disk is full or read-only. It refuses durable writes until it can."""
 
     error: str
+
+
+class Actor(Struct, frozen=True):
+    """A caller, for the audit log. `door` is where it came in, such as `client`, and `source` its address, if known."""
+
+    subject: str
+    roles: tuple[str, ...]
+    token_id: str
+    door: str
+    source: str
+
+
+class AccessRefused(Event, frozen=True):
+    """A caller tried `what` without what is `needed`. Unless the role `is_enforced`, the call went ahead."""
+
+    actor: Actor
+    what: str
+    needed: str
+    is_enforced: bool = True
+
+
+class ServingChanged(Event, frozen=True):
+    """A client changed who serves: `action` is `serve`, `withdraw`, `register` or the like, for a service or an id."""
+
+    actor: Actor
+    action: str
+    name: str

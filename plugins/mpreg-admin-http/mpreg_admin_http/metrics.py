@@ -47,6 +47,7 @@ _HELP = {
     "mpreg_check_healthy": "1 if the health check is healthy.",
     "mpreg_child_hubs": "Hubs and nodes attached to this hub.",
     "mpreg_client_strangers_total": "Messages from clients that have not completed the handshake.",
+    "mpreg_access_refused_total": "Calls without the needed grant or role. Unless `enforced`, they went ahead.",
     "mpreg_clients_forbidden_total": "Client calls denied because of the caller's role.",
     "mpreg_clients_refused_total": "Client connections refused, by error code.",
     "mpreg_cluster_checks_total": "Health checks of registered instances, by outcome.",

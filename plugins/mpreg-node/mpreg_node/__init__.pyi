@@ -1,5 +1,7 @@
 """The public names: `from mpreg_node import NAME`. Everything else may move in any release."""
 
+from mpreg_node.access.authorization import Action as Action
+from mpreg_node.access.enforcement import Access as Access
 from mpreg_node.api.authentication import Authentication as Authentication
 from mpreg_node.api.catalog_cache import CachedService as CachedService
 from mpreg_node.api.catalog_cache import CatalogCache as CatalogCache

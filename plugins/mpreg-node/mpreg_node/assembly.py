@@ -38,6 +38,7 @@ from mpreg_node.runtime.addresses import addresses_of, guess_address
 from mpreg_node.runtime.callers import Callers
 from mpreg_node.runtime.driver import Driver
 from mpreg_node.runtime.transports import Relay, Transports
+from mpreg_node.security.roles import authorization_of
 
 if TYPE_CHECKING:
     from mpreg_node.security.datagram_cipher import DatagramCipher
@@ -195,6 +196,7 @@ def changeable_settings(config: NodeConfig) -> dict[str, Any]:
         "capacity": most[node.hub_tier],
         "check_commands": hubs.check_commands,
         "cleanup_ns": ns(config.memory.cleanup_interval),
+        "authorization": authorization_of(config),
         "open_to_all": authentication is not None and authentication.method == "none",
         "proposals_max": min(config.memory.max_consensus_proposals or PROPOSALS_MAX, PROPOSALS_MAX),
     }

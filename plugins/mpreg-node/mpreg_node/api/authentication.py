@@ -1,7 +1,7 @@
 """Authentication of a service's callers, by token or by certificate. The HTTP API and all listeners share it."""
 
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 import anyio
@@ -11,6 +11,9 @@ from mpreg_core.contracts.access import ANYBODY
 from mpreg_core.contracts.service import ServiceContext
 from mpreg_core.errors import ForbiddenError, UnavailableError
 from mpreg_core.units import NS_PER_MS
+from mpreg_node.access.authorization import BUILT_IN
+from mpreg_node.access.enforcement import Access
+from mpreg_node.api.running_node import RunningNode
 from mpreg_node.security.tokens import FileAuthenticator
 
 KEYS_WAIT_S = 3.0
@@ -28,6 +31,13 @@ class Authentication:
     def __init__(self, context: ServiceContext) -> None:
         self._authenticator = context.authenticator
         self._tls = context.tls
+        self._node = context.node
+
+    def access(self, identity: Identity, door: str, source: str = "") -> Access:
+        """Return what a caller may do. Refusals are reported with the listener's name `door` and its `source`."""
+        if type(self._node) is RunningNode:
+            return self._node.access(identity, door, source)
+        return Access(identity, door, source, lambda: BUILT_IN, lambda _: None)  # another `NodeApi` has no grants
 
     async def identify(self, token: str | None, certificate: Mapping[str, object] | None = None) -> Identity:
         """Return the caller by its token, or by its certificate if `token` is None.
@@ -53,6 +63,7 @@ class Authentication:
         if certificate and token is None and self._tls is not None:
             shown = self._tls.identify(certificate)
             if shown is not None and not shown.is_node and not self.is_revoked(shown):  # a node is never a client
+                self.access(shown, "").require_any_role()
                 return shown
         return self._authenticator.identify(token or "", _wall_ms())
 
@@ -68,6 +79,26 @@ class Authentication:
     async def _fetch_ended(self) -> None:
         while isinstance(self._authenticator, FileAuthenticator) and self._authenticator.is_fetching:
             await anyio.sleep(KEYS_POLL_S)
+
+
+class CurrentAuthenticator:
+    """Follows the node's authenticator, which a reload of the roles replaces without a restart of the services."""
+
+    def __init__(self, node: RunningNode, first: FileAuthenticator) -> None:
+        self._current: Callable[[], FileAuthenticator] = lambda: node.plan.authenticator or first
+
+    def identify(self, token: str, wall_ms: int) -> Identity:
+        return self._current().identify(token, wall_ms)
+
+    def is_revoked(self, identity: Identity, wall_ms: int) -> bool:
+        return self._current().is_revoked(identity, wall_ms)
+
+    def problems(self, wall_ms: int) -> list[str]:
+        return self._current().problems(wall_ms)
+
+    @property
+    def is_fetching(self) -> bool:
+        return self._current().is_fetching
 
 
 def _wall_ms() -> int:

@@ -7,6 +7,7 @@ from typing import Any
 from mpreg_client.traces import trace_id_of
 from mpreg_core.api.node import Health, HealthReport
 from mpreg_core.contracts.events import (
+    AccessRefused,
     BreakerChanged,
     ChannelRefused,
     ClusterChanged,
@@ -44,6 +45,8 @@ _discovery = getLogger("mpreg.discovery")
 DROPS_EVERY_NS = 60 * NS_PER_S
 """Minimum interval between lines on dropped frames of one plane and reason, or on certificates of one host."""
 
+REFUSALS_LOGGED = 100
+
 ILL_EVERY_NS = 86_400 * NS_PER_S
 """Interval at which a check that stays unhealthy is logged again."""
 
@@ -59,6 +62,8 @@ class EventLogger:
     def __init__(self, node: NodeId = "") -> None:
         self._node = node
         self._drops, self._failures = EventThrottle(DROPS_EVERY_NS), EventThrottle()
+        self._refusals: set[object] = set()
+        self._refusals_until_ns = 0
         self._health: dict[str, tuple[Health, int]] = {}  # check -> its status when it was logged last, and when
 
     def tell(self, occurrence: Occurrence, last_error: BaseException | None = None) -> None:
@@ -83,8 +88,23 @@ class EventLogger:
             is_failure = event.outcome != "ok" and not event.service.startswith(INTERNAL)  # a taken lock is none
             if not is_failure or not self._failures.add(occurrence.at_ns, event.outcome):
                 return None
+        if isinstance(event, AccessRefused) and not self._is_due(occurrence.at_ns, event):
+            return None
         format_line = LINES.get(type(event))
         return format_line(occurrence.pool, event) if format_line is not None else None
+
+    def _is_due(self, now_ns: int, event: AccessRefused) -> bool:
+        """Log each missing grant of a role once a minute, and at most `REFUSALS_LOGGED` in all."""
+        if now_ns >= self._refusals_until_ns:
+            self._refusals, self._refusals_until_ns = set(), now_ns + DROPS_EVERY_NS
+        kind = event.actor.roles, event.needed, event.is_enforced
+        if kind in self._refusals or len(self._refusals) >= REFUSALS_LOGGED:
+            return False
+        self._refusals.add(kind)
+        if len(self._refusals) == REFUSALS_LOGGED:
+            about = {"event": "AccessRefused", "node": self._node}
+            _log.warning("further refusals of this minute are only counted, and in the audit log", extra=about)
+        return True
 
     def tell_health(self, report: HealthReport, now_ns: int) -> None:
         """Log each check whose status has changed, and once a day each that is still not healthy."""
@@ -155,6 +175,12 @@ def _breaker(pool: str, event: BreakerChanged) -> Line | None:
     return None
 
 
+def _refused(pool: str, event: AccessRefused) -> Line:
+    actor, outcome = event.actor, "refused" if event.is_enforced else "would refuse"
+    who = f"{actor.subject[:100]!r} ({', '.join(actor.roles) or 'no role'}) at {actor.door}"
+    return WARNING, f"{outcome} {who}: {event.what} needs {event.needed}"
+
+
 def _core_failed(pool: str, event: CoreFailed) -> Line:
     cause = f", {event.cause}" if event.cause else ""
     what = f"internal error of mpreg or a plugin in {event.work}{cause}: {event.error}"
@@ -165,6 +191,7 @@ _DISCOVERY_EVENTS = frozenset((PoolJoined, PoolLeft, ParentChanged, JoinRefused,
 """Events of peer discovery. They use the logger `mpreg.discovery`, so that `grep discovery` finds them."""
 
 LINES: dict[type, Callable[[str, Any], Line | None]] = {
+    AccessRefused: _refused,
     BreakerChanged: _breaker,
     ChannelRefused: lambda pool, event: (  # the health checks warn if it lasts
         INFO,

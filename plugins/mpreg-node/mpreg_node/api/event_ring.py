@@ -10,15 +10,25 @@ import msgspec
 from msgspec import Struct, structs
 
 from mpreg_core.api.members import Happening
-from mpreg_core.contracts.events import Decided, Delivered, Occurrence, ReadDone, RequestDone, RequestPassed, RoundTrip
+from mpreg_core.contracts.events import (
+    AccessRefused,
+    Decided,
+    Delivered,
+    Occurrence,
+    ReadDone,
+    RequestDone,
+    RequestPassed,
+    RoundTrip,
+    ServingChanged,
+)
 
 KEPT_MAX = 1024
 PAYLOAD_BYTES_MAX = 1024
 """A longer payload is not kept with its event, only its length."""
 
 _BATCH_MAX = 256
-MEASUREMENTS = frozenset((RoundTrip, Delivered, RequestDone, RequestPassed, ReadDone))
-"""Events that occur for each request, read or probe. They are not kept."""
+MEASUREMENTS = frozenset((RoundTrip, Delivered, RequestDone, RequestPassed, ReadDone, AccessRefused, ServingChanged))
+"""Events that occur for each request, read or probe, and those of the audit log. They are not kept."""
 
 
 class Entry(Struct, frozen=True, dict=True):

@@ -18,6 +18,7 @@ from mpreg_core.ids import Plane
 from mpreg_core.names import Endpoint
 from mpreg_core.sockets import running_asyncio_loop
 from mpreg_core.units import ns
+from mpreg_node.api.authentication import CurrentAuthenticator
 from mpreg_node.api.event_log import LINES, EventLogger
 from mpreg_node.api.event_streams import Broadcast
 from mpreg_node.api.features import open_features
@@ -325,7 +326,7 @@ class Node:
                     metrics=plan.services.metrics,
                     config=self._shown,
                     plugins=self._plugins.as_json(),
-                    authenticator=plan.authenticator,
+                    authenticator=plan.authenticator and CurrentAuthenticator(node, plan.authenticator),
                     tls=plan.tls,
                     dual_stack=plan.dual_stack,
                 )

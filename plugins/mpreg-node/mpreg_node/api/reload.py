@@ -124,7 +124,8 @@ def change(driver: Driver, before: Plan, after: Plan) -> None:
 
 def moves_services(before: Plan, after: Plan) -> bool:
     """True if the HTTP API and other services must restart, because their address or authentication has changed."""
-    security = structs.replace(before.config.security, gossip_keys=after.config.security.gossip_keys)  # of nodes alone
+    new = after.config.security  # gossip keys are of nodes alone, and services follow the roles as they run
+    security = structs.replace(before.config.security, gossip_keys=new.gossip_keys, authorization=new.authorization)
     secured = security, before.services.http, before.services.metrics
     has_moved = secured != (after.config.security, after.services.http, after.services.metrics)
     return has_moved or not changed_services(before, after) <= after.listeners.keys()

@@ -29,6 +29,7 @@ from mpreg_client.wire.services import (
 )
 from mpreg_core.api.catalog import Catalog, InstanceStatus
 from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
+from mpreg_core.api.identity import Identity
 from mpreg_core.api.members import MemberSeen, PoolSeen
 from mpreg_core.api.messages import Body, Handler, Json, Message, Payload, Value, typed_request
 from mpreg_core.api.node import (
@@ -50,11 +51,13 @@ from mpreg_core.api.state import DEFAULT_SCOPE, Decision, Scope, ended
 from mpreg_core.api.traces import TraceView
 from mpreg_core.contracts.consensus import Proposal, ProposalView
 from mpreg_core.contracts.events import (
+    AccessRefused,
     Event,
     NodeStateChanged,
     Occurrence,
     Published,
     RequestPassed,
+    ServingChanged,
     StateChanged,
 )
 from mpreg_core.contracts.router import Policy
@@ -65,6 +68,7 @@ from mpreg_core.errors import (
 )
 from mpreg_core.limits import NAME_CHARACTERS_MAX
 from mpreg_core.units import ns
+from mpreg_node.access.enforcement import Access
 from mpreg_node.api.catalog import catalog_of, check_call, once_each
 from mpreg_node.api.commands import Commands
 from mpreg_node.api.discovery import caller_of, discover_here
@@ -330,6 +334,21 @@ class RunningNode(Federation, NodeApi):
         with self._driver.step() as core:
             core.registry.serve(service, None, concurrency)
         self.add_handler(service, handler, concurrency or 0)
+
+    def access(self, identity: Identity, door: str, source: str = "") -> Access:
+        """Return what a caller may do here. `door` and `source` say where it came in, for reports.
+
+        :meta private:
+        """
+        return Access(identity, door, source, self._core.clients.authorization, self.audit)
+
+    def audit(self, event: AccessRefused | ServingChanged) -> None:
+        """Report a refusal, or a client's change of who serves.
+
+        :meta private:
+        """
+        with self._driver.step() as core:
+            core.clients.audit(event)
 
     def add_handler(self, service: str, handler: Handler, concurrency: int = 0) -> None:
         """Set the handler of a service without advertising the service."""

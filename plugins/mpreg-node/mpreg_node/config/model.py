@@ -306,6 +306,31 @@ class AuthenticationSection(Section, frozen=True, kw_only=True):
         return self.keys_url or (self.issuer if discovers else None)
 
 
+class RoleSection(Section, frozen=True, kw_only=True):
+    """The grants of one role. What is not granted is refused.
+
+    - `call`, `serve`: patterns of services, in the syntax of topics. `serve` includes registrations and policies.
+    - `publish`, `subscribe`: patterns of topics.
+    - `read`, `write`: prefixes of keys.
+    - `lock`: prefixes of the names of locks, leader elections, semaphores and barriers.
+    - `count`: prefixes of counters.
+    - `enqueue`, `dequeue`: prefixes of queues.
+    - `enforce`: replaces `security.authorization.enforce` for this role.
+    """
+
+    call: tuple[str, ...] = ()
+    serve: tuple[str, ...] = ()
+    publish: tuple[str, ...] = ()
+    subscribe: tuple[str, ...] = ()
+    read: tuple[str, ...] = ()
+    write: tuple[str, ...] = ()
+    lock: tuple[str, ...] = ()
+    count: tuple[str, ...] = ()
+    enqueue: tuple[str, ...] = ()
+    dequeue: tuple[str, ...] = ()
+    enforce: bool | None = None
+
+
 class AuthorizationSection(Section, frozen=True, kw_only=True):
     """Role-based access control: maps the role names in tokens to roles.
 
@@ -315,6 +340,9 @@ class AuthorizationSection(Section, frozen=True, kw_only=True):
       `viewer` count, too. Set it if you use an identity provider.
     - `roles_claim`: the claim with the role names, or a list of such claims. Dots lead into a nested one, as in
       `realm_access.roles`. By default, it is `roles`, else `role`.
+    - `roles`: further roles by name, each with its grants.
+    - `enforce`: whether these grants are enforced. If false, such a role may do all that `operator` may, and its
+      refusals are only logged and counted.
     """
 
     rbac_enabled: bool = True
@@ -323,6 +351,8 @@ class AuthorizationSection(Section, frozen=True, kw_only=True):
     viewer_roles: tuple[str, ...] = ("viewer",)
     listed_roles_only: bool = False
     roles_claim: tuple[str, ...] = ()
+    roles: dict[str, RoleSection] = {}
+    enforce: bool = True
 
 
 class SecuritySection(Section, frozen=True, kw_only=True):

@@ -17,6 +17,7 @@ from mpreg_core.errors import MpregError, PluginLoadError, in_words, place_of
 from mpreg_core.ids import Family, NodeId, PoolId, PoolTier, Region, Tier
 from mpreg_core.limits import PROPOSALS_MAX
 from mpreg_core.units import NS_PER_S
+from mpreg_node.access.authorization import BUILT_IN, Authorization
 from mpreg_node.wire.hub_summary import HubSummary
 
 
@@ -167,6 +168,7 @@ class NodeSettings:
     is_new: bool = False  # nobody can have known the node before: the system has just chosen its ports
     secured: bool = False  # the transport authenticates the peer of a connection
     authenticator: Authenticator | None = None  # verifies the tokens of clients
+    authorization: Authorization = BUILT_IN
     open_to_all: bool = False  # without an authenticator, take clients of other hosts, too
     check_commands: bool = False  # an instance may be checked by a command on this host
     relays: Mapping[PoolTier, str] = field(

@@ -8,7 +8,7 @@ Times have a little leeway.
 import logging
 import secrets
 import warnings
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
@@ -21,6 +21,7 @@ from joserfc.jws import JWSRegistry
 from mpreg_client.files import version_of
 from mpreg_core.api.identity import ROLES, Identity, Role
 from mpreg_core.errors import ConfigError, ForbiddenError, UnauthenticatedError, UnavailableError
+from mpreg_node.access.authorization import built_in_role
 from mpreg_node.security.claims import role_names
 from mpreg_node.security.key_sets import ALGORITHMS, allows, named_by_certificate
 from mpreg_node.security.token_files import public_keys, read_revocations, revocations
@@ -56,6 +57,7 @@ class Tokens:
     the secret need no `aud`. Raises `ConfigError` if a file is no good.
 
     `roles_claim` names other claims with roles. `provider` has public keys beside those in `keys_file`.
+    `with_grants` are the names of the other roles that the node knows.
     """
 
     def __init__(
@@ -71,7 +73,9 @@ class Tokens:
         listed_roles_only: bool = False,
         roles_claim: Sequence[str] = (),
         provider: "IssuerKeys | None" = None,
+        with_grants: Collection[str] = (),
     ) -> None:
+        self._with_grants = frozenset(with_grants)
         self._issuer = issuer
         self._secret = OctKey.import_key(secret.encode()) if secret else None
         self._crlf_secret = OctKey.import_key(f"{secret}\r".encode()) if secret else None
@@ -136,7 +140,7 @@ class Tokens:
     @property
     def names(self) -> Sequence[str]:
         """The role names that a token may have."""
-        return sorted(self._roles if self._roles is not None else ROLES)
+        return sorted(self._with_grants.union(self._roles if self._roles is not None else ROLES))
 
     def issue(self, subject: str, role: str, now_s: int, expires_in_s: int) -> str:
         """Return a token for `subject` whose lifetime begins now. Raises `ConfigError` without a secret."""
@@ -157,10 +161,9 @@ class Tokens:
         if identity is None:
             claims, is_own = self._claims(token, wall_ms // MS_PER_S)
             subject, expires_s = str(claims["sub"]), int(claims["exp"]) + LEEWAY_S
-            role = self._role(subject, claims, is_own=is_own)
-            identity = Identity(
-                subject, role, expires_s * MS_PER_S, token_id=str(claims.get("jti", claims.get("uti", "")))
-            )
+            names, token_id = self._names(subject, claims, is_own=is_own), str(claims.get("jti", claims.get("uti", "")))
+            role = built_in_role(names, self._roles)
+            identity = Identity(subject, role, expires_s * MS_PER_S, token_id=token_id, claimed=names, is_token=True)
             if len(self._known) >= REMEMBERED_MAX:
                 self._known.clear()
             self._known[token] = identity
@@ -175,18 +178,19 @@ class Tokens:
         self._read_again(wall_ms)
         return not self._revoked.isdisjoint((("sub", identity.subject), ("jti", identity.token_id)))
 
-    def _role(self, subject: str, claims: Mapping[str, Any], *, is_own: bool) -> Role:
-        if self._roles is None:
-            return "admin"
+    def _names(self, subject: str, claims: Mapping[str, Any], *, is_own: bool) -> tuple[str, ...]:
+        """Return the role names in a token. Raises `ForbiddenError` if the node knows none of them."""
         names = role_names(claims, self._roles_claim)
         if is_own and self._roles_claim:  # `issue` writes `role`
             names += role_names(claims, ())
-        roles = {self._roles[name] for name in names if name in self._roles}
-        if not roles:
-            known, paths = ", ".join(sorted(self._roles)), " or ".join(self._roles_claim or ("roles", "role"))
+        if built_in_role(names, self._roles) == "none" and self._with_grants.isdisjoint(names):
+            known = ", ".join(
+                sorted(self._roles or ()) + ["those of security.authorization.roles"] * bool(self._with_grants)
+            )
+            paths = " or ".join(self._roles_claim or ("roles", "role"))
             hint = "" if names else f": it has no claim {paths}; set security.authorization.roles_claim"
             raise ForbiddenError(f"the token of {subject[:100]!r} has none of the roles {known}{hint}")
-        return max(roles, key=ROLES.index)
+        return tuple(dict.fromkeys(names))
 
     def _claims(self, token: str, now_s: int) -> tuple[dict[str, Any], bool]:
         """Verify a token's signature and registered claims. Return its claims, and whether the secret signed it."""

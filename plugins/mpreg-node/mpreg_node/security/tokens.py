@@ -2,11 +2,11 @@
 
 from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
-from mpreg_core.api.identity import ROLES, Role
 from mpreg_core.api.node import Check
 from mpreg_core.contracts.access import Authenticator
 from mpreg_core.errors import ConfigError
 from mpreg_node.config.model import NodeConfig
+from mpreg_node.security.roles import aliases_of
 
 if TYPE_CHECKING:
     from mpreg_node.security.jwt import Tokens
@@ -31,12 +31,6 @@ def tokens_of(config: NodeConfig) -> "Tokens | None":
         return None
     if not (settings.secret_key or settings.keys_file or settings.provider_url):
         return None
-    roles: dict[str, Role] | None = {}
-    if authorization is not None and authorization.rbac_enabled:
-        names = authorization.viewer_roles, authorization.operator_roles, authorization.admin_roles
-        roles = {name: role for role, each in zip(ROLES, names, strict=True) for name in each}
-    elif authorization is not None:
-        roles = None
     try:
         from mpreg_node.security.jwt import Tokens
     except ImportError:
@@ -49,7 +43,7 @@ def tokens_of(config: NodeConfig) -> "Tokens | None":
         provider = issuer_keys(settings.issuer, settings.keys_url, settings.keys_refresh_interval)
     return Tokens(
         config.federation.name,
-        roles,
+        aliases_of(authorization) if authorization is not None else {},
         issuer=settings.issuer,
         secret=settings.secret_key,
         keys_file=settings.keys_file,
@@ -58,6 +52,7 @@ def tokens_of(config: NodeConfig) -> "Tokens | None":
         listed_roles_only=authorization is not None and authorization.listed_roles_only,
         roles_claim=authorization.roles_claim if authorization is not None else (),
         provider=provider,
+        with_grants=authorization.roles if authorization is not None else (),
     )
 
 

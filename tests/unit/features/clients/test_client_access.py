@@ -33,7 +33,7 @@ def test_a_viewer_hears_messages_but_takes_none_out_of_a_queue():
 
 
 def test_clients_without_a_name_share_their_room_with_those_of_their_host():
-    unknown, known = (ClientSession(HERE, "c", who, 0, to_renew=False) for who in (ANYBODY, BILL))
+    unknown, known = (ClientSession(HERE, "c", who, 0, to_renew=False, access=None) for who in (ANYBODY, BILL))
     assert (unknown.publisher, known.publisher) == ("127.0.0.1", "bill")
 
 

@@ -6,7 +6,7 @@ from msgspec import Struct
 
 from mpreg_client.wire.frames import ClientHello, ClientRequest, FindShortcut, Offer, Publish, Subscribe
 from mpreg_client.wire.services import READS
-from mpreg_core.api.identity import ROLES, Identity, Role
+from mpreg_core.api.identity import Identity, Role
 from mpreg_core.contracts.access import ANYBODY
 from mpreg_core.errors import (
     ForbiddenError,
@@ -77,7 +77,7 @@ def require(identity: Identity, message: Struct, state: NodeState) -> None:
 
 def may_ask_until_ns(identity: Identity) -> int:
     """Return the wall-clock time until which `require` lets a client call services."""
-    if ROLES.index(identity.role) < ROLES.index(_REQUIRED_ROLES[ClientRequest][0]):
+    if identity.role not in ("operator", "admin"):
         return 0
     return identity.expires_ms * NS_PER_MS or NEVER_NS
 

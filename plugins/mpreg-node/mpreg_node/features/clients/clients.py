@@ -32,12 +32,14 @@ from mpreg_client.wire.frames import (
     Took,
 )
 from mpreg_client.wire.outcomes import FULL, INSTANCE_LOST
-from mpreg_core.contracts.events import NodeStateChanged, Published
+from mpreg_core.contracts.events import AccessRefused, NodeStateChanged, Published, ServingChanged
 from mpreg_core.errors import ForbiddenError, InvalidInputError, MpregError, RequestTimeoutError, UnauthenticatedError
 from mpreg_core.frames.codec import CLIENT_CHANNEL, Envelope, MessageDecoder
 from mpreg_core.limits import FLOWS_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
 from mpreg_core.names import INTERNAL, Endpoint, is_id
 from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS, NS_PER_S
+from mpreg_node.access.authorization import Authorization
+from mpreg_node.access.enforcement import Access
 from mpreg_node.features.clients.access import (
     admit,
     expired,
@@ -114,6 +116,17 @@ class Clients(Feature):
     def __len__(self) -> int:
         return len(self.sessions)
 
+    def authorization(self) -> Authorization:
+        """Return the roles that are in force."""
+        return self._state.settings.authorization
+
+    def audit(self, event: AccessRefused | ServingChanged) -> None:
+        """Pass an event to the node's log and the audit log, and count a refusal."""
+        if isinstance(event, AccessRefused):
+            enforced = "true" if event.is_enforced else "false"
+            self._state.count("mpreg_access_refused_total", door=event.actor.door, enforced=enforced)
+        self._state.notify("", event)
+
     # messages from clients
 
     def on_message(self, name: str, source: Endpoint, message: Struct) -> None:
@@ -162,6 +175,8 @@ class Clients(Feature):
             if name == state.id:
                 raise InvalidInputError("expected another name for the client, got the id of this node")
             identity = admit(state, source, hello, state.shown, len(self.sessions))
+            access = Access(identity, "client", str(source), self.authorization, self.audit)
+            access.require_any_role()
         except MpregError as error:
             if not hello.is_shortcut or isinstance(error, UnauthenticatedError):  # a bad token always counts
                 state.count("mpreg_clients_refused_total", code=error.code)
@@ -170,7 +185,7 @@ class Clients(Feature):
         self.on_closed(source)  # an earlier one from there is gone
         to_renew = identity.expires_ms - state.wall_ms <= RENEW_MS
         self.sessions[source] = ClientSession(
-            source, name, identity, state.now_ns, to_renew, may_ask_until_ns(identity)
+            source, name, identity, state.now_ns, to_renew, may_ask_until_ns(identity), access.principal, access=access
         )
         self._round.hurry(state.now_ns + CHECK_NS)
         self._check_by(identity.expires_ms)

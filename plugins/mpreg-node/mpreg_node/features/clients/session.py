@@ -5,10 +5,11 @@ from dataclasses import dataclass, field
 
 from msgspec import Struct
 
-from mpreg_core.api.identity import Identity
+from mpreg_core.api.identity import Identity, Principal
 from mpreg_core.contracts.access import ANYBODY
 from mpreg_core.frames.codec import CLIENT_CHANNEL
 from mpreg_core.names import Endpoint
+from mpreg_node.access.enforcement import Access
 from mpreg_node.kernel.state import NodeState
 
 
@@ -25,6 +26,9 @@ class ClientSession:
     """True once it was asked to reconnect with a new token, or if it connected too late for that."""
     may_ask_until_ns: int = 0
     """The wall-clock time until which it may call services. 0 if its role is too weak."""
+    access: Access = field(kw_only=True)
+    principal: Principal | None = None
+    """That of `access`, kept for the path of a request."""
     is_closed: bool = False
     requests: dict[int, str] = field(default_factory=dict)  # number -> the request's id
     services: dict[str, None] = field(default_factory=dict)

@@ -1,0 +1,1 @@
+"""Authorization: the grants of roles, the decision, and its enforcement for one caller. All of it is pure."""

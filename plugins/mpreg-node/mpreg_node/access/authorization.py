@@ -1,0 +1,150 @@
+"""The decision: whether a set of roles may do an action to a name. Every door asks it."""
+
+from collections.abc import Collection, Iterable, Mapping
+from hashlib import sha256
+from typing import Literal, NamedTuple
+
+from msgspec import json
+
+from mpreg_core.api.identity import ROLES, Identity, Role
+from mpreg_core.limits import NAME_CHARACTERS_MAX
+from mpreg_core.names import INTERNAL, PARTS, is_pattern
+from mpreg_node.access.grants import VERBS, Grants, Verb, intersection
+from mpreg_node.access.reserved import lock_of, policy_of, service_of
+
+Action = Literal[Verb, "discover", "inspect", "join", "read_counter"]
+"""A verb, or one of these: see a service, see a queue, subscribe in a queue group, read a counter."""
+
+RULES: Mapping[Action, tuple[Role, tuple[Verb, ...]]] = {
+    **{verb: ("operator", (verb,)) for verb in VERBS},
+    "read": ("viewer", ("read",)),
+    "subscribe": ("viewer", ("subscribe",)),
+    "discover": ("viewer", ("call", "serve")),
+    "inspect": ("viewer", ("enqueue", "dequeue")),
+    "join": ("operator", ("subscribe",)),
+    "read_counter": ("viewer", ("count", "read")),
+}
+"""Action -> the weakest built-in role that may do it, and the verbs of which another role needs one."""
+
+
+class Verdict(NamedTuple):
+    """A decision. The action needs the built-in role `least`, or a grant of one of `verbs` for `name`.
+
+    `role` is the role that allows it, or empty. `grant` is its deciding grant; a built-in role has none.
+    """
+
+    least: Role
+    verbs: tuple[Verb, ...] = ()
+    name: str = ""
+    role: str = ""
+    grant: tuple[Verb, str] | None = None
+
+    @property
+    def is_allowed(self) -> bool:
+        """True if one of the roles allows it."""
+        return bool(self.role)
+
+    @property
+    def needed(self) -> str:
+        """What allows the action, in words, with a grant as the configuration has it."""
+        name = json.encode(self.name[:NAME_CHARACTERS_MAX].encode(errors="replace").decode()).decode()
+        grants = " or ".join(f"{verb}: [{name}]" for verb in self.verbs)
+        return f"the grant {grants}" if grants else f"the role {self.least}"
+
+
+class Authorization:
+    """A node's `roles` with grants, by name. It never changes: a reload replaces it.
+
+    `aliases` says as which built-in role a name in a token counts. With None, every token is an administrator's.
+    `digest` is equal at nodes with the same grants, and empty without any role.
+    """
+
+    def __init__(self, roles: Mapping[str, Grants], aliases: Mapping[str, Role] | None) -> None:
+        self.roles = dict(roles)
+        self.aliases = None if aliases is None else dict(aliases)
+        content = [
+            (name, (aliases or {}).get(name), grants.is_enforced, [each.all for each in grants.by_verb.values()])
+            for name, grants in sorted(roles.items())
+        ]
+        self.digest = sha256(json.encode(content)).hexdigest()[:16] if roles else ""
+
+    def roles_of(self, identity: Identity) -> tuple[str, ...]:
+        """Return a caller's built-in role, if it has one, and then its roles with grants."""
+        built_in = identity.role if not identity.is_token else built_in_role(identity.claimed, self.aliases)
+        own = sorted({name for name in identity.claimed if name in self.roles})
+        return (*own,) if built_in == "none" else (built_in, *own)
+
+    def decide(self, roles: Collection[str], action: Action, name: str) -> Verdict:
+        """Decide by the grants alone, enforced or not. An unknown role allows nothing.
+
+        For `subscribe`, `name` is a pattern, and one of its topics suffices. For `join`, one grant must cover all.
+        """
+        least = RULES[action][0]
+        verbs, name = _needs(action, name)
+        if built_in := at_least(roles, least):
+            return Verdict(least, verbs, name, built_in)
+        for role in roles:
+            for verb in verbs if role in self.roles else ():
+                grant = _find(self.roles[role], action, verb, name)
+                if grant is not None:
+                    return Verdict(least, verbs, name, role, (verb, grant))
+        return Verdict(least, verbs, name)
+
+    def topics(self, roles: Collection[str], pattern: str) -> tuple[str, ...]:
+        """Return patterns for exactly those topics of `pattern` that the roles may receive. They may overlap."""
+        if at_least(roles, "viewer"):
+            return (pattern,)
+        granted = (each for role in roles if role in self.roles for each in self.roles[role].by_verb["subscribe"].all)
+        parts = {part for each in granted if (part := intersection(pattern, each))}
+        return (pattern,) if pattern in parts else tuple(sorted(parts))
+
+    def is_enforced(self, roles: Iterable[str]) -> bool:
+        """False if one of the roles has its refusals only reported."""
+        return all(self.roles[role].is_enforced for role in roles if role in self.roles)
+
+
+BUILT_IN = Authorization({}, {role: role for role in ROLES})
+"""That of a node without `security.authorization`."""
+
+
+def built_in_role(names: Iterable[str], aliases: Mapping[str, Role] | None) -> Role | Literal["none"]:
+    """Return the strongest built-in role that the role names of a token give."""
+    if aliases is None:
+        return "admin"
+    roles = [aliases[name] for name in names if name in aliases]
+    return max(roles, key=ROLES.index) if roles else "none"
+
+
+def at_least(roles: Collection[str], least: Role) -> str:
+    """Return the built-in role among `roles` that includes `least`, or an empty string."""
+    for role in ROLES[ROLES.index(least) :]:
+        if role in roles:
+            return role
+    return ""
+
+
+def _needs(action: Action, name: str) -> tuple[tuple[Verb, ...], str]:
+    """Return the verbs that allow an action, and the name that they must be granted for."""
+    verbs = RULES[action][1]
+    if action in ("call", "serve", "discover"):
+        service = service_of(name)
+        if action == "call" and name.startswith(PARTS):  # a server calls its own parts, too
+            return ("call", "serve"), service
+        return () if service.startswith((INTERNAL, PARTS)) else verbs, service
+    if action not in ("read", "write", "count", "read_counter") or not name.startswith(INTERNAL):
+        return verbs, name
+    if action != "count" and (lock := lock_of(name)) is not None:
+        return ("lock",), lock
+    if action != "count" and (owner := policy_of(name)) is not None:
+        return _needs("serve" if action == "write" else "discover", owner)
+    return (), name
+
+
+def _find(grants: Grants, action: Action, verb: Verb, name: str) -> str | None:
+    granted = grants.by_verb[verb]
+    if verb == "subscribe" and ("*" in name or "#" in name) and is_pattern(name):
+        parts = ((each, intersection(name, each)) for each in granted.all)
+        return next((each for each, part in parts if part == name or (part and action != "join")), None)
+    if action == "call" and name.startswith(PARTS):  # of a server of 0.2.0: the random name of a body protects it
+        return next(iter(granted.all), None)
+    return granted.find(name)

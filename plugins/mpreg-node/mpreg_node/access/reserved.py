@@ -1,0 +1,36 @@
+"""What mpreg's own keys and services stand for, so that none is a way around a grant."""
+
+from mpreg_core.names import BODY, PARTS
+
+LOCK_KEYS = ("mpreg.locks/", "mpreg.leaders/")
+"""The name follows."""
+
+SHARED_LOCK_KEYS = ("mpreg.semaphores/", "mpreg.barriers/")
+"""The name follows, then a slash and one more word."""
+
+POLICY_KEYS = ("mpreg.failover/", "mpreg.policy/")
+"""The service follows."""
+
+
+def lock_of(key: str) -> str | None:
+    """Return the lock, leader election, semaphore or barrier that a key belongs to."""
+    rest = key.partition("/")[2]
+    if key.startswith(SHARED_LOCK_KEYS):
+        return rest.rpartition("/")[0]
+    return rest if key.startswith(LOCK_KEYS) else None
+
+
+def policy_of(key: str) -> str | None:
+    """Return the service whose policy a key holds."""
+    return key.partition("/")[2] if key.startswith(POLICY_KEYS) else None
+
+
+def service_of(name: str) -> str:
+    """Return the service whose streamed bodies `name` carries, else `name`.
+
+    The parts of a server of 0.2.0 name no service, and stay as they are.
+    """
+    if name.startswith(BODY):
+        return service_of(name.removeprefix(BODY))
+    service = name.removeprefix(PARTS).partition(".")[2] if name.startswith(PARTS) else ""
+    return service_of(service) if service else name

@@ -1,0 +1,30 @@
+"""Builds a node's authorization from the configuration."""
+
+from mpreg_core.api.identity import ROLES, Role
+from mpreg_node.access.authorization import BUILT_IN, Authorization
+from mpreg_node.access.grants import VERBS, Grants
+from mpreg_node.config.model import AuthorizationSection, NodeConfig
+
+
+def authorization_of(config: NodeConfig) -> Authorization:
+    """Return the roles of a configuration."""
+    section = config.security.authorization
+    if section is None:
+        return BUILT_IN
+    roles = {
+        name: Grants(
+            {verb: getattr(role, verb) for verb in VERBS},
+            is_enforced=section.enforce if role.enforce is None else role.enforce,
+        )
+        for name, role in section.roles.items()
+    }
+    return Authorization(roles, aliases_of(section))
+
+
+def aliases_of(section: AuthorizationSection) -> dict[str, Role] | None:
+    """Return the built-in role of each name that a token may have. None if every token is an administrator's."""
+    if not section.rbac_enabled:
+        return None
+    own: dict[str, Role] = {} if section.listed_roles_only else {role: role for role in ROLES}
+    names = section.viewer_roles, section.operator_roles, section.admin_roles
+    return own | {name: role for role, each in zip(ROLES, names, strict=True) for name in each}
