@@ -6,6 +6,7 @@ from msgspec import structs
 
 from mpreg_core.api.catalog import NO_TRAFFIC, Instance, InstanceStatus, Traffic, sum_traffic
 from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
+from mpreg_core.contracts.members import Member
 from mpreg_core.ids import ZONE, NodeId
 from mpreg_core.names import BODY, PARTS
 from mpreg_core.units import NS_PER_MS, seconds
@@ -17,7 +18,8 @@ from mpreg_node.features.registry.selection import CallerLocation
 from mpreg_node.features.requests.breakers import Backend
 from mpreg_node.features.requests.frames import FlowKey
 from mpreg_node.features.requests.limiter import concurrency_of
-from mpreg_node.wire.directory_rows import InstanceGroup
+from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.wire.directory_rows import SERVICE, InstanceGroup, decode_groups
 
 OUTSIDE = "in no region of its failover policy"
 
@@ -34,6 +36,26 @@ def lost_here(core: NodeCore, service: str) -> list[Instance]:
     """The instances that this node has lost."""
     lost = core.directory.instances.lost.get(service, {}).values()
     return [_described(core, service, each.local) for each in lost]
+
+
+def lost_elsewhere(core: NodeCore) -> Iterator[tuple[PoolStack, Member, str, InstanceGroup]]:
+    """Yield the groups with lost instances that live members advertise, each with its service."""
+    for stack in core.state.lowest_first():
+        for member, rows in core.directory.tables(stack):
+            for key, row in rows.items():
+                if member.status != "failed" and key.startswith(SERVICE):
+                    yield from ((stack, member, key.removeprefix(SERVICE), it) for it in decode_groups(row) if it.lost)
+
+
+def with_id(core: NodeCore, name: str) -> tuple[list[Instance], list[Instance]]:
+    """Return the present and the lost instances with an id here, without details. Replicated registrations count."""
+    store, instances = core.registrations, core.directory.instances
+    copies = [it.instance for it in store.copies(name) if not store.is_tombstoned(name, it.home, it.version)]
+    registered = [store.get(name)] if name in store.held_keys() else copies
+    entries = [(service, LocalInstance(name, name, "application")) for it in registered for service in it.services]
+    entries += (entry for entry in instances.named(name) if entry[1].kind != "application")
+    lost = [_described(core, service, each[name].local) for service, each in instances.lost.items() if name in each]
+    return [_described(core, *entry) for entry in entries], lost
 
 
 def _instance(core: NodeCore, service: str, entries: Sequence[LocalInstance]) -> Instance:

@@ -1,7 +1,7 @@
 """Ring buffer of the node's latest events. All event streams share it: a reader has a position, not a queue."""
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import cache, cached_property
 from itertools import islice
 
@@ -12,6 +12,9 @@ from msgspec import Struct, structs
 from mpreg_core.api.members import Happening
 from mpreg_core.contracts.events import (
     AccessRefused,
+    ClusterChanged,
+    ClusterMisplaced,
+    ClusterTakenOver,
     Decided,
     Delivered,
     Occurrence,
@@ -30,13 +33,19 @@ _BATCH_MAX = 256
 MEASUREMENTS = frozenset((RoundTrip, Delivered, RequestDone, RequestPassed, ReadDone, AccessRefused, ServingChanged))
 """Events that occur for each request, read or probe, and those of the audit log. They are not kept."""
 
+INSTANCE_EVENTS = (ClusterChanged, ClusterMisplaced, ClusterTakenOver)
+
 
 class Entry(Struct, frozen=True, dict=True):
-    """An event with its number and the wall clock, seconds, when it came here. All readers share its JSON."""
+    """An event with its number and the wall clock, seconds, when it came here. All readers share its JSON.
+
+    `services` are those that the registration of one of the `INSTANCE_EVENTS` had then. They decide who may see it.
+    """
 
     number: int
     at: float
     occurrence: Occurrence
+    services: tuple[str, ...] = ()
 
     @cached_property
     def text(self) -> bytes:
@@ -65,10 +74,14 @@ class EventRing:
     restart is known for what it is. Round trips, deliveries of gossip and the ends of requests are left out: they are
     measurements, by the hundred or thousand a second, and would push out all else (`/metrics` has them). So would the
     decisions that features ask for, such as those about jobs: their keys are no keys of users, which have a `/`.
+
+    `services_of` returns the services of a registration at this node.
     """
 
-    def __init__(self, epoch: str) -> None:
+    def __init__(self, epoch: str, services_of: Callable[[str], tuple[str, ...]] = lambda _: ()) -> None:
         self.epoch = epoch
+        self._services_of = services_of
+        self._registered: dict[str, tuple[str, ...]] = {}  # for the event of a removal, which comes after it
         self._entries: deque[Entry] = deque(maxlen=KEPT_MAX)
         self._last = 0
         self._more = anyio.Event()
@@ -86,10 +99,16 @@ class EventRing:
         if type(event) in MEASUREMENTS or (type(event) is Decided and "/" not in event.key):
             return
         self._last += 1
-        self._entries.append(Entry(self._last, at, _slim(occurrence)))
+        services = self._services(event.cluster) if isinstance(event, INSTANCE_EVENTS) else ()
+        self._entries.append(Entry(self._last, at, _slim(occurrence), services))
         if self._awaited:
             self._more.set()
             self._more, self._awaited = anyio.Event(), False
+
+    def _services(self, instance_id: str) -> tuple[str, ...]:
+        if services := self._services_of(instance_id):
+            self._registered[instance_id] = services
+        return services or self._registered.pop(instance_id, ())
 
     def after(self, number: int) -> tuple[int, Sequence[Entry]]:
         """Return how many events after `number` were overwritten, and the next batch of those that remain."""

@@ -9,6 +9,7 @@ import logging
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
 from functools import partial
+from secrets import token_hex
 from typing import Annotated, TypeVar
 
 import anyio
@@ -24,7 +25,16 @@ from mpreg_core.ids import NodeId
 from mpreg_core.names import Name
 from mpreg_core.units import MIB, NS_PER_MS, NS_PER_S
 from mpreg_node.api.commands import Commands
-from mpreg_node.api.discovery import instances_here, lost_here, named, owned_here, samples, through
+from mpreg_node.api.discovery import (
+    instances_here,
+    lost_elsewhere,
+    lost_here,
+    named,
+    owned_here,
+    samples,
+    through,
+    with_id,
+)
 from mpreg_node.compat.peers import has_tables
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.registry.directory import Advertisement
@@ -55,7 +65,8 @@ PARTS_NS, PARTS_BYTES_MAX = 10 * NS_PER_S, 64 * MIB
 class GatherCall(Struct, frozen=True, omit_defaults=True):
     """The instances of the service or the id `name`. Without one, those of `limit` services after the name `after`.
 
-    With `below`, only of these services, and only at and below the asked node.
+    With `below`, only of these services, and only at and below the asked node. With `is_id`, `name` is an id
+    even if a service has that name, lost instances count, and no cache is used: the answer decides on access.
     """
 
     name: Name = ""
@@ -63,6 +74,7 @@ class GatherCall(Struct, frozen=True, omit_defaults=True):
     limit: Annotated[int, Meta(ge=0, le=SERVICES_MAX)] = 0
     below: Annotated[tuple[Name, ...], Meta(max_length=SERVICES_MAX)] | None = None
     timeout: Seconds = TIMEOUT_S
+    is_id: bool = False
 
 
 class Gathered(Struct):
@@ -102,7 +114,6 @@ class InstanceFetcher:
         self._commands = commands
         self._cache: OrderedDict[tuple[NodeId, GatherCall], Cached] = OrderedDict()
         self._responses: BoundedCache[str, bytes] = BoundedCache(CACHED_MAX, PARTS_BYTES_MAX)
-        self._numbers = 0
         self._older_hubs: set[NodeId] = set()  # those that were logged
 
     def clear(self) -> None:
@@ -118,6 +129,8 @@ class InstanceFetcher:
     async def gather(self, call: GatherCall) -> Gathered:
         """Return the instances that a call selects. A node that does not respond is listed, and nothing is raised."""
         state = self._core.state
+        if call.is_id:
+            return await self._with_id(call)
         if call.below is not None:
             return await self._from_pools(call, call.below, only_below=True)
         parent = state.parent if state.upper != "global" else None
@@ -134,6 +147,36 @@ class InstanceFetcher:
         names = tuple(name for name in names if not above.next or name <= above.next)
         own = await self._from_pools(structs.replace(call, timeout=call.timeout / 4), names, only_below=True)
         return self._merged(parent, above, own)
+
+    async def _with_id(self, call: GatherCall) -> Gathered:
+        """Search below this node, and above it unless `call.below`. It ends at a node that holds the registration."""
+        core, state, name, found = self._core, self._core.state, call.name, Gathered()
+
+        async def ask(node: NodeId, below: tuple[str, ...] | None) -> None:
+            asked = structs.replace(call, below=below, timeout=call.timeout * LEFT_FOR_NEXT)
+            try:
+                self._add(found, node, await self.fetch(node, CATALOG_GATHER, asked, Gathered, asked.timeout))
+            except MpregError:
+                found.unreachable.append(node)
+
+        if name not in core.registrations.held_keys():
+            parent = state.parent if state.upper != "global" and call.below is None else None
+            async with anyio.create_task_group() as tasks:
+                for node in self._may_know(name, only_below=call.below is not None) - {parent}:
+                    tasks.start_soon(ask, node, (name,))
+                if parent is not None:
+                    tasks.start_soon(ask, parent, None)
+        here, lost = with_id(core, name)  # last, so that it is still true when the caller acts
+        here += (it for it in found.instances if it.id == name)
+        lost += (it for it in found.lost if it.id == name)
+        return Gathered(here, lost, found.unreachable)
+
+    def _may_know(self, name: str, *, only_below: bool) -> set[NodeId]:
+        """Return the members that advertise an id. If there are none, those with lost instances, which have no rows."""
+        state, directory = self._core.state, self._core.directory
+        members = [(stack, member) for stack, member, _ in directory.holders(name)]
+        members = members or [(stack, member) for stack, member, _, _ in lost_elsewhere(self._core)]
+        return {it.id for stack, it in members if has_tables(it) and (not only_below or stack.tier == state.lower)}
 
     def _with_owned(self, found: Gathered, call: GatherCall) -> Gathered:
         """Add the applications that this node's hub would report for it."""
@@ -281,8 +324,7 @@ class InstanceFetcher:
         async def first_part(call: T) -> bytes:
             data, name = msgpack.encode(await answer(call)), ""
             if len(data) > PART_BYTES:
-                self._numbers += 1
-                name, now_ns = f"{self._core.state.id}/{self._numbers}", clock.now_ns()
+                name, now_ns = f"{self._core.state.id}/{token_hex(16)}", clock.now_ns()  # no other caller can guess it
                 self._responses.keep(now_ns, name, data, now_ns + PARTS_NS, len(data))
             return msgpack.encode(Part(name, len(data), data[:PART_BYTES]))
 

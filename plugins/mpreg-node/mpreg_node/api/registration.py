@@ -25,15 +25,16 @@ from mpreg_core.errors import (
 )
 from mpreg_core.ids import ClusterId, NodeId
 from mpreg_node.api.commands import Commands
+from mpreg_node.api.discovery import lost_elsewhere
 from mpreg_node.api.instance_fetch import GatherCall, InstanceFetcher
 from mpreg_node.api.linearizable import LEAD_MS_MAX
+from mpreg_node.api.registration_access import RegistrationAccess
 from mpreg_node.compat.peers import has_tables
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.registry.health import maintenance_of
 from mpreg_node.features.shared.journaled_store import REGISTRATIONS_JOURNAL
 from mpreg_node.kernel.state import has_protocol
 from mpreg_node.runtime.driver import Driver
-from mpreg_node.wire.directory_rows import SERVICE, decode_groups
 from mpreg_node.wire.registration_rows import SINCE_PROTOCOL, has_details
 
 T = TypeVar("T")
@@ -65,9 +66,15 @@ class Registrations:
         self._core = driver.core.itself
         self._commands = commands
         self._fetcher = fetcher
+        self.authorize = RegistrationAccess(self._core, fetcher).authorize
         self._at_hub: set[ClusterId] = set()  # what the program has registered, if this node is no hub
         self._under_way: list[ClusterId] = []
         self._doubtful: set[ClusterId] = set()  # new ones whose call was cancelled, until they are removed
+
+    def services_of(self, instance_id: ClusterId) -> tuple[str, ...]:
+        """Return the services of a registration at this node. Empty if there is none."""
+        store = self._core.registrations
+        return store.get(instance_id).services if instance_id in store.held_keys() else ()
 
     async def register_own(self, instance: Cluster) -> Cluster:
         """Register for this node's program. If the call is cancelled, a new registration is undone."""
@@ -266,15 +273,7 @@ class Registrations:
 
     def _with_lost(self, instance: str) -> list[str]:
         """The services of which a live member advertises lost instances. Those that name `instance` come first."""
-        tables = (each for stack in self._core.state.lowest_first() for each in self._core.directory.tables(stack))
-        found = {
-            (group.sample != instance, key.removeprefix(SERVICE))
-            for member, rows in tables
-            for key, row in rows.items()
-            if member.status != "failed" and key.startswith(SERVICE)
-            for group in decode_groups(row)
-            if group.lost
-        }
+        found = {(group.sample != instance, service) for _, _, service, group in lost_elsewhere(self._core)}
         return list(dict.fromkeys(service for _, service in sorted(found)))
 
     async def _elsewhere(self, call: ClustersCall, *, passed: bool) -> list[Cluster | None]:

@@ -148,7 +148,7 @@ class RunningNode(Federation, NodeApi):
         self.subscriptions = Subscriptions()
         self._queues: dict[int, str] = {}  # the queue group of a subscriber, by its token
         self.keys = Keys(driver, self.commands, self.feature)
-        self.recent = EventRing(f"{driver.core.state.id}/{driver.core.state.settings.started_ms:x}")
+        self.recent = EventRing(f"{self.name}/{self._state.settings.started_ms:x}", self.registrations.services_of)
         self._added_checks: dict[str, AddedCheck] = {}
         self.listeners: dict[str, ListenerStatus] = {}
         self.outages: dict[str, str] = {}  # listener that does not listen -> its last failure, or "" while it starts
@@ -514,6 +514,13 @@ class RunningNode(Federation, NodeApi):
         call = CatalogCall(name, (tags,) if isinstance(tags, str) else tuple(tags), region, status, after, limit)
         check_call(call)
         found = await self.fetcher.gather(GatherCall(name) if name else GatherCall(after=after, limit=limit))
+        return self.catalog_from(call, found)
+
+    def catalog_from(self, call: CatalogCall, found: Gathered) -> Catalog:
+        """Return the catalog of gathered instances.
+
+        :meta private:
+        """
         regions = {hub.region for hub in self._state.summaries().values()}
         regions.update(entry.member.region for stack in self._state.lowest_first() for entry in stack.table)
         operations = self._core.plugin_features.get("operations")

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 
 import msgspec
 
+from mpreg_core.api.clusters import Cluster
 from mpreg_core.api.messages import Json
 from mpreg_core.api.node import HubView, MemberView, NodeApi
 from mpreg_core.contracts.members import Member
@@ -17,7 +18,9 @@ SERVICES_NAMED = 32
 """Of those below one hub. `/api/registry/status` has them all."""
 
 
-def topology(node: NodeApi, hubs: Sequence[HubView] | None = None) -> dict[str, Json]:
+def topology(
+    node: NodeApi, hubs: Sequence[HubView] | None = None, clusters: Sequence[Cluster] | None = None
+) -> dict[str, Json]:
     """Nodes, edges, pools, instances and summaries of hubs, as far as a node knows.
 
     A node that left a pool may live in another one, which this node may not see. It is listed if it is known there.
@@ -26,6 +29,7 @@ def topology(node: NodeApi, hubs: Sequence[HubView] | None = None) -> dict[str, 
     this node's pools: its status is the last that came here, and may be old.
 
     `hubs` is what `fetch_hubs` gave. Without it, a cluster node does not know what is below other hubs.
+    `clusters` are listed in place of all that the node knows.
     """
     hubs = node.hubs() if hubs is None else hubs
     status, views = node.status(), node.members()
@@ -46,7 +50,7 @@ def topology(node: NodeApi, hubs: Sequence[HubView] | None = None) -> dict[str, 
         "nodes": [nodes[name] for name in sorted(nodes)],
         "edges": edges,
         "pools": msgspec.to_builtins(status.pools),
-        "clusters": msgspec.to_builtins(node.clusters()),
+        "clusters": msgspec.to_builtins(node.clusters() if clusters is None else clusters),
     }
 
 
@@ -78,10 +82,12 @@ def _node_json(node: Member | HubView, summary: HubView | None) -> dict[str, Jso
     }
 
 
-def registry_status(node: NodeApi, hubs: Sequence[HubView] | None = None) -> dict[str, Json]:
-    """Count the instances, services and hubs that a node knows, by region. `hubs` is as for `topology`."""
+def registry_status(
+    node: NodeApi, hubs: Sequence[HubView] | None = None, clusters: Sequence[Cluster] | None = None
+) -> dict[str, Json]:
+    """Count the instances, services and hubs that a node knows, by region. The arguments are as for `topology`."""
     hubs = [hub for hub in (node.hubs() if hubs is None else hubs) if hub.clusters is not None]
-    me, instances = node.status(), node.clusters()
+    me, instances = node.status(), node.clusters() if clusters is None else clusters
     services = {service for instance in instances for service in instance.services}
     services.update(service for hub in hubs if hub.status in _PRESENT for service in hub.services)
     is_top = me.node.hub_tier == "global" and me.node.stands_by_for is None
