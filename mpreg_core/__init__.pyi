@@ -26,6 +26,8 @@ from mpreg_core.api.identity import Principal as Principal
 from mpreg_core.api.identity import Role as Role
 from mpreg_core.api.identity import client_uri as client_uri
 from mpreg_core.api.identity import node_uri as node_uri
+from mpreg_core.api.identity_headers import IDENTITY_HEADERS as IDENTITY_HEADERS
+from mpreg_core.api.identity_headers import identity_headers as identity_headers
 from mpreg_core.api.members import MemberSeen as MemberSeen
 from mpreg_core.api.members import PoolSeen as PoolSeen
 from mpreg_core.api.members import Status as Status

@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Any, ClassVar, Protocol, TypeAlias, TypedDict,
 
 from msgspec import Struct
 
+from mpreg_core.api.identity import Principal
+
 if TYPE_CHECKING:
     from typing_extensions import TypeForm as TypeForm
     from typing_extensions import TypeVar
@@ -48,6 +50,8 @@ class Request(Struct, frozen=True, dict=True):
     - `client`: the name of the calling client; empty for HTTP and embedded callers. Clients choose their names, so use
       it for logs and never for authorization.
     - `trace`: the caller's W3C `traceparent`; empty if the caller does not trace.
+    - `identity`: the caller, as the first node verified it. None if nobody was authenticated, if a node's own program
+      calls, or if a node of release 0.2 or older passed the request on.
     """
 
     id: str
@@ -57,6 +61,7 @@ class Request(Struct, frozen=True, dict=True):
     path: tuple[str, ...]
     client: str = ""
     trace: str = ""
+    identity: Principal | None = None
 
     @property
     def left_s(self) -> float:
@@ -86,6 +91,8 @@ class Message(Struct, frozen=True):
     `receivers` tells the publisher of an at-least-once message for how many it was stored. Each subscriber at the
     publisher's node counts as one, as does each other node that leads to subscribers, and each queue group. For other
     messages it is None.
+
+    `identity` tells a subscriber who published the message, as `Request.identity` does.
     """
 
     topic: str
@@ -93,6 +100,7 @@ class Message(Struct, frozen=True):
     origin: str
     id: str
     receivers: int | None = None
+    identity: Principal | None = None
 
 
 Handler: TypeAlias = Callable[[Any], Awaitable[Payload]]
@@ -131,6 +139,36 @@ class Requesting(Protocol):
 def typed_request(method: Callable[..., Awaitable[Any]]) -> Requesting:
     """A `request` method, for type checkers."""
     return cast("Requesting", method)
+
+
+class NodeRequestOptions(RequestOptions, total=False):
+    """The options of a node's request. Only a node may name the caller."""
+
+    identity: Principal | None
+
+
+class NodeRequesting(Protocol):
+    """`Requesting`, with `NodeRequestOptions`."""
+
+    @overload
+    async def __call__(
+        self, service: str, payload: Payload, *, reply: None = None, **how: Unpack[NodeRequestOptions]
+    ) -> Reply: ...
+
+    @overload
+    async def __call__(
+        self, service: str, payload: Payload, *, reply: type[T], **how: Unpack[NodeRequestOptions]
+    ) -> T: ...
+
+    @overload
+    async def __call__(
+        self, service: str, payload: Payload, *, reply: TypeForm[T], **how: Unpack[NodeRequestOptions]
+    ) -> T: ...
+
+
+def typed_node_request(method: Callable[..., Awaitable[Any]]) -> NodeRequesting:
+    """A node's `request` method, for type checkers."""
+    return cast("NodeRequesting", method)
 
 
 class MessagesApi(Protocol):

@@ -12,9 +12,10 @@ from msgspec import Struct
 
 from mpreg_core.api.catalog import Catalog, InstanceStatus, Service
 from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
+from mpreg_core.api.identity import Principal
 from mpreg_core.api.members import PoolSeen
 from mpreg_core.api.members import Status as MemberStatus
-from mpreg_core.api.messages import Body, Json, MessagesApi, Value
+from mpreg_core.api.messages import Body, Json, Message, MessagesApi, Payload, Value, typed_node_request
 from mpreg_core.api.state import DEFAULT_SCOPE, Decision, Scope, StateApi
 from mpreg_core.api.traces import TraceView
 from mpreg_core.compat import warn_renamed
@@ -238,6 +239,7 @@ class OperationsApi(Protocol):
         timeout: float = 5.0,
         idempotent: bool = False,
         hedge: float | None = None,
+        identity: Principal | None = None,
     ) -> TraceView:
         """Send a request, and report the time spent at each hop. A failed request is an outcome, and raises nothing.
 
@@ -247,6 +249,7 @@ class OperationsApi(Protocol):
         :param timeout: the deadline, in seconds.
         :param idempotent: the request may be retried.
         :param hedge: seconds after which a second instance gets the request.
+        :param identity: the caller that the handler sees.
         :returns: the `TraceView`.
         :raises PayloadTooLargeError: the payload is too large.
 
@@ -305,6 +308,67 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
         Example::
 
             await node.state.put("flags/beta", False)
+        """
+
+    @typed_node_request
+    async def request(
+        self,
+        service: str,
+        payload: Payload,
+        *,
+        reply: Any = None,
+        target: str | None = None,
+        timeout: float = 5.0,
+        idempotent: bool = False,
+        hedge: float | None = None,
+        trace: str = "",
+        inherit_deadline: bool = True,
+        identity: Principal | None = None,
+    ) -> Any:
+        """Send a request as a client does, perhaps for a caller that this node has authenticated and authorized.
+
+        :param service: the name of the service.
+        :param payload: bytes, a JSON value or an object.
+        :param reply: the type of the reply's payload.
+        :param target: the id of a node or an instance that must serve the request.
+        :param timeout: the deadline, in seconds.
+        :param idempotent: the request may be retried.
+        :param hedge: seconds after which a second instance gets the request.
+        :param trace: a W3C `traceparent`.
+        :param inherit_deadline: a handler's request ends by the handler's deadline.
+        :param identity: the caller that the handler sees.
+        :returns: the `Reply`, or with `reply` its payload.
+        :raises RequestError: the request failed.
+
+        Example::
+
+            from mpreg_core import Principal
+
+            await node.request("billing.total", {"items": [1, 2]}, identity=Principal("ada", ("operator",)))
+        """
+
+    async def publish(
+        self,
+        topic: str,
+        payload: Payload,
+        *,
+        at_least_once: bool = False,
+        allow_no_receivers: bool = False,
+        identity: Principal | None = None,
+    ) -> Message:
+        """Publish as a client does, perhaps for a caller that this node has authenticated and authorized.
+
+        :param topic: words with dots between them.
+        :param payload: bytes, a JSON value or an object.
+        :param at_least_once: each hop stores the message until the next hop has it.
+        :param allow_no_receivers: such a message may have no subscriber.
+        :param identity: the publisher that subscribers see.
+        :returns: the `Message`.
+        :raises PayloadTooLargeError: the payload is too large.
+
+        Example::
+
+            await node.publish("orders.paid", {"id": 7})
         """
 
     def status(self) -> Status:

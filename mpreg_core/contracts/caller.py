@@ -5,6 +5,8 @@ from dataclasses import dataclass
 from math import inf
 from typing import Protocol
 
+from mpreg_core.api.identity import Principal
+
 
 @dataclass(frozen=True, slots=True)
 class Call:
@@ -16,6 +18,7 @@ class Call:
     - `trace`: the W3C `traceparent` of the caller. It may be empty or malformed.
     - `idempotent`: the application may get the request twice.
     - `deadline`: when the caller stops waiting, by `anyio.current_time()`. Send nothing after it.
+    - `identity`: the verified caller, or None.
     """
 
     address: str
@@ -26,6 +29,7 @@ class Call:
     trace: str = ""
     idempotent: bool = False
     deadline: float = inf
+    identity: Principal | None = None
 
 
 class Caller(Protocol):

@@ -9,6 +9,7 @@ from typing import Literal
 from msgspec import Struct
 
 from mpreg_core.api.catalog import BreakerState
+from mpreg_core.api.identity import Principal
 from mpreg_core.api.members import Status
 from mpreg_core.contracts.members import Member
 from mpreg_core.ids import ClusterId, Family, NodeId, Plane, PoolId, Region
@@ -300,7 +301,7 @@ class Published(Event, frozen=True):
     """A published message reached this node. `payload` is JSON text, or a zero byte followed by the published bytes.
 
     `chosen` are the subscribers here that get the message for their queue groups. If not `plain`, the other subscribers
-    have it already.
+    have it already. `identity` is the verified publisher.
     """
 
     id: str
@@ -309,6 +310,7 @@ class Published(Event, frozen=True):
     origin: NodeId
     chosen: tuple[int, ...] = ()
     plain: bool = True
+    identity: Principal | None = None
 
 
 class SpreadMeasured(Event, frozen=True):

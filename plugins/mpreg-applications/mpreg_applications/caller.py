@@ -25,6 +25,7 @@ from mpreg_core import (
     RequestError,
     RequestTimeoutError,
     UnavailableError,
+    identity_headers,
 )
 from mpreg_core.sockets import connections_max
 
@@ -173,6 +174,7 @@ def _headers(call: Call, left_s: float) -> dict[str, str]:
         "content-type": call.media_type,
         "x-mpreg-service": quote(call.service, safe=_PLAIN),  # any text may come, and a header holds ASCII alone
         "x-mpreg-request": quote(call.id, safe=_PLAIN),
+        **identity_headers(call.identity),
     }
     if left_s < inf:
         headers["x-mpreg-timeout-ms"] = str(ceil(left_s * 1000))

@@ -25,6 +25,7 @@ from mpreg_core.api.clusters import Candidate as Candidate
 from mpreg_core.api.clusters import Cluster as Cluster
 from mpreg_core.api.clusters import Coordinates as Coordinates
 from mpreg_core.api.clusters import HealthCheck as HealthCheck
+from mpreg_core.api.identity import Principal as Principal
 from mpreg_core.api.members import Happening as Happening
 from mpreg_core.api.members import MemberSeen as MemberSeen
 from mpreg_core.api.messages import Body as Body

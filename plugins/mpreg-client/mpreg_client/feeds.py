@@ -7,6 +7,7 @@ from typing import Generic, TypeVar
 
 from mpreg_client.runtime.timers import OneShot, one_shots
 from mpreg_client.wire.payload import decode_payload
+from mpreg_core.api.identity import Principal
 from mpreg_core.api.messages import Message
 from mpreg_core.errors import HandlerError
 from mpreg_core.limits import EVENT_QUEUE_MAX
@@ -16,7 +17,7 @@ logger = logging.getLogger("mpreg.messages")
 T = TypeVar("T")
 
 
-def received(topic: str, payload: bytes, origin: str, id: str) -> Message | None:
+def received(topic: str, payload: bytes, origin: str, id: str, identity: Principal | None = None) -> Message | None:
     """A message for subscribers. None if it cannot be decoded here, which is logged.
 
     How deeply JSON may be nested depends on the stack of the program, so other nodes may have decoded it.
@@ -27,7 +28,7 @@ def received(topic: str, payload: bytes, origin: str, id: str) -> Message | None
         text = "dropped a message on %s that %s published: %s"
         logger.warning(text, topic, origin, error, extra={"event": "MessageDropped"})
         return None
-    return Message(topic, decoded, origin, id)
+    return Message(topic, decoded, origin, id, None, identity)
 
 
 class Drops:

@@ -38,6 +38,7 @@ from mpreg_client.wire.jobs import (
     Withdraw,
 )
 from mpreg_client.wire.payload import decode_payload, encode_payload
+from mpreg_core.api.identity import Principal
 from mpreg_core.api.messages import T
 from mpreg_core.api.state import ANYTHING, Scope
 from mpreg_core.errors import ConflictError, HandlerError, InvalidInputError, MpregError, PayloadTooLargeError
@@ -98,18 +99,23 @@ class QueueChannel:
         self.loops: WeakSet[Jobs[Any]] = WeakSet()
         self.together = Batcher(self._send)
 
-    async def ask(self, call: Call) -> Answer:
-        """Call the hub. If `is_idempotent`, the call may be retried at another hub."""
+    async def ask(self, call: Call, identity: Principal | None = None) -> Answer:
+        """Call the hub. If `is_idempotent`, the call may be retried at another hub.
+
+        Only a node can give the `identity` of a producer.
+        """
+        request = self._request if identity is None else partial(self._request, identity=identity)
         wait_s = call.wait_ms / 1000 if isinstance(call, Take) else 0.0
-        reply = await self._request(
+        reply = await request(
             wire.service_of(call), wire.encode(call), timeout=wait_s + ANSWER_S, idempotent=wire.is_idempotent(call)
         )
         answer: Answer = wire.answers.decode(reply.payload)
         return answer
 
-    async def _send(self, kind: tuple[type[Put] | type[Settle], str, Scope], items: Sequence[Any]) -> Answer:
-        call, queue, scope = kind
-        return await self.ask(call(queue, scope, tuple(items)))
+    async def _send(self, kind: tuple[Any, ...], items: Sequence[Any]) -> Answer:
+        """Send a batch. Its `kind` is `Put` or `Settle`, the queue, the scope, and perhaps an identity."""
+        call, queue, scope, *identity = kind
+        return await self.ask(call(queue, scope, tuple(items)), *identity)
 
     def give_back(self, take: Take, ends: Sequence[End]) -> None:
         """Settle jobs for which no program waits. Returns at once."""
@@ -289,6 +295,7 @@ class Job(Generic[T]):
     :ivar payload: the job, as it was put.
     :ivar attempt: its delivery count, from 1.
     :ivar key: its ordering key, or an empty string.
+    :ivar identity: the verified producer or None, as `Request.identity`.
 
     Example::
 
@@ -302,6 +309,7 @@ class Job(Generic[T]):
         self.payload = payload
         self.attempt = given.attempt - given.spared
         self.key = given.key
+        self.identity = given.identity
         self.given = given
         self._channel = desk
         self._take = take

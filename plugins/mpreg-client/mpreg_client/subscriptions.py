@@ -98,7 +98,11 @@ class Subscriptions:
             if in_group:
                 feeds.append(in_group[0])
                 in_group.append(in_group.pop(0))
-        message = received(delivery.topic, delivery.payload, delivery.origin, delivery.id) if feeds else None
+        message = (
+            received(delivery.topic, delivery.payload, delivery.origin, delivery.id, delivery.identity)
+            if feeds
+            else None
+        )
         if message is not None:
             for feed in feeds:
                 feed.put(message)

@@ -314,13 +314,14 @@ class Queue(_Blocking, Generic[T]):
 
 
 class Job(_Blocking, Generic[T]):
-    """A delivered job. `attempt` is its delivery count, from 1."""
+    """A delivered job. `attempt` is its delivery count, from 1. `identity` is its verified producer, or None."""
 
     def __init__(self, thread: ClientThread, job: AsyncJob[T]) -> None:
         super().__init__(thread)
         self.payload = job.payload
         self.attempt = job.attempt
         self.key = job.key
+        self.identity = job.identity
         self._job = job
 
     @property

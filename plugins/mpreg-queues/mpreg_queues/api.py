@@ -8,12 +8,14 @@ from typing import Any, get_args
 import anyio
 import msgspec
 from msgspec import MsgspecError
+from msgspec.structs import replace
 
-from mpreg_client.wire.jobs import QUEUES, WORK, Answer, Call, CopiedJob, Look, QueueSeen, Seen, calls, encode
-from mpreg_core import InvalidInputError, MpregError, NotFoundError, Request, Scope
+from mpreg_client.wire.jobs import QUEUES, WORK, Answer, Call, CopiedJob, Look, Put, QueueSeen, Seen, calls, encode
+from mpreg_core import InvalidInputError, MpregError, NotFoundError, Principal, Request, Scope
 from mpreg_node import FeatureAccess
 from mpreg_queues.backup import QueueBackup, parts
 from mpreg_queues.feature import PendingCall, Queues
+from mpreg_queues.records import id_within
 
 HISTORY_ID_TIMEOUT_S = 5.0
 """Time limit for a pool to decide on its history id."""
@@ -31,12 +33,12 @@ class QueuesApi:
         for service in (QUEUES, WORK):
             access.serve(service, self._serve)
 
-    async def ask(self, call: Call) -> Answer:
-        """Run a call, and wait for its outcome."""
+    async def ask(self, call: Call, producer: Principal | None = None) -> Answer:
+        """Run a call, and wait for its outcome. `producer` is the verified caller of a `Put`."""
         pending_calls: list[PendingCall] = []
         try:
             outcome: Answer = await self._access.perform(
-                lambda _, reply: pending_calls.append(self._queues.act(call, reply))
+                lambda _, reply: pending_calls.append(self._queues.act(call, reply, producer))
             )
         except BaseException:  # the caller was cancelled
             with self._access.step():
@@ -102,7 +104,12 @@ class QueuesApi:
             call = calls.decode(payload)
         except (MsgspecError, TypeError) as error:
             raise InvalidInputError(f"expected a call about queues: {error}") from None
-        return encode(await self.ask(call))
+        if not isinstance(call, Put) or request.identity is None:
+            return encode(await self.ask(call))
+        if request.client and {"operator", "admin"}.isdisjoint(request.identity.roles):
+            # All queues of a pool share the ids. With another team's id, a client would suppress that team's job.
+            call = replace(call, jobs=tuple(replace(job, id=id_within(call.queue, job.id)) for job in call.jobs))
+        return encode(await self.ask(call, request.identity))
 
 
 def _copied(jobs: Sequence[Any]) -> list[CopiedJob]:

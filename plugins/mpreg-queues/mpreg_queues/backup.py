@@ -15,7 +15,7 @@ from mpreg_client.wire.jobs import CopiedJob, JobId, Kept, NewJob, Put
 from mpreg_core import Decided, MpregError, NoQuorumError
 from mpreg_queues.broker import QueueBroker
 from mpreg_queues.options import QueueOptions
-from mpreg_queues.records import HISTORY_ID_KEY, Page
+from mpreg_queues.records import HISTORY_ID_KEY, Page, Producers, encode
 from mpreg_queues.waiters import Reply
 
 PART_BYTES = 256 * 1024
@@ -83,7 +83,7 @@ class QueueBackup:
                 Put(queue, "pool", tuple(NewJob(job.id, job.payload, job.key) for job in group))
                 for queue, group in groupby(missing, key=lambda job: job.queue)
             ]
-            self._put_next(iter(puts), reply, Kept())
+            self._put_next(iter(puts), {job.id: job.identity for job in missing}, reply, Kept())
 
         self._find_missing(name, jobs, enqueue, reply)
 
@@ -102,14 +102,14 @@ class QueueBackup:
 
         self._broker.consensus.after_read(find)
 
-    def _put_next(self, puts: Iterator[Put], reply: Reply, outcome: object) -> None:
+    def _put_next(self, puts: Iterator[Put], producers: Producers, reply: Reply, outcome: object) -> None:
         """Enqueue one batch after the other, so that jobs of the same key keep their order."""
         put = next(puts, None)
         if isinstance(outcome, MpregError) or put is None:
             reply(outcome if isinstance(outcome, MpregError) else Kept())
             return
         try:
-            self._broker.put(put, partial(self._put_next, puts, reply), self._limits())
+            self._broker.put(put, partial(self._put_next, puts, producers, reply), self._limits(), producers)
         except MpregError as error:
             reply(error)
 
@@ -126,7 +126,7 @@ def _jobs(slot: int, page: Page, left: Iterable[int]) -> Iterator[CopiedJob]:
     for position in left:
         job = page.jobs[position]
         if job.payload:  # else it is finished and compacted, and its ack has yet to arrive
-            yield CopiedJob(page.queue, job.id, job.payload, job.key, JobId(slot, page.number, position))
+            yield CopiedJob(page.queue, job.id, job.payload, job.key, JobId(slot, page.number, position), job.identity)
 
 
 def parts(jobs: Iterable[CopiedJob]) -> Iterator[list[CopiedJob]]:
@@ -135,7 +135,7 @@ def parts(jobs: Iterable[CopiedJob]) -> Iterator[list[CopiedJob]]:
     size = 0
     for job in jobs:
         part.append(job)
-        size += len(job.queue) + len(job.payload) + len(job.key) + 100
+        size += len(job.queue) + len(job.payload) + len(job.key) + len(encode(job.identity)) + 100
         if size >= PART_BYTES:
             yield part
             part, size = [], 0

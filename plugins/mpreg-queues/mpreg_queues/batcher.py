@@ -171,5 +171,5 @@ class EnqueueBatcher:
 
 
 def _size(job: Job) -> int:
-    """Return the bytes of a job's payload and key."""
-    return len(job.payload) + len(job.key.encode())
+    """Return the bytes of a job's payload, identity and key."""
+    return job.content_bytes + len(job.key.encode())

@@ -19,7 +19,7 @@ from functools import partial
 from math import inf
 
 from mpreg_client.wire.jobs import FOREVER, JOBS_MAX, End, Given, GivenJob, JobId, Kept, Put, Settle, Take
-from mpreg_core import NS_PER_MS, ConflictError, Decided, NoQuorumError, OverloadedError, ns
+from mpreg_core import NS_PER_MS, ConflictError, Decided, InvalidInputError, NoQuorumError, OverloadedError, ns
 from mpreg_core.units import NEVER_NS
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
@@ -32,11 +32,13 @@ from mpreg_queues.options import QueueOptions
 from mpreg_queues.recent_deliveries import RecentDeliveries
 from mpreg_queues.records import (
     DELIVERIES_PREFIX,
+    NO_PRODUCERS,
     PAGE_PREFIX,
     UNDELIVERED,
     DeliveryState,
     DeliveryStates,
     Job,
+    Producers,
     dead_letter_id,
     deliveries_decoder,
     encode,
@@ -79,7 +81,7 @@ class QueueBroker:
         self.consensus = ConsensusClient(state, stack)
         self._batcher = EnqueueBatcher(state, self.job_index, self.consensus)
         self._compactor = PageCompactor(state, self.job_index, self.consensus)
-        self._begun: dict[int, list[End]] = {}  # slot -> reports of begun jobs, proposed at `_begun_ns`
+        self._begun: dict[int, list[tuple[End, str]]] = {}  # slot -> begun jobs and queues, proposed at `_begun_ns`
         self._begun_ns = NEVER_NS
         self._woke = 0, 0.0  # end of the last process pause, ns, and `JobIndex.turnover` then
         self._read_ns = 0  # earliest start of a read barrier, after a failed one
@@ -93,7 +95,9 @@ class QueueBroker:
 
     # Calls of programs
 
-    def put(self, put: Put, reply: Reply, limits: QueueOptions | None = None) -> None:
+    def put(
+        self, put: Put, reply: Reply, limits: QueueOptions | None = None, producers: Producers = NO_PRODUCERS
+    ) -> None:
         """Enqueue jobs, except those whose ids are known. Raises `OverloadedError` or `InvalidInputError`.
 
         If this hub's process was paused, the producer may have retried at another hub. If the deduplication window may
@@ -107,7 +111,7 @@ class QueueBroker:
 
         def add(has_quorum: bool) -> None:
             fresh = self.job_index.unknown(put.jobs)
-            jobs = [Job(job.id, job.payload, self._state.wall_ms, job.key) for job in fresh]
+            jobs = [Job(job.id, job.payload, self._state.wall_ms, job.key, producers.get(job.id)) for job in fresh]
             if not jobs:
                 reply(Kept())
             elif not has_quorum:
@@ -165,10 +169,10 @@ class QueueBroker:
 
     def settle(self, settle: Settle, reply: Reply) -> None:
         """Apply acks, nacks and new visibility timeouts from workers."""
-        pending = PendingReply(reply, len(settle.ends), self._state.now_ns + DECISION_TIMEOUT_NS)
+        pending = PendingReply(reply, len(settle.ends), self._state.now_ns + DECISION_TIMEOUT_NS, queue=settle.queue)
         for end in settle.ends:
             if end.is_begun:
-                self._begun.setdefault(end.id.place, []).append(end)
+                self._begun.setdefault(end.id.place, []).append((end, settle.queue))
                 self._begun_ns = min(self._begun_ns, self._state.now_ns + BEGUN_DELAY_NS)
                 self._wake(self._begun_ns)
                 pending.done()
@@ -265,9 +269,10 @@ class QueueBroker:
 
     def _write_begun(self, number: int) -> None:
         """Add the reports of begun jobs to the slot's next change. Nobody waits for that decision."""
-        ends = self._begun.pop(number, [])
-        pending = PendingReply(_ignore, len(ends), self._state.now_ns + DECISION_TIMEOUT_NS)
-        self._changes.setdefault(number, SlotChange()).ends.extend((end, pending) for end in ends)
+        ends, end_ns = self._begun.pop(number, []), self._state.now_ns + DECISION_TIMEOUT_NS
+        self._changes.setdefault(number, SlotChange()).ends.extend(
+            (end, PendingReply(_ignore, 1, end_ns, queue=queue)) for end, queue in ends
+        )
 
     def _advance(self) -> None:
         """Make every proposal that can be made now."""
@@ -471,6 +476,8 @@ class QueueBroker:
             self._changes.setdefault(slot.number, SlotChange()).ends.append((end, pending))
         elif end.id.page > page or slot.deliveries_page > page:  # this hub has not learned the page
             self.consensus.after_read(lambda _: self._retry(slot, SlotChange(ends=[(end, pending)])))
+        elif end.id.page == page and slot.page.queue != pending.queue:  # the caller was authorized for that name
+            pending.fail(InvalidInputError(f"expected a job of the queue {pending.queue!r:.80}, got one of another"))
         elif end.is_begun:
             if end.id.page == page and delivery.is_ahead and delivery.attempts == end.attempt:
                 left_ns = max(0, slot.invisible.get(end.id.position, 0) - self._state.now_ns)
@@ -558,6 +565,7 @@ def _given(slot: PageSlot, page: int, positions: list[int]) -> tuple[GivenJob, .
                     delivery.change,
                     delivery.spared,
                     delivery.is_ahead,
+                    job.identity,
                 )
             )
     return tuple(given)

@@ -46,7 +46,7 @@ class PageCompactor:
     def on_finished(self, slot: PageSlot) -> None:
         """Schedule the compaction of a page whose last job this hub has finished."""
         self._partly.pop(slot.number, None)
-        size = sum(len(job.payload) + len(job.key) for job in slot.page.jobs)
+        size = sum(job.content_bytes + len(job.key) for job in slot.page.jobs)
         if size >= LARGE_BYTES:
             self._pages[slot.number] = slot.page.number
         elif size >= SMALL_BYTES:
@@ -82,8 +82,11 @@ class PageCompactor:
         if slot.number in self._job_index.vacant:
             return self._job_index.next_page(slot, "", self._state.wall_ms)
         jobs = slot.page.jobs
-        live = sum(len(jobs[position].payload) for position in slot.unfinished)
-        if not slot.unfinished or sum(len(job.payload) for job in jobs) < 2 * live + SMALL_BYTES:
+        live = sum(jobs[position].content_bytes for position in slot.unfinished)
+        if not slot.unfinished or sum(job.content_bytes for job in jobs) < 2 * live + SMALL_BYTES:
             return None
-        kept = (job if position in slot.unfinished else replace(job, payload=b"") for position, job in enumerate(jobs))
+        kept = (
+            job if position in slot.unfinished else replace(job, payload=b"", identity=None)
+            for position, job in enumerate(jobs)
+        )
         return replace(slot.page, jobs=tuple(kept))

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from mpreg_client.wire.jobs import Answer, End, Given, Kept, NewJob, Put, Settle, Take
 from mpreg_core import MpregError
 from mpreg_queues.options import QueueOptions
-from mpreg_queues.records import dead_letter_id
+from mpreg_queues.records import Producers, dead_letter_id
 from mpreg_queues.waiters import Consumer, Reply
 
 MOVE_TIMEOUT_MS = 30_000
@@ -26,7 +26,7 @@ class Broker(Protocol):
 
     options: Callable[[], QueueOptions]
 
-    def put(self, put: Put, reply: Reply, limits: QueueOptions) -> None: ...
+    def put(self, put: Put, reply: Reply, limits: QueueOptions, producers: Producers) -> None: ...
 
     def settle(self, settle: Settle, reply: Reply) -> None: ...
 
@@ -46,9 +46,10 @@ def dead_letter_consumer(broker: Broker, take: Take, now_ns: int) -> Consumer:
             acknowledge(Kept())
             return
         jobs = tuple(NewJob(dead_letter_id(job.id), job.payload, job.key) for job in given.jobs)
+        producers = {dead_letter_id(job.id): job.identity for job in given.jobs}
         limits = replace(broker.options(), max_bytes=sys.maxsize)  # the ack frees as much as the put takes
         try:
-            broker.put(Put(f"{take.queue}{DEAD_LETTER_SUFFIX}", take.scope, jobs), acknowledge, limits)
+            broker.put(Put(f"{take.queue}{DEAD_LETTER_SUFFIX}", take.scope, jobs), acknowledge, limits, producers)
         except MpregError as error:
             acknowledge(error)
 

@@ -26,7 +26,7 @@ from mpreg_client.wire.jobs import (
     service_of,
 )
 from mpreg_client.wire.outcomes import error_of
-from mpreg_core import NS_PER_MS, NS_PER_S, Decided, NodeStateChanged, PoolLeft, ReadDone, UnavailableError
+from mpreg_core import NS_PER_MS, NS_PER_S, Decided, NodeStateChanged, PoolLeft, Principal, ReadDone, UnavailableError
 from mpreg_core.units import NEVER_NS
 from mpreg_node import Feature, FeatureContext
 from mpreg_node.features.requests.request_state import Outcome
@@ -35,7 +35,7 @@ from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_queues.backup import QueueBackup
 from mpreg_queues.broker import QueueBroker
 from mpreg_queues.options import QueueOptions
-from mpreg_queues.records import DELIVERIES_PREFIX, HISTORY_ID_KEY, PAGE_PREFIX
+from mpreg_queues.records import DELIVERIES_PREFIX, HISTORY_ID_KEY, NO_PRODUCERS, PAGE_PREFIX
 from mpreg_queues.waiters import Consumer, Reply
 
 PARENT_TIMEOUT_NS = 8 * NS_PER_S
@@ -123,7 +123,7 @@ class Queues(Feature):
 
     # Calls of programs
 
-    def act(self, call: Call, reply: Reply) -> "PendingCall":
+    def act(self, call: Call, reply: Reply, producer: Principal | None = None) -> "PendingCall":
         """Start a call of a program. `reply` gets the outcome. Raises `MpregError` if it fails at once."""
         scopes = self._context.replication.scopes
         above = scopes.above(call.scope)
@@ -132,7 +132,7 @@ class Queues(Feature):
             if broker.consensus.has_failed:
                 message = f"the consensus engine of {broker.consensus.pool} has failed at this node; restart the node"
                 raise UnavailableError(message, where=self._state.id)
-            return PendingCall(self, broker, self._begin(broker, call, reply))
+            return PendingCall(self, broker, self._begin(broker, call, reply, producer))
         wait_ns = call.wait_ms * NS_PER_MS if isinstance(call, Take) else 0
         on_reply = partial(_on_parent_reply, reply)
         payload = b"\0" + encode(call)
@@ -143,13 +143,14 @@ class Queues(Feature):
             wait_ns + PARENT_TIMEOUT_NS,
             idempotent=is_idempotent(call),
             climb=above,
+            identity=producer,
         )
         return PendingCall(self, request=request)
 
-    def _begin(self, broker: QueueBroker, call: Call, reply: Reply) -> Consumer | None:
+    def _begin(self, broker: QueueBroker, call: Call, reply: Reply, producer: Principal | None) -> Consumer | None:
         match call:
             case Put():
-                broker.put(call, reply)
+                broker.put(call, reply, None, {job.id: producer for job in call.jobs} if producer else NO_PRODUCERS)
             case Take():
                 return broker.take(call, reply)
             case Settle():

@@ -5,10 +5,15 @@ and one for the delivery states of that page. Slots are reused, so the engine's 
 jobs that there ever were. The structs are positional: only append fields.
 """
 
+from collections.abc import Mapping
+from hashlib import blake2b
+from typing import TypeAlias
+
 import msgspec
 from msgspec import Struct
 
 from mpreg_client.wire.jobs import FOREVER, JobId, Take
+from mpreg_core import Principal
 
 PAGE_PREFIX, DELIVERIES_PREFIX = "queues.jobs.", "queues.marks."
 """Prefixes of a slot's two keys; its number follows. They cannot collide with keys of the store, which have a `/`."""
@@ -16,14 +21,28 @@ PAGE_PREFIX, DELIVERIES_PREFIX = "queues.jobs.", "queues.marks."
 HISTORY_ID_KEY = "queues.memory"
 """Key of the pool's history id: see `backup`."""
 
+Producers: TypeAlias = Mapping[int, Principal | None]
+"""The verified producers of jobs, by job id. They are no part of a `Put`, which a client encodes."""
+
+NO_PRODUCERS: Producers = {}
+
 
 class Job(Struct, frozen=True, array_like=True, gc=False):
-    """A job. The producer chose `id`, for deduplication. `born_ms` is the wall clock of the hub that enqueued it."""
+    """A job. The producer chose `id`, for deduplication. `born_ms` is the wall clock of the hub that enqueued it.
+
+    `identity` is the verified producer. A hub of release 0.2 or older drops it if it rewrites the page.
+    """
 
     id: int
     payload: bytes
     born_ms: int
     key: str = ""
+    identity: Principal | None = None
+
+    @property
+    def content_bytes(self) -> int:
+        """The size of the payload and the identity, which compaction frees."""
+        return len(self.payload) + (0 if self.identity is None else len(encode(self.identity)))
 
 
 class DeliveryState(Struct, frozen=True, array_like=True, gc=False, omit_defaults=True):
@@ -93,6 +112,11 @@ class DeliveryStates(Struct, frozen=True, array_like=True):
 def dead_letter_id(job: JobId) -> int:
     """Return the id of a job's dead letter. Two hubs derive the same one, so it is deduplicated."""
     return -(job.page << 22 | job.place << 8 | job.position)
+
+
+def id_within(queue: str, chosen: int) -> int:
+    """Return a job id for one that a client chose. It cannot be made to equal an id in another queue."""
+    return int.from_bytes(blake2b(encode((queue, chosen)), digest_size=8).digest()) >> 2
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -17,6 +17,7 @@ class PendingReply(Struct, eq=False):
     """A caller that waits for the decisions about `remaining` jobs, at most until `end_ns`.
 
     `dead` and `taken` collect the late acks for its `Kept`. It gets one reply, when `remaining` becomes 0.
+    `queue` is the only queue whose jobs it may settle.
     """
 
     reply: Reply
@@ -24,6 +25,7 @@ class PendingReply(Struct, eq=False):
     end_ns: int
     dead: tuple[JobId, ...] = ()
     taken: tuple[End, ...] = ()
+    queue: str = ""
 
     def done(self) -> None:
         """Count one job as decided, and reply after the last one."""

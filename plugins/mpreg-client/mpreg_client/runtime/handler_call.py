@@ -68,7 +68,7 @@ async def outcome_of(
     running_call.set(running := RunningCall(deadline_s, current_task()))
     try:
         payload = decode_payload(envelope.payload)
-        request = Request(call, service, payload, path[0], path, envelope.client, envelope.trace)
+        request = Request(call, service, payload, path[0], path, envelope.client, envelope.trace, envelope.identity)
         vars(request)["time_left"] = lambda: max(0.0, deadline_s - time.monotonic())
         given = await handler(request)
     except ExpiredError:

@@ -7,6 +7,7 @@ from typing import Annotated, TypeAlias
 
 from msgspec import Meta, Struct
 
+from mpreg_core.api.identity import Principal
 from mpreg_core.api.state import Scope
 from mpreg_core.limits import ERROR_CHARACTERS_MAX, PATH_NODES_MAX, SHORTCUTS_MAX, UNCLAIMED_S_MAX
 from mpreg_core.names import Name
@@ -28,6 +29,7 @@ class RequestEnvelope(Struct, frozen=True, gc=False):
     - `budget_ms`: the time that was left when the request arrived here. Each hop sends on what it has not used.
     - `client`: the name of the calling client, set by its hub. Empty if a node's own program calls.
     - `trace`: the caller's `traceparent` (W3C Trace Context), or empty.
+    - `identity`: the verified caller, set by the first node. No frame from a client has this field.
 
     On the wire, the fields are spread over `ClientRequest`, `RequestFrame` and `Call`, whose `of` and `envelope`
     convert. To add a field, append it here and to those three, with a default.
@@ -37,6 +39,7 @@ class RequestEnvelope(Struct, frozen=True, gc=False):
     budget_ms: int
     client: Name = ""
     trace: Name = ""
+    identity: Principal | None = None
 
 
 class InstanceScope(Struct, frozen=True, array_like=True, gc=False):
@@ -109,9 +112,9 @@ class ClientRequest(Struct, frozen=True, array_like=True, tag=2, gc=False):
         """Return the frame that carries an envelope to the hub."""
         return ClientRequest(number, service, it.payload, it.budget_ms, idempotent, target, hedge_ms, it.trace, scope)
 
-    def envelope(self, client: str) -> RequestEnvelope:
-        """Return the envelope, with the name that the hub knows the client by."""
-        return RequestEnvelope(self.payload, self.budget_ms, client, self.trace)
+    def envelope(self, client: str, identity: Principal | None = None) -> RequestEnvelope:
+        """Return the envelope, with the name and the identity that the hub knows the client by."""
+        return RequestEnvelope(self.payload, self.budget_ms, client, self.trace, identity)
 
 
 class Offer(Struct, frozen=True, array_like=True, tag=3):
@@ -221,15 +224,16 @@ class Call(Struct, frozen=True, array_like=True, tag=10, gc=False):
     client: Name = ""
     trace: Name = ""
     deadline_ns: int = 0
+    identity: Principal | None = None
 
     @staticmethod
     def of(call: str, service: str, it: RequestEnvelope, path: Path, budget_ms: int, deadline_ns: int = 0) -> "Call":
         """Return the frame that carries an envelope to a client's handler, with the budget that is left."""
-        return Call(call, service, it.payload, path, budget_ms, it.client, it.trace, deadline_ns)
+        return Call(call, service, it.payload, path, budget_ms, it.client, it.trace, deadline_ns, it.identity)
 
     def envelope(self) -> RequestEnvelope:
         """Return the envelope."""
-        return RequestEnvelope(self.payload, self.budget_ms, self.client, self.trace)
+        return RequestEnvelope(self.payload, self.budget_ms, self.client, self.trace, self.identity)
 
 
 class Delivery(Struct, frozen=True, array_like=True, tag=11, gc=False):
@@ -239,6 +243,7 @@ class Delivery(Struct, frozen=True, array_like=True, tag=11, gc=False):
     topic: Name
     payload: bytes
     origin: Name
+    identity: Principal | None = None
 
 
 class Done(Struct, frozen=True, array_like=True, tag=12):

@@ -9,6 +9,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from mpreg_client.wire.services import WORK as WORK
+from mpreg_core.api.identity import Principal
 from mpreg_core.api.state import Scope
 from mpreg_core.frames.numbers import Natural
 from mpreg_core.limits import NAME_CHARACTERS_MAX, REQUEST_TIMEOUT_S_MAX
@@ -57,7 +58,7 @@ class GivenJob(Struct, frozen=True, array_like=True, gc=False):
     """A job for a worker. `attempt` counts from 1. `change` differs for each delivery.
 
     `spared`: so many earlier attempts are not charged, because their workers got the job ahead and never began it.
-    `is_ahead`: neither is this one, until the worker says that it has begun.
+    `is_ahead`: neither is this one, until the worker says that it has begun. `identity`: the verified producer.
     """
 
     id: JobId
@@ -68,6 +69,7 @@ class GivenJob(Struct, frozen=True, array_like=True, gc=False):
     change: int = 0
     spared: int = 0
     is_ahead: bool = False
+    identity: Principal | None = None
 
     @property
     def unseen(self) -> "End":
@@ -152,6 +154,7 @@ class CopiedJob(Struct, frozen=True, array_like=True, gc=False):
     payload: bytes
     key: str
     at: JobId
+    identity: Principal | None = None
 
 
 Call: TypeAlias = Put | Take | Settle | Look | Withdraw

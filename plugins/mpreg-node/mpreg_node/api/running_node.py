@@ -29,9 +29,9 @@ from mpreg_client.wire.services import (
 )
 from mpreg_core.api.catalog import Catalog, InstanceStatus
 from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
-from mpreg_core.api.identity import Identity
+from mpreg_core.api.identity import Identity, Principal
 from mpreg_core.api.members import MemberSeen, PoolSeen
-from mpreg_core.api.messages import Body, Handler, Json, Message, Payload, Value, typed_request
+from mpreg_core.api.messages import Body, Handler, Json, Message, Payload, Value, typed_node_request
 from mpreg_core.api.node import (
     AddedCheck,
     Check,
@@ -281,7 +281,7 @@ class RunningNode(Federation, NodeApi):
 
     # requests and messages
 
-    @typed_request
+    @typed_node_request
     async def request(
         self,
         service: str,
@@ -294,6 +294,7 @@ class RunningNode(Federation, NodeApi):
         hedge: float | None = None,
         trace: str = "",
         inherit_deadline: bool = True,
+        identity: Principal | None = None,
         heard: Callable[[Outcome], None] | None = None,
     ) -> Any:
         parent = parent_of(service)
@@ -310,6 +311,7 @@ class RunningNode(Federation, NodeApi):
                     idempotent=idempotent,
                     hedge_s=hedge,
                     trace=told,
+                    identity=identity,
                     heard=heard,
                 )
         except BaseException as error:
@@ -371,6 +373,7 @@ class RunningNode(Federation, NodeApi):
         *,
         at_least_once: bool = False,
         allow_no_receivers: bool = False,
+        identity: Principal | None = None,
         timeout: float = 5.0,
     ) -> Message:
         check_texts(topic=topic)
@@ -378,13 +381,13 @@ class RunningNode(Federation, NodeApi):
         if not at_least_once:
             with self._driver.step() as core:
                 self._driver.check_running()
-                return Message(topic, payload, core.state.id, core.messages.publish(topic, encoded))
+                return Message(topic, payload, core.state.id, core.messages.publish(topic, encoded, identity))
 
         check_timeout(timeout)
 
         def publish(core: NodeCore, answer: Answer) -> None:
             core.messages.publish_to_receivers(
-                topic, encoded, answer, allow_no_receivers=allow_no_receivers, wait_ns=ns(timeout)
+                topic, encoded, answer, allow_no_receivers=allow_no_receivers, wait_ns=ns(timeout), identity=identity
             )
 
         taken: Taken = await self.commands.durable(self._driver.perform(publish))
@@ -426,7 +429,7 @@ class RunningNode(Federation, NodeApi):
 
     def _on_published(self, event: Published) -> None:
         if self.subscriptions:
-            delivery = Delivery(event.id, event.topic, event.payload, event.origin)
+            delivery = Delivery(event.id, event.topic, event.payload, event.origin, event.identity)
             queues = tuple(self._queues[token] for token in event.chosen if token in self._queues)
             self.subscriptions.take(delivery, queues, plain=event.plain)
 

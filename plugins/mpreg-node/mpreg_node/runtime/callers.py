@@ -69,6 +69,7 @@ class Callers:
             invoke.trace,
             invoke.idempotent,
             anyio.current_time() + left_s,
+            invoke.envelope().identity,
         )
         try:
             caller = self._caller(invoke.endpoint)

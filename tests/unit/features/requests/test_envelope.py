@@ -31,8 +31,11 @@ def from_program(hub, number, service):
 
 
 def from_client(hub, number, service, **how):
+    """The hub sets the name and the identity, whatever the client's envelope has."""
+    session = hub.core.clients.sessions[ME]
+    session.principal = verified = envelope(number + 1).identity
     done = hub.says(ME, ClientRequest.of(number, service, envelope(number), **how))
-    return done, structs.replace(envelope(number), client=hub.core.clients.sessions[ME].name)
+    return done, structs.replace(envelope(number), client=session.name, identity=verified)
 
 
 def from_client_shortcut(hub, number, service):

@@ -220,7 +220,8 @@ class Clients(Feature):
         else:
             flow = FlowKey(request.service, *self._registry.split_target(request.target, request.service))
         request_id = session.requests[request.number] = self._requests.new_id()
-        envelope, hedge_ms = request.envelope(session.name), request.hedge_ms if request.hedge_ms > 0 else 0
+        envelope = request.envelope(session.name, session.principal)
+        hedge_ms = request.hedge_ms if request.hedge_ms > 0 else 0
         pending = PendingRequest(
             request_id, flow, envelope, (state.id,), now_ns, deadline_ns, request.idempotent, hedge_ms, source.host,
             session, request.number,

@@ -65,10 +65,12 @@ class ClientMessages:
                 allow_no_receivers=publish.allow_no_receivers,
                 wait_ns=publish.wait_ms * NS_PER_MS,
                 publisher=session.publisher,
+                identity=session.principal,
             )
             session.publishing += 1  # `on_result` may have been called already: then nothing waits
         else:
-            send_to_client(self._state, session.source, Done(number, id=self._messages.publish(topic, payload)))
+            message_id = self._messages.publish(topic, payload, session.principal)
+            send_to_client(self._state, session.source, Done(number, id=message_id))
 
     def on_subscribe(self, session: ClientSession, subscribe: Subscribe) -> None:
         """Add or remove a subscription. Raises `MpregError`."""
@@ -89,7 +91,7 @@ class ClientMessages:
                 sources = self._plain.get(subscribe.pattern) or self._plain.put(subscribe.pattern, {})
                 sources[session.source] = None
                 for record in self._messages.custody.missed(subscribe.pattern) if subscribe.again else ():
-                    delivery = Delivery(record.id, record.topic, record.payload, record.origin)
+                    delivery = Delivery(record.id, record.topic, record.payload, record.origin, record.identity)
                     send_to_client(self._state, session.source, delivery)
         self._receivers.cache_clear()
         send_to_client(self._state, session.source, Done(subscribe.number))
@@ -114,7 +116,7 @@ class ClientMessages:
         if not self._sessions:
             return
         receivers = self._receivers(event.topic) if event.plain else ()
-        delivery = Delivery(event.id, event.topic, event.payload, event.origin)
+        delivery = Delivery(event.id, event.topic, event.payload, event.origin, event.identity)
         for token in event.chosen:
             if token in self._in_groups:
                 source, queue = self._in_groups[token]

@@ -168,6 +168,8 @@ class Fanout:
         token = self.local.choose(group, record.topic)
         if token is None:
             return None
-        event = Published(record.id, record.topic, record.payload, record.origin, (token,), plain=False)
+        event = Published(
+            record.id, record.topic, record.payload, record.origin, (token,), plain=False, identity=record.identity
+        )
         self._state.emit(None, event)
         return self.local.client(token)

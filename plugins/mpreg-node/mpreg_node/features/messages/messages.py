@@ -10,7 +10,10 @@ leaves of the pool.
 
 from collections.abc import Iterable
 
+from msgspec import structs
+
 from mpreg_client.wire.payload import is_payload
+from mpreg_core.api.identity import Principal
 from mpreg_core.contracts.events import MemberChanged, Published
 from mpreg_core.contracts.gossip import Item
 from mpreg_core.errors import InvalidInputError, OverloadedError, PayloadTooLargeError
@@ -86,12 +89,12 @@ class Messages(Feature):
 
     # publishing
 
-    def publish(self, topic: str, payload: bytes) -> str:
+    def publish(self, topic: str, payload: bytes, identity: Principal | None = None) -> str:
         """Publish a message at most once to all subscribers in the federation, and return its id.
 
         Raises `InvalidInputError`, `PayloadTooLargeError`.
         """
-        record = self._record(topic, payload, at_least_once=False)
+        record = self._record(topic, payload, identity, at_least_once=False)
         self._forward(record, message_item(record, self._state.wall_ms), None)
         return record.id
 
@@ -104,6 +107,7 @@ class Messages(Feature):
         allow_no_receivers: bool = False,
         wait_ns: int = WAIT_NS,
         publisher: str = "",
+        identity: Principal | None = None,
     ) -> None:
         """Publish at least once, and call `done` with the number of receivers once the message is durable.
 
@@ -111,22 +115,22 @@ class Messages(Feature):
         too many messages wait here, an `OverloadedError`. Raises as `publish` does. `publisher` is the client that
         publishes: it may take only a part of the room.
         """
-        record, now_ns = self._record(topic, payload, at_least_once=True), self._state.now_ns
+        record, now_ns = self._record(topic, payload, identity, at_least_once=True), self._state.now_ns
         held = HeldMessage(record, now_ns, now_ns + min(wait_ns, WAIT_NS), done, publisher, allow_no_receivers)
         if not self._refuse_if_full(held):
             self._unclaimed.add(held)
 
-    def _record(self, topic: str, payload: bytes, *, at_least_once: bool) -> MessageRecord:
+    def _record(self, topic: str, payload: bytes, identity: Principal | None, *, at_least_once: bool) -> MessageRecord:
         if len(topic) > TOPIC_CHARACTERS_MAX or not is_topic(topic):
             raise InvalidInputError(f"expected a topic of dot-separated words, without * and #, got {topic!r:.80}")
         if len(payload) > MESSAGE_BYTES_MAX:
             raise PayloadTooLargeError(f"expected a message of at most {MESSAGE_BYTES_MAX} bytes, got {len(payload)}")
         if not is_payload(payload):
             raise InvalidInputError(f"expected a message of JSON text or of marked bytes, got {payload[:40]!r}")
-        return MessageRecord(self._state.new_id(), topic, payload, self._state.id, at_least_once)
+        return MessageRecord(self._state.new_id(), topic, payload, self._state.id, at_least_once, identity)
 
     def _refuse_if_full(self, held: HeldMessage) -> bool:
-        if self.custody.has_room(len(held.record.payload), held.publisher):
+        if self.custody.has_room(held.record.size, held.publisher):
             return False
         why = f"the store-and-forward buffer of this node is full: {len(self.custody)} messages are unacknowledged"
         held.done(OverloadedError(why, where=self._state.id))
@@ -139,7 +143,7 @@ class Messages(Feature):
         record = held.record
         taken = Taken(record.id, 1 if receivers is None else receivers)
         item = message_item(record, self._state.wall_ms)
-        self._is_new_everywhere(item)
+        self._is_new_everywhere(record, item)
         self._deliver_locally(None, record, ())
         is_unconfirmed = receivers is None and not held.allow_no_receivers
         self.custody.take(record, item.born_ms, publisher=held.publisher, is_unconfirmed=is_unconfirmed)
@@ -178,17 +182,20 @@ class Messages(Feature):
         self, source: NodeId, stack: PoolStack, record: MessageRecord, item: Item, deliver: Deliver
     ) -> None:
         """Accept an at-least-once message. A full node does not acknowledge it, so the sender retransmits."""
-        if not self.custody.has_room(len(record.payload)):
+        if not self.custody.has_room(record.size):
             return
         if deliver.group:
             if not self.custody.take_for_group(record, source, deliver):
                 return
-        elif self._is_new_everywhere(item):
+        elif self._is_new_everywhere(record, item):
             self.custody.take_from(record, source, deliver)
             self._deliver_locally(stack, record, ())
         self.custody.acknowledge(source, TookCustody(stack.pool, record.id, deliver.group))
 
-    def _is_new_everywhere(self, item: Item) -> bool:
+    def _is_new_everywhere(self, record: MessageRecord, item: Item) -> bool:
+        """Mark a message as seen, by its stamp without the identity: an older node on another path drops that."""
+        if record.identity is not None:
+            item = message_item(structs.replace(record, identity=None), item.born_ms)
         news = [stack.items.mark_seen(item.stamp) for stack in self._state.lowest_first()]
         return all(news)
 
@@ -210,6 +217,10 @@ class Messages(Feature):
             else [each for each in stacks if each is not source_pool and each.items.is_news(item)]
         )
         is_new = source_pool is None or len(others) == len(stacks) - 1
+        if is_new and record.identity is not None:
+            may_come_back = source_pool is None and self.fanout.propagation.is_leaf  # see `_send_into`
+            if not may_come_back and not self._is_new_everywhere(record, item):
+                return
         if source_pool is not None and leaf:
             others = [source_pool, *others]
         if not is_new and not others:
@@ -221,7 +232,9 @@ class Messages(Feature):
             self._deliver_locally(source_pool, record, share.here.values())
 
     def _deliver_locally(self, source_pool: PoolStack | None, record: MessageRecord, chosen: Iterable[int]) -> None:
-        event = Published(record.id, record.topic, record.payload, record.origin, tuple(sorted(chosen)))
+        event = Published(
+            record.id, record.topic, record.payload, record.origin, tuple(sorted(chosen)), identity=record.identity
+        )
         self._state.emit(source_pool, event)
 
     def _send_into(

@@ -5,9 +5,10 @@ Fields are only ever appended, with defaults. `kernel/frames.py` has the other t
 
 from typing import Annotated
 
-from msgspec import Meta, Struct, msgpack
+from msgspec import Meta, Struct, msgpack, structs
 
 from mpreg_client.wire.payload import is_payload
+from mpreg_core.api.identity import Principal
 from mpreg_core.contracts.gossip import BULK, Item
 from mpreg_core.frames.numbers import Natural
 from mpreg_core.limits import INTEREST_GROUPS_MAX, INTEREST_PATTERNS_MAX
@@ -32,6 +33,12 @@ class MessageRecord(Struct, frozen=True, array_like=True):
     payload: bytes
     origin: Name
     at_least_once: bool = False
+    identity: Principal | None = None
+
+    @property
+    def size(self) -> int:
+        """The bytes that count against the bounds of buffers."""
+        return len(self.payload) + (0 if self.identity is None else len(msgpack.encode(self.identity)))
 
 
 Pattern = Annotated[str, Meta(max_length=TOPIC_CHARACTERS_MAX)]
@@ -123,5 +130,9 @@ def read_message(payload: bytes) -> MessageRecord:
 
 
 def message_item(record: MessageRecord, born_ms: int) -> Item:
-    """A published message as an item: delivered once, not kept."""
-    return make_item(f"{MESSAGE}/{record.id}", msgpack.encode(record), record.origin, born_ms, BULK, kept=False)
+    """A published message as an item: delivered once, not kept.
+
+    Without an identity, it has the same bytes as in all releases, and so the same stamp.
+    """
+    payload = msgpack.encode(structs.astuple(record)[:-1] if record.identity is None else record)
+    return make_item(f"{MESSAGE}/{record.id}", payload, record.origin, born_ms, BULK, kept=False)

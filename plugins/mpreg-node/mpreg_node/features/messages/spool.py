@@ -104,7 +104,7 @@ class Spool:
 
     def put(self, entry: SpoolEntry) -> None:
         """Add or update an entry."""
-        key, size = entry.kept.key, len(entry.kept.record.payload) + sum(map(len, entry.kept.served))
+        key, size = entry.kept.key, entry.kept.record.size + sum(map(len, entry.kept.served))
         held = self._entries.get(key)
         if held is not None:
             self._count(held, -1)

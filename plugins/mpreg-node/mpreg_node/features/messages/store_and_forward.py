@@ -105,7 +105,7 @@ class StoreAndForward:
 
     def _remember(self, record: MessageRecord, for_ns: int) -> None:
         now_ns = self._state.now_ns
-        self._recent.keep(now_ns, record.id, record, now_ns + for_ns, len(record.payload))
+        self._recent.keep(now_ns, record.id, record, now_ns + for_ns, record.size)
 
     # accepting
 

@@ -8,6 +8,7 @@ from mpreg_client.wire.error_details import details_of
 from mpreg_client.wire.frames import Answer, ErrorText, Micros, Path, Port, RequestEnvelope, Share
 from mpreg_client.wire.outcomes import effective_code
 from mpreg_client.wire.reasons import Reason, reason_of
+from mpreg_core.api.identity import Principal
 from mpreg_core.contracts.router import Policy
 from mpreg_core.frames.numbers import Natural
 from mpreg_core.ids import PoolTier
@@ -104,6 +105,7 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
     is_shortcut: bool = False
     may_spill: bool = False
     failed_at: Name = ""
+    identity: Principal | None = None
 
     @staticmethod
     def of(
@@ -127,12 +129,12 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
         return RequestFrame(
             id, flow.service, it.payload, path, hops_left, budget_ms, idempotent, flow.node, flow.instance, flow.hub,
             flow.region, flow.climb, flow.policy, hedge_ms, is_hedge, it.client, it.trace, flow.served_in, flow.zone,
-            flow.beyond_pool, is_retry, route, is_shortcut, may_spill, failed_at,
+            flow.beyond_pool, is_retry, route, is_shortcut, may_spill, failed_at, it.identity,
         )  # fmt: skip
 
     def envelope(self) -> RequestEnvelope:
         """Return the envelope."""
-        return RequestEnvelope(self.payload, self.budget_ms, self.client, self.trace)
+        return RequestEnvelope(self.payload, self.budget_ms, self.client, self.trace, self.identity)
 
     def flow(self) -> FlowKey:
         """Return the key."""
