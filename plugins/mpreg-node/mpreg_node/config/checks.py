@@ -14,28 +14,34 @@ from mpreg_core.names import is_id
 from mpreg_node.config.decode import Decoder, field_types, shown
 from mpreg_node.config.endpoints import is_ipv6, is_loopback, parse_endpoint
 from mpreg_node.config.model import AuthenticationSection, NetworkSection, NodeConfig
-from mpreg_node.config.problems import Path, Problem, problem_at
+from mpreg_node.config.problems import ID_FORM, Path, Problem, Report, problem_at
 from mpreg_node.config.requirements import parse_requirement
+from mpreg_node.config.role_checks import advise_on_roles, check_roles
 
-_ID_FORM = "expected 1 to 63 letters, digits, '.', '_' or '-' that begin with a letter or digit"
 _GOSSIP_KEY_BYTES = (16, 24, 32)  # AES-128, -192, -256
 _TOKEN_KEY_BYTES_MIN = 32
 _HANDSHAKE_S_MIN = 0.002
 _RETRANSMIT_S = 1.0  # of a SYN: RFC 6298, 2.1
 _NOT_IN_A_HOST = re.compile(r"""[$%{}()<>\[\],;#"'`\u2018-\u201e\u200b\ufeff]""")
 
-Report = Callable[[Path, str], None]
-
 
 def check(config: NodeConfig) -> list[Problem]:
     """Return the errors that the type of a single key cannot show."""
     rules = _node, _federation, _hosts, _hubs, _ports, _handshake_time, _security, _provider, _roles, _plugins
-    return _found_by(rules, config)
+    return _found_by((*rules, check_roles), config)
 
 
 def advise(config: NodeConfig) -> list[Problem]:
     """Return warnings: settings that are suspicious but do not keep a node from running."""
-    rules = _hub_to_join, _short_timeout, _manual_voting, _half_secured, _plain_provider, _outside_roles
+    rules = (
+        _hub_to_join,
+        _short_timeout,
+        _manual_voting,
+        _half_secured,
+        _plain_provider,
+        _outside_roles,
+        advise_on_roles,
+    )
     return _found_by(rules, config)
 
 
@@ -55,7 +61,7 @@ def _node(config: NodeConfig, report: Report) -> None:
     names = {"id": node.id, "region": node.region, "parent_hub": node.parent_hub, "stands_by_for": node.stands_by_for}
     for key, text in names.items():
         if text is not None and not is_id(text):
-            report(("node", key), f"{_ID_FORM}, got {shown(text, False)}")
+            report(("node", key), f"{ID_FORM}, got {shown(text, False)}")
     own = f"{shown(node.id, False)}, this node's own ({problem_at(('node', 'id'), '', config.origins)})"
     if node.hub_tier == "global" and node.parent_hub is not None:
         report(("node", "parent_hub"), "a global hub has no parent: remove the key, or choose another hub_tier")
@@ -80,7 +86,7 @@ def _node(config: NodeConfig, report: Report) -> None:
 def _federation(config: NodeConfig, report: Report) -> None:
     federation = config.federation
     if not is_id(federation.name):
-        report(("federation", "name"), f"{_ID_FORM}, got {federation.name!r}")
+        report(("federation", "name"), f"{ID_FORM}, got {federation.name!r}")
     if federation.bootstrap_expect is not None and config.node.hub_tier != "global":
         message = f"only global hubs wait for each other, and hub_tier is {config.node.hub_tier}: remove the key"
         report(("federation", "bootstrap_expect"), message)
@@ -93,7 +99,7 @@ def _federation(config: NodeConfig, report: Report) -> None:
     for peer_id in federation.peers:
         path = ("federation", "peers", peer_id)
         if not is_id(peer_id):
-            report(path, f"{_ID_FORM} as the peer's id, got {peer_id!r}")
+            report(path, f"{ID_FORM} as the peer's id, got {peer_id!r}")
         if why := _why_no_host(config.peer(peer_id).host, "write {host: ..., membership_port: ...}"):
             report(path, why)
 
@@ -213,8 +219,8 @@ def _roles(config: NodeConfig, report: Report) -> None:
     path = ("security", "authorization", "listed_roles_only")
     if not roles.rbac_enabled:
         report(path, "rbac_enabled is false, so every token has full access: remove one of the two keys")
-    elif not (roles.admin_roles or roles.operator_roles or roles.viewer_roles):
-        report(path, "expected a name in admin_roles, operator_roles or viewer_roles, or no token is accepted")
+    elif not (roles.admin_roles or roles.operator_roles or roles.viewer_roles or roles.roles):
+        report(path, "expected a name in roles, admin_roles, operator_roles or viewer_roles, or no token is accepted")
 
 
 def _plugins(config: NodeConfig, report: Report) -> None:

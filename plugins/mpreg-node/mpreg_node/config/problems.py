@@ -1,6 +1,6 @@
 """Configuration errors, and the origin of each value."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from enum import IntEnum
 from itertools import chain
 from typing import NamedTuple, TypeAlias
@@ -9,6 +9,13 @@ from mpreg_core.errors import ConfigError
 
 Path: TypeAlias = tuple[str | int, ...]
 """Key path of a value, such as `("security", "gossip_keys", 0)`."""
+
+Report: TypeAlias = Callable[[Path, str], None]
+"""Takes the path of a key, and a message about it."""
+
+ROLES_PATH: Path = ("security", "authorization", "roles")
+
+ID_FORM = "expected 1 to 63 letters, digits, '.', '_' or '-' that begin with a letter or digit"
 
 
 class Layer(IntEnum):

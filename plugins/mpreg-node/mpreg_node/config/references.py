@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from mpreg_node.compat.configuration import expand_flat
 from mpreg_node.config.decode import Text
-from mpreg_node.config.problems import Origins, Path, Problem, problem_at
+from mpreg_node.config.problems import ROLES_PATH, Origins, Path, Problem, problem_at
 from mpreg_node.config.shell_forms import is_path_key, literal_path_is_used
 
 _OPENING = re.compile(r"\$\{(?P<name>[A-Za-z_][A-Za-z0-9_]*)(?P<operator>:?[-?]|(?=\}))")
@@ -39,7 +39,7 @@ def substitute(
         if isinstance(value, list | tuple):
             return [walk(item, (*path, index)) for index, item in enumerate(value)]
         if isinstance(value, str) and "${" in value:
-            found = _expand(value, env, 0)
+            found = _expand_grant(value, env) if path[:3] == ROLES_PATH else _expand(value, env, 0)
             if is_path_key(path):
                 found = _existing_path(value, env, found) or found
             problems.extend(problem_at(path, message, origins) for message in found.errors)
@@ -48,6 +48,14 @@ def substitute(
         return value
 
     return walk(data, ())
+
+
+def _expand_grant(written: str, env: Mapping[str, str]) -> _Expansion:
+    """Expand a grant. An empty variable counts as unset, because a shorter prefix is a wider grant."""
+    found = _expand(written, {name: text for name, text in env.items() if text.strip(", \t\r\n")}, 0)
+    if not found.text.strip() and not found.errors:
+        return _Expansion("", ("expected a value, got a variable whose default is empty; set it, or remove the value",))
+    return found
 
 
 def _existing_path(written: str, env: Mapping[str, str], found: _Expansion) -> _Expansion | None:

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 
 from mpreg_node.config.decode import Text, is_secret_key
 from mpreg_node.config.model import SECTION_OF
-from mpreg_node.config.problems import Layer, Origins, Path, Problem, problem_at
+from mpreg_node.config.problems import ROLES_PATH, Layer, Origins, Path, Problem, problem_at
 from mpreg_node.config.yaml import NO_BREAK_SPACE
 
 _PATH_KEY = re.compile(r"(?:^|_)(?:file|dir|directory)$")
@@ -73,6 +73,8 @@ class ShellForms:
 
     def _text(self, text: str, path: Path) -> str:
         name, is_free, is_variable = _name(path), _is_free(path), isinstance(text, Text)
+        if path[:3] == ROLES_PATH and not text.strip():  # it must not become the empty prefix
+            return text
         if is_variable or not is_free:
             text = _CARRIAGE_RETURN.sub("", text)
         if is_verbatim(path, text) and _STRAY_SPACE.search(text):
