@@ -73,6 +73,10 @@ TimeoutOption = Annotated[float, typer.Option(min=0.001, max=TIMEOUT_S_MAX, meta
 ConfigOption = Annotated[
     str | None, typer.Option("--config", metavar="FILE", help="Configuration file. Default: MPREG_CONFIG_PATH.")
 ]
+SetsOption = Annotated[
+    list[str] | None,
+    typer.Option("--set", metavar="SECTION.KEY=VALUE", help="Set a configuration key. This overrides the file."),
+]
 YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Skip the confirmation prompt.")]
 
 

@@ -50,6 +50,7 @@ COMMANDS = (
         "network-test", "Test TCP, UDP and TLS connectivity to a node.", "mpreg_cli.network_test:command", OPERATE
     ),
     CommandSpec("token", "Issue bearer tokens.", "mpreg_cli.token:app", OPERATE),
+    CommandSpec("auth", "Check what a role may do.", "mpreg_cli.auth:app", OPERATE),
     CommandSpec("keys", "Generate and rotate encryption keys.", "mpreg_cli.keys:app", OPERATE),
     CommandSpec("tls", "Create a CA, and certificates for nodes and clients.", "mpreg_cli.tls:app", OPERATE),
 )

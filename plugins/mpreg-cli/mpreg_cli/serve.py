@@ -67,7 +67,8 @@ def command(
     gets its last error line.
 
     These variables identify the caller: MPREG_SERVICE, MPREG_CALLER (a node), MPREG_CLIENT (its client, or empty) and
-    MPREG_REQUEST. MPREG_CONTENT_TYPE is application/json or application/octet-stream.
+    MPREG_REQUEST. MPREG_CONTENT_TYPE is application/json or application/octet-stream. MPREG_SUBJECT and MPREG_ROLES
+    have the verified caller, percent-encoded and with commas between roles, or are empty.
 
     On shutdown, it accepts no new requests, and waits for those in flight. A second signal stops it immediately. Exit
     code 1: its token has expired, so no hub accepts it.
@@ -159,13 +160,16 @@ async def _run(program: list[str], answers_bytes: bool, places: "anyio.CapacityL
     import anyio
     import msgspec
 
-    from mpreg_core import HandlerError
+    from mpreg_core import HandlerError, identity_headers
 
     if isinstance(request.payload, bytes):
         media_type, content = "application/octet-stream", request.payload
     else:
         media_type, content = "application/json", msgspec.json.encode(request.payload)
+    subject, roles = identity_headers(request.identity).values() or ("", "")
     env = {
+        "MPREG_SUBJECT": subject,
+        "MPREG_ROLES": roles,
         "MPREG_SERVICE": request.service,
         "MPREG_CALLER": request.caller,
         "MPREG_CLIENT": request.client,

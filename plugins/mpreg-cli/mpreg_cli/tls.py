@@ -5,6 +5,7 @@ from typing import Annotated
 
 import typer
 
+from mpreg_cli.auth import load_authorization, require_known
 from mpreg_cli.ca_defaults import CA_CERT, CA_DAYS, CA_KEY, CERT_DAYS
 from mpreg_cli.program.exits import NO, fail, say
 from mpreg_cli.program.groups import group
@@ -61,7 +62,7 @@ def create_cert(
         str | None, typer.Option(metavar="NAME", help="The name of a client.", show_default=False)
     ] = None,
     role: Annotated[
-        str, typer.Option(metavar="ROLE", help="The client's role: viewer, operator or admin.")
+        str, typer.Option(metavar="ROLE", help="The client's role: viewer, operator, admin, or one with grants.")
     ] = "operator",
     hub_tier: Annotated[
         str,
@@ -83,6 +84,9 @@ def create_cert(
     directory: DirOption = Path("."),
     out: OutOption = Path("."),
     days: DaysOption = CERT_DAYS,
+    config: Annotated[
+        str | None, typer.Option(metavar="FILE", help="A configuration that must have the role.", show_default=False)
+    ] = None,
 ) -> None:
     """Write a certificate and its key for one node or client.
 
@@ -96,7 +100,7 @@ def create_cert(
         raise typer.BadParameter("expected --node ID or --client NAME")
     _check_name(name, "--node" if node else "--client")
     if role not in ROLES:
-        raise typer.BadParameter(f"expected one of {', '.join(ROLES)}, got {role!r}", param_hint="--role")
+        _check_role(role, config, is_node=bool(node))
     if hub_tier and (hub_tier not in TIERS or not node):
         raise typer.BadParameter(
             f"expected one of {', '.join(TIERS)}, for a node, got {hub_tier!r}", param_hint="--hub-tier"
@@ -175,6 +179,19 @@ def revoke_certs(
         fail(str(error))
     say(f"revoked {number} certificate{'s' if number > 1 else ''} of {owner}; copy this file to every node:")
     print(directory / REVOKED)
+
+
+def _check_role(role: str, config: str | None, *, is_node: bool) -> None:
+    """Check a role that is not built in. The machine with the CA need not have a node's configuration."""
+    from mpreg_core import ROLES
+
+    if is_node:
+        raise typer.BadParameter(f"expected --client with a role, got a node with {role!r}", param_hint="--role")
+    _check_name(role, "--role")
+    if config is not None:
+        require_known(role, [*ROLES, *load_authorization(config).roles])
+    else:
+        say(f"mpreg: {role} is none of {', '.join(ROLES)}, so hubs must have it in security.authorization.roles")
 
 
 def _check_name(name: str, option: str) -> None:

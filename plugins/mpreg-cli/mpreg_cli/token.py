@@ -4,7 +4,7 @@ from typing import Annotated
 
 import typer
 
-from mpreg_cli.options import ConfigOption
+from mpreg_cli.options import ConfigOption, SetsOption
 from mpreg_cli.program.exits import REFUSED, fail
 from mpreg_cli.program.groups import group
 from mpreg_cli.program.options import VerbCommand
@@ -28,7 +28,7 @@ def issue(
         str,
         typer.Option(
             metavar="ROLE",
-            help="viewer, operator or admin, or a name for one in security.authorization.",
+            help="viewer, operator or admin, or a role or a name for one in security.authorization.",
             show_default=False,
         ),
     ],
@@ -40,10 +40,7 @@ def issue(
         ),
     ] = None,
     config: ConfigOption = None,
-    sets: Annotated[
-        list[str] | None,
-        typer.Option("--set", metavar="SECTION.KEY=VALUE", help="Set a configuration key. This overrides the file."),
-    ] = None,
+    sets: SetsOption = None,
 ) -> None:
     """Print a token for MPREG_TOKEN, a client or Prometheus. Exit code 78: the configuration has no secret.
 

@@ -1,6 +1,7 @@
 """The public names: `from mpreg_node import NAME`. Everything else may move in any release."""
 
 from mpreg_node.access.authorization import Action as Action
+from mpreg_node.access.authorization import Authorization as Authorization
 from mpreg_node.access.enforcement import Access as Access
 from mpreg_node.api.authentication import Authentication as Authentication
 from mpreg_node.api.catalog_cache import CachedService as CachedService
@@ -44,6 +45,7 @@ from mpreg_node.kernel.timers import Round as Round
 from mpreg_node.kernel.timers import Timed as Timed
 from mpreg_node.kernel.topics import Topic as Topic
 from mpreg_node.security.certificates import certificates_of as certificates_of
+from mpreg_node.security.roles import authorization_of as authorization_of
 from mpreg_node.security.tokens import tokens_of as tokens_of
 
 __version__: str

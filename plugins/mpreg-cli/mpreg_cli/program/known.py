@@ -20,7 +20,7 @@ KNOWN = {
     **dict.fromkeys(("backup", "restore", "recover"), CLI),
     "record": CLI,
     "replay": RECORDER,
-    **dict.fromkeys(("network-test", "token", "keys", "tls"), CLI),
+    **dict.fromkeys(("network-test", "token", "auth", "keys", "tls"), CLI),
 }
 """Command -> distribution. Commands that are not here come after these."""
 
