@@ -9,6 +9,7 @@ import re
 import shutil
 import signal
 import subprocess
+from secrets import token_hex
 
 import pytest
 import releases
@@ -25,6 +26,8 @@ BASELINE = "b37f0c74"
 RATIO_MAX = 1.10
 """A count above this multiple of the baseline's fails."""
 
+GRANTS_RATIO_MAX = 1.05
+
 
 def counted(hub, name):
     """Return the instructions since the last call."""
@@ -34,26 +37,33 @@ def counted(hub, name):
     return int(until(lambda: re.search(r"^totals: (\d+)", profile.read_text(), re.MULTILINE), "the profile")[1])
 
 
-def instructions(installation, folder, load):
-    """Return the instructions of a start, and of one operation of each workload."""
+def instructions(installation, folder, load, operations=OPERATIONS, roles=None):
+    """Return the instructions of a start, and of one operation of each workload.
+
+    With `roles`, the hub has these, and its clients have a token for the first one, or else for `operator`.
+    """
     folder.mkdir()
     env = {"PYTHONHASHSEED": "0", "PYTHONPYCACHEPREFIX": str(folder / "bytecode")}
     with Hub(folder, "hub") as hub:
         del hub.config["node"]["data_dir"]
+        if roles is not None:
+            hub.config["security"] = {"authentication": {"secret_key": token_hex()}, "authorization": {"roles": roles}}
         for under in ((), CALLGRIND):  # the first start compiles the bytecode
             hub.stop(signal.SIGKILL)
             hub.start(installation, env, under)
             hub.wait(patience_s=600)
         found = {"start": counted(hub, "start")}
+        issue = ("token", "issue", "--role", next(iter(roles or ["operator"])), "--config", folder / "hub.yaml")
+        token = "" if roles is None else installation.run(installation.mpreg, *issue).strip()
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-        with installation.start(installation.python, load, hub.routing, **pipes) as clients:
+        with installation.start(installation.python, load, hub.routing, token, **pipes) as clients:
 
             def work(name, count):
                 print(name, count, file=clients.stdin, flush=True)
                 assert clients.stdout.readline() == "done\n", hub.log()
                 return counted(hub, name) / count
 
-            for name, count in OPERATIONS.items():
+            for name, count in operations.items():
                 work(name, count // 5)
                 found[name] = work(name, count)
     return found
@@ -71,3 +81,21 @@ def test_a_hub_takes_at_most_10_percent_more_instructions_than_the_baseline(repo
         what = f"instructions, {name}: {count:,.0f}, and {before[name]:,.0f} in {release.name}"
         report(what, "times", RATIO_MAX, [ratios[name]])
     assert {name: ratio for name, ratio in ratios.items() if ratio > RATIO_MAX} == {}
+
+
+@pytest.mark.bench
+@pytest.mark.timeout(1800)
+@pytest.mark.skipif(not shutil.which("callgrind_control"), reason="needs valgrind")
+def test_a_thousand_grants_add_at_most_5_percent_to_a_request(report, scripts, tmp_path):
+    """The caller's own role has them all. Without grants, the caller is an operator."""
+    forms = ("team-{}.#", "team-{}.*.echo", "team-{}.orders.echo")
+    call = [forms[number % len(forms)].format(number) for number in range(999)] + ["echo"]
+    roles = {"team": {"call": call, "serve": ["#"], "dequeue": ["jobs"]}}
+    load, operations = scripts / "instruction_load.py", {"request": 6400, "services": 6400}
+    without = instructions(releases.HEAD, tmp_path / "without", load, operations, {})
+    granted = instructions(releases.HEAD, tmp_path / "granted", load, operations, roles)
+    ratios = {name: granted[name] / without[name] for name in operations}
+    for name, ratio in ratios.items():
+        what = f"instructions with 1,000 grants, {name}: {granted[name]:,.0f}, and {without[name]:,.0f} with none"
+        report(what, "times", GRANTS_RATIO_MAX, [ratio])
+    assert max(ratios.values()) <= GRANTS_RATIO_MAX
