@@ -63,7 +63,7 @@ class QueuesApi:
 
     # backups
 
-    async def copy(self, pool: str) -> tuple[str, Iterator[list[CopiedJob]]]:
+    async def copy(self, pool: str) -> tuple[str, Iterator[list[tuple[Any, ...]]]]:
         """Return the pool's history id, and a snapshot of its jobs in parts. Without a quorum, the id is empty."""
         backups, name = self._backup_of(pool), ""
         if next(backups.held(), None) is None:
@@ -114,6 +114,6 @@ class QueuesApi:
 
 def _copied(jobs: Sequence[Any]) -> list[CopiedJob]:
     try:
-        return msgspec.convert(jobs, list[CopiedJob])
+        return [job if isinstance(job, CopiedJob) else msgspec.convert(job, CopiedJob) for job in jobs]
     except msgspec.ValidationError as error:
         raise InvalidInputError(f"expected the jobs of a backup: {error}", where="jobs") from None

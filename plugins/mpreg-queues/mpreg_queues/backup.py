@@ -11,6 +11,8 @@ from functools import partial
 from itertools import groupby
 from typing import Any
 
+from msgspec.structs import astuple
+
 from mpreg_client.wire.jobs import CopiedJob, JobId, Kept, NewJob, Put
 from mpreg_core import Decided, MpregError, NoQuorumError
 from mpreg_queues.broker import QueueBroker
@@ -129,12 +131,12 @@ def _jobs(slot: int, page: Page, left: Iterable[int]) -> Iterator[CopiedJob]:
             yield CopiedJob(page.queue, job.id, job.payload, job.key, JobId(slot, page.number, position), job.identity)
 
 
-def parts(jobs: Iterable[CopiedJob]) -> Iterator[list[CopiedJob]]:
-    """Split jobs into parts of about `PART_BYTES`."""
-    part: list[CopiedJob] = []
+def parts(jobs: Iterable[CopiedJob]) -> Iterator[list[tuple[Any, ...]]]:
+    """Split jobs into parts of about `PART_BYTES`. A job without an identity has the row of all releases."""
+    part: list[tuple[Any, ...]] = []
     size = 0
     for job in jobs:
-        part.append(job)
+        part.append(astuple(job)[:-1] if job.identity is None else astuple(job))
         size += len(job.queue) + len(job.payload) + len(job.key) + len(encode(job.identity)) + 100
         if size >= PART_BYTES:
             yield part

@@ -114,7 +114,9 @@ class Queues(Feature):
             found.append(Usage(name, job_index.bytes, options.max_bytes, "bytes", advice))
             found.append(Usage(name, pages, PLACES_MAX, "pages", advice))
             if longest := max(job_index.queues.values(), key=lambda queue: queue.count, default=None):
-                found.append(Usage(f"the queue {longest.name!r}", longest.count, options.max_jobs, "jobs", advice))
+                is_private = bool(self._state.settings.authorization.roles)  # `/health` needs no token
+                name = f"the longest queue of {pool}" if is_private else f"the queue {longest.name!r}"
+                found.append(Usage(name, longest.count, options.max_jobs, "jobs", advice))
         return found
 
     def clean(self) -> None:

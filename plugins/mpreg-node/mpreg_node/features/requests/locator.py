@@ -236,10 +236,14 @@ class Locator:
         yield Candidate(flow, Target(node=node))
 
     def _to_instance(self, flow: FlowKey, caller: Caller | None) -> Iterator[Candidate]:
-        """Yield the candidates for a named instance. An application qualifies whatever its services and health."""
+        """Yield the candidates for a named instance. An application qualifies whatever its services and health.
+
+        With grants, it gets only requests for its own services: the caller was authorized for that name.
+        """
+        takes_any = not self._state.settings.authorization.roles
         state, name = self._state, flow.instance or ""
         for service, local in self._directory.instances.named(name):
-            is_asked = service == flow.service or local.kind == "application"
+            is_asked = service == flow.service or (takes_any and local.kind == "application")
             if is_asked and local.takes_requests and not flow.service.startswith(INTERNAL):
                 is_counted = caller is not None and service == flow.service
                 backend = self.planner.local_backend(service, local) if is_counted else None
