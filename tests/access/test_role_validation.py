@@ -56,7 +56,8 @@ def read(tmp_path):
 )
 def test_a_wrong_grant_is_refused_with_its_line(read, grant, words):
     _, (problem,) = read(grant)
-    assert problem.line == GRANT and words in problem.message
+    assert problem.line == GRANT
+    assert words in problem.message
 
 
 def test_each_item_of_a_list_has_its_own_line(read):
@@ -76,14 +77,15 @@ def test_each_item_of_a_list_has_its_own_line(read):
         ({"section": "rbac_enabled: false"}, ROLES, "full access"),
         ({"security": ""}, ROLES, "full access"),
         ({"security": "authentication: {method: none}"}, ROLES, "full access"),
-        ({"name": "my-blog", "env": {f"{VARIABLE}MY_BLOG__PUBLISH": "less"}}, 0, "only by case"),
+        ({"name": "my-blog", "env": {f"{VARIABLE}MY_BLOG__PUBLISH": "less"}}, ROLES, "only by case"),
         ({"env": {f"{VARIABLE}BLOG__READ": '["a/"]'}}, 0, "brackets"),
         ({"env": {f"{VARIABLE}BLOG__RAED": "a/"}}, 0, "unknown key"),
     ],
 )
 def test_a_role_that_would_not_restrict_as_written_is_refused(read, given, line, words):
     _, (problem,) = read(**given)
-    assert problem.line == line and words in problem.message
+    assert problem.line == line
+    assert words in problem.message
 
 
 @pytest.mark.parametrize(
@@ -120,4 +122,6 @@ def test_other_spellings_grant_exactly_what_they_say(read, given, prefixes):
 def test_a_role_that_may_do_more_than_it_seems_is_a_warning(read, given, line, words):
     config, problems = read(**given)
     (warning,) = config.warnings
-    assert not problems and warning.line == line and words in warning.message
+    assert not problems
+    assert warning.line == line
+    assert words in warning.message

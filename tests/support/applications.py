@@ -8,11 +8,12 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 class Application:
     """Answers each POST with its name after `delay_s`, and each GET at once; both with `status`.
 
-    `calls` has the time of each POST, and `checks` counts the GETs.
+    `calls` has the time of each POST, `headers` those of the last one, and `checks` counts the GETs.
     """
 
     def __init__(self, name, host="127.0.0.1", port=0):
         self.name, self.status, self.delay_s, self.calls, self.checks = name, 200, 0.0, [], 0
+        self.headers = None
         self._closing = threading.Event()
         application = self
 
@@ -26,6 +27,7 @@ class Application:
 
             def do_POST(self):
                 application.calls.append(time.monotonic())
+                application.headers = self.headers
                 self.rfile.read(int(self.headers["content-length"]))
                 application._closing.wait(application.delay_s)
                 self.answer()

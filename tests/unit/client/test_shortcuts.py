@@ -101,8 +101,10 @@ async def test_each_field_of_the_envelope_goes_from_the_arguments_of_request_to_
 
     async def path_of(caller, service, number):
         fields = {name: getattr(envelope(number), name) for name in names}
+        if caller is made.client:  # only a node may name the caller
+            del fields["identity"]
         reply = await caller.request(service, None, **fields)
-        assert arrived[-1] == fields
+        assert arrived[-1] == {"identity": None} | fields
         return reply.path
 
     async with region(node, "a") as made:

@@ -48,7 +48,8 @@ def config(tmp_path):
 )
 def test_it_says_which_grant_decides(cli, config, words, code, said):
     result = cli("auth", "check", *config, "-o", "table", "--role", *words.split())
-    assert result.exit_code == code and said in (result.stdout if code < 2 else result.stderr)
+    assert result.exit_code == code
+    assert said in (result.stdout if code < 2 else result.stderr)
 
 
 def test_a_pipe_gets_json(cli, config):
