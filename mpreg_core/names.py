@@ -20,6 +20,8 @@ Plane = Literal["gossip", "membership", "consensus", "routing"]
 
 PLANES: tuple[Plane, ...] = get_args(Plane)
 
+SERVICE_CHARACTERS_MAX = 128
+
 INTERNAL = "mpreg."
 """The name prefix of internal services: every node serves them."""
 

@@ -428,8 +428,12 @@ class AccessRefused(Event, frozen=True):
 
 
 class ServingChanged(Event, frozen=True):
-    """A client changed who serves: `action` is `serve`, `withdraw`, `register` or the like, for a service or an id."""
+    """A client changed who serves: `action` is `serve`, `withdraw`, `register` or the like.
+
+    `name` is that of the client or of the registration. `services` are those that the call named.
+    """
 
     actor: Actor
     action: str
     name: str
+    services: tuple[str, ...] = ()

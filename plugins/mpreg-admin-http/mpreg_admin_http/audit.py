@@ -8,10 +8,12 @@ from datetime import UTC, datetime
 
 import anyio
 import anyio.to_thread
+from anyio.abc import TaskStatus
 from starlette.types import Scope
 
-from mpreg_core import ConfigError, Identity
+from mpreg_core import AccessRefused, Actor, ConfigError, Identity, NodeApi, ServingChanged
 from mpreg_core.sockets import endpoint_of
+from mpreg_node import Authentication
 
 _log = logging.getLogger(__name__)
 
@@ -33,7 +35,8 @@ class Audit:
     could be in them. `run` writes in a thread, because a node must not wait for a slow disk.
     """
 
-    def __init__(self, file: str, node: str) -> None:
+    def __init__(self, file: str, node: str, authentication: Authentication | None = None) -> None:
+        self._authentication = authentication
         self._file = file
         self._node = node
         self._works = True
@@ -53,16 +56,38 @@ class Audit:
         if scope["method"] in READS and status not in REFUSED:
             return
         user: Identity = scope.get("user", NOBODY)
+        roles = () if user is NOBODY else self._roles_of(user)
+        source = str(endpoint_of(scope["client"])) if scope["client"] else ""
+        actor = Actor(user.subject, roles, user.token_id, "", source)
+        self._add(actor, method=_truncate(scope["method"]), path=_truncate(scope["path"]), status=status)
+
+    async def follow(self, node: NodeApi, *, task_status: TaskStatus[None]) -> None:
+        """Queue lines for the client port, and for the refusals that no door enforced, until cancelled.
+
+        :meta private:
+        """
+        async with node.events(AccessRefused, ServingChanged) as events:
+            task_status.started()
+            async for occurrence in events:
+                match occurrence.event:
+                    case ServingChanged(actor, action, name, services):
+                        named = [_truncate(each) for each in services]
+                        self._add(
+                            actor, door=actor.door, method=action, path=_truncate(name), status=200, services=named
+                        )
+                    case AccessRefused(actor, what, needed, is_enforced) if actor.door == "client" or not is_enforced:
+                        why = {"needed": _truncate(needed), "enforced": is_enforced}
+                        self._add(actor, door=actor.door, method="refuse", path=_truncate(what), status=403, **why)
+
+    def _add(self, actor: Actor, **fields: object) -> None:
         line = {
             "time": datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z"),
             "node": self._node,
-            "who": _truncate(user.subject),
-            "role": user.role if user is not NOBODY else "",
-            "token": _truncate(user.token_id),
-            "from": str(endpoint_of(scope["client"])) if scope["client"] else "",
-            "method": _truncate(scope["method"]),
-            "path": _truncate(scope["path"]),
-            "status": status,
+            "who": _truncate(actor.subject),
+            "role": _truncate(",".join(actor.roles)),
+            "token": _truncate(actor.token_id),
+            "from": actor.source,
+            **fields,
         }
         if len(self._lines) < LINES_MAX:
             self._lines.append(json.dumps(line).encode() + b"\n")
@@ -92,6 +117,9 @@ class Audit:
             self._report_loss(str(error))
         else:
             self._works = True
+
+    def _roles_of(self, user: Identity) -> tuple[str, ...]:
+        return self._authentication.access(user, "").roles if self._authentication is not None else (user.role,)
 
     def _report_loss(self, why: str) -> None:
         if self._works:

@@ -80,7 +80,11 @@ async def http_port(context: ServiceContext, name: str, host: str | None, port: 
         bound = endpoint_of(sock)
         if context.authenticator is None and not serves_anybody(context.config, options):
             refuse_exposure(bound, f"plugins.options.{name}.host")
-        audit = Audit(options.audit_file, context.node.status().node.id) if options.audit_file else None
+        audit = (
+            Audit(options.audit_file, context.node.status().node.id, Authentication(context))
+            if options.audit_file
+            else None
+        )
         try:
             async with anyio.create_task_group() as tasks:
                 if audit is not None:

@@ -25,6 +25,7 @@ from mpreg_admin_http.scrape_targets import ScrapeTarget
 from mpreg_admin_http.server import bind, endpoint_of, serve
 from mpreg_client.wire.services import SCRAPE_TARGET, to_json
 from mpreg_core import Endpoint, Json, NodeApi, Request, ServiceContext
+from mpreg_node import Authentication
 from mpreg_node.api.running_node import RunningNode
 
 
@@ -52,7 +53,7 @@ async def run(
                     refuse_exposure(bound, SETTINGS[name])
                 listening[name] = sock, allowed_hosts(bound, endpoint.host, me)
         tls = context.tls if options.tls else None
-        audit = Audit(options.audit_file, me) if options.audit_file else None
+        audit = Audit(options.audit_file, me, Authentication(context)) if options.audit_file else None
         if audit is not None:
             sockets.callback(audit.flush)  # the last responses come while the servers stop
         metrics = NodeMetrics(context.node, context.plugins)
@@ -69,6 +70,7 @@ async def run(
                     await group.start(serve, guard, sock, tls, backend.stopping)
                 if audit is not None:
                     group.start_soon(audit.run)
+                    await group.start(audit.follow, context.node)
                 group.start_soon(_follow, context.node, metrics)
                 group.start_soon(batches.run)
                 task_status.started(bounds)

@@ -59,6 +59,7 @@ OF_POOLS = (
     "mpreg_router_repeats_total",
     "mpreg_table_snapshots_total",
 )
+DOORS = ("client", "consul", "gateway", "http")
 UNSENT = ("outbox_full", "outbox_peers", "unreachable")
 ENDS = ("committed", "rejected", "timeout")
 
@@ -74,6 +75,9 @@ def _keys(pools: Iterable[PoolStatus], policies: Iterable[str]) -> Iterator[Coun
     for (name, label), values in LABELLED.items():
         for value in values:
             yield name, ((label, value),)
+    for door in DOORS:
+        for enforced in ("false", "true"):
+            yield "mpreg_access_refused_total", (("door", door), ("enforced", enforced))
     for plane in PLANES:
         for reason in UNSENT:
             yield "mpreg_frames_out_dropped_total", (("plane", plane), ("reason", reason))

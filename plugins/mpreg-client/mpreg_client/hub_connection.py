@@ -223,7 +223,7 @@ class HubConnection:
             elif isinstance(message, Call):
                 self._serving.take(message, calls, link)
             elif isinstance(message, Done):
-                self.pending.answer(message)
+                self._on_done(link, message)
             elif isinstance(message, Delivery):
                 self._subscriptions.take(message)
             elif isinstance(message, QueueDelivery):
@@ -244,6 +244,13 @@ class HubConnection:
                 raise BrokenLinkError("the hub no longer has this client's session")
             elif isinstance(message, Pong):
                 link.on_pong(message)
+
+    def _on_done(self, link: Link, done: Done) -> None:
+        if done.number:
+            self.pending.answer(done)
+        elif done.code and link is self.link:  # after a failover, or a change of the roles
+            text = "%s has suspended a service or a subscription of this client: %s"
+            logger.error(text, link.hub, done.message, extra={"event": "AccessRefused"})
 
     async def _finish(self, link: Link, calls: HandlerPool) -> None:
         """Close a former connection once the next hub has the services and subscriptions, and all calls in flight have

@@ -12,10 +12,12 @@ import pytest
 from envelopes import envelope
 from msgspec import structs
 from real_nodes import port_of, until
+from sessions import become
 
 from mpreg_cli.routes import draw
 from mpreg_client import Client, tls_context
 from mpreg_client.wire.frames import RequestEnvelope
+from mpreg_core import Identity
 from mpreg_core.errors import MpregError, OverloadedError, UnavailableError
 from mpreg_node.features.clients import offers
 
@@ -116,7 +118,7 @@ async def test_each_field_of_the_envelope_goes_from_the_arguments_of_request_to_
             while await path_of(made.client, "pay", 2) != ("a",):
                 await anyio.sleep(0.005)
         for session in core(made, "a").clients.sessions.values():
-            session.identity, session.may_ask_until_ns = structs.replace(session.identity, role="viewer"), 0
+            become(session, Identity("eye", "viewer"))
         assert await path_of(made.client, "pay", 5) == ("home", "a")
 
 

@@ -3,12 +3,13 @@
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Iterator, Sequence
 from contextlib import AsyncExitStack, aclosing, contextmanager
 from typing import Any
+from uuid import uuid4
 
 from msgspec import Struct
 
 from mpreg_core.api.messages import Body
 from mpreg_core.errors import HandlerError, InvalidInputError, first_of
-from mpreg_core.names import BODY
+from mpreg_core.names import BODY, PARTS, SERVICE_CHARACTERS_MAX
 
 PART_BYTES = 256 * 1024
 AHEAD = 4
@@ -44,6 +45,15 @@ class Open(Carried, kw_only=True, forbid_unknown_fields=True):
 def opening(service: str) -> str:
     """Return the internal service that opens bodies for `service`. It exists only if `service` takes bodies."""
     return f"{BODY}{service}"
+
+
+def parts_of(service: str) -> str:
+    """Return a new name for the parts of one server's bodies: others at its node may serve the same service.
+
+    It ends with `service`, whose grants then apply, unless it would be too long.
+    """
+    name = f"{PARTS}{uuid4().hex[-16:]}"
+    return f"{name}.{service}" if 0 < len(service) < SERVICE_CHARACTERS_MAX - len(name) else name
 
 
 class Opened(Struct):

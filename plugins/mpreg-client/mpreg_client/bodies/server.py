@@ -12,7 +12,19 @@ import msgspec
 from anyio.abc import TaskGroup
 
 from mpreg_client.arguments import check_concurrency
-from mpreg_client.bodies.parts import AHEAD, IDLE_S, STOP_S, Ended, Fetch, Open, Part, Stay, opening, unwrapped
+from mpreg_client.bodies.parts import (
+    AHEAD,
+    IDLE_S,
+    STOP_S,
+    Ended,
+    Fetch,
+    Open,
+    Part,
+    Stay,
+    opening,
+    parts_of,
+    unwrapped,
+)
 from mpreg_client.bodies.replies import Outgoing
 from mpreg_client.runtime.background import run_shielded
 from mpreg_client.runtime.handler_call import stops_task
@@ -32,7 +44,6 @@ from mpreg_core.errors import (
     in_words,
 )
 from mpreg_core.limits import BODIES_OPEN_MAX, BODY_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
-from mpreg_core.names import PARTS
 
 REMEMBERED_MAX = 256
 """Maximum number of finished bodies kept, for `IDLE_S` at most: their last parts may be requested again."""
@@ -119,7 +130,12 @@ class BodyServer:
     """The open bodies of one service at one server."""
 
     def __init__(
-        self, server: MessagesApi, handler: BodyHandler, tasks: TaskGroup, concurrency: int | None = None
+        self,
+        server: MessagesApi,
+        handler: BodyHandler,
+        tasks: TaskGroup,
+        concurrency: int | None = None,
+        service: str = "",
     ) -> None:
         self._concurrency = concurrency or BODIES_OPEN_MAX
         self._server = server
@@ -127,7 +143,7 @@ class BodyServer:
         self._tasks = tasks
         self._open: dict[str, Incoming] = {}  # and those that are remembered
         self._remembered: deque[anyio.CancelScope] = deque()  # as long as one lasts, its body is; the oldest first
-        self.parts = f"{PARTS}{uuid4().hex}"  # of this server alone: others at its node may serve the same service
+        self.parts = parts_of(service)
 
     async def open(self, request: Request) -> Json:
         """Open a body, and start its handler."""
@@ -277,7 +293,7 @@ async def serving_body(
     check_concurrency(concurrency)
     with unwrapped():
         async with anyio.create_task_group() as tasks:
-            bodies = BodyServer(server, handler, tasks, concurrency)
+            bodies = BodyServer(server, handler, tasks, concurrency, service)
             offered = (opening(service), service)  # a plain request gets an error that says why
             try:
                 await server.serve(bodies.parts, bodies.take)

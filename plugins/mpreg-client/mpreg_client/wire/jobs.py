@@ -8,14 +8,12 @@ from typing import Annotated, TypeAlias
 import msgspec
 from msgspec import Meta, Struct
 
+from mpreg_client.wire.services import QUEUES as QUEUES
 from mpreg_client.wire.services import WORK as WORK
 from mpreg_core.api.identity import Principal
 from mpreg_core.api.state import Scope
 from mpreg_core.frames.numbers import Natural
 from mpreg_core.limits import NAME_CHARACTERS_MAX, REQUEST_TIMEOUT_S_MAX
-
-QUEUES = "mpreg.queues"
-"""The service for all calls that are answered at once. Nodes with the distribution `mpreg-queues` have it."""
 
 FOREVER = -1
 """The redelivery delay that means: the job is acknowledged."""

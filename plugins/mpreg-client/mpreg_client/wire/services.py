@@ -35,10 +35,16 @@ DROPPED = "mpreg.operations.dropped"
 """Where a client reports messages that its program read too slowly."""
 
 READS = frozenset((CATALOG, CATALOG_PART, DISCOVER, DROPPED, EVENTS, GET, LIST, MEMBERS, WATCH))
-"""Clients with the role `viewer` may ask these, as over HTTP. All other requests need the role `operator`."""
+"""Clients with the role `viewer` may ask these, as over HTTP."""
+
+QUEUES = "mpreg.queues"
+"""For the calls about queues that are answered at once. Nodes with the distribution `mpreg-queues` have it."""
 
 WORK = "mpreg.queues.work"
 """Where workers ask for jobs. `jobs.py` has the calls about queues."""
+
+BY_GRANTS = READS | {CLUSTERS, DELETE, ECHO, PROPOSE, PUT, QUEUES, RENEW, TAKE, WORK}
+"""Roles with grants may ask these: the hub decides by the call's arguments. All others need the role `operator`."""
 
 GATEWAY_PICK, GATEWAY_REPORT = "mpreg.gateway.pick", "mpreg.gateway.report"
 GATEWAY_TUNNEL, GATEWAY_STREAM = "mpreg.gateway.tunnel", "mpreg.gateway.stream"

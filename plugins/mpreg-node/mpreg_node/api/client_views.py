@@ -1,11 +1,14 @@
 """Paged views of a node for its clients: keys, members and events."""
 
+from collections.abc import Callable
+
 import anyio
 
 from mpreg_client.wire.services import EventsAnswer, EventsCall, ListCall, MembersCall
 from mpreg_core.api.members import MemberSeen
 from mpreg_core.api.state import StateEntry
 from mpreg_core.units import MS_PER_S
+from mpreg_node.api.event_ring import Entry
 from mpreg_node.api.rpc import fitting
 from mpreg_node.api.running_node import RunningNode
 from mpreg_node.api.views import all_members
@@ -15,10 +18,10 @@ from mpreg_node.runtime import clock
 EVENTS_WAIT_S_MAX = 60.0
 
 
-def entries(node: RunningNode, call: ListCall) -> list[StateEntry]:
-    """The next entries of a list of keys."""
+def entries(node: RunningNode, call: ListCall, shows: Callable[[str], bool] | None = None) -> list[StateEntry]:
+    """The next entries of a list of keys, of those that it `shows`."""
     found, _ = node.keys.iterate(call.prefix, scope=call.scope, after=call.after)
-    return list(fitting(found))
+    return list(fitting(found if shows is None else (entry for entry in found if shows(entry.key))))
 
 
 def members(state: NodeState, call: MembersCall) -> list[MemberSeen]:
@@ -26,7 +29,7 @@ def members(state: NodeState, call: MembersCall) -> list[MemberSeen]:
     return list(fitting(member for member in all_members(state) if (member.pool, member.id) > call.after))
 
 
-async def events(node: RunningNode, call: EventsCall) -> EventsAnswer:
+async def events(node: RunningNode, call: EventsCall, shows: Callable[[Entry], bool] | None = None) -> EventsAnswer:
     """The next events of the node, as soon as there are some."""
     ring = node.recent
     number = ring.resume_from(call.last)
@@ -38,5 +41,5 @@ async def events(node: RunningNode, call: EventsCall) -> EventsAnswer:
         lost, kept = 0, [entry for entry in kept if entry.at > call.at]
     page = list(fitting(kept, lambda entry: len(entry.text)))
     last = page[-1].number if page else ring.last
-    happenings = [entry.happening for entry in page]
+    happenings = [entry.happening for entry in filter(shows, page)]
     return EventsAnswer(ring.wire_id(last), clock.wall_ms() / MS_PER_S, happenings, lost)

@@ -1,7 +1,7 @@
 """Creates the outer parts of plugins' features, which programs and other nodes call."""
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from mpreg_core.api.messages import Handler
 from mpreg_node.api.running_node import RunningNode
@@ -11,12 +11,10 @@ from mpreg_node.runtime.driver import Driver
 logger = logging.getLogger("mpreg.node")
 
 
-def open_features(node: RunningNode, driver: Driver, specs: Iterable[AnyFeatureSpec]) -> None:
+def open_features(
+    node: RunningNode, driver: Driver, specs: Iterable[AnyFeatureSpec], serve: Callable[[str, Handler], None]
+) -> None:
     """Make the features available by `node.feature`. One that raises is left out."""
-
-    def serve(service: str, handler: Handler) -> None:
-        assert service.startswith("mpreg."), f"expected a service whose name begins with 'mpreg.', got {service!r}"
-        node.add_handler(service, handler)
 
     access = FeatureAccess(
         node, driver.step, driver.perform, serve, node.commands.ask, node.request,

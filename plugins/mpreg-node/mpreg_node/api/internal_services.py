@@ -118,11 +118,6 @@ def for_clients(node: RunningNode, state: NodeState) -> dict[str, Handler]:
     """Return the services that only clients call."""
     keys = node.keys
 
-    async def watched(call: calls.WatchCall) -> object:
-        if state.draining:  # nobody would wake it
-            raise state.refusal()
-        return await keys.look(call)
-
     async def listed(call: calls.ListCall) -> object:
         return client_views.entries(node, call)
 
@@ -135,7 +130,7 @@ def for_clients(node: RunningNode, state: NodeState) -> dict[str, Handler]:
         calls.TAKE: answering(calls.TakeCall, keys.write),
         calls.DELETE: answering(calls.DeleteCall, keys.write),
         calls.RENEW: _method(calls.RenewCall, keys.renew),
-        calls.WATCH: answering(calls.WatchCall, watched),
+        calls.WATCH: answering(calls.WatchCall, keys.watchers.for_client),
         calls.LIST: answering(calls.ListCall, listed),
         calls.MEMBERS: answering(calls.MembersCall, members),
         calls.EVENTS: answering(calls.EventsCall, lambda call: client_views.events(node, call)),

@@ -1,5 +1,7 @@
 """The grants that keys need, over HTTP and on the client port. A counter is a key with grants of its own."""
 
+from msgspec import structs
+
 from mpreg_core.api.state import Scope, StateApi, StateEntry
 from mpreg_core.errors import MpregError
 from mpreg_node.access.enforcement import Access
@@ -15,7 +17,15 @@ async def require_read(access: Access, keys: StateApi, key: str, scope: Scope) -
 
 def require_shown(access: Access, entry: StateEntry) -> None:
     """Check the result of a get again: a linearizable read may find a key that this node does not have."""
-    access.require("read_counter" if entry.policy == "counter" else "read", entry.key)
+    if entry.policy != "counter" and not access.may("read", entry.key):
+        access.require("read", entry.key)
+
+
+def as_written(access: Access, entry: StateEntry, value: object) -> StateEntry:
+    """Return the result of a put. A caller that may not read the key gets its own value back, not the merged one."""
+    if (entry.value == value and not entry.conflicts) or entry.policy == "counter" or access.may("read", entry.key):
+        return entry
+    return structs.replace(entry, value=value, conflicts=())
 
 
 async def require_write(access: Access, keys: StateApi, key: str, scope: Scope, policy: str | None = None) -> None:
@@ -32,7 +42,7 @@ async def require_write(access: Access, keys: StateApi, key: str, scope: Scope, 
 
 def may_list(access: Access, key: str) -> bool:
     """True if lists and watches show a key to the caller."""
-    return access.may("read", key)
+    return access.has_role("viewer") or access.may("read", key)
 
 
 async def _policy(keys: StateApi, key: str, scope: Scope) -> str | None:

@@ -26,6 +26,7 @@ from mpreg_node.api.internal_services import handlers
 from mpreg_node.api.overflows import DriverOverflows
 from mpreg_node.api.reload import change, changed_services, moves_services, refusals, waiting
 from mpreg_node.api.running_node import RunningNode
+from mpreg_node.api.service_access import ServiceAccess
 from mpreg_node.api.shutdown import finish, leave
 from mpreg_node.assembly import assemble
 from mpreg_node.config.checks import check
@@ -151,9 +152,10 @@ class Node:
                 await tasks.start(observe, plugin, self._events)
         self.endpoints = await tasks.start(driver.run, listen)
         node = self._node = RunningNode(driver, self._events, plan, traces, self.reload)
+        self._internal = ServiceAccess(node, driver.core.itself)
         for service, handler in handlers(node, driver.core).items():
-            node.add_handler(service, handler)
-        open_features(node, driver, self._plugins.of(FeatureSpec))
+            self._internal.serve(service, handler)
+        open_features(node, driver, self._plugins.of(FeatureSpec), self._internal.serve)
         self._watch_token_files()
         tasks.start_soon(self._watch_health, node, plan.tls)
         self._exit.push_async_exit(_unless_failed(lambda: leave(driver, self._grace_left_s)))
@@ -244,6 +246,7 @@ class Node:
         assert self._node is not None
         before, config = self._plan, after.config
         change(self.driver, before, after)
+        self._internal.on_reload()
         after = replace(after, tls=before.tls)  # the transport holds this object, which `change` has updated
         for warning in after.warnings:
             if warning not in before.warnings:

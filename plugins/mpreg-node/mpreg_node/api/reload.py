@@ -112,6 +112,7 @@ def change(driver: Driver, before: Plan, after: Plan) -> None:
         state = core.state
         record = state.own_record(state.upper)
         state.settings = replace(state.settings, authenticator=after.authenticator, **changeable_settings(after.config))
+        core.clients.reauthorize()
         state.parts_of = parts_of(after.resolved)
         for tier, strategies in after.resolved.pools.items():
             for family in MACHINES:

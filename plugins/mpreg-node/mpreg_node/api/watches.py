@@ -1,7 +1,7 @@
 """Server side of watches: long polls for the next change of a key or prefix."""
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from itertools import islice
 
@@ -33,6 +33,10 @@ CROWD_MIN = 100
 """Number of watchers of one key from which they pause between polls."""
 
 
+Shows = Callable[[str], bool] | None
+"""Says which keys of a prefix the caller may see. None: all."""
+
+
 class Watchers:
     """The pending long polls.
 
@@ -47,7 +51,13 @@ class Watchers:
         self._below: dict[tuple[str, str], list[OneShot[int]]] = {}
         self._crowds: Counter[tuple[str, str]] = Counter()
 
-    async def look(self, call: WatchCall) -> WatchAnswer:
+    async def for_client(self, call: WatchCall, shows: Shows = None) -> WatchAnswer:
+        """As `look`, but a draining node refuses: nobody would wake the poll."""
+        if self._core.state.draining:
+            raise self._core.state.refusal()
+        return await self.look(call, shows)
+
+    async def look(self, call: WatchCall, shows: Shows = None) -> WatchAnswer:
         """See `KeysApi`. Raises `InvalidInputError` for a scope that is not here, `UnavailableError` while behind."""
         state, store, life = self._core.state, self._core.replication.store, self._catch_up.life
         span = Span(call.scope, self._core.replication.scopes.domain(call.scope), call.key, call.is_prefix)
@@ -56,15 +66,17 @@ class Watchers:
             with suppress(CompactedError), self._in_crowd(call) as others:
                 if others >= CROWD_MIN:
                     await anyio.sleep(rest_s(others))
-                answer = self._next(call, call.revision)
-                if answer is None and (revision := await self._changed(call)):
-                    answer = self._next(call, max(call.revision, revision - 1))
+                answer, end = self._next(call, call.revision, shows), anyio.current_time() + min(call.wait, WAIT_S_MAX)
+                while answer is None and (revision := await self._changed(call, end)):
+                    answer = self._next(call, max(call.revision, revision - 1), shows)
+                    if shows is None or state.draining:  # else a hidden key must not end the poll
+                        break
                 answer = answer or WatchAnswer(life, store.revision, is_news=False)
         is_resumed = call.life not in ("", life)
         is_unrelated = is_resumed and self._catch_up.is_unrelated(span, call.life, call.seen)
         if is_resumed and not is_unrelated:
             await self._catch_up.reach(span, call.life, call.seen)
-        answer = answer or self._current(call, span)
+        answer = answer or self._current(call, span, shows)
         answer.pool, answer.is_unrelated = span.full.pool, is_unrelated
         answer.settled, answer.newest = store.epoch(span.full), NUMBER_MAX  # a restore removes keys without a trace
         if state.is_time_confirmed():
@@ -74,7 +86,7 @@ class Watchers:
             answer.settled = NUMBER_MAX
         return answer
 
-    def _current(self, call: WatchCall, span: Span) -> WatchAnswer:
+    def _current(self, call: WatchCall, span: Span, shows: Shows) -> WatchAnswer:
         """Return the current entry of a key, or the next page of a prefix."""
         store, life = self._core.replication.store, self._catch_up.life
         if not call.is_prefix:
@@ -83,6 +95,7 @@ class Watchers:
         found = (
             (StateChange(store.revision_of(full), full.key, call.scope, entry), rank_of(payload))
             for full, payload in self._catch_up.versions(span, call.after)
+            if shows is None or shows(full.key)
             if (entry := store.entry(full)) is not None or call.seen is not None
         )
         part = list(fitting(found))
@@ -100,9 +113,9 @@ class Watchers:
             if not self._crowds[key]:
                 del self._crowds[key]
 
-    def _next(self, call: WatchCall, after: int) -> WatchAnswer | None:
+    def _next(self, call: WatchCall, after: int, shows: Shows) -> WatchAnswer | None:
         """The first change of a key after a revision, or those of a prefix. Raises `CompactedError`."""
-        found = self._changes(call, after)
+        found = self._changes(call, after, shows)
         part = list(fitting(found) if call.is_prefix else islice(found, 1))
         if not part:
             return None
@@ -111,23 +124,24 @@ class Watchers:
             return WatchAnswer(call.life, changes[-1].revision, is_next=True, changes=changes, ranks=ranks)
         return WatchAnswer(call.life, changes[0].revision, changes[0].entry, is_next=True, ranks=ranks)
 
-    def _changes(self, call: WatchCall, after: int) -> Iterator[tuple[StateChange, Rank]]:
+    def _changes(self, call: WatchCall, after: int, shows: Shows) -> Iterator[tuple[StateChange, Rank]]:
         replication = self._core.replication
         full, policies = replication.scopes.full(call.scope, call.key), replication.store.policies
         for change in replication.store.history.since(after):
             key, revision = change.full, change.revision
-            if key == full or (call.is_prefix and key.scope == full.scope and key.path.startswith(full.path)):
+            is_watched = key == full or (call.is_prefix and key.scope == full.scope and key.path.startswith(full.path))
+            if is_watched and (shows is None or shows(key.key)):
                 entry = None if change.deleted else entry_of(key, change.payload, revision, policies)
                 yield StateChange(revision, key.key, call.scope, entry), rank_of(change.payload)
 
-    async def _changed(self, call: WatchCall) -> int:
+    async def _changed(self, call: WatchCall, end: float) -> int:
         """Wait for a change of a key: its revision, or 0 if there is none in time."""
         all_waiting = self._below if call.is_prefix else self._waiting
         key, waiter = (call.scope, call.key), one_shots()()
         waiting = all_waiting.setdefault(key, [])
         waiting.append(waiter)
         try:
-            with anyio.move_on_after(min(call.wait, WAIT_S_MAX)):
+            with anyio.CancelScope(deadline=end):
                 revision: int = await waiter
                 return revision
             return 0

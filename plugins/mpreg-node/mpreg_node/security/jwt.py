@@ -160,7 +160,8 @@ class Tokens:
         identity = self._known.get(token)
         if identity is None:
             claims, is_own = self._claims(token, wall_ms // MS_PER_S)
-            subject, expires_s = str(claims["sub"]), int(claims["exp"]) + LEEWAY_S
+            subject = str(claims["sub"]).encode(errors="backslashreplace").decode()  # JSON allows lone surrogates
+            expires_s = int(claims["exp"]) + LEEWAY_S
             names, token_id = self._names(subject, claims, is_own=is_own), str(claims.get("jti", claims.get("uti", "")))
             role = built_in_role(names, self._roles)
             identity = Identity(subject, role, expires_s * MS_PER_S, token_id=token_id, claimed=names, is_token=True)

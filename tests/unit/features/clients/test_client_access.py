@@ -4,6 +4,7 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
+from sessions import become
 
 from mpreg_client.wire.frames import ClientHello, ClientRequest, Ping, Subscribe
 from mpreg_core.api.identity import Identity
@@ -21,11 +22,15 @@ HERE, BILL, NODE = Endpoint("127.0.0.1", 1), Identity("bill", "operator"), Ident
 
 
 def at(wall_ms):
-    return SimpleNamespace(wall_ms=wall_ms)
+    return SimpleNamespace(wall_ms=wall_ms, id="hub")
+
+
+def session(identity):
+    return become(ClientSession(HERE, "c", identity, 0, to_renew=False, access=None), identity)
 
 
 def test_a_viewer_hears_messages_but_takes_none_out_of_a_queue():
-    viewer, operator = Identity("eye", "viewer"), Identity("bill", "operator")
+    viewer, operator = session(Identity("eye", "viewer")), session(BILL)
     require(viewer, Subscribe(1, "a.#"), at(0))
     require(operator, Subscribe(1, "a.#", queue="jobs"), at(0))
     with pytest.raises(ForbiddenError, match="subscribing with a queue"):
@@ -33,12 +38,12 @@ def test_a_viewer_hears_messages_but_takes_none_out_of_a_queue():
 
 
 def test_clients_without_a_name_share_their_room_with_those_of_their_host():
-    unknown, known = (ClientSession(HERE, "c", who, 0, to_renew=False, access=None) for who in (ANYBODY, BILL))
+    unknown, known = session(ANYBODY), session(BILL)
     assert (unknown.publisher, known.publisher) == ("127.0.0.1", "bill")
 
 
 def test_a_client_begins_nothing_after_its_token_has_expired_and_may_still_ping():
-    bill = Identity("bill", "operator", expires_ms=1_000)
+    bill = session(Identity("bill", "operator", expires_ms=1_000))
     for wall_ms, is_expired in ((999, False), (1_000, True), (2_000, True)):
         require(bill, Ping(), at(wall_ms))
         if is_expired:

@@ -5,12 +5,12 @@ from random import Random
 import pytest
 from played import ME
 from played_requests import RequestHub, attempts_in, random_input
+from sessions import become
 
 from mpreg_client.wire.frames import Answer, ClientRequest, Handled
 from mpreg_core.api.identity import Identity
 from mpreg_core.frames.codec import FrameEncoder
 from mpreg_core.units import NEVER_NS
-from mpreg_node.features.clients.access import may_ask_until_ns
 from mpreg_node.kernel.state import endpoint_of
 from mpreg_node.wire.channels import REQUEST_CHANNEL
 
@@ -91,8 +91,7 @@ def test_a_cached_route_gives_no_access(federation, role, expires_ms, code):
     hub = Hub(federation)
     hub.warm()
     session = hub.core.clients.sessions[ME]
-    session.identity = Identity("eye", role, expires_ms)
-    session.may_ask_until_ns = may_ask_until_ns(session.identity)
+    become(session, Identity("eye", role, expires_ms))
     assert answers(hub.says(ME, ClientRequest(3, "own", b"1", 5000))) == {3: (code, False)}
 
 

@@ -1,12 +1,27 @@
 """Authentication and authorization of clients, by token and role as over HTTP."""
 
+from collections.abc import Callable
 from ipaddress import ip_address
+from typing import Any
 
 from msgspec import Struct
 
-from mpreg_client.wire.frames import ClientHello, ClientRequest, FindShortcut, Offer, Publish, Subscribe
-from mpreg_client.wire.services import READS
-from mpreg_core.api.identity import Identity, Role
+from mpreg_client.arguments import check_pattern
+from mpreg_client.wire.frames import (
+    CancelRequest,
+    ClientHello,
+    ClientRequest,
+    Done,
+    FindShortcut,
+    Handled,
+    Offer,
+    Ping,
+    Publish,
+    Subscribe,
+    Took,
+)
+from mpreg_client.wire.services import BY_GRANTS, READS
+from mpreg_core.api.identity import Identity
 from mpreg_core.contracts.access import ANYBODY
 from mpreg_core.errors import (
     ForbiddenError,
@@ -15,19 +30,16 @@ from mpreg_core.errors import (
     WrongFederationError,
     WrongVersionError,
 )
+from mpreg_core.ids import NodeId
 from mpreg_core.limits import CLIENTS_MAX, WIRE_VERSION
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NEVER_NS, NS_PER_MS
+from mpreg_node.access.authorization import Action
+from mpreg_node.features.clients.session import ClientSession, send_to_client
 from mpreg_node.kernel.state import NodeState
 
-_REQUIRED_ROLES: dict[type[Struct], tuple[Role, str]] = {
-    ClientRequest: ("operator", "calling a service"),
-    FindShortcut: ("operator", "calling a service"),
-    Offer: ("operator", "serving"),
-    Publish: ("operator", "publishing"),
-    Subscribe: ("viewer", "subscribing"),
-}
-"""Required role and description of each message. Other messages only continue what these began."""
+GRANTED_MAX = 4_096
+"""Size of a session's cache of the services that it may call. It is cleared when full."""
 
 
 def admit(state: NodeState, source: Endpoint, hello: ClientHello, shown: Identity | None, connected: int) -> Identity:
@@ -61,24 +73,70 @@ def _identify(state: NodeState, source: Endpoint, token: str) -> Identity:
     return ANYBODY
 
 
-def require(identity: Identity, message: Struct, state: NodeState) -> None:
+def require(session: ClientSession, message: Struct, state: NodeState) -> None:
     """Raise `ForbiddenError` unless a client may say `message`, `UnauthenticatedError` if its token has expired."""
-    required = _REQUIRED_ROLES.get(type(message))
-    if required is None:
+    rule = RULES[type(message)]
+    if rule is not None:
+        if 0 < session.identity.expires_ms <= state.wall_ms:
+            raise expired()
+        rule(session, message, state.id)
+
+
+def _request(session: ClientSession, request: ClientRequest, me: NodeId) -> None:
+    access, service = session.access, request.service
+    if service in READS and access.has_role("viewer"):
         return
-    if isinstance(message, ClientRequest) and message.service in READS:
-        required = ("viewer", "reading")
-    elif isinstance(message, Subscribe) and message.queue:
-        required = ("operator", "subscribing with a queue")  # it takes work from the others
-    if identity.expires_ms and identity.expires_ms <= state.wall_ms:
-        raise expired()
-    identity.require(*required)
+    if service in BY_GRANTS and request.target in (None, me) and access.roles != ("viewer",):
+        return  # `service_access.py` decides
+    if access.decide("call", service).is_allowed:
+        if len(session.granted) >= GRANTED_MAX:
+            session.granted.clear()
+        session.granted[service] = _expiry_ns(session.identity)
+    else:
+        access.require("call", service)
 
 
-def may_ask_until_ns(identity: Identity) -> int:
-    """Return the wall-clock time until which `require` lets a client call services."""
-    if identity.role not in ("operator", "admin"):
-        return 0
+def _offer(session: ClientSession, offer: Offer, me: NodeId) -> None:
+    if offer.until_further_notice and offer.number:  # without a number, `ClientServices` suspends it
+        session.access.require("serve", offer.service)
+
+
+def _subscribe(session: ClientSession, subscribe: Subscribe, me: NodeId) -> None:
+    if subscribe.until_further_notice:
+        check_pattern(subscribe.pattern)
+        if subscribe.number:  # without one, `ClientMessages` suspends it
+            session.access.require("join" if subscribe.queue else "subscribe", subscribe.pattern)
+
+
+RULES: dict[type[Struct], Callable[[ClientSession, Any, NodeId], None] | None] = {
+    ClientRequest: _request,
+    FindShortcut: lambda session, find, _: session.access.require("call", find.service),
+    Offer: _offer,
+    Publish: lambda session, publish, _: session.access.require("publish", publish.topic),
+    Subscribe: _subscribe,
+    **dict.fromkeys((CancelRequest, Handled, Ping, Took)),
+}
+"""The rule of each message after the hello. Those without one only continue what the session itself began."""
+
+
+def is_granted(state: NodeState, session: ClientSession, action: Action, name: str) -> bool:
+    """Check a service or a subscription that no call waits for. If it is refused, tell the client."""
+    try:
+        session.access.require(action, name)
+    except ForbiddenError as error:
+        send_to_client(state, session.source, Done(0, error.code, error.message))
+        return False
+    return True
+
+
+def apply_roles(session: ClientSession) -> None:
+    """Update what a session caches of its roles."""
+    session.principal = session.access.principal
+    session.may_ask_until_ns = _expiry_ns(session.identity) if session.access.has_role("operator") else 0
+    session.granted.clear()
+
+
+def _expiry_ns(identity: Identity) -> int:
     return identity.expires_ms * NS_PER_MS or NEVER_NS
 
 

@@ -32,7 +32,7 @@ from mpreg_client.wire.frames import (
     Took,
 )
 from mpreg_client.wire.outcomes import FULL, INSTANCE_LOST
-from mpreg_core.contracts.events import AccessRefused, NodeStateChanged, Published, ServingChanged
+from mpreg_core.contracts.events import AccessRefused, Actor, NodeStateChanged, Published, ServingChanged
 from mpreg_core.errors import ForbiddenError, InvalidInputError, MpregError, RequestTimeoutError, UnauthenticatedError
 from mpreg_core.frames.codec import CLIENT_CHANNEL, Envelope, MessageDecoder
 from mpreg_core.limits import FLOWS_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
@@ -42,9 +42,9 @@ from mpreg_node.access.authorization import Authorization
 from mpreg_node.access.enforcement import Access
 from mpreg_node.features.clients.access import (
     admit,
+    apply_roles,
     expired,
     is_revoked,
-    may_ask_until_ns,
     require,
     revoked,
 )
@@ -141,7 +141,7 @@ class Clients(Feature):
         else:
             session.heard_ns = self._state.now_ns
             try:
-                require(session.identity, message, self._state)
+                require(session, message, self._state)
                 self._handlers[type(message)](session, message)
             except MpregError as error:
                 self._refuse(session, message, error)
@@ -180,13 +180,16 @@ class Clients(Feature):
         except MpregError as error:
             if not hello.is_shortcut or isinstance(error, UnauthenticatedError):  # a bad token always counts
                 state.count("mpreg_clients_refused_total", code=error.code)
+                if isinstance(error, ForbiddenError | UnauthenticatedError):
+                    who = state.shown.subject if state.shown is not None and not hello.token else ""
+                    needed = f"other credentials: {error.message!r}"
+                    self.audit(AccessRefused(Actor(who, (), "", "client", str(source)), "connecting", needed))
             send_to_client(state, source, ClientWelcome(state.id, error.code, error.message))
             return
         self.on_closed(source)  # an earlier one from there is gone
         to_renew = identity.expires_ms - state.wall_ms <= RENEW_MS
-        self.sessions[source] = ClientSession(
-            source, name, identity, state.now_ns, to_renew, may_ask_until_ns(identity), access.principal, access=access
-        )
+        session = self.sessions[source] = ClientSession(source, name, identity, state.now_ns, to_renew, access=access)
+        apply_roles(session)
         self._round.hurry(state.now_ns + CHECK_NS)
         self._check_by(identity.expires_ms)
         welcome = ClientWelcome(
@@ -201,8 +204,9 @@ class Clients(Feature):
             return
         now_ns = session.heard_ns = state.now_ns
         try:
-            if now_ns + state.wall_offset_ns >= session.may_ask_until_ns:
-                require(session.identity, request, state)
+            wall_ns = now_ns + state.wall_offset_ns
+            if wall_ns >= session.may_ask_until_ns and wall_ns >= session.granted.get(request.service, 0):
+                require(session, request, state)
             if state.phase != "ready" and state.refuses(request.service):
                 raise state.refusal()
             if not 0 < request.budget_ms <= BUDGET_MS_MAX or len(request.payload) > REQUEST_BYTES_MAX:
@@ -265,6 +269,20 @@ class Clients(Feature):
         send_to_client(self._state, session.source, Done(offer.number))
 
     # session lifecycle
+
+    def reauthorize(self) -> None:
+        """Apply the roles that are now in force to all sessions."""
+        for source, session in tuple(self.sessions.items()):
+            try:
+                session.access.require_any_role()
+            except ForbiddenError as error:
+                self._disconnect(source, error)
+                continue
+            was_operator = session.may_ask_until_ns
+            apply_roles(session)
+            if not (was_operator and session.may_ask_until_ns):
+                self._services.reauthorize(session)
+                self.subscriptions.reauthorize(session)
 
     def dismiss(self) -> None:
         """Ask all clients to move to another node, because this one is draining."""

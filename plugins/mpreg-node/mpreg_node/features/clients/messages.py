@@ -10,6 +10,7 @@ from mpreg_core.errors import MpregError, OverloadedError
 from mpreg_core.limits import CLIENT_SUBSCRIPTIONS_MAX
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_MS
+from mpreg_node.features.clients.access import is_granted
 from mpreg_node.features.clients.session import ClientSession, send_to_client
 from mpreg_node.features.messages.fanout import TOPICS_REMEMBERED_MAX
 from mpreg_node.features.messages.messages import Messages
@@ -84,28 +85,83 @@ class ClientMessages:
             if len(session.wants) >= CLIENT_SUBSCRIPTIONS_MAX:
                 advice = "unsubscribe from some, use wildcards, or connect another client"
                 raise OverloadedError(f"a client may have at most {CLIENT_SUBSCRIPTIONS_MAX} subscriptions; {advice}")
-            token = session.wants[key] = self._messages.subscribe(*key, client=str(session.source))
-            if subscribe.queue:
-                self._in_groups[token] = (session.source, subscribe.queue)
-            else:
-                sources = self._plain.get(subscribe.pattern) or self._plain.put(subscribe.pattern, {})
-                sources[session.source] = None
-                for record in self._messages.custody.missed(subscribe.pattern) if subscribe.again else ():
+            parts = self._granted(session, *key, is_checked=bool(subscribe.number))
+            self._set_parts(session, *key, parts)
+            for part in parts if subscribe.again and not subscribe.queue else ():
+                for record in self._messages.custody.missed(part):
                     delivery = Delivery(record.id, record.topic, record.payload, record.origin, record.identity)
                     send_to_client(self._state, session.source, delivery)
         self._receivers.cache_clear()
         send_to_client(self._state, session.source, Done(subscribe.number))
 
+    def reauthorize(self, session: ClientSession) -> None:
+        """Narrow or widen each subscription to what the client's roles grant now."""
+        for (pattern, queue), before in list(session.wants.items()):
+            parts = self._granted(session, pattern, queue, is_checked=False)
+            if parts == before:
+                continue
+            try:
+                self._set_parts(session, pattern, queue, parts)  # the new ones first, so that no message is missed
+            except MpregError:
+                self._set_parts(session, pattern, queue, ())
+                self._set_or_tell(session, pattern, queue, parts)
+            if queue and not parts:
+                self._messages.custody.on_gone(str(session.source), queue)
+        self._receivers.cache_clear()
+
+    def _set_or_tell(self, session: ClientSession, pattern: str, queue: str, parts: tuple[str, ...]) -> None:
+        try:
+            self._set_parts(session, pattern, queue, parts)
+        except MpregError as error:
+            send_to_client(self._state, session.source, Done(0, error.code, f"{pattern}: {error.message}"))
+
+    def _granted(self, session: ClientSession, pattern: str, queue: str, *, is_checked: bool) -> tuple[str, ...]:
+        """Return the parts of a pattern to subscribe to. A filter at delivery would take messages from others."""
+        if is_checked or is_granted(self._state, session, "join" if queue else "subscribe", pattern):
+            return (pattern,) if queue else session.access.topics(pattern)
+        return ()
+
+    def _set_parts(self, session: ClientSession, pattern: str, queue: str, parts: tuple[str, ...]) -> None:
+        """Replace the parts of a subscription. Raises `MpregError`, and then changes nothing."""
+        for done, part in enumerate(parts):
+            try:
+                self._add(session, part, queue)
+            except MpregError:
+                self._remove(session, parts[:done], queue)
+                raise
+        self._remove(session, session.wants.get((pattern, queue), ()), queue)
+        session.wants[pattern, queue] = parts
+
     def _unsubscribe(self, session: ClientSession, pattern: str, queue: str) -> None:
-        token = session.wants.pop((pattern, queue))
-        if queue:
-            del self._in_groups[token]
-        else:
-            sources = self._plain.get(pattern, {})
-            del sources[session.source]
-            if not sources:
-                self._plain.remove(pattern)
-        self._messages.unsubscribe(token)
+        self._remove(session, session.wants.pop((pattern, queue)), queue)
+
+    def _add(self, session: ClientSession, part: str, queue: str) -> None:
+        token, users = session.subscribed.get((part, queue), (0, 0))
+        if not users:
+            if len(session.subscribed) >= CLIENT_SUBSCRIPTIONS_MAX:
+                why = "a wildcard counts once for each grant that it overlaps: use a narrower pattern, or wider grants"
+                raise OverloadedError(f"a client may have at most {CLIENT_SUBSCRIPTIONS_MAX} subscriptions; {why}")
+            token = self._messages.subscribe(part, queue, client=str(session.source))
+            if queue:
+                self._in_groups[token] = (session.source, queue)
+            else:
+                (self._plain.get(part) or self._plain.put(part, {}))[session.source] = None
+        session.subscribed[part, queue] = token, users + 1
+
+    def _remove(self, session: ClientSession, parts: tuple[str, ...], queue: str) -> None:
+        for part in parts:
+            token, users = session.subscribed.pop((part, queue))
+            if users > 1:
+                session.subscribed[part, queue] = token, users - 1
+                continue
+            if queue:
+                del self._in_groups[token]
+            else:
+                sources = self._plain.get(part, {})
+                del sources[session.source]
+                if not sources:
+                    self._plain.remove(part)
+            self._messages.unsubscribe(token)
 
     def _wanting(self, topic: str) -> tuple[Endpoint, ...]:
         """The clients that want a topic outside of queue groups."""

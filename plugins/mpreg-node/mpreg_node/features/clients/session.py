@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 
 from msgspec import Struct
 
+from mpreg_client.wire.frames import Offer
 from mpreg_core.api.identity import Identity, Principal
 from mpreg_core.contracts.access import ANYBODY
 from mpreg_core.frames.codec import CLIENT_CHANNEL
@@ -25,15 +26,19 @@ class ClientSession:
     to_renew: bool
     """True once it was asked to reconnect with a new token, or if it connected too late for that."""
     may_ask_until_ns: int = 0
-    """The wall-clock time until which it may call services. 0 if its role is too weak."""
+    """The wall-clock time until which it may call all services. 0 if its role is too weak."""
+    granted: dict[str, int] = field(default_factory=dict)
+    """The same by service, for those that a grant was found for."""
     access: Access = field(kw_only=True)
     principal: Principal | None = None
     """That of `access`, kept for the path of a request."""
     is_closed: bool = False
     requests: dict[int, str] = field(default_factory=dict)  # number -> the request's id
+    offers: dict[str, Offer] = field(default_factory=dict)  # also those that are suspended for lack of a grant
     services: dict[str, None] = field(default_factory=dict)
     calls: dict[str, None] = field(default_factory=dict)  # that it runs
-    wants: dict[tuple[str, str], int] = field(default_factory=dict)  # (pattern, queue) -> token
+    wants: dict[tuple[str, str], tuple[str, ...]] = field(default_factory=dict)  # (pattern, queue) -> its granted parts
+    subscribed: dict[tuple[str, str], tuple[int, int]] = field(default_factory=dict)  # (part, queue) -> token, users
     publishing: int = 0  # messages that wait for their answer
 
     @property

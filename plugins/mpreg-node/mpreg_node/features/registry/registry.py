@@ -17,7 +17,7 @@ from mpreg_core.errors import InvalidInputError
 from mpreg_core.frames.numbers import Natural
 from mpreg_core.ids import ZONE, NodeId
 from mpreg_core.limits import ITEM_BYTES_MAX, NAME_CHARACTERS_MAX, RECORD_NAMES_BYTES_MAX, SERVICES_PER_NODE_MAX
-from mpreg_core.names import INTERNAL
+from mpreg_core.names import INTERNAL, SERVICE_CHARACTERS_MAX
 from mpreg_core.units import NEVER_NS
 from mpreg_node.compat.peers import has_older, has_tables, hub_as_cluster
 from mpreg_node.features.registry.directory import ADVERTISE_NS, Directory
@@ -41,8 +41,6 @@ from mpreg_node.wire.directory_rows import (
     encode,
     name_bytes,
 )
-
-SERVICE_CHARACTERS_MAX = 128
 
 SERVICE_RECORD = "c"
 """The topic of what members serve."""

@@ -153,6 +153,11 @@ class Requests(Feature):
         self._number += 1
         return self._id_pattern % self._number
 
+    def client_of(self, request_id: str) -> ConnectedClient | None:
+        """Return the client that waits for a request here."""
+        pending = self._pending.get(request_id)
+        return None if pending is None else pending.client
+
     def admit(self, pending: PendingRequest) -> None:
         """Admit a request and dispatch it. Every request enters here."""
         if pending.id in self._pending:  # a member guessed the next id of this node
