@@ -2,20 +2,24 @@
 
 import shutil
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from functools import cache
 from math import ceil
 from pathlib import Path
 from random import Random
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
 import anyio
+from grant_model import EVERYTHING
+from msgspec import structs
 
 from mpreg_client import Client
 from mpreg_core import MpregError, StorageError, seconds
 from mpreg_node import Node
 from mpreg_node.config.load import read_config
 from mpreg_node.plugins.discovery import load_plugins
+from mpreg_node.security.jwt import Tokens
 from mpreg_testkit.sim.fleet import place_of, region_name
 from mpreg_testkit.sim.network import Faults, Link
 from mpreg_testkit.sim.world import World
@@ -29,6 +33,14 @@ Program = Callable[["Host"], Awaitable[None]]
 
 CLEANUP_S = 10
 plugins = cache(load_plugins)
+
+
+SECRET = "5f1c9a7e" * 8
+
+
+def token_of(subject: str, role: str) -> str:
+    """A token that is valid whatever a machine's clock says."""
+    return Tokens("", secret=SECRET).issue(subject, role, 0, 2**32)
 
 
 class Violation(BaseException):
@@ -126,9 +138,12 @@ class ClientHost(Host):
     hubs: "list[NodeHost]"
 
     async def _live(self) -> None:
+        token = token_of(self.name, "program") if self.federation.plan.has_roles else ""
         while not self.is_stopping:
             try:
-                async with Client(*(f"{hub.machine.name}:8084" for hub in self.hubs), name=self.name) as client:
+                async with Client(
+                    *(f"{hub.machine.name}:8084" for hub in self.hubs), name=self.name, token=token
+                ) as client:
                     await self._serve(client)
             except MpregError:
                 if self.api is not None:
@@ -145,6 +160,8 @@ class NodeHost(Host):
     primary: "NodeHost | None" = None
     zone = refusal = ""
 
+    role: Mapping[str, Any] = MappingProxyType({})
+
     @property
     def folder(self) -> Path:
         return self.federation.folder / self.name
@@ -159,6 +176,11 @@ class NodeHost(Host):
         kept.rename(self.folder)
         return None
 
+    def reload(self, role: dict[str, Any]) -> None:
+        """Give the role `team0` other grants. For the node's own program."""
+        self.role = role
+        self.embedded.change(structs.replace(self.config, security=self.federation.config_of(self).security))
+
     def wipe(self) -> None:
         shutil.rmtree(self.folder, ignore_errors=True)
 
@@ -172,7 +194,9 @@ class NodeHost(Host):
     async def _live(self) -> None:
         self.refusal = ""
         try:
-            async with Node(self.federation.config_of(self), plugins=plugins()) as node:
+            self.config = self.federation.config_of(self)
+            self.embedded = Node(self.config, plugins=plugins())
+            async with self.embedded as node:
                 await self._serve(node)
         except StorageError as error:
             self.refusal = str(error)
@@ -308,6 +332,9 @@ class Federation:
             "recorder": {"minutes": 0},  # it forks
             "tiers": dict.fromkeys(("global", "regional", "local"), pool),
         }
+        if plan.has_roles:
+            data["security"]["authentication"] = {"method": "jwt", "secret_key": SECRET}
+            data["security"]["authorization"] = {"roles": {"program": EVERYTHING, "team0": dict(host.role)}}
         config, problems = read_config(data=data, overrides=overrides, env={})
         assert not problems, problems
         return config

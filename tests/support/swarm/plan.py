@@ -108,6 +108,11 @@ class Plan:
         return not self.layout.startswith("hubs") and any(step.kind == "pods" for step in self.steps)
 
     @property
+    def has_roles(self) -> bool:
+        """True if clients show tokens, and have roles with grants."""
+        return "teams" in self.workloads
+
+    @property
     def has_owners(self) -> bool:
         """True if nodes of the tier `cluster` own registrations."""
         return not self.layout.startswith("hubs") and "owned_services" in self.workloads

@@ -5,6 +5,7 @@ from swarm.workloads.locks import Locks, Semaphores
 from swarm.workloads.messages import Messages
 from swarm.workloads.queues import Queues
 from swarm.workloads.services import OwnedServices, Registrations, Requests
+from swarm.workloads.teams import Teams
 
 WORKLOADS = {
     "registers": Registers,
@@ -19,4 +20,5 @@ WORKLOADS = {
     "requests": Requests,
     "registrations": Registrations,
     "owned_services": OwnedServices,
+    "teams": Teams,
 }
