@@ -3,6 +3,7 @@
 - A block whose first line is `# NAME` is a file.
 - In a block `console`, `$ ` begins a command. The lines below a command are what it prints in a terminal of 80 columns.
 - A command with the comment `# terminal 2` goes on in a terminal of its own. `Press Ctrl-C in terminal 2` ends it.
+- `COMMAND &` and `export NAME=$(COMMAND)` work as in a shell.
 
 A command that prints something else is typed again for a while: nodes need a moment to find each other.
 """
@@ -31,6 +32,7 @@ PAGES = (
     "README.md",
     "docs/API.md",
     "docs/backup.md",
+    "docs/teams.md",
     "docs/tutorial.md",
 )
 """The pages that are followed from top to bottom, by `tests/integration/test_followed_pages.py`."""
@@ -87,6 +89,11 @@ class Reader:
             command, _, expected = part.partition("\n")
             if terminal := re.search(r"# terminal (\d)", command):
                 self.start(command, terminal[1])
+            elif command.endswith(" &"):
+                self.start(command.removesuffix(" &"), f"job-{len(self.terminals)}")
+            elif exported := re.fullmatch(r"export (\w+)=\$\((.*)\)", command):
+                words = shlex.split(exported[2])
+                self.env[exported[1]] = subprocess.check_output(words, cwd=self.folder, env=self.env, text=True).strip()
             else:
                 self.expect(command, expected)
 
