@@ -4,6 +4,7 @@ Many clients send plain HTTP/1 after `CONNECT`. As bytes, it would bypass the fo
 and breakers. So a `ConnectRelay` stops at a request line, and the gateway handles those requests like all others.
 An incomplete first line is relayed meanwhile, because a client of another protocol may be waiting for its response.
 Some other first lines are requests to a lenient server. After one of those, a forwarded header breaks the tunnel.
+Such a server also responds to the first line of HTTP/2's preface. It fails at the rest, so that must follow.
 """
 
 import re
@@ -21,9 +22,10 @@ FIRST_REQUEST_S = 0.25
 
 _REQUEST_START = re.compile(rb"(?:GET|HEAD|POST|PUT|PATCH|DELETE|OPTIONS)[ \t]+(?:/|https?://)")
 _REQUEST_END = re.compile(rb"\sHTTP/[\d.]+\s*\Z", re.IGNORECASE)
-_HTTP2 = b"PRI * HTTP/2.0\r"
+_HTTP2, _PREFACE = b"PRI * HTTP/2.0\r", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 _LENIENT_REQUEST = re.compile(rb"[A-Z_-]++\s++\S++(?:\s++(?:RTSP|ICE)/\S++)?\s*+")
 _METHOD = re.compile(rb"[\w!#$%&'*+.^`|~-]++(?:\s|\Z)")
+_SPACES = bytes.maketrans(b"\x1c\x1d\x1e\x1f\x85\xa0", b" " * 6)  # `http.server` splits a request line at these, too
 _FORWARDING_LINE = re.compile(rb"[\r\n](?:%b)" % FORWARDING.pattern, re.IGNORECASE)
 _TAIL_BYTES = 32
 """More than a match of `_FORWARDING_LINE`, which may span several reads."""
@@ -79,6 +81,7 @@ class ConnectRelay(Relay):
         self._release = release
         self._line: bytes | None = b""  # the client's first line so far; None once the protocol is another one
         self._tail: bytes | None = None  # the client's last bytes, if a server might take them for HTTP
+        self._preface = b""  # the part that the client has yet to send
         self.is_http = self.is_used = False
 
     async def run(self) -> None:
@@ -100,6 +103,8 @@ class ConnectRelay(Relay):
         self._release()
 
     def _passes(self, source: Reader, data: bytes) -> bool:
+        if self._preface and source is self._client:
+            return self._continues_preface(self._preface, data)
         if self._tail is not None and source is self._client:
             return self._lacks_forwarding(self._tail + data)
         if self._line is None or self.is_http:
@@ -113,12 +118,22 @@ class ConnectRelay(Relay):
             self.is_used = True
             if not ended and len(line) < HEAD_BYTES_MAX:
                 return True
-            may_be_http = _LENIENT_REQUEST.fullmatch(line) if ended else _METHOD.match(line)
+            if line == _HTTP2 and not self._continues_preface(_PREFACE, self._line):
+                return False
+            words = line.translate(_SPACES).lstrip()
+            may_be_http = (line != _HTTP2 and b"HTTP/" in line) or (
+                _LENIENT_REQUEST.fullmatch(words) if ended else _METHOD.match(words)
+            )
             if may_be_http and not self._lacks_forwarding(self._line):
                 return False
         self._line = None
         self._release()
         return True
+
+    def _continues_preface(self, expected: bytes, data: bytes) -> bool:
+        self._preface = expected[len(data) :]
+        self.is_broken |= not expected.startswith(data[: len(expected)])
+        return not self.is_broken
 
     def _lacks_forwarding(self, data: bytes) -> bool:
         self._tail = data[-_TAIL_BYTES:]
