@@ -8,6 +8,7 @@ import anyio
 from mpreg_gateway.forwarded import Origin
 from mpreg_gateway.http1 import UNTIL_CLOSE, Body, Head, Reader, parse_response
 from mpreg_gateway.options import GatewayOptions
+from mpreg_gateway.permit import Permit
 from mpreg_gateway.refusal import RefusalError
 from mpreg_gateway.relay import Relay
 from mpreg_gateway.rewrite import Routed
@@ -22,7 +23,7 @@ class Client:
     """A client's connection. `keeps_alive` is false once it must be closed after the current response.
 
     `status` is that of the current response, and 0 until its head is sent. `tunnel` is the `CONNECT` that its requests
-    follow, if any.
+    follow, if any. With authentication, `permit` is that of the current request, or of the last one in a tunnel.
     """
 
     def __init__(self, stream: SocketStream, peer: tuple[str, int], origin: Origin) -> None:
@@ -31,6 +32,7 @@ class Client:
         self.peer = peer
         self.origin = origin
         self.tunnel: Routed | None = None
+        self.permit: Permit | None = None
         self.keeps_alive = True
         self.status = 0
 

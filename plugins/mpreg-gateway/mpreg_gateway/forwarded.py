@@ -1,6 +1,7 @@
 """The headers that tell an application who its client is: `X-Forwarded-*`, `X-Real-Ip` and `Forwarded` (RFC 7239).
 
 Applications believe them, because they come from the gateway's address. So only a trusted proxy may send its own.
+Nobody may send the headers with the verified caller.
 """
 
 import re
@@ -9,7 +10,7 @@ from functools import lru_cache
 from ipaddress import IPv4Network, IPv6Network, ip_address
 from typing import NamedTuple, Self
 
-from mpreg_gateway.http1 import AUTHORITY, FORWARDING, Head
+from mpreg_gateway.http1 import AUTHORITY, FORWARDING, IDENTITY, Head
 from mpreg_gateway.refusal import RefusalError
 
 GATEWAYS_MAX = 8
@@ -46,7 +47,7 @@ def replace_forwarded(head: Head, origin: Origin, host: bytes) -> bytes:
             continue
         name, _, value = line.partition(b":")
         # a proxy passes its client's X_Forwarded_For unchecked
-        if b"_" not in name and b"." not in name and (value := value.strip()):
+        if b"_" not in name and b"." not in name and not IDENTITY.match(line) and (value := value.strip()):
             claimed.setdefault(name.title(), []).append(value)
     fields = {name: b", ".join(values) for name, values in claimed.items()}
     passed = sum(int(digit or 1) for digit in _BY.findall(fields.get(b"Forwarded", b"")))

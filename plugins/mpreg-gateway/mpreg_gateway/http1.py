@@ -9,6 +9,7 @@ from collections.abc import Collection
 
 import httptools
 
+from mpreg_core import IDENTITY_HEADERS
 from mpreg_gateway.refusal import RefusalError
 from mpreg_gateway.streams import Stream
 
@@ -23,7 +24,15 @@ HOP_BY_HOP = frozenset((
     b"transfer-encoding", b"upgrade",
 ))  # fmt: skip
 TIMEOUT = b"x-mpreg-timeout-ms"
-FORWARDING = re.compile(rb"x[-_.](?:forwarded[-_.:]|real[-_.]ip:|scheme:)|forwarded:", re.IGNORECASE)
+IDENTITY = re.compile(rb"(?:%b)[\s:]" % "|".join(IDENTITY_HEADERS).replace("-", "[^a-z0-9:]").encode(), re.IGNORECASE)
+"""The start of a line with the verified caller. Some CGI servers take any punctuation for `-`."""
+
+SERVICE = re.compile(rb"x[^a-z0-9:]mpreg[^a-z0-9:]service:", re.IGNORECASE)
+"""The start of the line in which a hub tells an application the service of a request."""
+
+FORWARDING = re.compile(
+    rb"x[-_.](?:forwarded[-_.:]|real[-_.]ip:|scheme:)|forwarded:|%b" % IDENTITY.pattern, re.IGNORECASE
+)
 """The start of a line in which a proxy describes its client. CGI and WSGI take `_` for `-`, and PHP also `.`."""
 
 AUTHORITY = re.compile(rb"(?:[\w.~-]{1,300}|\[[0-9A-Fa-f:.]{2,45}\])(?::(\d{0,5}))?")
@@ -262,7 +271,7 @@ class ChunkDecoder:
 
     def on_header(self, name: bytes, value: bytes) -> None:
         line = b"%b: %b\r\n" % (name, value)
-        if name.lower() not in _NO_TRAILERS and not FORWARDING.match(line):  # RFC 9110, section 6.5.1
+        if name.lower() not in _NO_TRAILERS and not (FORWARDING.match(line) or SERVICE.match(line)):  # RFC 9110, 6.5.1
             self.trailers += line
 
     def on_message_complete(self) -> None:

@@ -213,6 +213,8 @@ class Proxy:
             attempt = HttpAttempt(self, local, pending, was_retried=was_retried)
             try:
                 ticket = ticket or await self._ticket(attempt, search)
+                if ticket is not None and pending.client.permit is not None:
+                    pending.client.permit.reach(ticket.service)
                 if ticket is None or not (local.has_slot or await self._wait(attempt, ticket, search)):
                     continue
                 attempt.ticket, attempt.sent_ns = ticket, time.monotonic_ns()

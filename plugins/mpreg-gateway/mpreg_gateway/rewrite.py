@@ -2,13 +2,13 @@
 
 import re
 from functools import lru_cache
-from urllib.parse import unquote_to_bytes
+from urllib.parse import unquote, unquote_to_bytes
 
 from mpreg_core import INTERNAL
 from mpreg_core.limits import NAME_CHARACTERS_MAX
 from mpreg_gateway.dialer import BaseUrl
 from mpreg_gateway.forwarded import Origin, replace_forwarded
-from mpreg_gateway.http1 import AUTHORITY, CHUNKED, TIMEOUT, Head, shown
+from mpreg_gateway.http1 import AUTHORITY, CHUNKED, SERVICE, TIMEOUT, Head, shown
 from mpreg_gateway.refusal import RefusalError
 
 _HOST = re.compile(rb"([\w.~-]+)\.service\.mpreg\.?(?::\d{0,5})?", re.IGNORECASE)
@@ -23,7 +23,7 @@ class Routed:
     `timeout_ms` is the timeout that the client has stated, or None. `upgrade` has the protocols that it asks for.
     """
 
-    __slots__ = ("_fields", "head", "is_connect", "service", "target", "timeout_ms", "upgrade")
+    __slots__ = ("_fields", "head", "host", "is_connect", "service", "target", "timeout_ms", "upgrade")
 
     def __init__(self, head: Head, origin: Origin, tunnel: "Routed | None") -> None:
         noted, target = head.noted, head.target
@@ -48,7 +48,10 @@ class Routed:
             head.lines.insert(0, b"Host: %b\r\n" % host)
         self.head = head
         self.target: bytes = target
-        self.service: str = _service_of(host) if tunnel is None else tunnel.service
+        self.host: bytes = host
+        self.service: str = service_in(host) if tunnel is None else tunnel.service
+        if not self.service:
+            raise RefusalError("wrong_host", f"expected the host NAME.service.mpreg, got {shown(host)}")
         self._fields = replace_forwarded(head, origin, host)
         self.timeout_ms: int | None = None
         if TIMEOUT in noted:
@@ -70,6 +73,14 @@ class Routed:
         elif head.length == CHUNKED:
             self._fields += b"Transfer-Encoding: chunked\r\n"
 
+    def add_fields(self, lines: bytes) -> None:
+        """Add lines of the gateway's own, which the client's `Connection` cannot remove."""
+        self._fields += lines
+
+    def claimed_services(self) -> set[str]:
+        """Return the values of `X-Mpreg-Service`."""
+        return {unquote(line.partition(b":")[2].strip()) for line in filter(SERVICE.match, self.head.lines)}
+
     def head_for(self, url: BaseUrl, left_ms: int) -> bytes:
         """Return the head for an instance. Raises `RefusalError` if the path could leave the instance's base URL."""
         target = self.target
@@ -85,9 +96,8 @@ class Routed:
 
 
 @lru_cache(maxsize=1_024)
-def _service_of(host: bytes) -> str:
+def service_in(host: bytes) -> str:
+    """Return the service that a host names, in lower case, or an empty string."""
     found = _HOST.fullmatch(host)
     service = found[1].decode().lower() if found else ""
-    if not service or len(service) > NAME_CHARACTERS_MAX or service.startswith(INTERNAL):
-        raise RefusalError("wrong_host", f"expected the host NAME.service.mpreg, got {shown(host)}")
-    return service
+    return "" if len(service) > NAME_CHARACTERS_MAX or service.startswith(INTERNAL) else service

@@ -19,7 +19,7 @@ from mpreg_admin_http import (
     HttpPort,
     http_port,
 )
-from mpreg_core import ANYBODY, Check, Endpoint, ForbiddenError, Identity, ServiceContext
+from mpreg_core import ANYBODY, Check, Endpoint, Identity, ServiceContext
 from mpreg_core.sockets import certificate_of, connections_max, not_inherited, secure
 from mpreg_gateway.access import authenticate
 from mpreg_gateway.api import GatewayApi
@@ -27,6 +27,7 @@ from mpreg_gateway.exchange import Client, ClientGoneError
 from mpreg_gateway.forwarded import Origin
 from mpreg_gateway.http1 import CHUNKED, Body, Head, parse_request
 from mpreg_gateway.options import GatewayOptions
+from mpreg_gateway.permit import Permit
 from mpreg_gateway.proxy import CUT_OFF, DIRECT, RELAYED, REPORTS_LOST, Proxy
 from mpreg_gateway.refusal import STATUS_OF, RefusalError
 from mpreg_gateway.rewrite import Routed
@@ -46,7 +47,7 @@ LINGER_S = 2.0
 """A connection that is closed on unread bytes is reset, and loses its response. So they are discarded for this time."""
 
 CREDENTIALS_S = 1.0
-"""Interval at which tunnels are closed if their credentials have expired or were revoked."""
+"""Interval at which the credentials of tunnels, and the grants of tunnels and open requests, are checked again."""
 
 CLIENT_CLOSED = 499
 """The status that the audit log has for a request without a response, as in nginx."""
@@ -96,6 +97,7 @@ class Server:
         self._busy: dict[Client, str] = {}  # with the service of the request
         self._idle: dict[anyio.CancelScope, None] = {}  # those without a request, the longest first
         self._tunnels: dict[anyio.CancelScope, tuple[Identity, Mapping[str, object] | None]] = {}  # with credentials
+        self._clients: dict[Client, anyio.CancelScope] = {}
 
     async def sweep(self) -> None:
         """Check the timeouts, and hand the counts to the node, until cancelled."""
@@ -115,6 +117,18 @@ class Server:
                     has_expired = 0 < caller.expires_ms <= time.time() * 1000
                     if has_expired or self._authentication.is_revoked(caller, certificate):
                         scope.cancel()
+                self._renew_permits()
+
+    def _renew_permits(self) -> None:
+        """Reset the connections whose request or tunnel has lost its grant."""
+        for client, scope in self._clients.items():
+            try:
+                if client.permit is not None:
+                    client.permit.renew()
+            except RefusalError as refusal:
+                self._counts[_errors(refusal.code)] += 1
+                client.stream.reset_on_close()
+                scope.cancel()
 
     async def accept(self, listener: socket.socket) -> None:
         """Accept connections until cancelled. Raises `OSError` if the listener breaks."""
@@ -170,6 +184,8 @@ class Server:
                 )
                 stack.callback(self._proxy.release, client)
                 stack.callback(client.stream.close)
+                self._clients[client] = scope
+                stack.callback(self._clients.pop, client)
                 wait_s = HEAD_S
                 while await self._next(client, certificate, scope, wait_s):
                     wait_s = KEEP_ALIVE_S
@@ -202,7 +218,8 @@ class Server:
                 caller = ANYBODY
             else:
                 caller = await authenticate(self._authentication, head, certificate, tunnel.head if tunnel else None)
-            self._check(caller)
+                access = self._authentication.access(caller, "gateway", str(Endpoint(*client.peer)))
+                client.permit = Permit(access, request, api.access)
             body = Body(client.reader, head.length, as_chunks=head.length == CHUNKED)
             self._check_share(client, request.service)
             self._busy[client] = request.service
@@ -227,10 +244,13 @@ class Server:
             client.keeps_alive = client.keeps_alive and body is not None and body.is_complete
             connection = client.connection_line(is_modern=head is None or head.is_modern)
             has_body = head is None or head.method != b"HEAD"
-            await stream.send(refusal.response(has_body=has_body, connection=connection), HEAD_S)
+            shown = refusal if client.permit is None else client.permit.redacted(refusal)
+            await stream.send(shown.response(has_body=has_body, connection=connection), HEAD_S)
         finally:
             if tunnel is not None:
                 self._proxy.release(client)
+            if client.tunnel is None or not client.keeps_alive:
+                client.permit = None
             if self._audit is not None and head is not None:
                 self._note(self._audit, client, head, caller)
         self._idle[scope] = None
@@ -259,13 +279,6 @@ class Server:
                     raise RefusalError("malformed", "the connection ended in the middle of a head")
                 return None
             reader.buffer += more
-
-    def _check(self, caller: Identity) -> None:
-        """Raise `RefusalError` unless this caller may call services."""
-        try:
-            caller.require("operator", "a request through the gateway")
-        except ForbiddenError as error:
-            raise RefusalError("forbidden", error.message) from None
 
     def _check_share(self, client: Client, service: str) -> None:
         """Raise `RefusalError` if too many connections wait for a service. A caller with few of them has a reserve."""
