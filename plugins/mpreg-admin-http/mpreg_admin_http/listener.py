@@ -32,6 +32,7 @@ from mpreg_core import (
     ANYBODY,
     ConfigError,
     Endpoint,
+    ForbiddenError,
     Identity,
     NodeApi,
     Role,
@@ -39,8 +40,9 @@ from mpreg_core import (
     ServicePlan,
     Tls,
 )
-from mpreg_node import Authentication, CounterKey, Listener, listening
+from mpreg_node import Access, Authentication, CounterKey, Listener, listening
 
+_ACCESS, _ROLE = "mpreg.access", "mpreg.role"
 _METRICS = {"mpreg_http_answers_total": "responses", "mpreg_http_connections_dropped_total": "connections_dropped"}
 
 
@@ -106,30 +108,44 @@ class HttpContext:
     listener: Listener
     tasks: TaskGroup
 
-    def __init__(self, context: ServiceContext, listener: Listener, tasks: TaskGroup) -> None:
+    def __init__(self, context: ServiceContext, listener: Listener, tasks: TaskGroup, name: str = "http") -> None:
+        self._name = name
         self.node = context.node
         self.listener = listener
         self.tasks = tasks
         self._authentication = Authentication(context)
         self._limiter = ConcurrencyLimiter(requests_max())
 
-    async def admit(self, scope: Scope, role: Role, token: str = "") -> AbstractContextManager[None]:
-        """Authenticate a request, and require a role. A `token` replaces the header `Authorization`.
+    async def admit(self, scope: Scope, role: Role | None, token: str = "") -> AbstractContextManager[None]:
+        """Authenticate a request, and require a built-in role. A `token` replaces the header `Authorization`.
 
+        With None, any role that the node knows is admitted, and the application must check grants with `access`.
         Handle the request inside the result, which holds a permit of the concurrency limit. `scope["user"]` is then the
         caller. Raises `UnauthenticatedError`, `ForbiddenError`, `UnavailableError` and `OverloadedError`.
         """
         shown = token.strip() if token else bearer_token(headers_of(scope).get("authorization"))
         identity = scope["user"] = await self._authentication.identify(shown, certificate_of(scope))
-        identity.require(role, f"{scope['method']} {scope['path'][:200]}")
+        source = str(Endpoint(*scope["client"][:2])) if scope["client"] else ""
+        access = self._authentication.access(identity, self._name, source)
+        scope[_ACCESS], scope[_ROLE] = access, role
+        _require(scope)
         is_named = identity is not ANYBODY or scope["client"] is None
         return self._limiter.acquire(identity.subject if is_named else scope["client"][0])
 
+    def access(self, scope: Scope) -> Access:
+        """Return what the caller of an admitted request may do."""
+        access: Access = scope[_ACCESS]
+        return access
+
     def is_still_valid(self, scope: Scope) -> bool:
-        """True unless the credentials of an admitted request have expired or were revoked since."""
+        """True unless the credentials of an admitted request have expired or were revoked, or its role is gone."""
         identity: Identity = scope["user"]
         if identity is ANYBODY:
             return True
+        try:
+            _require(scope)
+        except ForbiddenError:
+            return False
         has_expired = 0 < identity.expires_ms <= time.time() * 1000
         return not has_expired and not self._authentication.is_revoked(identity, certificate_of(scope))
 
@@ -151,7 +167,7 @@ async def serving_http(
         }
         hosts = allowed_hosts(opened.endpoint, _endpoint(context.http, host, port).host, listener.catalog.node_id)
         proxy = ReverseProxy(AdminHttpOptions(allowed_hosts=_options(context.config).allowed_hosts))
-        guard = Guard(make_app(HttpContext(context, listener, opened.tasks)), hosts, counted, opened.audit, proxy)
+        guard = Guard(make_app(HttpContext(context, listener, opened.tasks, name)), hosts, counted, opened.audit, proxy)
         await opened.tasks.start(serve, guard, opened.socket, opened.tls, anyio.Event())
         yield opened.endpoint
 
@@ -171,6 +187,13 @@ def respond_now(scope: Scope, response: bytes) -> None:
     reference = scope.get("state", {}).get("connection")  # only the server on asyncio has it
     if reference is not None and (connection := reference()) is not None:
         connection.respond_now(response)
+
+
+def _require(scope: Scope) -> None:
+    if scope[_ROLE] is None:
+        scope[_ACCESS].require_any_role()
+    else:
+        scope[_ACCESS].require_role(scope[_ROLE], f"{scope['method']} {scope['path'][:200]}")
 
 
 def _options(config: Mapping[str, Any]) -> AdminHttpOptions:

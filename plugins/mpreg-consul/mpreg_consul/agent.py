@@ -9,6 +9,7 @@ import anyio
 from msgspec import structs
 
 from mpreg_consul import checks, registration
+from mpreg_consul.access import authorize, require
 from mpreg_consul.checks import LEGACY, NODE_MAINTENANCE, SERVICE_MAINTENANCE, STATUS_OF
 from mpreg_consul.inputs import CheckDefinition, CheckStatus, ServiceDefinition
 from mpreg_consul.registration import AGENT, ID, NODE, NodeRecord, as_instance, at_node, instance_id, node_of
@@ -23,7 +24,7 @@ from mpreg_core import (
     NodeApi,
     NotFoundError,
 )
-from mpreg_node import CatalogCache
+from mpreg_node import Access, CatalogCache, Listener
 
 _log = logging.getLogger(__name__)
 
@@ -42,11 +43,15 @@ async def refresh(catalog: CatalogCache, services: Iterable[str]) -> None:
 
 
 class Agent:
-    """The services and checks that registered through this node. A check's id is unique at its node."""
+    """The services and checks that registered through this node. A check's id is unique at its node.
 
-    def __init__(self, node: NodeApi, catalog: CatalogCache) -> None:
+    Each write takes the caller's `access`, and raises `ForbiddenError` before it changes anything.
+    """
+
+    def __init__(self, node: NodeApi, listener: Listener) -> None:
         self._node = node
-        self._catalog = catalog
+        self._listener = listener
+        self._catalog = listener.catalog
         self._host = node.status().node.routing.rpartition(":")[0].strip("[]")
         self._locks = [anyio.Lock(fast_acquire=True) for _ in range(LOCKS)]  # striped by registration id
         self._holders = self._all_holders()  # check id -> registration id; it may have removed checks, too
@@ -65,57 +70,66 @@ class Agent:
             raise NotFoundError(f"unknown service ID {service_id!r:.80} at {self._catalog.node_id}")
         return found
 
-    async def register(self, service: ServiceDefinition, *, replaces_checks: bool) -> None:
+    async def register(self, access: Access, service: ServiceDefinition, *, replaces_checks: bool) -> None:
         """Register a service. One with its id keeps its other checks and its maintenance, unless `replaces_checks`."""
         record = registration.record_of(service.name, service, self._catalog.node_id)
-        await self._change(lambda: record, checks.checks_of_service(service), keeps=lambda _: not replaces_checks)
+        added = checks.checks_of_service(service)
+        await authorize(self._listener, access, record)
+        await self._change(lambda: record, added, lambda _: not replaces_checks, access)
         if replaces_checks:
-            await self.service_maintenance(record.tags[ID], None)
+            await self.service_maintenance(access, record.tags[ID], None)
 
-    async def deregister(self, service_id: str) -> None:
+    async def deregister(self, access: Access, service_id: str) -> None:
         """Remove a service, if it is there."""
         name = instance_id(service_id, self._catalog.node_id)
         async with self._lock(name):
             before = self._catalog.owned.get(name)
             with suppress(NotFoundError):
+                await self._listener.authorize(access, name)
                 await self._node.deregister(name)
         if before is not None:
             await self._show(before)
 
-    async def add_check(self, check: CheckDefinition) -> None:
+    async def add_check(self, access: Access, check: CheckDefinition) -> None:
         """Add a check to a service or to the node, or replace the one with its id."""
         added = [checks.health_check(check, check.name)]
+        read = partial(self.record, check.service_id) if check.service_id else self._node_record
         try:
-            await self._change(partial(self.record, check.service_id) if check.service_id else self._node_record, added)
+            require(access, "serve", read())
+            await self._change(read, added, access=access)
         except NotFoundError as error:  # py-consul raises nothing for a 404
             raise InvalidInputError(error.message, where="ServiceID") from None
 
-    async def remove_check(self, check_id: str) -> None:
+    async def remove_check(self, access: Access, check_id: str) -> None:
         """Remove a check, if it is there."""
         with suppress(NotFoundError):
             if check_id.startswith(SERVICE_MAINTENANCE):
-                await self.service_maintenance(check_id.removeprefix(SERVICE_MAINTENANCE), None)
+                await self.service_maintenance(access, check_id.removeprefix(SERVICE_MAINTENANCE), None)
             else:
-                await self._change(lambda: self._find(check_id)[0], keeps=lambda it: it != check_id)
+                await self._change(lambda: self._find(check_id)[0], keeps=lambda it: it != check_id, access=access)
 
-    async def update(self, check_id: str, status: CheckStatus, output: str) -> None:
+    async def update(self, access: Access, check_id: str, status: CheckStatus, output: str) -> None:
         """Set the status of a TTL check, and restart its timer."""
         record, check = self._find(check_id)
+        require(access, "serve", record)
         if check.ttl is None:
             raise NotFoundError(f"the check {check_id!r:.80} has no TTL")
         await self._node.heartbeat(record.id, check=check_id, status=STATUS_OF[status], output=output)
         if (check.status, check.output) != (STATUS_OF[status], output):
             await self._show(record)
 
-    async def service_maintenance(self, service_id: str, reason: str | None) -> None:
+    async def service_maintenance(self, access: Access, service_id: str, reason: str | None) -> None:
         """Begin the maintenance of a service, or end it with None. The first reason stays."""
-        await self._maintenance(self.record(service_id), reason)
+        record = self.record(service_id)
+        require(access, "serve", record)
+        await self._maintenance(record, reason)
 
-    async def node_maintenance(self, reason: str | None) -> None:
+    async def node_maintenance(self, access: Access, reason: str | None) -> None:
         """Begin the maintenance of the node, or end it with None. The first reason stays."""
+        require(access, "serve", self._node_record())
         if reason is None:
             await self._maintenance(self._node_record(), None)  # mpreg's own command may have begun it
-            await self.remove_check(NODE_MAINTENANCE)
+            await self.remove_check(access, NODE_MAINTENANCE)
         elif all(it.id not in (NODE_MAINTENANCE, MAINTENANCE) for it in self._node_record().checks):
             await self._change(self._node_record, [checks.node_maintenance(reason)])
 
@@ -150,11 +164,16 @@ class Agent:
         return self._locks[hash(name) % LOCKS]
 
     async def _change(
-        self, read: Callable[[], Cluster], added: Sequence[HealthCheck] = (), keeps: Callable[[str], bool] = bool
+        self,
+        read: Callable[[], Cluster],
+        added: Sequence[HealthCheck] = (),
+        keeps: Callable[[str], bool] = bool,
+        access: Access | None = None,
     ) -> None:
         """Store the registration from `read`, with `added` and those of its present checks that it `keeps`.
 
         As in Consul, a check with a known id keeps its result, whatever its `Status` and even at another service.
+        So a caller needs `serve` for that one, too, and for the registration that is replaced.
         """
         moved: dict[str, Cluster] = {}
         async with self._lock(read().id):
@@ -168,6 +187,9 @@ class Agent:
                 wanted[check.id] = structs.replace(check, status=earlier.status, output=earlier.output)
                 if holder is not None and holder is not before and earlier is not check:
                     moved[check.id] = holder
+            if access is not None:
+                for affected in filter(None, (before, *moved.values())):
+                    require(access, "serve", affected)
             await self._store(record, tuple(wanted.values()))
         for holder in moved.values():
             with suppress(NotFoundError):

@@ -4,7 +4,7 @@ import logging
 import random
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, get_args
 
 import anyio
 from starlette.types import Receive, Scope, Send
@@ -21,6 +21,7 @@ from mpreg_admin_http import (
     respond_now,
 )
 from mpreg_consul import shapes
+from mpreg_consul.access import FILTERED, Visibility, require
 from mpreg_consul.agent import Agent
 from mpreg_consul.documents import CONSUL_VERSION, Document, Documents, member, node_uuid, worst
 from mpreg_consul.external import ExternalNodes
@@ -37,7 +38,7 @@ from mpreg_consul.inputs import (
     decode,
     seconds,
 )
-from mpreg_consul.registration import as_instance, name_of, service_id, stored_name
+from mpreg_consul.registration import as_instance, as_record, name_of, service_id, stored_name
 from mpreg_consul.results import Result, Results, encode
 from mpreg_consul.views import OF_A_SERVICE, Query, View, Views, service_named
 from mpreg_core import (
@@ -46,9 +47,11 @@ from mpreg_core import (
     InvalidInputError,
     MpregError,
     NotFoundError,
+    Role,
     UnauthenticatedError,
     UnavailableError,
 )
+from mpreg_node import Access
 
 _log = logging.getLogger(__name__)
 
@@ -73,6 +76,8 @@ FEATURES = {
 STATUSES = {**STATUS_OF, "unsupported": 501, "unauthenticated": 403, "no_datacenter": 500}
 """Consul's clients take 401 to mean that ACLs are disabled."""
 
+BUILT_IN_ROLES = frozenset(get_args(Role))
+
 HEALTH_STATUSES = {"passing": 200, "warning": 429, "critical": 503, "maintenance": 503}
 
 _JSON = [(name.encode(), value.encode()) for name, value in {**HEADERS, "content-type": "application/json"}.items()]
@@ -86,6 +91,7 @@ class Request(NamedTuple):
     parameters: Parameters
     scope: Scope
     receive: Receive
+    access: Access
 
 
 class Reply(NamedTuple):
@@ -100,7 +106,7 @@ Handler = Callable[[Request], Awaitable[Reply]]
 
 
 class Route(NamedTuple):
-    """A handler, and the query parameters that it honours. `GET` needs the role viewer, `PUT` operator."""
+    """A handler, and the query parameters that it honours. The handler checks grants, or filters by them."""
 
     method: str
     handler: Handler
@@ -114,11 +120,11 @@ class ConsulApi:
         listener = context.listener
         self._context = context
         self._catalog = listener.catalog
-        self._agent = Agent(context.node, self._catalog)
+        self._agent = Agent(context.node, listener)
         self._documents = Documents(self._catalog)
-        self._external = ExternalNodes(context.node, self._catalog)
+        self._external = ExternalNodes(context.node, listener)
         self._views = Views(self._catalog, self._documents)
-        self._results = Results(self._catalog, self._views.render)
+        self._results = Results(listener, self._views)
         context.tasks.start_soon(self._agent.run)
         context.tasks.start_soon(self._results.run)
         of_port = listener.counters
@@ -180,7 +186,10 @@ class ConsulApi:
     async def _handle(self, scope: Scope, receive: Receive) -> Reply:
         parameters, headers, method = Parameters(scope["query_string"]), headers_of(scope), scope["method"]
         token = parameters.text("token") or headers.get("x-consul-token", "")
-        with await self._context.admit(scope, "viewer" if method == "GET" else "operator", token):
+        with await self._context.admit(scope, None, token):
+            access = self._context.access(scope)
+            if method != "GET" and BUILT_IN_ROLES.issuperset(access.roles):
+                access.require_role("operator", f"{method} {scope['path'][:200]}")
             check_encoding(scope["raw_path"], "path")
             route, name = self._find(scope["path"])
             if method != route.method:
@@ -189,7 +198,7 @@ class ConsulApi:
             parameters.allow(route.parameters)
             if scope["path"].startswith("/v1/agent/"):
                 await self._agent.catch_up()
-            return await route.handler(Request(name, parameters, scope, receive))
+            return await route.handler(Request(name, parameters, scope, receive, access))
 
     def _find(self, path: str) -> tuple[Route, str]:
         if path == "/":
@@ -222,14 +231,18 @@ class ConsulApi:
                 if not is_whole:
                     raise UnavailableError("no consistent answer: a part of the federation does not respond")
             self._check_age(may_be_stale=may_be_stale)
-            result = self._results.get(query)
+            result = self._result(request, query)
             if result.index <= index:
                 await self._wait(request, result, min(wait_s or WAIT_S, WAIT_S_MAX))
                 self._check_age(may_be_stale=may_be_stale)
-                result = self._results.get(query)
+                result = self._result(request, query)
             return Reply(result.body, self._headers(result))
 
         return read
+
+    def _result(self, request: Request, query: Query) -> Result:
+        """The roles may have changed while the request waited."""
+        return self._results.get(query._replace(visible=Visibility.of(request.access)))
 
     async def _wait(self, request: Request, result: Result, wait_s: float) -> None:
         """Wait for a change, the timeout, or the client's disconnect. Waiting in `receive` saves a task for that."""
@@ -241,7 +254,9 @@ class ConsulApi:
             finally:
                 result.waiters.pop(waiter, None)
         if not self._context.is_still_valid(request.scope):
-            raise UnauthenticatedError("the credentials expired or were revoked while the query waited")
+            raise UnauthenticatedError(
+                "the credentials expired or were revoked, or their role was removed, while the query waited"
+            )
 
     def _deliver(self, scope: Scope, result: Result) -> None:
         """If this sends nothing, the request's own task responds."""
@@ -251,7 +266,7 @@ class ConsulApi:
             respond_now(scope, result.response)
 
     def _headers(self, result: Result) -> list[tuple[bytes, bytes]]:
-        return [*_JSON, (b"x-consul-index", b"%d" % result.index), *self._freshness()]
+        return [*_JSON, (b"x-consul-index", b"%d" % result.index), *self._freshness(), *[FILTERED] * result.is_filtered]
 
     def _query(self, view: View, request: Request) -> Query:
         parameters = request.parameters
@@ -308,13 +323,13 @@ class ConsulApi:
     async def _catalog_register(self, request: Request) -> Reply:
         entry = decode(await read_body(request.scope, request.receive), CatalogRegistration)
         self._check_writable(request, entry.datacenter)
-        await self._external.register(entry)
+        await self._external.register(request.access, entry)
         return Reply(b"true", _JSON)
 
     async def _catalog_deregister(self, request: Request) -> Reply:
         entry = decode(await read_body(request.scope, request.receive), CatalogDeregistration)
         self._check_writable(request, entry.datacenter)
-        await self._external.deregister(entry)
+        await self._external.deregister(request.access, entry)
         return Reply(b"true", _JSON)
 
     def _check_writable(self, request: Request, datacenter: str) -> None:
@@ -326,7 +341,7 @@ class ConsulApi:
 
     async def _self(self, request: Request) -> Reply:
         self._check_age(may_be_stale=True)
-        node, instances = self._catalog.nodes[self._catalog.node_id], self._agent.instances()
+        node, (instances, _) = self._catalog.nodes[self._catalog.node_id], _visible(request, self._agent.instances())
         config = {
             "Datacenter": node.region,
             "NodeName": node.id,
@@ -342,7 +357,7 @@ class ConsulApi:
             "Coord": None,
             "Member": member(node),
             "Stats": {
-                "agent": {"services": str(len(self._services())), "checks": str(checks)},
+                "agent": {"services": str(sum(it.service != NODE_SERVICE for it in instances)), "checks": str(checks)},
                 "consul": {"leader_addr": self._leader_of(node.region)},
             },
             "Meta": node.tags,
@@ -360,58 +375,75 @@ class ConsulApi:
         return sorted((it for it in self._agent.instances() if it.service != NODE_SERVICE), key=service_id)
 
     async def _own_services(self, request: Request) -> Reply:
-        services = map(self._documents.agent_service, self._services())
-        return _local(request, {it["ID"]: it for it in _filtered(request, shapes.SERVICE, services)})
+        instances, is_filtered = _visible(request, self._services())
+        services = map(self._documents.agent_service, instances)
+        return _local(
+            request, {it["ID"]: it for it in _filtered(request, shapes.SERVICE, services)}, is_filtered=is_filtered
+        )
 
     async def _own_service(self, request: Request) -> Reply:
-        return _local(request, self._documents.agent_service(as_instance(self._agent.record(request.name))))
+        record = self._agent.record(request.name)
+        require(request.access, "discover", record)
+        return _local(request, self._documents.agent_service(as_instance(record)))
 
     async def _own_checks(self, request: Request) -> Reply:
-        checks = (check for it in self._agent.instances() for check in self._documents.agent_checks(it))
-        return _local(request, {it["CheckID"]: it for it in _filtered(request, shapes.CHECK, checks)})
+        instances, is_filtered = _visible(request, self._agent.instances())
+        checks = (check for it in instances for check in self._documents.agent_checks(it))
+        return _local(
+            request, {it["CheckID"]: it for it in _filtered(request, shapes.CHECK, checks)}, is_filtered=is_filtered
+        )
 
     async def _health_by_id(self, request: Request) -> Reply:
-        found = [self._documents.agent_health(it) for it in self._services() if service_id(it) == request.name]
+        instances = [it for it in self._services() if service_id(it) == request.name]
+        for instance in instances:
+            require(request.access, "discover", as_record(instance))
+        found = [self._documents.agent_health(it) for it in instances]
         missing = {"AggregatedStatus": "critical", "Service": None, "Checks": None}
         return _health(request, "ServiceId", found, found[0] if found else missing)
 
     async def _health_by_name(self, request: Request) -> Reply:
-        found = [self._documents.agent_health(it) for it in self._services() if name_of(it) == request.name]
+        request.access.require("discover", stored_name(request.name))
+        instances, _ = _visible(request, [it for it in self._services() if name_of(it) == request.name])
+        found = [self._documents.agent_health(it) for it in instances]
         return _health(request, "ServiceName", found, found)
 
     async def _node_maintenance(self, request: Request) -> Reply:
-        await self._agent.node_maintenance(_reason(request.parameters))
+        await self._agent.node_maintenance(request.access, _reason(request.parameters))
         return Reply()
 
     async def _service_maintenance(self, request: Request) -> Reply:
-        await self._agent.service_maintenance(request.name, _reason(request.parameters))
+        await self._agent.service_maintenance(request.access, request.name, _reason(request.parameters))
         return Reply()
 
     async def _register(self, request: Request) -> Reply:
         service = decode(await read_body(request.scope, request.receive), ServiceDefinition)
-        await self._agent.register(service, replaces_checks=request.parameters.flag("replace-existing-checks"))
+        await self._agent.register(
+            request.access, service, replaces_checks=request.parameters.flag("replace-existing-checks")
+        )
         return Reply()
 
     async def _deregister(self, request: Request) -> Reply:
-        await self._agent.deregister(request.name)
+        await self._agent.deregister(request.access, request.name)
         return Reply()
 
     async def _add_check(self, request: Request) -> Reply:
-        await self._agent.add_check(decode(await read_body(request.scope, request.receive), CheckDefinition))
+        await self._agent.add_check(
+            request.access, decode(await read_body(request.scope, request.receive), CheckDefinition)
+        )
         return Reply()
 
     async def _remove_check(self, request: Request) -> Reply:
-        await self._agent.remove_check(request.name)
+        await self._agent.remove_check(request.access, request.name)
         return Reply()
 
     async def _update_check(self, request: Request) -> Reply:
         update = decode(await read_body(request.scope, request.receive), CheckUpdate)
-        await self._agent.update(request.name, update.status, update.output)
+        await self._agent.update(request.access, request.name, update.status, update.output)
         return Reply()
 
     def _setting(self, status: CheckStatus) -> Handler:
         async def set_status(request: Request) -> Reply:
-            await self._agent.update(request.name, status, request.parameters.text("note"))
+            await self._agent.update(request.access, request.name, status, request.parameters.text("note"))
             return Reply()
 
         return set_status
@@ -422,9 +454,16 @@ async def _root(_: Request) -> Reply:
     return Reply(b"mpreg serves Consul's API below /v1/\n")
 
 
-def _local(request: Request, document: object, status: int = 200) -> Reply:
+def _local(request: Request, document: object, status: int = 200, *, is_filtered: bool = False) -> Reply:
     """Return an answer from this node's own state, which is right also if its catalog is stale."""
-    return Reply(encode(document, pretty=request.parameters.flag("pretty")), _JSON, status)
+    return Reply(encode(document, pretty=request.parameters.flag("pretty")), _JSON + [FILTERED] * is_filtered, status)
+
+
+def _visible(request: Request, instances: list[Instance]) -> tuple[list[Instance], bool]:
+    """Return the instances that the caller may see, and whether there are others."""
+    visible = Visibility.of(request.access)
+    found = [it for it in instances if visible.includes(it.service)]
+    return found, len(found) < len(instances)
 
 
 def _filtered(request: Request, shape: shapes.Shape, entries: Iterable[Document]) -> list[Document]:

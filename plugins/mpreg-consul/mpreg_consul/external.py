@@ -13,6 +13,7 @@ from msgspec import structs
 
 from mpreg_client.instance_checks import check_instance
 from mpreg_consul import registration
+from mpreg_consul.access import authorize, require
 from mpreg_consul.agent import refresh
 from mpreg_consul.checks import STATUS_OF, valid_id
 from mpreg_consul.inputs import CatalogCheck, CatalogDeregistration, CatalogRegistration
@@ -29,7 +30,7 @@ from mpreg_core import (
     NodeApi,
     NotFoundError,
 )
-from mpreg_node import CatalogCache
+from mpreg_node import Access, Listener
 
 
 class _Check(NamedTuple):
@@ -81,19 +82,22 @@ class _ExternalNode:
 class ExternalNodes:
     """The writes of Consul's catalog API, for this node's region."""
 
-    def __init__(self, node: NodeApi, catalog: CatalogCache) -> None:
+    def __init__(self, node: NodeApi, listener: Listener) -> None:
         self._node = node
-        self._catalog = catalog
+        self._listener = listener
+        self._catalog = listener.catalog
         self._lock = anyio.Lock()
 
-    async def register(self, entry: CatalogRegistration) -> None:
+    async def register(self, access: Access, entry: CatalogRegistration) -> None:
         """Add or replace a node, and the service and the checks that come with it. Its others stay."""
+        if entry.service is not None:
+            access.require("serve", registration.stored_name(entry.service.service))
         async with self._lock:
             before = await self._read(
                 entry.node, registration.stored_name(entry.service.service) if entry.service else ""
             )
             if self._has_agent(entry.node, before):
-                await self._override_tags(entry)
+                await self._override_tags(access, entry)
                 return
             node = _ExternalNode.of(before)
             if node.description is None or not entry.skip_node_update:
@@ -109,14 +113,19 @@ class ExternalNodes:
                 if check.node not in ("", entry.node):
                     raise InvalidInputError(f"expected {entry.node!r:.80}, got {check.node!r:.80}", where="Check.Node")
                 node.add(check)
-            await self._write(before, node.registrations())
+                require(access, "serve", node.records[check.service_id])
+            await self._write(*await self._authorized(access, before, node.registrations()))
 
-    async def deregister(self, entry: CatalogDeregistration) -> None:
+    async def deregister(self, access: Access, entry: CatalogDeregistration) -> None:
         """Remove a service, or else a check, or else the node. It also removes the services of a failed agent."""
+        if not (entry.service_id or entry.check_id):
+            access.require_role("operator", "deregistering a node")
         async with self._lock:
             before = await self._read(entry.node)
             if self._has_agent(entry.node, before):
                 named = [it for it in before if entry.service_id in ("", it.tags.get(ID))]
+                for instance in named if entry.service_id else ():
+                    require(access, "serve", as_record(instance))
                 has_failed = all(any(check.id == NODE_FAILED for check in it.checks) for it in named)
                 if not has_failed or (entry.check_id and not entry.service_id):
                     raise _of_an_agent(entry.node)
@@ -129,17 +138,37 @@ class ExternalNodes:
                 node.checks.pop(entry.check_id, None)
             else:
                 node.records.clear()
-            await self._write(before, node.registrations())
+            await self._write(*await self._authorized(access, before, node.registrations()))
+
+    async def _authorized(
+        self, access: Access, before: list[Instance], after: list[Cluster]
+    ) -> tuple[list[Instance], list[Cluster]]:
+        """Return the part of a write that differs. Raises `ForbiddenError` unless the caller may change all of it."""
+        if access.has_role("operator"):
+            return before, after
+        held = {it.id: it for it in _ExternalNode.of(before).registrations()}
+        same = {it.id for it in after if it == held.get(it.id)}
+        for record in (it for it in held.values() if it.id not in same):
+            require(access, "serve", record)
+        changed = [it for it in after if it.id not in same]
+        for record in changed:
+            if NODE_SERVICE in record.services:
+                require(access, "serve", record)
+            else:
+                await authorize(self._listener, access, record)
+        return [it for it in before if it.id in held and it.id not in same], changed
 
     def _has_agent(self, name: str, instances: list[Instance]) -> bool:
         return name in self._catalog.nodes or not all(node_of(it.tags).is_external for it in instances)
 
-    async def _override_tags(self, entry: CatalogRegistration) -> None:
+    async def _override_tags(self, access: Access, entry: CatalogRegistration) -> None:
         """Consul's agent would undo any other change of its entries."""
         service = entry.service
         if service is not None and not (entry.check or entry.checks):
             with suppress(NotFoundError):
-                held = await self._node.heartbeat(registration.instance_id(service.id or service.service, entry.node))
+                name = registration.instance_id(service.id or service.service, entry.node)
+                await self._listener.authorize(access, name)
+                held = await self._node.heartbeat(name)
                 if OVERRIDE in held.tags:
                     await self._node.set_tags(held.id, registration.with_tags(held, service.tags).tags)
                     await refresh(self._catalog, held.services)

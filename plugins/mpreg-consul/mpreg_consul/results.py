@@ -1,6 +1,7 @@
 """The encoded result of each query, and the blocking queries that wait for it to change.
 
 All requests with the same query share one result. A change renders it once, and wakes them only if its bytes differ.
+A query includes what its caller may see. A change of the roles drops all results, and wakes all requests.
 """
 
 import re
@@ -10,9 +11,9 @@ from dataclasses import dataclass, field
 import anyio
 import msgspec
 
-from mpreg_consul.views import Query, service_named
+from mpreg_consul.views import Query, Views, service_named
 from mpreg_core import InvalidInputError
-from mpreg_node import CatalogCache
+from mpreg_node import Listener
 
 CACHED_BYTES_MAX, BYTES_PER_RESULT = 64 * 1024 * 1024, 2048
 """At this size, the results without a waiting query are dropped."""
@@ -36,6 +37,7 @@ class Result:
     body: bytes = b""
     index: int = 0
     error: str = ""
+    is_filtered: bool = False
     source: tuple[object, object] = (None, None)
     waiters: dict[anyio.CancelScope, Callable[[], None]] = field(default_factory=dict)
     response: bytes | None = None
@@ -64,15 +66,19 @@ def encode(document: object, *, pretty: bool) -> bytes:
 class Results:
     """The cache of results. Waiters are woken only while `run` runs."""
 
-    def __init__(self, catalog: CatalogCache, render: Callable[[Query], object]) -> None:
-        self._catalog = catalog
-        self._render = render
+    def __init__(self, listener: Listener, views: Views) -> None:
+        self._listener = listener
+        self._catalog = listener.catalog
+        self._views = views
+        self._roles = listener.roles_version
+        self._role_changes = 0  # added to each index: clients ignore an answer whose index has not grown
         self._results: dict[str | None, dict[Query, Result]] = {}  # by lower-case service; None: whole catalog
         self._added_bytes = 0
         self._changed = anyio.Event()
 
     def get(self, query: Query) -> Result:
         """Return the current result. Raises `InvalidInputError` for its filter."""
+        self._follow_roles()
         if self._added_bytes > CACHED_BYTES_MAX:
             self._drop_unwatched()
         results = self._results.setdefault(query.name.lower() if query.is_of_one_service else None, {})
@@ -99,18 +105,29 @@ class Results:
                 self._changed = anyio.Event()
                 self._update_watched((None,))
                 if self._catalog.is_stale:
-                    for results in self._results.values():
-                        for result in results.values():
-                            result.wake()
+                    self._wake_all()
                 await anyio.sleep(WHOLE_CATALOG_S)
         finally:
             self._catalog.observers.remove(self._on_change)
+
+    def _wake_all(self) -> None:
+        for results in self._results.values():
+            for result in results.values():
+                result.wake()
+
+    def _follow_roles(self) -> None:
+        before, self._roles = self._roles, self._listener.roles_version
+        if before is not self._roles and before != self._roles:
+            self._wake_all()
+            self._results, self._added_bytes = {}, 0
+            self._role_changes += 1
 
     def _on_change(self, services: Collection[str] | None) -> None:
         self._changed.set()
         self._update_watched(map(str.lower, services) if services is not None else self._results.keys() - {None})
 
     def _update_watched(self, services: Iterable[str | None]) -> None:
+        self._follow_roles()
         for service in services:
             for query, result in self._results.get(service, {}).items():
                 if result.waiters:
@@ -122,14 +139,14 @@ class Results:
         if result.source[0] is version and result.source[1] is catalog.nodes:
             return
         try:
-            body, result.error = encode(self._render(query), pretty=query.pretty), ""
+            body, result.error = encode(self._views.render(query), pretty=query.pretty), ""
         except InvalidInputError as error:
             body, result.error = result.body, str(error)
             result.wake()
-        result.source = (version, catalog.nodes)
+        result.source, result.is_filtered = (version, catalog.nodes), self._views.is_filtered(query)
         if _differ(body, result.body):
             self._added_bytes += max(0, len(body) - len(result.body))
-            result.publish(body, catalog.index)
+            result.publish(body, catalog.index + self._role_changes)
 
     def _drop_unwatched(self) -> None:
         watched = {name: {q: it for q, it in each.items() if it.waiters} for name, each in self._results.items()}

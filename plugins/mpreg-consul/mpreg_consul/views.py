@@ -7,6 +7,7 @@ from typing import Generic, Literal, NamedTuple, TypeVar
 from msgspec import structs
 
 from mpreg_consul import registration, shapes
+from mpreg_consul.access import EVERYTHING, Visibility
 from mpreg_consul.checks import node_checks
 from mpreg_consul.documents import Document, Documents
 from mpreg_consul.filters import parse_filter
@@ -46,6 +47,7 @@ class Query(NamedTuple):
     pretty: bool = False
     filter: str = ""
     node_meta: tuple[str, ...] = ()
+    visible: Visibility = EVERYTHING
 
     @property
     def is_of_one_service(self) -> bool:
@@ -54,9 +56,9 @@ class Query(NamedTuple):
 
 
 def service_named(catalog: CatalogCache, name: str) -> CachedService | None:
-    """Return a service. Consul ignores the case of its name."""
+    """Return a service. Consul ignores the case of its name. Of other spellings, lower case wins, as in DNS."""
     services, lower = catalog.services, name.lower()
-    return services.get(name) or services.get(min((it for it in services if it.lower() == lower), default=name))
+    return services.get(name) or services.get(max((it for it in services if it.lower() == lower), default=name))
 
 
 class _Memo(Generic[T]):
@@ -123,6 +125,16 @@ class Views:
             case "checks" | "state" | "node_checks":
                 return self._by_node(filter(test, self._checks(query)), query.near)
 
+    def is_filtered(self, query: Query) -> bool:
+        """True if grants hide entries. It ignores `filter` and `tag`, with which a caller could probe hidden ones."""
+        if query.visible is EVERYTHING or query.view == "nodes":
+            return False
+        if query.view in OF_A_SERVICE:
+            service = service_named(self._catalog, query.name)
+            return not query.visible.includes(service.name if service is not None else query.name)
+        instances = self._services(query._replace(visible=EVERYTHING), query.region)
+        return not all(map(query.visible.includes, sorted({it.service for it in instances})))
+
     def datacenters(self) -> list[str]:
         """Return the regions, this node's first, then by distance."""
         catalog, km = self._catalog, dict[str, float]()
@@ -150,8 +162,10 @@ class Views:
     def _instances(self, query: Query, is_selected: Callable[[Instance], bool]) -> list[Instance]:
         """Without a region: those that should get the traffic, and the local ones that do not because they are down."""
         service, here = service_named(self._catalog, query.name), self._catalog.region
+        if service is not None and not query.visible.includes(service.name):
+            service = None
         instances = service.instances if service is not None and service.name != NODE_SERVICE else ()
-        if query.name.lower() == SERVERS:
+        if query.name.lower() == SERVERS and query.visible.includes(SERVERS):
             instances += tuple(it for it in self._servers() if it.region == (query.region or here))
         # Clients pick any entry and connect to it, so entries without an address are listed only if none has one.
         found = self._at_nodes([it for it in instances if it.endpoints] or instances, query, query.region)
@@ -170,9 +184,10 @@ class Views:
         return self._sorted((it for it in found if not query.passing or it.is_available), query.near)
 
     def _services(self, query: Query, region: str) -> list[Instance]:
-        """Return the instances of all services."""
+        """Return the instances of all visible services."""
         services = (service for name, service in sorted(self._catalog.services.items()) if name != NODE_SERVICE)
-        return self._at_nodes([*(it for each in services for it in each.instances), *self._servers()], query, region)
+        found = [it for each in services if query.visible.includes(each.name) for it in each.instances]
+        return self._at_nodes(found + self._servers() if query.visible.includes(SERVERS) else found, query, region)
 
     def _nodes(self, query: Query, region: str) -> list[Instance]:
         """Return one instance for each node, which has the node's description and checks."""

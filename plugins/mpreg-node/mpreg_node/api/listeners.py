@@ -2,13 +2,16 @@
 
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import anyio
 
 from mpreg_client.runtime.teardown import only
+from mpreg_client.wire.services import ClustersCall
+from mpreg_core.api.clusters import Cluster
 from mpreg_core.api.node import Check, NodeApi
 from mpreg_core.names import Endpoint
+from mpreg_node.access.enforcement import Access
 from mpreg_node.api.catalog_cache import CatalogCache
 from mpreg_node.api.running_node import RunningNode
 from mpreg_node.kernel.context import CounterKey
@@ -24,6 +27,22 @@ class Listener:
     catalog: CatalogCache
     endpoint: Endpoint | None = None
     counters: Callable[[], Mapping[CounterKey, float]] = dict
+    _node: RunningNode = field(init=False, repr=False, compare=False)
+
+    @property
+    def roles_version(self) -> object:
+        """A value that differs after a reload has changed the node's roles. Drop what was cached for callers then."""
+        return self._node.plan.config.security.authorization
+
+    async def authorize(self, access: Access, instance: Cluster | str) -> None:
+        """Raise `ForbiddenError` unless a caller may register an instance, or change the one with this id.
+
+        It may raise `NotFoundError` for an unknown id, and `UnavailableError` if a hub does not respond.
+        """
+        call = (
+            ClustersCall("deregister", id=instance) if isinstance(instance, str) else ClustersCall("register", instance)
+        )
+        await self._node.registrations.authorize(access, call)
 
     def check(self, others: Mapping[str, Check]) -> Check:
         """Return its health: degraded while its answers are incomplete, unhealthy while it has none.
@@ -47,6 +66,7 @@ async def listening(node: NodeApi, name: str) -> AsyncIterator[Listener]:
     """
     assert isinstance(node, RunningNode)
     listener = Listener(node.catalog_cache)
+    listener._node = node
     try:
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(listener.catalog.run)
