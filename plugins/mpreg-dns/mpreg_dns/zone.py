@@ -178,12 +178,15 @@ class Zone:
         hosts: dict[str, dict[str, list[str]]] = {}
         instances = [it for service in self._catalog.services.values() for it in service.instances]
         named = [(it.id, it.region, [it.host]) for it in self._catalog.nodes.values()]
-        named += (
-            (it.id, it.region, [host for host, _ in addresses_of(it)]) for it in instances if it.service != NODE_SERVICE
-        )
         for it in instances:
             if (node := consul.node_of(it)) and node[0] not in self._catalog.nodes:
                 named.append((node[0], it.region, [node[1]]))
+        # Any team may choose any free id. It must not add addresses to a node, or to an id by another case.
+        nodes = {name.lower() for name, _, _ in named}
+        ids = {it.id for it in instances if it.endpoints}
+        for it in (it for it in instances if it.service != NODE_SERVICE):
+            if (lower := it.id.lower()) not in nodes and (lower == it.id or lower not in ids):
+                named.append((it.id, it.region, [host for host, _ in addresses_of(it)]))
         named += ((it.node, it.region, []) for it in instances)
         for name, region, own in named:
             for suffix in _suffixes([name.lower()]):

@@ -404,3 +404,10 @@ async def test_on_all_addresses_the_response_comes_from_the_one_that_was_queried
 def test_a_wrong_option_is_refused(options):
     with pytest.raises(ValueError, match=f"expected (a )?{next(iter(options))}"):
         DnsOptions(**options)
+
+
+async def test_an_id_adds_no_address_to_a_node_or_to_an_id_in_lower_case(serving):
+    apps = (app("db-1", "db", "10.0.0.1:80"), app("DB-1", "blog", "10.0.0.2:80"), app("G", "blog", "10.0.0.2:80"))
+    async with serving(apps) as it:
+        assert texts((await it.ask("DB-1.node.mpreg")).answer) == ["10.0.0.1"]
+        assert texts((await it.ask("g.node.mpreg")).answer) == ["127.0.0.1"]
