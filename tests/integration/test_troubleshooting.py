@@ -12,10 +12,12 @@ MESSAGES = re.findall(r"^\| `(.+?)` \| ", PAGE.partition("## Read the logs")[0],
 NODE = "mpreg run --set node.region=eu --set network.listen_host=127.0.0.2 --node-id"
 ABOVE = "--parent-hub us --set federation.peers.us=127.0.0.1"
 SECRET = "--set security.authentication.secret_key=0123456789abcdef0123456789abcdef"
+ROLE = f'{SECRET} --set "security.authorization.roles={{blog: {{call: [pay]}}}}"'
 TLS = (
     "--set security.tls_enabled=true --set security.cert_file=own.pem --set security.key_file=own.key "
     "--set security.ca_file=ca.pem"
 )
+DOCTOR = f"sh -c 'mpreg doctor --api http://127.0.0.2:8080 --token $(mpreg token issue --role viewer {SECRET})'"
 ALIEN = TLS.replace("=own.", "=other/alien.").replace("=ca.", "=other/ca.")
 CLIENT = "import anyio; from mpreg_client import Client; anyio.run(Client('127.0.0.1:8080').__aenter__)"
 FAILING = (
@@ -35,6 +37,10 @@ PROVOKED_BY = {
     "forbidden": [
         f"{NODE} own --hub-tier global {SECRET} &",
         f"sh -c 'mpreg state put a 1 --api http://127.0.0.2:8080 --token $(mpreg token issue --role viewer {SECRET})'",
+    ],
+    "forbidden: ... needs the grant": [
+        f"{NODE} own --hub-tier global {ROLE} &",
+        f"sh -c 'mpreg request refund 1 --api http://127.0.0.2:8080 --token $(mpreg token issue --role blog {ROLE})'",
     ],
     "there is no key": ["mpreg state get missing"],
     "cannot listen": ["mpreg run --node-id again --hub-tier global --set network.listen_host=127.0.0.1"],
@@ -96,6 +102,13 @@ PROVOKED_BY = {
         "mpreg tls cert create --node own --days 5 # own.pem",
         f"{NODE} own --hub-tier global {TLS} &",
     ],
+    "the roles differ": [
+        f"{NODE} own --hub-tier global {ROLE} &",
+        f"{NODE} odd --hub-tier regional --parent-hub own --set federation.peers.own=127.0.0.2 "
+        f"--set network.listen_host=127.0.0.3 {ROLE.replace('pay', 'news')} &",
+        DOCTOR,
+    ],
+    "roles are not": [f"{NODE} own --hub-tier global {ROLE} --set security.authorization.enforce=false &", DOCTOR],
     "lost the hub": [
         f"{NODE} above --hub-tier regional {ABOVE} &",
         f"{NODE} below --hub-tier local --parent-hub above --set federation.peers.above=127.0.0.2 "

@@ -128,6 +128,15 @@ ADVICE: dict[str, tuple[str, str]] = {
         "None, while a rolling update is in progress.",
         "Finish the update. `mpreg members` shows the version of each node.",
     ),
+    "different_roles": (
+        "What a program may do depends on the node that it connects to, and may change at a failover.",
+        "Give these nodes the same `security.authorization`, and run `mpreg reload` at each. Upgrade a node of an "
+        "earlier release: it refuses roles with grants.",
+    ),
+    "unenforced_roles": (
+        "A caller with one of these roles may do all that an operator may. Its refusals are only logged and counted.",
+        "Add the grants that the logs name. Then remove `enforce: false`, and run `mpreg reload` at each node.",
+    ),
     "broken_strategy": (
         "That strategy no longer runs on the node in that pool.",
         "Read the error in the log of the node, and restart the node. If it stops again, give the pool another "

@@ -10,7 +10,7 @@ from mpreg_node.features.operations.capacity import capacity_findings
 from mpreg_node.features.operations.causes import Viewpoint, diagnose
 from mpreg_node.features.operations.census import Census
 from mpreg_node.features.operations.checkups import CHECKUPS, Checkups
-from mpreg_node.features.operations.findings import Finding, Findings, shortened
+from mpreg_node.features.operations.findings import Finding, Findings, listed, shortened
 from mpreg_node.features.operations.layout import pool_layout
 from mpreg_node.features.operations.overflows import Overflows
 from mpreg_node.features.operations.queue_groups import truncated_groups
@@ -79,9 +79,17 @@ class Operations(Feature):
         found += lost_region_scope(self.state, self.findings)
         found += truncated_groups(self.context)
         found += self.overflows.found()
+        found += self._unenforced_roles()
         _, ahead_ms = self.checkups.right_clock()  # others read the times by their clocks
         ahead_ms = min(ahead_ms, AHEAD_MS_MAX)
         self.findings.say(replace(each, since_ms=max(0, each.since_ms + ahead_ms)) for each in found)
+
+    def _unenforced_roles(self) -> Iterator[Finding]:
+        """All nodes report the same subject, so that the federation has one such finding, not one for each node."""
+        state = self.state
+        if names := sorted(name for name, it in state.settings.authorization.roles.items() if not it.is_enforced):
+            what = shortened(f"roles are not enforced at {state.id}: {listed(names)}")
+            yield Finding("unenforced_roles", "security.authorization", what, state.wall_ms)
 
     def _paths(self) -> Iterator[Finding]:
         """Yield the path probes' failures. Unlike the health check `reachability`, each names the node at fault."""

@@ -1,7 +1,8 @@
 """Findings: the problems anywhere in the federation that a node knows of.
 
 Each node checks its own health and the members of its pools. It gossips to each pool what it found elsewhere, the worst
-first. So every node learns of a dead node in another region. A healthy federation sends nothing.
+first. So every node learns of a dead node in another region. A healthy federation sends nothing, but each
+node's digest of its roles once.
 """
 
 import re
@@ -52,6 +53,9 @@ NEW_CAUSE_NS = 4 * NS_PER_S
 
 FINDINGS_PER_NOTICE_MAX = 32
 """Most findings that one node publishes to a pool."""
+
+ROLES_GRACE_NS = 10 * NS_PER_S
+"""A new member's digest of its roles may take this long to arrive. Only then does it count as having none."""
 
 LINKS_MAX = 64
 """Most link reports in a notice."""
@@ -104,12 +108,16 @@ class Finding(Struct, frozen=True, array_like=True):
 
 
 class FindingsNotice(Notice, frozen=True, array_like=True):
-    """The findings behind a member, the worst first. `seen` are nodes that this pool declared dead but that moved."""
+    """The findings behind a member, the worst first. `seen` are nodes that this pool declared dead but that moved.
+
+    `roles` is the digest of the member's own roles with grants. An earlier release has none.
+    """
 
     findings: Annotated[tuple[Finding, ...], Meta(max_length=FINDINGS_PER_NOTICE_MAX)] = ()
     seen: Annotated[tuple[Sighting, ...], Meta(max_length=FINDINGS_PER_NOTICE_MAX)] = ()
     reports: Annotated[tuple[ServiceReport, ...], Meta(max_length=REPORTS_MAX)] = ()
     links: Annotated[tuple[LinkReport, ...], Meta(max_length=LINKS_MAX)] = ()
+    roles: Name = ""
 
 
 class ReceivedFindings(NamedTuple):
@@ -141,6 +149,7 @@ class Findings(Feature):
         self._worded_ns = 0
         self._confirmed: tuple[LinkReport, ...] = ()
         self._moved: dict[str, MovedInstances] = {}  # by pool
+        self._roles_differ_ms: dict[str, int] = {}  # since when, by pool
         self._notices = Notices(state, FINDING, FindingsNotice, ReceivedFindings, lambda: None)
         self.items = self._notices.items
         self.timed = (Round(state, lambda: ROUND_NS, self._publish),)
@@ -226,6 +235,28 @@ class Findings(Feature):
             yield from _dead(self._state, stack)
             yield from _votes(self._state, stack, self._full(stack))
             yield from _versions(self._state, stack)
+            yield from self._roles(stack)
+
+    def _roles(self, stack: PoolStack) -> Iterator[Finding]:
+        """Compare the roles of a pool's members. Hubs connect the pools, so any two hubs that differ show in one.
+
+        A node of the tier `cluster` counts only if it has roles: it may take no callers.
+        """
+        state, groups = self._state, dict[str, list[NodeId]]()
+        digests = {node: it.record.roles for node, it in self._notices.of(stack).items()}
+        digests[state.id] = state.settings.authorization.digest
+        for entry in stack.table if any(digests.values()) else ():
+            member, digest = entry.member, digests.get(entry.member.id, "")
+            is_known = member.id in digests or state.now_ns - entry.since_ns >= ROLES_GRACE_NS
+            if member.status == "alive" and (digest or (is_known and member.tier != "cluster")):
+                groups.setdefault(digest, []).append(member.id)
+        if len(groups) < 2:
+            self._roles_differ_ms.pop(stack.pool, None)
+            return
+        ordered = sorted((len(nodes), listed(sorted(nodes)), digest) for digest, nodes in groups.items())
+        each = (f"{names} ({digest[:8] or 'none, or an earlier release'})" for _, names, digest in ordered)
+        what = shortened(f"the roles differ in pool {stack.pool}: {'; '.join(each)}")
+        yield Finding("different_roles", stack.pool, what, self._roles_differ_ms.setdefault(stack.pool, state.wall_ms))
 
     def _full(self, stack: PoolStack) -> dict[NodeId, int]:
         """The members whose disk takes nothing, and since when: their votes do not count."""
@@ -243,7 +274,7 @@ class Findings(Feature):
                 yield from _lost(self._context, stack, self._moved.setdefault(stack.pool, {}))
 
     def _publish(self) -> None:
-        stacks = self._state.lowest_first()
+        stacks, roles = self._state.lowest_first(), self._state.settings.authorization.digest
         self._of_services = self._services()
         self._confirm_links()
         for stack in stacks:
@@ -254,7 +285,8 @@ class Findings(Feature):
             found = _fair_selection(here, [self.remote, *(notice.findings for notice in beyond)])
             seen = self._seen(self._called_dead(stack), others, others)[:FINDINGS_PER_NOTICE_MAX]
             reports, links = self._with_own(beyond), self._links(beyond)
-            self._notices.tell(stack, partial(FindingsNotice, findings=found, seen=seen, reports=reports, links=links))
+            notice = partial(FindingsNotice, findings=found, seen=seen, reports=reports, links=links, roles=roles)
+            self._notices.tell(stack, notice)
 
     def _called_dead(self, stack: PoolStack) -> dict[NodeId, RunVersion]:
         """Return the nodes that any member of a pool reports as dead."""
