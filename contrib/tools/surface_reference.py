@@ -158,7 +158,8 @@ def http() -> str:
     text = f"# HTTP endpoints\n\n{NOTE}\n"
     text += (
         "[The HTTP API](../API.md) explains how to call these endpoints. The role is the minimum that a caller needs. "
-        "`none` needs no token. `/openapi.json` at a node describes the same for programs.\n\n"
+        "`none` needs no token. A caller without that role needs the [grants](../API.md#roles-with-grants). "
+        "`/openapi.json` at a node describes the same for programs.\n\n"
     )
     groups: dict[str, list[AnyRoute]] = {group: [] for group in GROUPS}
     for route in ROUTES:
@@ -172,7 +173,8 @@ def http() -> str:
 
 def _endpoint(route: AnyRoute) -> str:
     path = route.path.replace(":path}", "}")
-    text = f"### `{route.method} {path}`\n\n{route.summary} Role: `{route.role}`.\n\n"
+    grants = f" Grants: {route.rule.text}." if route.rule and route.role != "none" else ""
+    text = f"### `{route.method} {path}`\n\n{route.summary} Role: `{route.role}`.{grants}\n\n"
     for heading, struct in (("In the URL", route.query), ("In the body", route.body)):
         fields = [f"- `{field.encode_name}`: {_type(struct, field)}\n" for field in structs.fields(struct)]
         text += f"{heading}:\n\n{''.join(fields)}\n" if fields else ""

@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Awaitable, Sequence
+from functools import partial
 
 import anyio
 import msgspec
@@ -24,8 +25,12 @@ from mpreg_admin_http.errors import HEADERS, HttpError, error_response
 from mpreg_admin_http.payloads import RequestBody
 from mpreg_admin_http.route import AnyRoute, StatusOverride
 from mpreg_admin_http.router import Router
+from mpreg_admin_http.rules import BUILT_IN_ONLY, AnyCall
+from mpreg_admin_http.sse import until_refused
 from mpreg_core import ANYBODY, Identity, MpregError, UnavailableError
+from mpreg_core.api.identity import ROLES
 from mpreg_core.text_files import NOT_DECODED
+from mpreg_node import Access
 from mpreg_node.api.state import Keys
 
 _log = logging.getLogger(__name__)
@@ -57,12 +62,14 @@ def build_app(routes: Sequence[AnyRoute], backend: Backend) -> ASGIApp:
                 if NOT_DECODED in scope["path"]:
                     check_encoding(scope["raw_path"], "path")
                 route, path = router.find(scope["method"], scope["path"], scope.get("raw_path") or b"")
-                identity, raw = ANYBODY, b""
+                identity, access, raw = ANYBODY, backend.anybody, b""
                 if route.role != "none":  # a public route needs no permit, and reads no body
                     token = bearer_token(headers.get("authorization"))
                     identity = await backend.authentication.identify(token, certificate)
                     scope["user"] = identity  # for the audit log
-                    identity.require(route.role, f"{route.method} {route.path}")
+                    if identity is not ANYBODY:
+                        access = backend.authentication.access(identity, "http", (scope["client"] or ("",))[0])
+                        _require_role(route, access)
                     permit = backend.limiter.acquire(_caller(identity, scope))
                     raw = await read_body(scope, receive)
                 query, body = decode_query(scope["query_string"], route.query), decode_body(raw, route.body)
@@ -70,12 +77,15 @@ def build_app(routes: Sequence[AnyRoute], backend: Backend) -> ASGIApp:
                     permit.release()
                     permit = None  # in case of a refusal
                     permit = backend.limiter.acquire(_caller(identity, scope), body.service)
-                call = Call(backend, identity, path, query, body, headers, certificate)
+                call = Call(backend, access, path, query, body, headers, certificate)
+                if identity is not ANYBODY:
+                    call.authorize, call.view = partial(_authorize, route), access.view
+                    await _require_grants(route, call)
                 if route.method in ("PUT", "DELETE"):
                     await _check_connected(backend, scope, receive)
                 handled = route.handler(call)
                 response = _response(
-                    route, await (_while_connected(handled, scope, receive) if route.waits else handled)
+                    route, await (_while_connected(handled, scope, receive, call) if route.waits else handled)
                 )
             except Exception as error:
                 response = error_response(error if isinstance(error, MpregError) else _bug(error, scope))
@@ -87,6 +97,24 @@ def build_app(routes: Sequence[AnyRoute], backend: Backend) -> ASGIApp:
     return app
 
 
+def _require_role(route: AnyRoute, access: Access) -> None:
+    """Refuse a caller that no grant can help. It comes before the body is read."""
+    if route.role == "none" or access.has_role(route.role):
+        return
+    if route.rule in (None, BUILT_IN_ONLY) or set(access.roles).issubset(ROLES):
+        access.require_role(route.role, f"{route.method} {route.path}")
+
+
+async def _require_grants(route: AnyRoute, call: AnyCall) -> None:
+    if route.rule is not None and route.rule.check is not None and not call.access.has_role("operator"):
+        await route.rule.check(call)
+
+
+async def _authorize(route: AnyRoute, call: AnyCall) -> None:
+    _require_role(route, call.access)
+    await _require_grants(route, call)
+
+
 async def _check_connected(backend: Backend, scope: Scope, receive: Receive) -> None:
     """After a pause of the process, drop a write whose caller has hung up: it may have written elsewhere since."""
     keys = backend.node.state
@@ -94,8 +122,18 @@ async def _check_connected(backend: Backend, scope: Scope, receive: Receive) -> 
         await _while_connected(keys.hear_callers(), scope, receive)
 
 
-async def _while_connected(handled: Awaitable[object], scope: Scope, receive: Receive) -> object:
-    """Await a handler. If the caller disconnects, cancel it: nobody would get the lock or the job that it waits for."""
+async def _while_connected(
+    handled: Awaitable[object], scope: Scope, receive: Receive, call: AnyCall | None = None
+) -> object:
+    """Await a handler. If the caller disconnects, cancel it: nobody would get the lock or the job that it waits for.
+
+    It is also cancelled if a reload takes away the grant for `call`.
+    """
+
+    async def guard(call: AnyCall, waiting: anyio.CancelScope) -> None:
+        nonlocal outcome
+        outcome = await until_refused(call.authorize_again)
+        waiting.cancel()
 
     async def watch(waiting: anyio.CancelScope) -> None:
         while (await receive())["type"] != "http.disconnect":
@@ -108,6 +146,8 @@ async def _while_connected(handled: Awaitable[object], scope: Scope, receive: Re
     outcome: object = UnavailableError("the caller has disconnected")
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(watch, tasks.cancel_scope)
+        if call is not None and call.authorize is not None:
+            tasks.start_soon(guard, call, tasks.cancel_scope)
         try:
             outcome = await handled
         except Exception as error:  # the task group would wrap it

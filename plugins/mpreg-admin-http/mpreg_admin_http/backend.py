@@ -16,8 +16,8 @@ from mpreg_admin_http.sse import Streams
 from mpreg_admin_http.traffic import Traffic
 from mpreg_client.queues import QueueChannel
 from mpreg_client.state import KeyValueBase
-from mpreg_core import MpregError, NodeApi, ServiceContext
-from mpreg_node import Authentication
+from mpreg_core import ANYBODY, MpregError, NodeApi, ServiceContext
+from mpreg_node import Access, Authentication
 
 _log = logging.getLogger(__name__)
 
@@ -37,11 +37,13 @@ class Backend:
     turns: anyio.Lock = field(default_factory=anyio.Lock)
     federation_events: FederationEvents = field(default_factory=FederationEvents)
     authentication: Authentication = field(init=False)
+    anybody: Access = field(init=False)
     queues: QueueChannel = field(init=False)
     scrape_targets: ScrapeTargets = field(init=False)
 
     def __post_init__(self) -> None:
         self.authentication = Authentication(self.context)
+        self.anybody = self.authentication.access(ANYBODY, "http")
         self.queues = QueueChannel(lambda *given, **named: self.node.request(*given, **named))
         self.scrape_targets = ScrapeTargets(self.context.node)
 

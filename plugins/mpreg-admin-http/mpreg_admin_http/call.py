@@ -1,7 +1,7 @@
 """A request as handlers get it: checked, decoded and bounded."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Hashable, Mapping
 from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import cache, lru_cache, partial
@@ -18,6 +18,8 @@ from mpreg_admin_http.backend import Backend
 from mpreg_admin_http.errors import HttpError
 from mpreg_admin_http.sse import EventStream, Source
 from mpreg_core import Identity, InvalidInputError, NodeApi, UnavailableError, did_you_mean
+from mpreg_node import Access
+from mpreg_node.api.visibility import Visible
 
 QueryT = TypeVar("QueryT", bound=Struct)
 BodyT = TypeVar("BodyT", bound=Struct)
@@ -44,15 +46,38 @@ _NO_CHOICE = re.compile(r"Invalid enum value (.*)")
 
 @dataclass(slots=True)
 class Call(Generic[QueryT, BodyT]):
-    """One request. `identity` is the caller, `path` has the route's parameters, `headers` have lower-case names."""
+    """One request. `access` is the caller's, `path` has the route's parameters, `headers` have lower-case names.
+
+    `authorize` applies the route's role and rule. It last did so when `access.view` was `view`.
+    """
 
     backend: Backend
-    identity: Identity
+    access: Access
     path: Mapping[str, str]
     query: QueryT
     body: BodyT
     headers: Mapping[str, str]
     certificate: Mapping[str, object] | None = None
+    authorize: "Callable[[Call[Any, Any]], Awaitable[None]] | None" = None
+    view: Hashable = None
+
+    @property
+    def identity(self) -> Identity:
+        """The caller."""
+        return self.access.identity
+
+    @property
+    def visible(self) -> Visible:
+        """The services that the caller may see."""
+        return Visible(self.node, self.access)
+
+    async def authorize_again(self, on_change: Callable[[], None] = lambda: None) -> None:
+        """Raise `ForbiddenError` if a reload has taken away what this call needs. The view of viewers never changes."""
+        view = self.access.view
+        if self.authorize is not None and (view != self.view or self.access.has_role("viewer")):
+            self.view = view
+            await self.authorize(self)
+            on_change()
 
     @property
     def node(self) -> NodeApi:
@@ -66,12 +91,13 @@ class Call(Generic[QueryT, BodyT]):
         if not self.node.ready() and (node := self.node.status().node).state in ("draining", "stopped"):
             raise UnavailableError(f"{node.id} is draining: it accepts no new work; use another node", where=node.id)
 
-    def stream(self, source: Source) -> EventStream:
-        """Return an event stream that lasts while the caller's credentials are valid."""
+    def stream(self, source: Source, on_change: Callable[[], None] = lambda: None) -> EventStream:
+        """Return an event stream that lasts while the caller's credentials and grants do. `on_change`: of grants."""
         certificate = self.certificate if "authorization" not in self.headers else None
         is_revoked = partial(self.backend.authentication.is_revoked, self.identity, certificate)
         backend = self.backend
-        return EventStream(source, backend.streams, self.identity.expires_ms, is_revoked, backend.turn)
+        authorize = partial(self.authorize_again, on_change) if self.authorize is not None else None
+        return EventStream(source, backend.streams, self.identity.expires_ms, is_revoked, backend.turn, authorize)
 
     @property
     def last_event_id(self) -> str:

@@ -14,6 +14,7 @@ from mpreg_admin_http.call import Call
 from mpreg_admin_http.errors import HEADERS
 from mpreg_admin_http.messages import Nothing
 from mpreg_admin_http.route import AnyRoute, Route
+from mpreg_admin_http.rules import NO_GRANT
 from mpreg_core import NotFoundError
 
 MEDIA_TYPES = {
@@ -75,10 +76,10 @@ def _file_response(call: Call[Nothing, Nothing], path: str) -> Response:
 ROUTES: tuple[AnyRoute, ...] = (
     Route(
         method="GET", path="/", role="none", handler=page, query=Nothing, body=Nothing, response=str,
-        summary="The dashboard, for a browser.",
+        summary="The dashboard, for a browser.", rule=NO_GRANT,
     ),
     Route(
         method="GET", path="/ui/{file:path}", role="none", handler=asset, query=Nothing, body=Nothing, response=str,
-        summary="The files of the dashboard.",
+        summary="The files of the dashboard.", rule=NO_GRANT,
     ),
 )  # fmt: skip

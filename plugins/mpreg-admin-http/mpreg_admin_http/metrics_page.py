@@ -9,6 +9,7 @@ from mpreg_admin_http.errors import HEADERS
 from mpreg_admin_http.messages import Nothing
 from mpreg_admin_http.metrics import NodeMetrics
 from mpreg_admin_http.route import AnyRoute, Route
+from mpreg_admin_http.rules import BUILT_IN_ONLY
 
 
 def metrics_routes(metrics: NodeMetrics, flush: Callable[[], None] = lambda: None) -> Sequence[AnyRoute]:
@@ -21,6 +22,6 @@ def metrics_routes(metrics: NodeMetrics, flush: Callable[[], None] = lambda: Non
 
     route: AnyRoute = Route(
         method="GET", path="/metrics", role="viewer", handler=page, query=Nothing, body=Nothing, response=str,
-        summary="The node's metrics.",
+        summary="The node's metrics.", rule=BUILT_IN_ONLY,
     )  # fmt: skip
     return (route,)

@@ -9,6 +9,7 @@ from msgspec import Struct, structs
 from mpreg_admin_http import __version__
 from mpreg_admin_http.messages import Nothing
 from mpreg_admin_http.route import AnyRoute
+from mpreg_admin_http.rules import BUILT_IN_ONLY
 
 Schema = dict[str, object]
 
@@ -96,6 +97,7 @@ def _operation(route: AnyRoute, types: _Types, error: Schema) -> Schema:
         "summary": route.summary,
         "tags": [words[1] if words[0] == "api" else words[0]],
         "x-mpreg-role": route.role,
+        "x-mpreg-grants": (route.rule or BUILT_IN_ONLY).text,
         "security": [] if route.role == "none" else [{"bearer": []}, {}],
         "parameters": _parameters(route, types),
         "responses": {

@@ -1,10 +1,11 @@
-"""The definition of a route: the only place that has its role, and the types of its query, body and response."""
+"""The definition of a route: the only place that has its role and rule, and the types of its query, body and response."""
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, Generic, Literal, get_args
 
 from mpreg_admin_http.call import BodyT, Call, QueryT
+from mpreg_admin_http.rules import Rule
 
 Role = Literal["none", "viewer", "operator", "admin"]
 """The least role that may call a route. Each includes the one before. `none`: anybody, authenticated or not."""
@@ -19,6 +20,8 @@ class Route(Generic[QueryT, BodyT]):
     A handler returns a record, a `StatusOverride` for another status than `status` (one of `others`), an `EventStream`
     where `stream` is set, or a ready response. A stream that `resumes` continues after the caller's `Last-Event-ID`.
     The handler of a route that `waits` is cancelled if the caller disconnects.
+
+    `rule` is for callers without `role`. Without one they are refused, and a test fails for a route of this package.
     """
 
     method: Method
@@ -34,6 +37,7 @@ class Route(Generic[QueryT, BodyT]):
     stream: bool = False
     resumes: bool = True
     waits: bool = False
+    rule: Rule | None = None
 
     def __post_init__(self) -> None:
         if self.role not in get_args(Role):

@@ -23,6 +23,7 @@ from mpreg_admin_http.call import Call
 from mpreg_admin_http.messages import Nothing
 from mpreg_admin_http.openapi import Schema, document
 from mpreg_admin_http.route import AnyRoute, Route
+from mpreg_admin_http.rules import NO_GRANT
 from mpreg_core import Json
 
 _API: tuple[AnyRoute, ...] = (
@@ -54,6 +55,6 @@ async def openapi(call: Call[Nothing, Nothing]) -> Schema:
 
 _OPENAPI: AnyRoute = Route(
     method="GET", path="/openapi.json", role="viewer", handler=openapi, query=Nothing, body=Nothing,
-    response=dict[str, Json], summary="This API.",
+    response=dict[str, Json], summary="This API.", rule=NO_GRANT,
 )  # fmt: skip
 ROUTES: tuple[AnyRoute, ...] = (*_API, _OPENAPI, *dashboard.ROUTES)

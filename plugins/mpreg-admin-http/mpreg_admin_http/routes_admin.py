@@ -8,6 +8,7 @@ from msgspec import Struct
 from mpreg_admin_http.call import Call
 from mpreg_admin_http.messages import DrainAnswer, Input, Name, Nothing, StateAnswer
 from mpreg_admin_http.route import AnyRoute, Route
+from mpreg_admin_http.rules import BUILT_IN_ONLY
 from mpreg_core import Reloaded
 
 
@@ -58,25 +59,30 @@ ROUTES: tuple[AnyRoute, ...] = (
     Route(
         method="POST", path="/admin/drain", role="admin", handler=drain, query=Nothing, body=Nothing,
         response=StateAnswer, status=202, summary="Drains the node: it finishes its requests, and accepts no new ones.",
+        rule=BUILT_IN_ONLY,
     ),
     Route(
         method="GET", path="/api/drain", role="viewer", handler=remaining, query=Nothing, body=Nothing,
         response=DrainAnswer, summary="The work that must finish or move before the node stops. Empty if none is left.",
+        rule=BUILT_IN_ONLY,
     ),
     Route(
         method="POST", path="/admin/resume", role="admin", handler=resume, query=Nothing, body=Nothing,
-        response=StateAnswer, status=202, summary="Undoes a drain.",
+        response=StateAnswer, status=202, summary="Undoes a drain.", rule=BUILT_IN_ONLY,
     ),
     Route(
         method="POST", path="/admin/shutdown", role="admin", handler=shutdown, query=Nothing, body=Nothing,
         response=StateAnswer, status=202, summary="Drains the node, leaves its pools gracefully, and stops it.",
+        rule=BUILT_IN_ONLY,
     ),
     Route(
         method="POST", path="/admin/reload", role="admin", handler=reload, query=Nothing, body=Nothing,
         response=Reloaded, summary="Reloads the configuration. Lists the keys that need a restart, and why.",
+        rule=BUILT_IN_ONLY,
     ),
     Route(
         method="POST", path="/admin/force-leave", role="admin", handler=force_leave, query=Nothing, body=ForceLeaveBody,
         response=ForceLeaveAnswer, summary="Removes a dead node from its pools and their voters. 409: it is alive.",
+        rule=BUILT_IN_ONLY,
     ),
 )  # fmt: skip

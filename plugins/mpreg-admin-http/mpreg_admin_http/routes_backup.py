@@ -7,8 +7,11 @@ from msgspec import Meta, Struct
 from mpreg_admin_http.call import Call
 from mpreg_admin_http.messages import Input, Name, Nothing
 from mpreg_admin_http.route import AnyRoute, Route
+from mpreg_admin_http.rules import BUILT_IN_ONLY, AnyCall, Rule
 from mpreg_admin_http.sse import EventStream, Sink, frame
+from mpreg_client.federation import LOCKS
 from mpreg_core import Json, Scope
+from mpreg_core.limits import NAME_CHARACTERS_MAX
 
 Natural = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 JobNumber = Annotated[int, Meta(ge=-(1 << 63), le=(1 << 63) - 1)]
@@ -113,25 +116,40 @@ async def recover(call: Call[PoolQuery, Nothing]) -> QuorumAnswer:
     return QuorumAnswer(**await _backup(call).recover(call.query.pool))
 
 
+async def _check_copy(call: AnyCall) -> None:
+    """A copy has all keys, locks, jobs and service policies. Only a wildcard matches `#`: try it at each length."""
+    access = call.access
+    access.require("read", "")
+    access.require("read", LOCKS)
+    access.require("dequeue", "")
+    names = ("#" + ".#" * more for more in range(NAME_CHARACTERS_MAX // 2))
+    access.require("discover", next((it for it in names if not access.decide("discover", it).is_allowed), "#"))
+
+
+_EVERYTHING = Rule('`read`, `lock` and `dequeue` for `""`, and `call` or `serve` for `#`', _check_copy)
+
 ROUTES: tuple[AnyRoute, ...] = (
     Route(
         method="GET", path="/api/backup", role="operator", handler=copy, query=PoolQuery, body=Nothing,
         response=str, stream=True, resumes=False, summary="A copy of a pool's state. Each event is a line of the file.",
+        rule=_EVERYTHING,
     ),
     Route(
         method="POST", path="/admin/restore", role="admin", handler=restore, query=Nothing, body=RestoreBody,
-        response=RestoreAnswer, summary="A step of a restore. `mpreg restore` does all of them.",
+        response=RestoreAnswer, summary="A step of a restore. `mpreg restore` does all of them.", rule=BUILT_IN_ONLY,
     ),
     Route(
         method="GET", path="/api/backup/differences", role="viewer", handler=different, query=PoolQuery, body=Nothing,
         response=DifferentAnswer, summary="The members of a pool that do not hold the same state as this node.",
+        rule=BUILT_IN_ONLY,
     ),
     Route(
         method="GET", path="/api/quorum", role="viewer", handler=quorum, query=PoolQuery, body=Nothing,
-        response=QuorumAnswer, summary="Whether a pool has a quorum, and the state of its voters.",
+        response=QuorumAnswer, summary="Whether a pool has a quorum, and the state of its voters.", rule=BUILT_IN_ONLY,
     ),
     Route(
         method="POST", path="/admin/recover", role="admin", handler=recover, query=PoolQuery, body=Nothing,
         response=QuorumAnswer, summary="Recovers a pool from a permanent loss of quorum. 409: it still has a quorum.",
+        rule=BUILT_IN_ONLY,
     ),
 )  # fmt: skip

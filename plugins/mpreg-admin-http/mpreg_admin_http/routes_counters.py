@@ -7,7 +7,8 @@ from msgspec import Meta, Struct
 from mpreg_admin_http.call import Call
 from mpreg_admin_http.messages import Input, KeyScope, Nothing
 from mpreg_admin_http.route import AnyRoute, Route
-from mpreg_admin_http.routes_state import key_of, scope_of
+from mpreg_admin_http.routes_state import READ, check_write, key_of, scope_of
+from mpreg_admin_http.rules import Rule
 from mpreg_client.federation import Counter
 from mpreg_core import DEFAULT_SCOPE
 
@@ -45,10 +46,11 @@ async def add(call: Call[CounterQuery, AddBody]) -> CounterAnswer:
 ROUTES: tuple[AnyRoute, ...] = (
     Route(
         method="GET", path="/api/counters/{key:path}", role="viewer", handler=read, query=CounterQuery, body=Nothing,
-        response=CounterAnswer, summary="A counter; 0 if it does not exist.",
+        response=CounterAnswer, summary="A counter; 0 if it does not exist.", rule=READ,
     ),
     Route(
         method="POST", path="/api/counters/{key:path}", role="operator", handler=add, query=CounterQuery, body=AddBody,
         response=CounterAnswer, summary="Adds to a counter. 409: the key exists, and is no counter.",
+        rule=Rule("`count` for the key", lambda call: check_write(call, "counter")),
     ),
 )  # fmt: skip

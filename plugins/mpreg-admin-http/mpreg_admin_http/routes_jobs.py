@@ -17,6 +17,7 @@ from mpreg_admin_http.call import Call
 from mpreg_admin_http.messages import Input, Name, Nothing, Wait
 from mpreg_admin_http.payloads import payload_in
 from mpreg_admin_http.route import AnyRoute, Route
+from mpreg_admin_http.rules import needs
 from mpreg_client.arguments import check_texts
 from mpreg_client.queues import TIME_S_MAX, check_kept, encode_job
 from mpreg_client.wire.jobs import FOREVER, JOBS_MAX, End, Given, GivenJob, JobId, NewJob, Put, Settle, Take
@@ -200,25 +201,31 @@ async def extend(call: Call[Nothing, ExtendBody]) -> Nothing:
     return Nothing()
 
 
+_ENQUEUE = needs("enqueue", "the queue", lambda call: call.path["name"])
+_DEQUEUE = needs("dequeue", "the queue", lambda call: call.path["name"])
+
 ROUTES: tuple[AnyRoute, ...] = (
     Route(
         method="POST", path="/api/queues/{name:path}/put", role="operator", handler=put, query=Nothing, body=JobsBody,
-        response=Nothing, summary="Enqueues jobs, and responds when a quorum has stored them.",
+        response=Nothing, summary="Enqueues jobs, and responds when a quorum has stored them.", rule=_ENQUEUE,
     ),
     Route(
         method="POST", path="/api/queues/{name:path}/fetch", role="operator", handler=fetch, query=Nothing,
         body=FetchBody, response=JobsAnswer, waits=True, summary="Fetches jobs, after at most `wait` seconds.",
+        rule=_DEQUEUE,
     ),
     Route(
         method="POST", path="/api/queues/{name:path}/ack", role="operator", handler=ack, query=Nothing, body=AckBody,
         response=Nothing, summary="Acknowledges a job. 409: it is a dead letter, or it has a key and another worker.",
+        rule=_DEQUEUE,
     ),
     Route(
         method="POST", path="/api/queues/{name:path}/nak", role="operator", handler=nak, query=Nothing, body=NakBody,
-        response=Nothing, summary="Rejects a job, so that it is delivered again.",
+        response=Nothing, summary="Rejects a job, so that it is delivered again.", rule=_DEQUEUE,
     ),
     Route(
         method="POST", path="/api/queues/{name:path}/extend", role="operator", handler=extend, query=Nothing,
         body=ExtendBody, response=Nothing, summary="Restarts a job's visibility timeout. 409: another worker has it.",
+        rule=_DEQUEUE,
     ),
 )  # fmt: skip

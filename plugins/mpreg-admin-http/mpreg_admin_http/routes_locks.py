@@ -15,6 +15,7 @@ from msgspec import Meta, Struct
 from mpreg_admin_http.call import Call
 from mpreg_admin_http.messages import Input, Name, Nothing, Wait
 from mpreg_admin_http.route import AnyRoute, Route
+from mpreg_admin_http.rules import Rule, needs
 from mpreg_client.federation import LEADERS, LOCKS
 from mpreg_client.leases import MARGIN, RENEW, RETRY_S, WAIT
 from mpreg_client.releases import GRANT_S, Release
@@ -159,23 +160,26 @@ async def holder(prefix: str, call: Call[ScopeQuery, Nothing]) -> HolderAnswer:
 
 
 def _routes(path: str, prefix: str, what: str) -> tuple[AnyRoute, ...]:
+    locks = needs("lock", "the name", lambda call: call.path["name"])
+    reads = Rule(locks.text, needs("read", "its key", lambda call: prefix + call.path["name"]).check)  # viewers, too
     return (
         Route(
             method="POST", path=f"{path}/acquire", role="operator", handler=partial(acquire, prefix), query=Nothing,
             body=AcquireBody, response=LeaseAnswer, waits=True,
             summary=f"Acquires {what}, after at most `wait` seconds in its queue. 409: another program holds it.",
+            rule=locks,
         ),
         Route(
             method="POST", path=f"{path}/renew", role="operator", handler=partial(renew, prefix), query=Nothing,
-            body=LeaseBody, response=Nothing, summary=f"Renews the lease of {what}. 409: it has ended.",
+            body=LeaseBody, response=Nothing, summary=f"Renews the lease of {what}. 409: it has ended.", rule=locks,
         ),
         Route(
             method="POST", path=f"{path}/release", role="operator", handler=partial(release, prefix), query=Nothing,
-            body=LeaseBody, response=ReleasedAnswer, summary=f"Releases {what} to the next waiter.",
+            body=LeaseBody, response=ReleasedAnswer, summary=f"Releases {what} to the next waiter.", rule=locks,
         ),
         Route(
             method="GET", path=path, role="viewer", handler=partial(holder, prefix), query=ScopeQuery, body=Nothing,
-            response=HolderAnswer, summary=f"The holder of {what}, read linearizably. 404: there is none.",
+            response=HolderAnswer, summary=f"The holder of {what}, read linearizably. 404: there is none.", rule=reads,
         ),
     )  # fmt: skip
 

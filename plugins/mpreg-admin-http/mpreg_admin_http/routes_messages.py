@@ -4,7 +4,7 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from msgspec import json, to_builtins
+from msgspec import json, structs, to_builtins
 
 from mpreg_admin_http.call import Call
 from mpreg_admin_http.messages import NamesQuery, Nothing
@@ -22,9 +22,12 @@ from mpreg_admin_http.payloads import (
     traceparent,
 )
 from mpreg_admin_http.route import AnyRoute, Route
+from mpreg_admin_http.rules import BUILT_IN_ONLY, AnyCall, Rule, needs, shows
 from mpreg_admin_http.sse import EventStream, Sink, frame
 from mpreg_admin_http.traffic import TrafficAnswer
+from mpreg_client.federation import LOCKS
 from mpreg_core import Json, TraceView
+from mpreg_node.api.granted_subscription import GrantedSubscription
 
 
 async def request(call: Call[Nothing, RequestBody]) -> ReplyAnswer:
@@ -57,7 +60,13 @@ async def trace(call: Call[Nothing, RequestBody]) -> TraceView:
 
 async def traces(call: Call[TracesQuery, Nothing]) -> TracesAnswer:
     wanted = call.query.service  # or the id of a trace
-    return TracesAnswer([each for each in call.node.traces() if wanted in (None, each.service, each.trace_id or None)])
+    shown = []
+    for each in (it for it in call.node.traces() if wanted in (None, it.service, it.trace_id or None)):
+        if call.access.may("serve", each.service):
+            shown.append(each)
+        elif call.access.may("call", each.service):  # the handler's error may be about another caller's payload
+            shown.append(structs.replace(each, message=""))
+    return TracesAnswer(shown)
 
 
 async def publish(call: Call[Nothing, PublishBody]) -> MessageAnswer:
@@ -72,24 +81,33 @@ async def publish(call: Call[Nothing, PublishBody]) -> MessageAnswer:
 
 
 async def subscribe(call: Call[SubscribeQuery, Nothing]) -> EventStream:
-    if call.query.queue:
-        call.identity.require("operator", "subscribing with a queue")  # it takes work from the others
+    access, query = call.access, call.query
+    granted = GrantedSubscription(call.node, access, query.pattern)
 
     async def source(sink: Sink) -> None:
-        async with call.node.subscribe(call.query.pattern, queue=call.query.queue) as messages:
+        is_whole = query.queue or access.has_role("viewer")
+        async with call.node.subscribe(query.pattern, queue=query.queue) if is_whole else granted.open() as messages:
             await sink.open()
             async for message in messages:
-                await sink.write(frame(json.encode(message_response(message))))
+                # A message of a queue group goes to no other member, so it is delivered until the stream is refused.
+                if query.queue or access.has_role("viewer") or access.may("subscribe", message.topic):
+                    await sink.write(frame(json.encode(message_response(message))))
 
-    return call.stream(source)
+    return call.stream(source, granted.refresh)
+
+
+async def _check_subscribe(call: AnyCall) -> None:
+    call.access.require("join" if call.query.queue else "subscribe", call.query.pattern)
 
 
 async def queues(call: Call[NamesQuery, Nothing]) -> dict[str, Json]:
-    return _page("queues", await call.node.feature("queues").all(), call.query)
+    found = await call.node.feature("queues").all()
+    return _page("queues", [it for it in found if call.access.may("inspect", it.name)], call.query)
 
 
 async def locks(call: Call[NamesQuery, Nothing]) -> dict[str, Json]:
-    return _page("locks", await call.node.feature("locks").all(), call.query)
+    found = await call.node.feature("locks").all()
+    return _page("locks", [it for it in found if call.access.may("read", LOCKS + it.name)], call.query)
 
 
 def _page(field: str, found: Sequence[Any], query: NamesQuery) -> dict[str, Json]:
@@ -109,37 +127,47 @@ async def traffic(call: Call[Nothing, Nothing]) -> TrafficAnswer:
     return call.backend.traffic.report(time.time())
 
 
+_CALL = needs("call", "the service", lambda call: call.body.service)
+_TRACES = shows("the services with `call` or `serve`, and `message` only with `serve`")
+_PUBLISH = needs("publish", "the topic", lambda call: call.body.topic)
+_SUBSCRIBE = Rule("it shows only the topics with `subscribe`; `queue` needs it for the whole pattern", _check_subscribe)
+
 ROUTES: tuple[AnyRoute, ...] = (
     Route(
         method="GET", path="/api/traffic", role="viewer", handler=traffic, query=Nothing, body=Nothing,
         response=TrafficAnswer, summary="Rate and latency of the requests from this node, for the last hour.",
+        rule=BUILT_IN_ONLY,
     ),
     Route(
         method="POST", path="/api/requests", role="operator", handler=request, query=Nothing, body=RequestBody,
-        response=ReplyAnswer, summary="Sends a request to the best instance of a service.",
+        response=ReplyAnswer, summary="Sends a request to the best instance of a service.", rule=_CALL,
     ),
     Route(
         method="POST", path="/api/traces", role="operator", handler=trace, query=Nothing, body=RequestBody,
-        response=TraceView, summary="Sends a request, and reports the time spent at each hop.",
+        response=TraceView, summary="Sends a request, and reports the time spent at each hop.", rule=_CALL,
     ),
     Route(
         method="GET", path="/api/traces", role="operator", handler=traces, query=TracesQuery, body=Nothing,
         response=TracesAnswer, summary="The latest slow and failed requests that began at this node, the newest first.",
+        rule=_TRACES,
     ),
     Route(
         method="POST", path="/api/messages", role="operator", handler=publish, query=Nothing, body=PublishBody,
-        response=MessageAnswer, summary="Publishes a message.",
+        response=MessageAnswer, summary="Publishes a message.", rule=_PUBLISH,
     ),
     Route(
         method="GET", path="/api/messages/stream", role="viewer", handler=subscribe, query=SubscribeQuery,
         body=Nothing, response=str, stream=True, summary="The messages whose topic matches `pattern`, from now on.",
+        rule=_SUBSCRIBE,
     ),
     Route(
         method="GET", path="/api/queues", role="viewer", handler=queues, query=NamesQuery, body=Nothing,
         response=dict[str, Json], summary="The queues with jobs or waiting workers. The nodes need `mpreg-queues`.",
+        rule=shows("the queues with `enqueue` or `dequeue`"),
     ),
     Route(
         method="GET", path="/api/locks", role="viewer", handler=locks, query=NamesQuery, body=Nothing,
         response=dict[str, Json], summary="The holders and waiters of locks. It needs the plugin `locks`.",
+        rule=shows("the names with `lock`"),
     ),
 )  # fmt: skip

@@ -23,6 +23,7 @@ from mpreg_admin_http.messages import (
     ToleranceQuery,
 )
 from mpreg_admin_http.route import AnyRoute, Route, StatusOverride
+from mpreg_admin_http.rules import BUILT_IN_ONLY, NO_GRANT, SHOWS_SERVICES, needs, shows
 from mpreg_admin_http.sse import EventStream, Sink, frame
 from mpreg_core import (
     NS_PER_MS,
@@ -36,6 +37,7 @@ from mpreg_core import (
 )
 from mpreg_node import EventRing, event_json
 from mpreg_node import topology as topology_of
+from mpreg_node.api.event_access import may_see_entry, may_see_event
 
 ECHO_TIMEOUT_S = 3.0
 
@@ -59,7 +61,8 @@ async def federation(call: Call[Nothing, Nothing]) -> FederationAnswer:
 
 
 async def federation_events(call: Call[Nothing, Nothing]) -> FederationEventsAnswer:
-    return FederationEventsAnswer(await call.backend.federation_events.read(call.node))
+    found = await call.backend.federation_events.read(call.node)
+    return FederationEventsAnswer([it for it in found if may_see_event(call.access, it.event)])
 
 
 async def livez(call: Call[Nothing, Nothing]) -> Alive:
@@ -122,7 +125,7 @@ def _network(at: NetworkCoordinates) -> NetworkAnswer:
 
 
 async def topology(call: Call[Nothing, Nothing]) -> Json:
-    return topology_of(call.node, await call.node.fetch_hubs())
+    return topology_of(call.node, await call.visible.hubs(), call.visible.clusters())
 
 
 async def plugins(call: Call[Nothing, Nothing]) -> Json:
@@ -168,7 +171,7 @@ async def route(call: Call[RoutesQuery, Nothing]) -> RouteAnswer:
         found_route.reason,
         found_route.shortcuts,
         found_route.no_shortcut,
-        found_route.clients,
+        found_route.clients if call.access.has_role("viewer") else {},
     )
 
 
@@ -184,7 +187,8 @@ async def events(call: Call[Nothing, Nothing]) -> EventStream:
             lost, entries = ring.after(number)
             if lost:
                 await sink.write(frame(b'{"lost": %d}' % lost, event="gap"))
-            await sink.write_all(frame(event_json(entry), id=ring.wire_id(entry.number)) for entry in entries)
+            shown = (entry for entry in entries if may_see_entry(call.access, entry))
+            await sink.write_all(frame(event_json(entry), id=ring.wire_id(entry.number)) for entry in shown)
             number = entries[-1].number
 
     return call.stream(source)
@@ -193,75 +197,87 @@ async def events(call: Call[Nothing, Nothing]) -> EventStream:
 Anything = dict[str, Json]
 
 
+_EVENTS = shows("the events of nodes, and of the granted services, keys and topics")
+_ROUTE = needs("discover", "the service `to`", lambda call: call.query.to)
+
 ROUTES: tuple[AnyRoute, ...] = (
     Route(
         method="GET", path="/health", role="none", handler=health, query=Nothing, body=Nothing, response=HealthReport,
         others=(503,), summary="All health checks, and the worst status. 503: the node is unhealthy, or it drains.",
+        rule=NO_GRANT,
     ),
     Route(
         method="GET", path="/livez", role="none", handler=livez, query=Nothing, body=Nothing, response=Alive,
-        summary="Liveness probe: whether the process responds.",
+        summary="Liveness probe: whether the process responds.", rule=NO_GRANT,
     ),
     Route(
         method="GET", path="/readyz", role="none", handler=readyz, query=Nothing, body=Nothing, response=Ready,
         others=(503,), summary="Readiness probe. 503: the node accepts no requests. Also says why it has no hub.",
+        rule=NO_GRANT,
     ),
     Route(
         method="GET", path="/api/status", role="viewer", handler=status, query=Nothing, body=Nothing,
-        response=StatusAnswer, summary="The node, its pools, and the hubs above and below it.",
+        response=StatusAnswer, summary="The node, its pools, and the hubs above and below it.", rule=NO_GRANT,
     ),
     Route(
         method="GET", path="/api/members", role="viewer", handler=members, query=MembersQuery, body=Nothing,
         response=MembersAnswer,
-        summary="The members of the node's pools. 404: the node is not in this pool.",
+        summary="The members of the node's pools. 404: the node is not in this pool.", rule=NO_GRANT,
     ),
     Route(
         method="GET", path="/api/topology", role="viewer", handler=topology, query=Nothing, body=Nothing,
-        response=Anything, summary="The nodes, edges, pools and instances that this node knows.",
+        response=Anything, summary="The nodes, edges, pools and instances that this node knows.", rule=SHOWS_SERVICES,
     ),
     Route(
         method="GET", path="/api/doctor", role="viewer", handler=doctor, query=Nothing, body=Nothing,
         response=DoctorAnswer, summary="The problems in the whole federation, the most severe first, each with a fix.",
+        rule=BUILT_IN_ONLY,
     ),
     Route(
         method="GET", path="/api/doctor/tolerance", role="viewer", handler=tolerance, query=ToleranceQuery,
         body=Nothing, response=ToleranceView, summary="What the loss of each node, zone and region would cost.",
+        rule=BUILT_IN_ONLY,
     ),
     Route(
         method="GET", path="/api/federation", role="viewer", handler=federation, query=Nothing, body=Nothing,
         response=FederationAnswer, summary="All pools of the federation with their members, and when each was seen.",
+        rule=NO_GRANT,
     ),
     Route(
         method="GET", path="/api/federation/events", role="viewer", handler=federation_events, query=Nothing,
         body=Nothing, response=FederationEventsAnswer,
-        summary="Up to 500 recent events of the other hubs. `/api/events` has those of this node.",
+        summary="Up to 500 recent events of the other hubs. `/api/events` has those of this node.", rule=_EVENTS,
     ),
     Route(
         method="GET", path="/api/plugins", role="viewer", handler=plugins, query=Nothing, body=Nothing,
         response=Json, summary="The plugins installed, as `mpreg plugins list --output json` prints them.",
+        rule=BUILT_IN_ONLY,
     ),
     Route(
         method="GET", path="/api/config", role="viewer", handler=config, query=Nothing, body=Nothing,
-        response=Anything, summary="The effective configuration, without secrets.",
+        response=Anything, summary="The effective configuration, without secrets.", rule=BUILT_IN_ONLY,
     ),
     Route(
         method="GET", path="/api/config/settings", role="viewer", handler=settings, query=Nothing, body=Nothing,
         response=SettingsAnswer, summary="The effective configuration by key, with the source of each value.",
+        rule=BUILT_IN_ONLY,
     ),
     Route(
         method="GET", path="/api/events", role="viewer", handler=events, query=Nothing, body=Nothing,
         response=str, stream=True, summary="The events of this node, from now on or from `Last-Event-ID`.",
+        rule=_EVENTS,
     ),
     Route(
         method="GET", path="/api/gossip/stats", role="viewer", handler=gossip_stats, query=Nothing, body=Nothing,
-        response=Anything, summary="The gossip counters and queue lengths of each pool.",
+        response=Anything, summary="The gossip counters and queue lengths of each pool.", rule=BUILT_IN_ONLY,
     ),
     Route(
         method="POST", path="/api/gossip/test-message", role="operator", handler=gossip_test, query=Nothing,
         body=Nothing, response=SpreadAnswer, summary="Spreads a test message in the pools and measures it.",
+        rule=BUILT_IN_ONLY,
     ),
     Route(
         method="GET", path="/api/routes", role="viewer", handler=route, query=RoutesQuery, body=Nothing,
-        response=RouteAnswer, summary="The route of a request from this node, with the reason.",
+        response=RouteAnswer, summary="The route of a request from this node, with the reason.", rule=_ROUTE,
     ),
 )  # fmt: skip

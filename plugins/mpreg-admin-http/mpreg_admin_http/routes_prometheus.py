@@ -10,6 +10,7 @@ from mpreg_admin_http.call import Call
 from mpreg_admin_http.messages import Nothing
 from mpreg_admin_http.route import AnyRoute, Route
 from mpreg_admin_http.routes_services import PAGE, NamedQuery
+from mpreg_admin_http.rules import NO_GRANT, SHOWS_SERVICES
 from mpreg_admin_http.tags import CONSUL_META_PREFIX, CONSUL_PREFIX
 from mpreg_core import Endpoint, Instance, NotFoundError, UnavailableError
 from mpreg_core.api.clusters import NODE_SERVICE
@@ -54,7 +55,7 @@ async def services(call: Call[NamedQuery, Nothing]) -> list[TargetGroup]:
     query, groups, after = call.query, list[TargetGroup](), ""
     while True:
         try:
-            page = await call.node.catalog(
+            page = await call.visible.catalog(
                 query.name, tags=query.tag, region=query.region, status=query.status, after=after, limit=PAGE
             )
         except NotFoundError:  # it may appear later
@@ -83,10 +84,11 @@ def _group(instance: Instance, endpoint: str) -> TargetGroup:
 ROUTES: tuple[AnyRoute, ...] = (
     Route(
         method="GET", path="/api/prometheus/nodes", role="viewer", handler=nodes, query=Nothing, body=Nothing,
-        response=list[TargetGroup], summary="The metrics port of every node, for `http_sd_configs`.",
+        response=list[TargetGroup], summary="The metrics port of every node, for `http_sd_configs`.", rule=NO_GRANT,
     ),
     Route(
         method="GET", path="/api/prometheus/services", role="viewer", handler=services, query=NamedQuery, body=Nothing,
         response=list[TargetGroup], summary="All endpoints of services, for `http_sd_configs`. 503: a hub is silent.",
+        rule=SHOWS_SERVICES,
     ),
 )  # fmt: skip

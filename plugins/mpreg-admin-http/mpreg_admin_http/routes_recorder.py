@@ -5,6 +5,7 @@ from typing import Any
 from mpreg_admin_http.call import Call
 from mpreg_admin_http.messages import Input, Nothing
 from mpreg_admin_http.route import AnyRoute, Route
+from mpreg_admin_http.rules import BUILT_IN_ONLY
 from mpreg_admin_http.sse import EventStream, Sink, frame
 
 
@@ -31,5 +32,6 @@ ROUTES: tuple[AnyRoute, ...] = (
         method="GET", path="/admin/recording", role="admin", handler=recording, query=RecordingQuery, body=Nothing,
         response=str, stream=True, resumes=False,
         summary="A recording of the node's inputs in the last minutes. Each event is a line of the file.",
+        rule=BUILT_IN_ONLY,
     ),
 )  # fmt: skip

@@ -1,6 +1,7 @@
 """The registry of instances, and service discovery."""
 
 from contextlib import suppress
+from typing import cast
 
 import msgspec
 
@@ -16,29 +17,33 @@ from mpreg_admin_http.messages import (
     Nothing,
 )
 from mpreg_admin_http.route import AnyRoute, Route
-from mpreg_core import Cluster, Coordinates, HealthCheck, InvalidInputError, Json, MpregError, NodeApi, NotFoundError
+from mpreg_admin_http.rules import SHOWS_SERVICES, AnyCall, Rule
+from mpreg_client.wire.services import ClustersCall
+from mpreg_core import Cluster, Coordinates, HealthCheck, InvalidInputError, Json, MpregError, NotFoundError
 from mpreg_node import registry_status as registry_status_of
+from mpreg_node.api.running_node import RunningNode
 
 
 async def registry_status(call: Call[Nothing, Nothing]) -> Json:
-    return registry_status_of(call.node, await call.node.fetch_hubs())
+    return registry_status_of(call.node, await call.visible.hubs(), call.visible.clusters())
 
 
 async def instances(call: Call[Nothing, Nothing]) -> ClustersAnswer:
-    return ClustersAnswer(list(call.node.clusters()))
+    return ClustersAnswer(call.visible.clusters())
 
 
 async def instance(call: Call[Nothing, Nothing]) -> Cluster:
-    for known in call.node.clusters():
+    for known in call.visible.clusters():
         if known.id == call.path["id"]:
             return known
-    return await _elsewhere(call.node, call.path["id"])
+    return await _elsewhere(call, call.path["id"])
 
 
-async def _elsewhere(node: NodeApi, name: str) -> Cluster:
+async def _elsewhere(call: Call[Nothing, Nothing], name: str) -> Cluster:
     """Return an instance of another hub. If that hub does not return its registration, use the catalog's entry."""
     try:
-        found = [it for service in (await node.catalog(name)).services for it in service.instances if it.id == name]
+        services = (await call.visible.catalog(name)).services
+        found = [it for service in services for it in service.instances if it.id == name]
     except (NotFoundError, InvalidInputError):
         found = []
     found = [it for it in found if it.kind != "client"]
@@ -46,9 +51,9 @@ async def _elsewhere(node: NodeApi, name: str) -> Cluster:
         raise NotFoundError("no hub has a cluster with this id", where=name)
     first = found[0]
     with suppress(MpregError):
-        whole: Cluster | None = await node.feature("operations").registrations.fetch(first.node, name)
-        if whole is not None:
-            return whole
+        whole: Cluster | None = await call.node.feature("operations").registrations.fetch(first.node, name)
+        if whole is not None and (shown := call.visible.cluster(whole)) is not None:
+            return shown
     return Cluster(
         id=name,
         services=sorted({it.service for it in found}),
@@ -68,10 +73,14 @@ async def _elsewhere(node: NodeApi, name: str) -> Cluster:
     )
 
 
-async def register(call: Call[Nothing, ClusterBody]) -> Cluster:
+def _cluster(call: Call[Nothing, ClusterBody]) -> Cluster:
     fields = {name: getattr(call.body, name) for name in ClusterBody.__struct_fields__}
     fields["checks"] = [HealthCheck(**msgspec.structs.asdict(it)) for it in call.body.checks]
-    return await call.node.register(Cluster(**fields))
+    return Cluster(**fields)
+
+
+async def register(call: Call[Nothing, ClusterBody]) -> Cluster:
+    return await call.node.register(_cluster(call))
 
 
 async def deregister(call: Call[Nothing, Nothing]) -> DeregisteredAnswer:
@@ -94,7 +103,7 @@ async def end_maintenance(call: Call[Nothing, Nothing]) -> Cluster:
 async def discover(call: Call[DiscoverQuery, Nothing]) -> DiscoverAnswer:
     query = call.query
     near = None if query.near is None else coordinates_of(query.near)
-    return DiscoverAnswer(query.service, list(await call.node.discover(query.service, near=near, limit=query.limit)))
+    return DiscoverAnswer(query.service, list(await call.visible.discover(query.service, near=near, limit=query.limit)))
 
 
 def coordinates_of(text: str) -> Coordinates:
@@ -108,41 +117,55 @@ def coordinates_of(text: str) -> Coordinates:
         raise InvalidInputError(message, where="query.near") from None
 
 
+def _serves(verb: str) -> Rule:
+    async def check(call: AnyCall) -> None:
+        change = ClustersCall(verb, _cluster(call)) if verb == "register" else ClustersCall(verb, id=call.path["id"])
+        await cast("RunningNode", call.node).registrations.authorize(call.access, change)
+
+    return Rule("`serve` for each service of the instance", check)
+
+
 ROUTES: tuple[AnyRoute, ...] = (
     Route(
         method="GET", path="/api/registry/status", role="viewer", handler=registry_status, query=Nothing,
         body=Nothing, response=dict[str, Json], summary="Counts of instances, services and hubs by region.",
+        rule=SHOWS_SERVICES,
     ),
     Route(
         method="GET", path="/api/registry/clusters", role="viewer", handler=instances, query=Nothing, body=Nothing,
-        response=ClustersAnswer, summary="The instances whose full registration this node has.",
+        response=ClustersAnswer, summary="The instances whose full registration this node has.", rule=SHOWS_SERVICES,
     ),
     Route(
         method="POST", path="/api/registry/clusters", role="operator", handler=register, query=Nothing,
         body=ClusterBody, response=Cluster, status=201, summary="Registers an instance, or changes it.",
+        rule=_serves("register"),
     ),
     Route(
         method="GET", path="/api/registry/clusters/{id}", role="viewer", handler=instance, query=Nothing, body=Nothing,
-        response=Cluster, summary="One instance, of any hub.",
+        response=Cluster, summary="One instance, of any hub.", rule=SHOWS_SERVICES,
     ),
     Route(
         method="DELETE", path="/api/registry/clusters/{id}", role="operator", handler=deregister, query=Nothing,
-        body=Nothing, response=DeregisteredAnswer, summary="Removes an instance.",
+        body=Nothing, response=DeregisteredAnswer, summary="Removes an instance.", rule=_serves("deregister"),
     ),
     Route(
         method="PUT", path="/api/registry/clusters/{id}/heartbeat", role="operator", handler=heartbeat, query=Nothing,
         body=HeartbeatBody, response=Cluster, summary="Sends a heartbeat for an instance, with its load and status.",
+        rule=_serves("heartbeat"),
     ),
     Route(
         method="PUT", path="/api/registry/clusters/{id}/maintenance", role="operator", handler=begin_maintenance,
         query=Nothing, body=MaintenanceBody, response=Cluster, summary="Takes an instance out of rotation.",
+        rule=_serves("maintenance"),
     ),
     Route(
         method="DELETE", path="/api/registry/clusters/{id}/maintenance", role="operator", handler=end_maintenance,
         query=Nothing, body=Nothing, response=Cluster, summary="Puts an instance back into rotation.",
+        rule=_serves("maintenance"),
     ),
     Route(
         method="GET", path="/api/registry/discover", role="viewer", handler=discover, query=DiscoverQuery,
         body=Nothing, response=DiscoverAnswer, summary="The instances of a service, best first, with reasons.",
+        rule=SHOWS_SERVICES,
     ),
 )  # fmt: skip

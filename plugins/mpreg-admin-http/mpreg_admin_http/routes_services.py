@@ -8,18 +8,20 @@ from msgspec import Meta, Struct, json
 from mpreg_admin_http.call import Call
 from mpreg_admin_http.messages import Input, Name, Nothing
 from mpreg_admin_http.route import AnyRoute, Route
+from mpreg_admin_http.rules import SHOWS_SERVICES
 from mpreg_admin_http.sse import EventStream, Sink, frame
+from mpreg_client.service_watch import ServiceWatch
 from mpreg_core import (
     NO_TRAFFIC,
     Catalog,
     Instance,
     InstanceStatus,
-    NodeApi,
     NotFoundError,
     Service,
     Traffic,
     sum_traffic,
 )
+from mpreg_node.api.visibility import Visible
 
 PAGE = 500
 """Services that are read from the node at once."""
@@ -78,7 +80,7 @@ async def services(call: Call[ServicesQuery, Nothing]) -> ServicesAnswer:
     unreachable: set[str] = set()
     size = PAGE if query.tag or query.region or query.status else min(PAGE, query.limit)
     while True:
-        page = await _page(call.node, query.name, query, after, size)
+        page = await _page(call.visible, query.name, query, after, size)
         found += page.services
         unreachable.update(page.unreachable)
         if not page.next or len(found) >= query.limit:
@@ -86,16 +88,16 @@ async def services(call: Call[ServicesQuery, Nothing]) -> ServicesAnswer:
         after = page.next
         await call.backend.turn()
     if not (found or unreachable or query.after) and after:
-        await _check_tags(call.node, query.tag)
+        await _check_tags(call.visible, query.tag)
     last = found[query.limit - 1].name if len(found) > query.limit else page.next
     return ServicesAnswer(found[: query.limit], last or None, sorted(unreachable))
 
 
-async def _page(node: NodeApi, name: str, query: InstancesQuery, after: str = "", limit: int = PAGE) -> Catalog:
+async def _page(node: Visible, name: str, query: InstancesQuery, after: str = "", limit: int = PAGE) -> Catalog:
     return await node.catalog(name, tags=query.tag, region=query.region, status=query.status, after=after, limit=limit)
 
 
-async def _check_tags(node: NodeApi, tags: Sequence[str]) -> None:
+async def _check_tags(node: Visible, tags: Sequence[str]) -> None:
     """Raise `NotFoundError` for an unknown tag. That can be known only if all services fit into one page."""
     for name in dict.fromkeys(tag.partition("=")[0] for tag in tags):
         page = await node.catalog(tags=(name,), limit=PAGE)
@@ -107,7 +109,7 @@ async def _check_tags(node: NodeApi, tags: Sequence[str]) -> None:
 
 async def service(call: Call[InstancesQuery, Nothing]) -> ServiceAnswer:
     name = _name(call)
-    page = await _page(call.node, name, call.query)
+    page = await _page(call.visible, name, call.query)
     statuses = {each.status for each in page.services}
     return ServiceAnswer(
         name=name,
@@ -140,19 +142,24 @@ async def _watch(call: Call[InstancesQuery, Nothing] | Call[NamedQuery, Nothing]
     """Stream one event for each changed service. A name or tag may appear later, but an unknown region is an error."""
     query = call.query
     if query.region:
-        await call.node.catalog(region=query.region, limit=1)
+        await call.visible.catalog(region=query.region, limit=1)
+
+    async def read() -> list[Service]:
+        pages = [await _page(call.visible, name, query)]
+        while pages[-1].next:
+            pages.append(await _page(call.visible, name, query, pages[-1].next))
+        return [service for page in pages for service in page.services]
 
     async def source(sink: Sink) -> None:
         sent: dict[str, object] = {name: None} if name else {}
-        async with call.node.watch_services(name, tags=query.tag, region=query.region, status=query.status) as lists:
-            async for found in lists:
-                await sink.open()
-                now = {each.name: _steady(each) for each in found}
-                changed = [each for each in found if sent.get(each.name) != now[each.name]]
-                gone = [each for each in sent if each not in now and (sent[each] is not None or not now)]
-                changed += (Service(each, "unknown", 0, 0, NO_TRAFFIC, ()) for each in gone)
-                await sink.write_all(frame(json.encode(each)) for each in changed)
-                sent = now
+        async for found in ServiceWatch(read, is_one=bool(name)):
+            await sink.open()
+            now = {each.name: _steady(each) for each in found}
+            changed = [each for each in found if sent.get(each.name) != now[each.name]]
+            gone = [each for each in sent if each not in now and (sent[each] is not None or not now)]
+            changed += (Service(each, "unknown", 0, 0, NO_TRAFFIC, ()) for each in gone)
+            await sink.write_all(frame(json.encode(each)) for each in changed)
+            sent = now
 
     return call.stream(source)
 
@@ -167,18 +174,22 @@ ROUTES: tuple[AnyRoute, ...] = (
     Route(
         method="GET", path="/api/services", role="viewer", handler=services, query=ServicesQuery, body=Nothing,
         response=ServicesAnswer, summary="All services with their instances. 404: no such tag or region.",
+        rule=SHOWS_SERVICES,
     ),
     Route(
         method="GET", path="/api/services/watch", role="viewer", handler=watch_all, query=NamedQuery, body=Nothing,
         response=str, stream=True, resumes=False, summary="Each service now, and then each one that changes.",
+        rule=SHOWS_SERVICES,
     ),
     Route(
         method="GET", path="/api/services/{name:path}/watch", role="viewer", handler=watch_one, query=InstancesQuery,
         body=Nothing, response=str, stream=True, resumes=False, summary="One service now, and then after each change.",
+        rule=SHOWS_SERVICES,
     ),
     Route(
         method="GET", path="/api/services/{name:path}", role="viewer", handler=service, query=InstancesQuery,
         body=Nothing, response=ServiceAnswer,
         summary="The instances of a service, nearest first, or the instance with this id. 404: there is none.",
+        rule=SHOWS_SERVICES,
     ),
 )  # fmt: skip

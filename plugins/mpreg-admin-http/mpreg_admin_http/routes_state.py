@@ -3,11 +3,11 @@
 A key may hold slashes. One that ends in `/watch` is read with that slash encoded: `a%2Fwatch`.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain, pairwise, takewhile
 
 import anyio
-from msgspec import json
+from msgspec import json, structs
 
 from mpreg_admin_http.call import Call
 from mpreg_admin_http.messages import (
@@ -21,6 +21,7 @@ from mpreg_admin_http.messages import (
     WatchQuery,
 )
 from mpreg_admin_http.route import AnyRoute, Route
+from mpreg_admin_http.rules import AnyCall, Rule, shows
 from mpreg_admin_http.sse import EventStream, Sink, frame
 from mpreg_core import (
     DEFAULT_SCOPE,
@@ -34,6 +35,7 @@ from mpreg_core import (
     UnavailableError,
 )
 from mpreg_core.limits import STATE_KEY_BYTES_MAX
+from mpreg_node.api.key_access import may_list, require_read, require_shown, require_write
 
 PAGE_BYTES_MAX = 4 * 1024 * 1024
 """A list ends with the entry that reaches this size. The next page has the others."""
@@ -63,14 +65,17 @@ def scope_of(node: NodeApi, given: Scope) -> Scope:
 
 async def read(call: Call[StateQuery, Nothing]) -> StateEntry:
     scope = scope_of(call.node, call.query.scope)
-    return await call.node.state.get(key_of(call.path), scope=scope, consistency=call.query.consistency)
+    entry: StateEntry = await call.node.state.get(key_of(call.path), scope=scope, consistency=call.query.consistency)
+    if not call.access.has_role("viewer"):
+        require_shown(call.access, entry)
+    return entry
 
 
 async def write(call: Call[StateQuery, PutBody]) -> StateEntry:
     query, body = call.query, call.body
     if body.ephemeral:
         call.begin_work()  # the key would end with the node
-    return await call.node.state.put(
+    entry = await call.node.state.put(
         key_of(call.path),
         body.value,
         scope=scope_of(call.node, query.scope),
@@ -81,6 +86,9 @@ async def write(call: Call[StateQuery, PutBody]) -> StateEntry:
         ttl=body.ttl,
         ephemeral=body.ephemeral,
     )
+    if entry.policy == "counter" or entry.value == body.value or call.access.may("read", entry.key):
+        return entry
+    return structs.replace(entry, value=body.value)  # the merged value has what others wrote
 
 
 async def delete(call: Call[DeleteQuery, Nothing]) -> DeletedAnswer:
@@ -97,14 +105,16 @@ async def entries(call: Call[StateListQuery, Nothing]) -> EntriesAnswer:
     query = call.query
     found, revision = call.node.state.iterate(query.prefix, scope=query.scope, after=(query.after, LAST))
     page: list[StateEntry] = []
-    size = 0
-    for entry in found:
+    size, sees_all = 0, call.access.has_role("viewer")
+    for number, entry in enumerate(found, 1):
+        if number % ENTRIES_AT_ONCE == 0:
+            await call.backend.turn()
+        if not (sees_all or may_list(call.access, entry.key)):
+            continue
         if page and (len(page) >= query.limit or size >= PAGE_BYTES_MAX) and entry.key != page[-1].key:
             return EntriesAnswer(page, revision, page[-1].key)
         page.append(entry)
         size += len(json.encode(entry))
-        if len(page) % ENTRIES_AT_ONCE == 0:
-            await call.backend.turn()
     return EntriesAnswer(page, revision, None)
 
 
@@ -125,7 +135,7 @@ async def watch(call: Call[WatchQuery, Nothing]) -> EventStream:
 
     def changes(after: int) -> tuple[Sequence[StateChange], int]:
         found, revision = state.changes(after, key, scope=scope, most=CHANGES_AT_ONCE)
-        return [change for change in found if query.prefix or change.key == key], revision
+        return [it for it in found if (query.prefix or it.key == key) and may_list(call.access, it.key)], revision
 
     if since is not None and resumed is None:
         changes(since)  # raises now, while the response can still have an error status
@@ -134,13 +144,15 @@ async def watch(call: Call[WatchQuery, Nothing]) -> EventStream:
         """Send the current entries and return the revision. An entry that changes meanwhile follows as a change."""
         found, revision = state.iterate(key, scope=scope)
         if not query.prefix:
+            call.access.require("read", key)
             first = next(takewhile(lambda entry: entry.key == key, found), None)
             await sink.write(_frame(first, gone(key, revision)))
             return revision
         seen, compacted = (entry for entry in found if entry.revision <= revision), _compacted_revision(state)
+        shown = seen if call.access.has_role("viewer") else await _readable(call, seen)
         await sink.write_all(
             _frame(entry, gone(key, compacted if following is not None else revision))
-            for entry, following in pairwise(chain(seen, [None]))
+            for entry, following in pairwise(chain(shown, [None]))
         )
         return revision
 
@@ -177,6 +189,17 @@ async def watch(call: Call[WatchQuery, Nothing]) -> EventStream:
     return call.stream(source)
 
 
+async def _readable(call: AnyCall, found: Iterable[StateEntry]) -> list[StateEntry]:
+    """Filter a listing in turns. Hidden entries fill no batch, so the stream itself would not yield."""
+    shown = []
+    for number, entry in enumerate(found, 1):
+        if may_list(call.access, entry.key):
+            shown.append(entry)
+        if number % ENTRIES_AT_ONCE == 0:
+            await call.backend.turn()
+    return shown
+
+
 def _revision(last_event_id: str) -> int | None:
     """Parse the revision in a `Last-Event-ID`. An invalid one counts as compacted."""
     if not last_event_id:
@@ -198,26 +221,46 @@ def _frame(entry: StateEntry | None, gone: DeletedAnswer) -> bytes:
     return frame(json.encode(entry if entry is not None else gone), id=str(gone.revision))
 
 
+async def _check_read(call: AnyCall) -> None:
+    await require_read(call.access, call.node.state, key_of(call.path), scope_of(call.node, call.query.scope))
+
+
+async def check_write(call: AnyCall, policy: str | None = None) -> None:
+    """Raise `ForbiddenError` unless the caller may change the key in the path."""
+    await require_write(call.access, call.node.state, key_of(call.path), scope_of(call.node, call.query.scope), policy)
+
+
+async def _check_watch(call: AnyCall) -> None:
+    if not call.query.prefix:
+        call.access.require("read", key_of(call.path))
+
+
+READ = Rule("`read` for the key; for a counter, `count` suffices", _check_read)
+_DELETE = Rule("`write` for the key; for a counter, `count`", check_write)
+_PUT = Rule(_DELETE.text, lambda call: check_write(call, call.body.policy))
+_WATCH = Rule("`read` for the key; with `prefix`, it shows only such keys", _check_watch)
+
 ROUTES: tuple[AnyRoute, ...] = (
     Route(
         method="GET", path="/api/state", role="viewer", handler=entries, query=StateListQuery, body=Nothing,
         response=EntriesAnswer, summary="The entries whose key begins with `prefix`.",
+        rule=shows("the keys with `read`"),
     ),
     Route(
         method="GET", path="/api/state/{key:path}/watch", role="viewer", handler=watch, query=WatchQuery,
         body=Nothing, response=str, stream=True,
-        summary="The entry now, and then each change. 410: `since` is too old.",
+        summary="The entry now, and then each change. 410: `since` is too old.", rule=_WATCH,
     ),
     Route(
         method="GET", path="/api/state/{key:path}", role="viewer", handler=read, query=StateQuery, body=Nothing,
-        response=StateEntry, summary="One entry.",
+        response=StateEntry, summary="One entry.", rule=READ,
     ),
     Route(
         method="PUT", path="/api/state/{key:path}", role="operator", handler=write, query=StateQuery, body=PutBody,
-        response=StateEntry, summary="Writes an entry. 409: it has another version, or exists already.",
+        response=StateEntry, summary="Writes an entry. 409: it has another version, or exists already.", rule=_PUT,
     ),
     Route(
         method="DELETE", path="/api/state/{key:path}", role="operator", handler=delete, query=DeleteQuery,
-        body=Nothing, response=DeletedAnswer, summary="Removes an entry.",
+        body=Nothing, response=DeletedAnswer, summary="Removes an entry.", rule=_DELETE,
     ),
 )  # fmt: skip

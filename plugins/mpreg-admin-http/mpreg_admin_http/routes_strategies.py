@@ -7,6 +7,7 @@ from msgspec import Meta, Struct, field, to_builtins
 from mpreg_admin_http.call import Call
 from mpreg_admin_http.messages import Input, Name, Nothing, Timeout
 from mpreg_admin_http.route import AnyRoute, Route
+from mpreg_admin_http.rules import BUILT_IN_ONLY
 from mpreg_core import Json
 
 SHADOW_S_MAX = 86_400
@@ -92,19 +93,21 @@ ROUTES: tuple[AnyRoute, ...] = (
     Route(
         method="GET", path="/api/strategies", role="viewer", handler=strategies, query=Nothing, body=Nothing,
         response=dict[str, Json],
-        summary="The strategies that this node's pools run, and what the node has configured.",
+        summary="The strategies that this node's pools run, and what the node has configured.", rule=BUILT_IN_ONLY,
     ),
     Route(
         method="GET", path="/api/strategies/shadow", role="viewer", handler=shadow, query=ShadowQuery, body=Nothing,
         response=dict[str, Json], summary="The results of a strategy that runs in shadow mode, at each member.",
+        rule=BUILT_IN_ONLY,
     ),
     Route(
         method="PUT", path="/admin/strategies", role="admin", handler=swap, query=Nothing, body=SwapBody,
         response=SwapAnswer,
         summary="Changes a strategy of a pool while it serves. 409: a member cannot run it. 503: try again later.",
+        rule=BUILT_IN_ONLY,
     ),
     Route(
         method="DELETE", path="/admin/strategies/shadow", role="admin", handler=end_shadow, query=EndQuery,
-        body=Nothing, response=EndAnswer, summary="Ends shadow mode early.",
+        body=Nothing, response=EndAnswer, summary="Ends shadow mode early.", rule=BUILT_IN_ONLY,
     ),
 )  # fmt: skip

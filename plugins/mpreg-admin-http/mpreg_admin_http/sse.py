@@ -17,6 +17,9 @@ HEARTBEAT_S = 15.0
 TOKEN_CHECK_S = 5.0
 """Interval of the check whether a token has expired or was revoked. The wall clock may jump, too."""
 
+GRANTS_CHECK_S = 2.0
+"""Interval at which streams and long polls look for a reload of the roles."""
+
 DRAIN_S = 0.2
 """Timeout for ending the stream of a client that does not read."""
 
@@ -105,7 +108,7 @@ class EventStream(Response):
     """Runs `source` until it returns, the client goes, or all `streams` end: then the last event is `drain`.
 
     At `expires_ms` of the wall clock, unless that is 0, the client's token has expired: the last event is an error. It
-    also is if `is_revoked` says so meanwhile.
+    also is if `is_revoked` says so meanwhile, or if `authorize` raises.
     """
 
     def __init__(
@@ -115,7 +118,9 @@ class EventStream(Response):
         expires_ms: int = 0,
         is_revoked: Callable[[], bool] = lambda: False,
         turn: Turn = anyio.lowlevel.checkpoint,
+        authorize: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
+        self._authorize = authorize
         self._turn = turn
         self._source = source
         self._streams = streams
@@ -131,6 +136,8 @@ class EventStream(Response):
                 group.start_soon(_heartbeat, receive, sink, group.cancel_scope)
                 if self._expires_ms:
                     group.start_soon(self._end_with_token, group.cancel_scope)
+                if self._authorize is not None:
+                    group.start_soon(self._end_with_grants, self._authorize, group.cancel_scope)
                 if scope["method"] != "HEAD":
                     await self._run(sink)
             group.cancel_scope.cancel()
@@ -151,11 +158,25 @@ class EventStream(Response):
         self._failure = UnauthenticatedError(f"the token {'was revoked' if left_s > 0 else 'has expired'}; get another")
         scope.cancel()
 
+    async def _end_with_grants(self, authorize: Callable[[], Awaitable[None]], scope: anyio.CancelScope) -> None:
+        self._failure = await until_refused(authorize)
+        scope.cancel()
+
     async def _run(self, sink: Sink) -> None:
         try:
             await self._source(sink)
         except MpregError as error:
             self._failure = error
+
+
+async def until_refused(authorize: Callable[[], Awaitable[None]]) -> MpregError:
+    """Authorize an open call again and again, and return the first error."""
+    while True:
+        await anyio.sleep(GRANTS_CHECK_S)
+        try:
+            await authorize()
+        except MpregError as error:
+            return error
 
 
 async def _heartbeat(receive: Receive, sink: Sink, scope: anyio.CancelScope) -> None:

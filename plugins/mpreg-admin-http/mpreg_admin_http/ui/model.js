@@ -60,6 +60,7 @@ export function modelOf({ status, federation, doctor, topology, members }) {
     roots,
     federation: status.node.federation,
     findings: doctor.findings,
+    hidesFindings: Boolean(doctor.isHidden),
     causes: doctor.findings.filter((finding) => !finding.cause),
     unlisted,
     rtts: new Map(topology.edges.map((edge) => [edge.to, edge.rtt_ms])),

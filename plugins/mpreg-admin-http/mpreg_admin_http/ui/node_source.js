@@ -19,6 +19,12 @@ const PARTS = {
   proposals: "/api/consensus/proposals",
 };
 
+/** A role with grants may not read these. The page does without them, and does not fill the audit log with retries. */
+const FOR_VIEWERS = {
+  doctor: { findings: [], isHidden: true },
+  traffic: { ok: [], failed: [] },
+};
+
 const LOOK_MS = 3000;
 const HIDDEN_MS = 30000;
 const SOON_MS = 500;
@@ -26,8 +32,9 @@ const ANSWER_MS = 8000;
 const TOKEN = `mpreg-token:${location.pathname}`; // one proxy may serve several federations
 
 class Trouble extends Error {
-  constructor(kind, text = "") {
+  constructor(kind, text = "", status = 0) {
     super(text);
+    this.status = status;
     this.told = { kind, text };
   }
 }
@@ -46,6 +53,7 @@ export class NodeSource {
   #isLooking = false;
   #isNews = false;
   #wantsToken = false;
+  #refused = new Set();
   #listening = null;
   #last = "all"; // an id that no node gave out: the stream begins with the oldest event that is kept
 
@@ -58,6 +66,7 @@ export class NodeSource {
   /** Keep the token while the tab is open, and try again. */
   login(token) {
     sessionStorage.setItem(TOKEN, token);
+    this.#refused.clear();
     this.#wantsToken = false;
     this.look();
   }
@@ -71,7 +80,7 @@ export class NodeSource {
     try {
       const federation = await this.#get("/api/federation"); // first: it waits for dead hubs, and the rest would be old by then
       const status = await this.#get("/api/status");
-      const parts = Object.entries(PARTS).map(async ([name, path]) => [name, await this.#get(path)]);
+      const parts = Object.entries(PARTS).map(async ([name, path]) => [name, await this.#part(name, path)]);
       const picture = { status, federation, ...Object.fromEntries(await Promise.all(parts)) };
       this.#reader.trouble(null);
       this.#reader.picture(picture);
@@ -87,6 +96,16 @@ export class NodeSource {
       this.#isLooking = false;
       this.#plan(document.hidden ? HIDDEN_MS : Math.max(SOON_MS, begun + LOOK_MS - performance.now()));
     }
+  }
+
+  async #part(name, path) {
+    try {
+      if (!this.#refused.has(name)) return await this.#get(path);
+    } catch (error) {
+      if (error.status !== 403 || !(name in FOR_VIEWERS)) throw error;
+      this.#refused.add(name);
+    }
+    return FOR_VIEWERS[name];
   }
 
   /** A response of the API, or `{error}`: the rest of the page does not depend on it. */
@@ -123,7 +142,7 @@ export class NodeSource {
     if (answer.ok) return answer;
     const said = await answer.json().catch(() => ({}));
     const kind = answer.status === 401 || answer.status === 403 ? "token" : "refused";
-    throw new Trouble(kind, said?.error?.message ?? `HTTP status ${answer.status}`);
+    throw new Trouble(kind, said?.error?.message ?? `HTTP status ${answer.status}`, answer.status);
   }
 
   async #listen() {

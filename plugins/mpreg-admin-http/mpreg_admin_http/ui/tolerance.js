@@ -13,7 +13,8 @@ const listed = (names) => names.slice(0, SHOWN_MAX).join(", ") + (names.length >
 
 /** `read(path)` is that of the source, if it has one. */
 export async function drawTolerance(model, read) {
-  if (!read || (performance.now() - readAt < READ_MS && problems === model.findings.length)) return;
+  if (model.hidesFindings) byId("tolerance").hidden = true;
+  if (!read || model.hidesFindings || (performance.now() - readAt < READ_MS && problems === model.findings.length)) return;
   readAt = performance.now();
   problems = model.findings.length;
   const { error, tolerated, losses, unchecked } = await read("/api/doctor/tolerance");
