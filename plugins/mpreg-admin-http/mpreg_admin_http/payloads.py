@@ -7,7 +7,7 @@ from typing import Annotated, Any, Protocol
 from msgspec import UNSET, Meta, Struct, UnsetType, structs
 
 from mpreg_admin_http.messages import Input, Name, Timeout
-from mpreg_core import Body, InvalidInputError, Json, Message, Reply, TraceView
+from mpreg_core import Body, InvalidInputError, Json, Message, Principal, Reply, TraceView
 
 _TRACEPARENT = re.compile("[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
 
@@ -73,6 +73,18 @@ class TracesAnswer(Struct, frozen=True):
     traces: list[TraceView]
 
 
+class IdentityAnswer(Struct, frozen=True):
+    """The sender, as the first node verified it. The field is absent if nobody was authenticated."""
+
+    subject: str
+    roles: tuple[str, ...]
+
+
+def identity_response(sender: Principal | None) -> IdentityAnswer | UnsetType:
+    """Convert a sender to its JSON form."""
+    return UNSET if sender is None else IdentityAnswer(sender.subject, sender.roles)
+
+
 class MessageAnswer(Struct, frozen=True, kw_only=True):
     """A published message: `payload`, or `payload_base64` if bytes were published.
 
@@ -85,6 +97,7 @@ class MessageAnswer(Struct, frozen=True, kw_only=True):
     origin: str
     id: str
     receivers: int | UnsetType = UNSET
+    identity: IdentityAnswer | UnsetType = UNSET
 
 
 class HasPayload(Protocol):
@@ -121,7 +134,7 @@ def reply_response(reply: Reply) -> ReplyAnswer:
 
 def message_response(message: Message) -> MessageAnswer:
     """Convert a message to its JSON form."""
-    return MessageAnswer(**_fields(message))
+    return MessageAnswer(**_fields(message) | {"identity": identity_response(message.identity)})
 
 
 def _fields(carrier: Reply | Message) -> dict[str, Any]:

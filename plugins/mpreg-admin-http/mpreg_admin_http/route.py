@@ -1,4 +1,4 @@
-"""The definition of a route: the only place that has its role and rule, and the types of its query, body and response."""
+"""The definition of a route: the one place with its role and rule, and the types of its query, body and response."""
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass

@@ -15,7 +15,7 @@ from msgspec import UNSET, Meta, MsgspecError, Struct, UnsetType, msgpack
 
 from mpreg_admin_http.call import Call
 from mpreg_admin_http.messages import Input, Name, Nothing, Wait
-from mpreg_admin_http.payloads import payload_in
+from mpreg_admin_http.payloads import IdentityAnswer, identity_response, payload_in
 from mpreg_admin_http.route import AnyRoute, Route
 from mpreg_admin_http.rules import needs
 from mpreg_client.arguments import check_texts
@@ -90,6 +90,7 @@ class JobAnswer(Struct, frozen=True, kw_only=True):
     key: str
     attempt: int
     receipt: str
+    identity: IdentityAnswer | UnsetType = UNSET
 
 
 class JobsAnswer(Struct, frozen=True):
@@ -120,7 +121,8 @@ async def put(call: Call[Nothing, JobsBody]) -> Nothing:
     call.begin_work()
     queue = _queue(call.path["name"])
     jobs = [NewJob(_number(queue, it.id), encode_job(payload_in(it)), it.key) for it in call.body.jobs]
-    await call.backend.queues.together.add((Put, queue, call.body.scope), jobs, sum(len(it.payload) for it in jobs))
+    batch = (Put, queue, call.body.scope, call.access.principal)
+    await call.backend.queues.together.add(batch, jobs, sum(len(it.payload) for it in jobs))
     return Nothing()
 
 
@@ -147,9 +149,10 @@ async def fetch(call: Call[Nothing, FetchBody]) -> JobsAnswer:
 def _answer(take: Take, pool: PoolId, job: GivenJob) -> JobAnswer:
     text = _sealed(msgpack.encode(Receipt(take.queue, take.scope, pool, job.id, job.attempt, take.within_ms)))
     attempt, payload = job.attempt - job.spared, decode_payload(job.payload)
+    sender = identity_response(job.identity)
     if isinstance(payload, bytes):
-        return JobAnswer(payload_base64=payload, key=job.key, attempt=attempt, receipt=text)
-    return JobAnswer(payload=payload, key=job.key, attempt=attempt, receipt=text)
+        return JobAnswer(payload_base64=payload, key=job.key, attempt=attempt, receipt=text, identity=sender)
+    return JobAnswer(payload=payload, key=job.key, attempt=attempt, receipt=text, identity=sender)
 
 
 def _sealed(data: bytes) -> str:

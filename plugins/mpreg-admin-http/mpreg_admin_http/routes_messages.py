@@ -41,6 +41,7 @@ async def request(call: Call[Nothing, RequestBody]) -> ReplyAnswer:
         idempotent=body.idempotent,
         hedge=body.hedge,
         trace=traceparent(call.headers),
+        identity=call.access.principal,
     )
     return reply_response(reply)
 
@@ -55,6 +56,7 @@ async def trace(call: Call[Nothing, RequestBody]) -> TraceView:
         timeout=body.timeout,
         idempotent=body.idempotent,
         hedge=body.hedge,
+        identity=call.access.principal,
     )
 
 
@@ -76,6 +78,7 @@ async def publish(call: Call[Nothing, PublishBody]) -> MessageAnswer:
         payload_in(body),
         at_least_once=body.at_least_once,
         allow_no_receivers=body.allow_no_receivers,
+        identity=call.access.principal,
     )
     return message_response(message)
 

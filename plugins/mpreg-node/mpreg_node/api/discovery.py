@@ -1,6 +1,6 @@
 """Service instances from a node's local state, and their order for `discover`."""
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 from msgspec import structs
 
@@ -52,10 +52,17 @@ def with_id(core: NodeCore, name: str) -> tuple[list[Instance], list[Instance]]:
     store, instances = core.registrations, core.directory.instances
     copies = [it.instance for it in store.copies(name) if not store.is_tombstoned(name, it.home, it.version)]
     registered = [store.get(name)] if name in store.held_keys() else copies
-    entries = [(service, LocalInstance(name, name, "application")) for it in registered for service in it.services]
-    entries += (entry for entry in instances.named(name) if entry[1].kind != "application")
+    found = [_described(core, *entry) for entry in instances.named(name) if entry[1].kind != "application"]
+    for it in registered:
+        local, tags = LocalInstance(name, name, "application"), reserved_tags(it.tags)
+        found += (structs.replace(_described(core, service, local), tags=tags) for service in it.services)
     lost = [_described(core, service, each[name].local) for service, each in instances.lost.items() if name in each]
-    return [_described(core, *entry) for entry in entries], lost
+    return found, lost
+
+
+def reserved_tags(tags: Mapping[str, str]) -> dict[str, str]:
+    """Return the tags by which Consul's API and DNS know an instance's id and node."""
+    return {name: tags[name] for name in ("consul.id", "consul.agent", "consul.node") if name in tags}
 
 
 def _instance(core: NodeCore, service: str, entries: Sequence[LocalInstance]) -> Instance:

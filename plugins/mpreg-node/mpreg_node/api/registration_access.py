@@ -1,6 +1,6 @@
 """Authorization of changes to registrations. An id belongs to the roles that may serve all its services."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 
 from mpreg_client.instance_checks import check_instance
 from mpreg_client.wire.services import ClustersCall
@@ -10,6 +10,7 @@ from mpreg_core.api.identity import ROLES
 from mpreg_core.errors import NotFoundError, UnavailableError
 from mpreg_core.limits import NAME_CHARACTERS_MAX
 from mpreg_node.access.enforcement import Access
+from mpreg_node.api.discovery import reserved_tags
 from mpreg_node.api.instance_fetch import GatherCall, Gathered, InstanceFetcher
 from mpreg_node.features.node_core import NodeCore
 
@@ -47,6 +48,8 @@ class RegistrationAccess:
         check_instance(instance)
         if any(it.lower().startswith("command:") for it in (instance.check, *(it.address for it in instance.checks))):
             access.require_role("operator", "a health check that runs a command")
+        if not instance.owner and any(it.of_node for it in instance.checks):  # an owner replaces them with its own
+            access.require_role("operator", "changing the health checks of a node")
         if instance.node == name:
             access.require_role("operator", "registering with the id of a node")
         # A lookup by name falls back to ids, so an id could stand in for a service that has lost its instances.
@@ -59,6 +62,7 @@ class RegistrationAccess:
             *(it for it in namesakes.instances + namesakes.lost if it.service == name),
         )
         _require_all(access, name, _applications(found) or others)
+        _require_tags(access, instance.tags, _applications(found))
         if state.settings.tier == "cluster" and not is_held and state.parent in (None, *found.unreachable):
             raise _unchecked(name, [state.parent or "the hub"])
 
@@ -71,6 +75,7 @@ class RegistrationAccess:
         if not affected:
             raise NotFoundError(f"there is no cluster {call.id!r:.80}", where=self._core.state.id)
         _require_all(access, call.id, affected)
+        _require_tags(access, call.tags or {}, affected)
 
     async def _find(self, name: str) -> Gathered:
         return await self._fetcher.gather(GatherCall(name[:NAME_CHARACTERS_MAX], timeout=LOOKUP_S, is_id=True))
@@ -91,6 +96,13 @@ def _require_all(access: Access, name: str, instances: Iterable[Instance]) -> No
     for service in sorted({it.service for it in instances}):
         is_visible = access.decide("discover", service).is_allowed
         _require_service(access, service, "" if is_visible else f"using the id {name!r:.80} of another service")
+
+
+def _require_tags(access: Access, tags: Mapping[str, str], existing: Sequence[Instance]) -> None:
+    """A reserved tag may be kept. A new value could forge a node's address, or an entry of another team."""
+    for name, value in reserved_tags(tags).items():
+        if not any(it.tags.get(name) == value for it in existing):
+            access.require_role("operator", f"setting the tag {name}")
 
 
 def _unchecked(name: str, nodes: Iterable[str]) -> UnavailableError:

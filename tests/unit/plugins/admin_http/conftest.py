@@ -307,6 +307,7 @@ class FakeNode:
         idempotent: bool = False,
         hedge: float | None = None,
         trace: str = "",
+        identity: object = None,
     ) -> Reply:
         self.traced = trace
         self.asked.append((service, payload, target, timeout, idempotent))
@@ -324,6 +325,7 @@ class FakeNode:
         timeout: float = 5.0,
         idempotent: bool = False,
         hedge: float | None = None,
+        identity: object = None,
     ) -> TraceView:
         await self.request(service, payload, target=target, timeout=timeout, idempotent=idempotent, hedge=hedge)
         return TraceView(service, 9.0, "ok", "", "a", "", 0.001, [HopView("a", None, 0.001, 2, 0.0)])
@@ -392,7 +394,13 @@ class FakeNode:
         return {"id": "t", "reached": 1, "of": 2, "seconds": 0.1}
 
     async def publish(
-        self, topic: str, payload: Json, *, at_least_once: bool = False, allow_no_receivers: bool = False
+        self,
+        topic: str,
+        payload: Json,
+        *,
+        at_least_once: bool = False,
+        allow_no_receivers: bool = False,
+        identity: object = None,
     ) -> Message:
         message = Message(topic, payload, "a", "m1")
         for queue in self._queues["messages"]:
