@@ -10,6 +10,7 @@ from urllib.parse import quote
 import anyio
 import httpx2
 import pytest
+from browser import browser, is_installed
 from free_ports import free_ports
 from grant_model import EVERYTHING, allows, draw_name, draw_roles, matches
 from msgspec import msgpack, structs
@@ -201,7 +202,7 @@ class Door:
             for queue in (await self.ok("admin", "GET", "/api/queues"))["queues"]
         ]
         published = [it.number for it in self.node.recent.after(0)[1] if type(it.occurrence.event) is events.Published]
-        keys = [(it.key, it.version) for it in await self.node.state.list("")]
+        keys = [(it.key, it.version) for it in self.node.state.iterate("")[0]]
         return keys, self.node.clusters(), queues, published, self.node.status().node.state
 
 
@@ -355,8 +356,10 @@ async def test_a_registration_belongs_to_its_team_at_every_node(node):
             await top.node.deregister(f"mask-{name}")
             for each in doors:
                 await answers(each, 200, "zebra", "PUT", f"{path}/heartbeat")
-                for taken in (name, f"zebra.{name}"):
+                for taken in (name, f"zebra.{name}", "zebra.later"):
                     assert (await each.ask("blog", "POST", CLUSTERS, {"id": taken, "services": ["blog"]}))[0] == 403
+        await top.node.register(Cluster(id="mail-1", services=["mail"]))
+        assert (await leaf.ask("blog", "POST", CLUSTERS, {"id": "mail", "services": ["blog"]}))[0] == 403
         await local.ok("zebra", "POST", CLUSTERS, {"id": "lost", "services": ["zebra.lost"], "ttl": 0.01})
         await until(lambda: top.node.registrations._with_lost("lost"))
         for each in doors:
@@ -369,7 +372,8 @@ async def test_what_concerns_a_node_needs_an_operator(node):
     async with Door(node, {"all": EVERYTHING}) as door:
         app = {"id": "app", "services": ["web"]}
         for more in (
-            {"services": ["mpreg-node"]}, {"check": "command:true"}, {"checks": [{"id": "c", "address": "command:true"}]},
+            {"services": ["mpreg-node"]}, {"check": "command:true"},
+            {"checks": [{"id": "c", "address": "command:true"}]},
             {"id": "hub", "node": "hub"}, {"tags": {"consul.node": "hub"}},
         ):  # fmt: skip
             status, text = await door.ask("all", "POST", CLUSTERS, app | more)
@@ -461,3 +465,23 @@ async def test_a_role_that_is_not_enforced_does_what_an_operator_does(node):
             assert "zebra" in (await door.call("blog", route, "zebra", "zebra", **known))[1], route
         for route in (*NEEDS, "GET /metrics", "POST /admin/drain"):
             assert ((await door.call("blog", route, "zebra", **known))[0] == 403) == ("admin" in route), route
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not is_installed(), reason="needs chromium and chromedriver")
+async def test_the_dashboard_shows_a_team_its_own_things(node):
+    def look():
+        with browser() as page:
+            page.open(f"http://127.0.0.1:{door.port}/")
+            page.wait("!document.getElementById('login').hidden")
+            page.run("token.value = arguments[0]; login.requestSubmit()", door.token("blog"))
+            for section in ("services", "store", "proposals", "clusters", "feed"):
+                page.wait(f"document.getElementById('{section}').textContent.includes('blog')")
+            return page.text("body")
+
+    async with Door(node, TEAMS) as door:
+        for name in TEAMS:
+            await door.furnish(name)
+        text = await anyio.to_thread.run_sync(look)
+    assert "Problems are hidden from your role" in text
+    assert "zebra" not in text

@@ -129,6 +129,7 @@ async def _while_connected(
 
     It is also cancelled if a reload takes away the grant for `call`.
     """
+    outcome: object = UnavailableError("the caller has disconnected")
 
     async def guard(call: AnyCall, waiting: anyio.CancelScope) -> None:
         nonlocal outcome
@@ -143,7 +144,6 @@ async def _while_connected(
     connection = scope.get("state", {}).get("connection", lambda: None)()
     if connection is not None:
         connection.begin_long_poll()
-    outcome: object = UnavailableError("the caller has disconnected")
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(watch, tasks.cancel_scope)
         if call is not None and call.authorize is not None:

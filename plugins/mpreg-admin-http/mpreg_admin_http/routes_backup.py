@@ -10,6 +10,7 @@ from mpreg_admin_http.route import AnyRoute, Route
 from mpreg_admin_http.rules import BUILT_IN_ONLY, AnyCall, Rule
 from mpreg_admin_http.sse import EventStream, Sink, frame
 from mpreg_client.federation import LOCKS
+from mpreg_client.wire.jobs import CopiedJob
 from mpreg_core import Json, Scope
 from mpreg_core.limits import NAME_CHARACTERS_MAX
 
@@ -22,6 +23,12 @@ class PoolQuery(Input, frozen=True):
     """A pool of this node, such as `global` or `local:hub-1`."""
 
     pool: Name
+
+
+class JobRow(CopiedJob, frozen=True, array_like=True, gc=False):
+    """A job, as a line of the copy has it."""
+
+    id: JobNumber
 
 
 class RestoreBody(Input, frozen=True):
@@ -37,7 +44,7 @@ class RestoreBody(Input, frozen=True):
     epoch: Natural = 0
     keys: tuple[tuple[Scope, str, bytes], ...] = ()
     source: Json = None
-    jobs: tuple[tuple[str, JobNumber, bytes, str, tuple[Natural, Natural, Natural]], ...] = ()
+    jobs: tuple[JobRow, ...] = ()
     memory: str = ""
 
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain, pairwise, takewhile
 
 import anyio
-from msgspec import json, structs
+from msgspec import json
 
 from mpreg_admin_http.call import Call
 from mpreg_admin_http.messages import (
@@ -35,7 +35,7 @@ from mpreg_core import (
     UnavailableError,
 )
 from mpreg_core.limits import STATE_KEY_BYTES_MAX
-from mpreg_node.api.key_access import may_list, require_read, require_shown, require_write
+from mpreg_node.api.key_access import as_written, may_list, require_read, require_shown, require_write
 
 PAGE_BYTES_MAX = 4 * 1024 * 1024
 """A list ends with the entry that reaches this size. The next page has the others."""
@@ -86,9 +86,7 @@ async def write(call: Call[StateQuery, PutBody]) -> StateEntry:
         ttl=body.ttl,
         ephemeral=body.ephemeral,
     )
-    if entry.policy == "counter" or entry.value == body.value or call.access.may("read", entry.key):
-        return entry
-    return structs.replace(entry, value=body.value)  # the merged value has what others wrote
+    return as_written(call.access, entry, body.value)
 
 
 async def delete(call: Call[DeleteQuery, Nothing]) -> DeletedAnswer:

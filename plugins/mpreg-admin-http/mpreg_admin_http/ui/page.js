@@ -41,7 +41,7 @@ function drawVerdict() {
   const critical = model.causes.filter((finding) => finding.severity === "critical").length;
   const warnings = model.causes.length - critical;
   const parts = [critical && count(critical, "critical problem"), warnings && count(warnings, "warning")];
-  const verdict = parts.filter(Boolean).join(", ") || (model.hidesFindings ? "Your role does not show problems" : "Nothing is wrong");
+  const verdict = parts.filter(Boolean).join(", ") || (model.hidesFindings ? "Problems are hidden from your role" : "Nothing is wrong");
   const nodes = model.nodes.size + model.unlisted;
   const text = `${verdict}. ${count(nodes, "node")}: ${inWords(tally(model.nodes.values(), "state"))}.`;
   const element = byId("verdict");

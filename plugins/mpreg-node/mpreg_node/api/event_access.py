@@ -33,7 +33,7 @@ def may_see_entry(access: Access, entry: Entry) -> bool:
 
 def may_see_event(access: Access, event: Mapping[str, Any], services: Sequence[str] = ()) -> bool:
     """True if the caller may see a `Happening.event`. `services` are those of its instance, if they are known."""
-    kind = event.get("type")
+    kind = event.get("type", "")
     if kind in ABOUT_NODES or access.has_role("viewer"):
         return True
     if kind in ABOUT_INSTANCES:

@@ -62,9 +62,16 @@ class RegistrationAccess:
             *(it for it in namesakes.instances + namesakes.lost if it.service == name),
         )
         _require_all(access, name, _applications(found) or others)
+        if not _applications(found) and self._is_granted_by_name(name):
+            access.require("serve", name)
         _require_tags(access, instance.tags, _applications(found))
         if state.settings.tier == "cluster" and not is_held and state.parent in (None, *found.unreachable):
             raise _unchecked(name, [state.parent or "the hub"])
+
+    def _is_granted_by_name(self, service: str) -> bool:
+        """True if a role may serve this, even if it does not yet. A leading wildcard would reserve every id."""
+        roles = self._core.state.settings.authorization.roles.values()
+        return any((role.by_verb["serve"].find(service) or "#")[0] not in "*#" for role in roles)
 
     async def _change(self, access: Access, call: ClustersCall) -> None:
         """An unknown id ends the call here: another team could register it before the call reaches its hub."""

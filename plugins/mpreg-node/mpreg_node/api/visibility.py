@@ -10,6 +10,7 @@ from mpreg_client.wire.catalog import SERVICES_LISTED, CatalogCall
 from mpreg_core.api.catalog import Catalog, InstanceStatus
 from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
 from mpreg_core.api.node import HubView, NodeApi
+from mpreg_core.limits import SERVICES_PER_CLUSTER_MAX
 from mpreg_node.access.enforcement import Access
 from mpreg_node.api.catalog import check_call
 from mpreg_node.api.instance_fetch import GatherCall, Gathered
@@ -65,12 +66,14 @@ class Visible:
             await anyio.lowlevel.checkpoint()
 
     async def discover(self, service: str, *, near: Coordinates | None = None, limit: int = 10) -> Sequence[Candidate]:
-        """`service` may be the id of an instance."""
-        found = await self._node.discover(service, near=near, limit=limit)
+        """`service` may be the id of an instance, whose hidden services must not use up the `limit`."""
+        if self._access.has_role("viewer"):
+            return await self._node.discover(service, near=near, limit=limit)
+        found = await self._node.discover(service, near=near, limit=limit + SERVICES_PER_CLUSTER_MAX)
         found = [it for it in found if self._access.may("discover", it.service)]
         if not found:
             self._access.require("discover", service)
-        return found
+        return found[:limit]
 
     def cluster(self, instance: Cluster) -> Cluster | None:
         """Return a registration without its hidden services, or None if all are hidden."""
