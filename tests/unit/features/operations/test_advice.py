@@ -72,6 +72,7 @@ def test_each_kind_of_finding_has_advice():
     assert len(kinds) > 8
     for name in (
         "capacity.py",
+        "feature.py",
         "overflows.py",
         "queue_groups.py",
         "service_findings.py",
