@@ -250,7 +250,7 @@ class HubConnection:
             self.pending.answer(done)
         elif done.code and link is self.link:  # after a failover, or a change of the roles
             text = "%s has suspended a service or a subscription of this client: %s"
-            logger.error(text, link.hub, done.message, extra={"event": "AccessRefused"})
+            logger.error(text, link.hub, done.message, extra={"event": "Suspended"})
 
     async def _finish(self, link: Link, calls: HandlerPool) -> None:
         """Close a former connection once the next hub has the services and subscriptions, and all calls in flight have

@@ -7,6 +7,7 @@ from importlib import import_module
 import pytest
 from msgspec.structs import fields
 
+from mpreg_node.access.grants import VERBS
 from mpreg_node.config.model import NodeConfig, Section
 from mpreg_node.plugins.resolve import HANDED_ON
 
@@ -36,9 +37,13 @@ READ_BY = {
     "security.tokens:tokens_of": """
         security.authentication.method security.authentication.secret_key security.authentication.issuer
         security.authentication.audience security.authentication.keys_file security.authentication.revoked_file
-        security.authorization.rbac_enabled security.authorization.admin_roles security.authorization.operator_roles
-        security.authorization.viewer_roles security.authorization.listed_roles_only security.authorization.roles_claim
+        security.authorization.roles_claim
         security.authentication.keys_url security.authentication.keys_refresh_interval""",
+    "security.roles:aliases_of": """
+        security.authorization.rbac_enabled security.authorization.admin_roles security.authorization.operator_roles
+        security.authorization.viewer_roles security.authorization.listed_roles_only""",
+    "security.roles:authorization_of": "security.authorization.enforce security.authorization.roles.enforce",
+    "access:grants": " ".join(f"security.authorization.roles.{verb}" for verb in VERBS),
     "mpreg_recorder.feature:watch": "recorder.minutes recorder.bytes_max",
     "mpreg_cli.token:issue": "security.authentication.token_expiry",
     "assembly:seals_of": "security.gossip_keys security.gossip_keys_optional",

@@ -102,7 +102,7 @@ class EventLogger:
             return False
         self._refusals.add(kind)
         if len(self._refusals) == REFUSALS_LOGGED:
-            about = {"event": "AccessRefused", "node": self._node}
+            about = {"event": AccessRefused.__name__, "node": self._node}
             _log.warning("further refusals of this minute are only counted, and in the audit log", extra=about)
         return True
 
