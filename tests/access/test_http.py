@@ -306,6 +306,7 @@ async def test_no_response_names_another_team(node):
                 assert "zebra" not in (await hub.call("blog", route, name, ends.get(route, ""), **known))[1], route
         for query in ({"tag": "zebr"}, {"name": "blog.zebr"}, {"name": "shared-1"}):
             assert "zebra" not in (await hub.ask("blog", "GET", "/api/services", **query))[1]
+        await until(lambda: other.node._core.directory.holders("shared-1"))
         assert "zebra" not in json.dumps(await other.ok("blog", "GET", f"{CLUSTERS}/shared-1"))
         async with hub.stream("blog", "/api/state/mpreg.failover/watch", prefix=True) as changes:
             assert (await anext(changes))["key"] == "mpreg.failover/blog.web"
@@ -350,8 +351,8 @@ async def test_a_registration_belongs_to_its_team_at_every_node(node):
             await door.ok("zebra", "POST", CLUSTERS, {"id": name, "services": [f"zebra.{name}"], **more})
             await door.ok("zebra", "PUT", f"{path}/heartbeat")
             await top.node.register(Cluster(id=f"mask-{name}", services=[name]))  # a lookup by name finds only this
-            await answers(top, 403, "blog", "PUT", f"{path}/heartbeat")
             for each in doors:
+                await answers(each, 403, "blog", "PUT", f"{path}/heartbeat")
                 assert (await each.ask("blog", "DELETE", path))[0] == 403
             await top.node.deregister(f"mask-{name}")
             for each in doors:
@@ -359,6 +360,7 @@ async def test_a_registration_belongs_to_its_team_at_every_node(node):
                 for taken in (name, f"zebra.{name}", "zebra.later"):
                     assert (await each.ask("blog", "POST", CLUSTERS, {"id": taken, "services": ["blog"]}))[0] == 403
         await top.node.register(Cluster(id="mail-1", services=["mail"]))
+        await answers(region, 200, "viewer", "GET", "/api/services/mail")
         assert (await leaf.ask("blog", "POST", CLUSTERS, {"id": "mail", "services": ["blog"]}))[0] == 403
         await local.ok("zebra", "POST", CLUSTERS, {"id": "lost", "services": ["zebra.lost"], "ttl": 0.01})
         await until(lambda: top.node.registrations._with_lost("lost"))

@@ -54,7 +54,8 @@ class RegistrationAccess:
             access.require_role("operator", "registering with the id of a node")
         # A lookup by name falls back to ids, so an id could stand in for a service that has lost its instances.
         is_held = name in self._core.registrations.held_keys()
-        namesakes = Gathered() if is_held else await self._fetcher.gather(GatherCall(name, timeout=LOOKUP_S))
+        lookup = GatherCall(name, limit=1, timeout=LOOKUP_S)  # cached apart: its miss must not hide the new instance
+        namesakes = Gathered() if is_held else await self._fetcher.gather(lookup)
         found = await self._find(name)
         others = (
             *found.instances,

@@ -73,7 +73,7 @@ def test_jobs_go_back_into_their_queues(ask, copy, tmp_path, jobs):
         ({"keys": [["pool", f"{POOL}/k", "AGE="]]}, "the backup has an invalid key"),
         ({"keys": [["federation", "/k", "kgCTAZMBoW7EATHA"]]}, "the backup has keys of pool global"),
         ({"jobs": [["mail", "seven", "AGE=", "", [0, 1, 0]]], "memory": ""}, "got `str`"),
-        ({"jobs": [["mail", 7, "AGE=", "", [0, 1, 1_000]]], "memory": ""}, "expected the jobs of a backup"),
+        ({"jobs": [["mail", 7, "AGE=", "", [0, 1, 1_000]]], "memory": ""}, "<= 255 (body.jobs[0][4][2])"),
     ],
 )
 def test_nothing_changes_if_the_last_line_cannot_be_restored(ask, copy, part, complaint):
