@@ -43,7 +43,8 @@ def test_the_one_name_in_a_certificate_says_who_that_is(shown, who):
         ["spiffe://mpreg/node/a/b"],
         ["spiffe://mpreg/client/bill"],
         ["spiffe://mpreg/client//viewer"],
-        ["spiffe://mpreg/client/bill/root"],
+        ["spiffe://mpreg/client/bill/"],
+        ["spiffe://mpreg/client/bill/blog,admin"],
         ["spiffe://mpreg/region/eu"],
         ["spiffe://mpreg"],
         ["nonsense"],
@@ -53,6 +54,11 @@ def test_the_one_name_in_a_certificate_says_who_that_is(shown, who):
 def test_any_other_name_is_nobodys(uris):
     with pytest.raises(ForbiddenError):
         identify(certificate(*uris, dns=["hub-1"]), "mpreg")
+
+
+def test_another_role_name_gives_no_built_in_role():
+    who = identify(certificate("spiffe://mpreg/client/bill/root"), "mpreg")
+    assert (who.role, who.claimed) == ("none", ("root",))
 
 
 def test_a_client_that_does_not_say_which_federation_takes_any():
