@@ -38,7 +38,7 @@ from mpreg_core.contracts.service import ServiceContext, ServicePlan, ServiceSpe
 from mpreg_core.contracts.strategy import ConsensusContext, GossipContext, StrategyContext, StrategySpec
 from mpreg_core.contracts.transport import Transport
 from mpreg_core.toolbox import outliers, pause_guard, routing, timers
-from mpreg_node.config.model import SECTION_OF, NodeConfig, Peer, Section
+from mpreg_node.config.model import SECTION_OF, NodeConfig, Section
 from mpreg_node.features.spec import FeatureAccess, FeatureContext, FeatureSpec
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.timers import Timed
@@ -361,7 +361,7 @@ def _sections_of(kind: type[Struct], path: str) -> Iterator[str]:
         for inner in (hint, *get_args(hint), *(each for one in get_args(hint) for each in get_args(one))):
             if not (isinstance(inner, type) and issubclass(inner, Section)):
                 continue
-            place = f"{path}{name}" + (".ID" if inner is Peer else "")
+            place = f"{path}{name}" + {"Peer": ".ID", "RoleSection": ".NAME"}.get(inner.__name__, "")
             table = [_row(each) for each in rows(inner)]
             head = "| key | type | default | what it does |\n|---|---|---|---|\n"
             yield f"{'##' if not path else '###'} `{place}`\n\n{descriptions(inner)[0]}\n\n{head}{''.join(table)}\n"

@@ -64,6 +64,7 @@ EXAMPLES: dict[str, list[Any]] = {
     f"{AUTHZ}.operator_roles": [["ops", "dev"], []],
     f"{AUTHZ}.viewer_roles": [["staff"], []],
     f"{AUTHZ}.roles_claim": [["realm_access.roles"]],
+    f"{AUTHZ}.roles": [{"team": {"call": ["pay.#"], "read": ["pay/"]}}],
     "consensus:etcd.prefix": ["/other/place"],
     "transport:nats.prefix": ["x" * 64],
     f"{OPTIONS}.admin-http.audit_file": ["${FOLDER}/audit.jsonl"],

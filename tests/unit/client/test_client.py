@@ -512,7 +512,7 @@ async def test_a_hub_that_wants_tokens_takes_no_client_without_one(node):
         async with Client(port_of(hub), token=token("viewer")) as client:
             async with client.subscribe("a.#"):
                 with pytest.raises(
-                    ForbiddenError, match="publishing 'a.b' needs the role operator, and 'test' has the role viewer"
+                    ForbiddenError, match=r"publishing 'a\.b' needs the role operator, and 'test' has the role viewer"
                 ):
                     await client.publish("a.b", 1)
             with pytest.raises(ForbiddenError):
