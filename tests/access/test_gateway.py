@@ -198,7 +198,8 @@ async def test_a_reload_ends_what_has_lost_its_grant_and_nothing_else(teams, pat
         it.app.handle = handle
         kept, lost = await open_all("stays"), await open_all("narrowed") + await open_all("removed")
         change_roles(it.gateway, {"stays": granted, "narrowed": {"call": ["blog"]}})
-        assert [await client.is_closed() for client in lost] == [True] * 8
+        with anyio.fail_after(15):
+            assert [await client.is_closed() for client in lost] == [True] * 8
         await until(lambda: it.count("errors", code="forbidden") == 8)
         for peer, client in zip(streams[:2], kept[:2], strict=True):
             await peer.send(b"more")
@@ -211,7 +212,8 @@ async def test_a_role_that_is_not_enforced_passes_until_it_is(teams):
         tunnel = await opened(it, "a tunnel", "blog")
         assert (await tunnel.ask("pay")).status == 200
         change_roles(it.gateway, {"blog": {"call": ["blog"]}})
-        assert await tunnel.is_closed()
+        with anyio.fail_after(15):
+            assert await tunnel.is_closed()
 
 
 @pytest.mark.parametrize("waits", [False, True])
