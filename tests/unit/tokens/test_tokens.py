@@ -33,7 +33,14 @@ def part(data):
 def test_what_was_issued_is_known_again(tokens):
     token = tokens.issue("ops", "federation_admin", NOW, 60)
     identity = tokens.identify(token, NOW * 1000)
-    assert identity == Identity("ops", "admin", (NOW + 60 + LEEWAY_S) * 1000, token_id=identity.token_id)
+    assert identity == Identity(
+        "ops",
+        "admin",
+        (NOW + 60 + LEEWAY_S) * 1000,
+        token_id=identity.token_id,
+        claimed=("federation_admin",),
+        is_token=True,
+    )
     other = tokens.identify(tokens.issue("ops", "federation_admin", NOW, 60), NOW * 1000)
     assert identity.token_id != other.token_id, "each can be revoked alone"
 
