@@ -68,7 +68,7 @@ def test_each_item_of_a_list_has_its_own_line(read):
 @pytest.mark.parametrize(
     ("given", "line", "words"),
     [
-        ({"name": "a/b"}, NAME, "letters, digits"),
+        *(({"name": name}, NAME, "letters, digits") for name in ("a,b", "a*", "'a '", "a" * 64)),
         ({"name": "pay"}, NAME, "duplicate key"),
         ({"name": "Pay"}, NAME, "only by case"),
         *(({"name": name}, NAME, "built-in role") for name in ("viewer", "operator", "admin")),

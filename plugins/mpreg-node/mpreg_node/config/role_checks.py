@@ -1,14 +1,18 @@
 """Validation of roles with grants. A grant that cannot mean what its author wrote is refused."""
 
+import re
 from collections.abc import Iterator
 
 from mpreg_core.api.identity import ROLES
 from mpreg_core.limits import NAME_CHARACTERS_MAX, STATE_KEY_BYTES_MAX
-from mpreg_core.names import BODY, INTERNAL, PARTS, is_id, is_pattern
+from mpreg_core.names import BODY, INTERNAL, PARTS, is_pattern
 from mpreg_node.access.grants import PATTERN_VERBS, VERBS, Verb, intersection
 from mpreg_node.config.decode import shown
 from mpreg_node.config.model import AuthorizationSection, NodeConfig
-from mpreg_node.config.problems import ID_FORM, ROLES_PATH, Report
+from mpreg_node.config.problems import ROLES_PATH, Report
+
+_NAME = re.compile(r"[\w.:/@ -]{1,63}", re.ASCII)
+"""A role's name. An identity provider has names such as `/teams/pay` and `write:payments`."""
 
 _QUOTES = "\"'[]\u2018\u2019\u201c\u201d\u201e"
 """At the edge of a grant, these are left over from a word processor, or from a list in an environment variable."""
@@ -35,8 +39,9 @@ def check_roles(config: NodeConfig, report: Report) -> None:
 
 
 def _why_no_role(name: str, first: str, section: AuthorizationSection) -> str:
-    if not is_id(name):
-        return f"{ID_FORM} as the role's name, got {shown(name, False)}"
+    if not _NAME.fullmatch(name) or name != name.strip():
+        form = "1 to 63 letters, digits, inner spaces or any of . _ - : / @"
+        return f"expected {form} as the role's name, got {shown(name, False)}"
     if name in ROLES:
         return f"{name} is a built-in role, which takes no grants: choose another name"
     for key in ("admin_roles", "operator_roles"):
