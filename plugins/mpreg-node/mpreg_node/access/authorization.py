@@ -72,6 +72,8 @@ class Authorization:
         """Return a caller's built-in role, if it has one, and then its roles with grants."""
         built_in = identity.role if not identity.is_token else built_in_role(identity.claimed, self.aliases)
         own = sorted({name for name in identity.claimed if name in self.roles})
+        if built_in == "none" and built_in_role(own, self.aliases) == "viewer":  # also for a certificate
+            built_in = "viewer"
         return (*own,) if built_in == "none" else (built_in, *own)
 
     def decide(self, roles: Collection[str], action: Action, name: str) -> Verdict:
