@@ -125,11 +125,18 @@ def change(driver: Driver, before: Plan, after: Plan) -> None:
 
 def moves_services(before: Plan, after: Plan) -> bool:
     """True if the HTTP API and other services must restart, because their address or authentication has changed."""
+    if _roles_claim(before) != _roles_claim(after):  # an open stream has the names from the earlier claims
+        return True
     new = after.config.security  # gossip keys are of nodes alone, and services follow the roles as they run
     security = structs.replace(before.config.security, gossip_keys=new.gossip_keys, authorization=new.authorization)
     secured = security, before.services.http, before.services.metrics
     has_moved = secured != (after.config.security, after.services.http, after.services.metrics)
     return has_moved or not changed_services(before, after) <= after.listeners.keys()
+
+
+def _roles_claim(plan: Plan) -> tuple[str, ...]:
+    section = plan.config.security.authorization
+    return section.roles_claim if section is not None else ()
 
 
 def changed_services(before: Plan, after: Plan) -> set[str]:
