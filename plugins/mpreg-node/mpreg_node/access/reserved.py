@@ -1,5 +1,7 @@
 """What mpreg's own keys and services stand for, so that none is a way around a grant."""
 
+import re
+
 from mpreg_core.names import BODY, PARTS
 
 LOCK_KEYS = ("mpreg.locks/", "mpreg.leaders/")
@@ -10,6 +12,8 @@ SHARED_LOCK_KEYS = ("mpreg.semaphores/", "mpreg.barriers/")
 
 POLICY_KEYS = ("mpreg.failover/", "mpreg.policy/")
 """The service follows."""
+
+_BODY_PREFIXES = re.compile(rf"(?:{re.escape(BODY)}|{re.escape(PARTS)}[^.]*\.(?=.))+", re.DOTALL)
 
 
 def lock_of(key: str) -> str | None:
@@ -30,7 +34,5 @@ def service_of(name: str) -> str:
 
     The parts of a server of 0.2.0 name no service, and stay as they are.
     """
-    if name.startswith(BODY):
-        return service_of(name.removeprefix(BODY))
-    service = name.removeprefix(PARTS).partition(".")[2] if name.startswith(PARTS) else ""
-    return service_of(service) if service else name
+    prefixes = _BODY_PREFIXES.match(name)
+    return name[prefixes.end() :] if prefixes else name
