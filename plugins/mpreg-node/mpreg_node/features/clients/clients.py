@@ -28,6 +28,7 @@ from mpreg_client.wire.frames import (
     Ping,
     Pong,
     Publish,
+    ShortcutOffer,
     Subscribe,
     Took,
 )
@@ -167,6 +168,8 @@ class Clients(Feature):
                 message=error.message,
                 retry_after_ms=retry_after_ms,
             )
+        elif isinstance(message, FindShortcut) and not number:  # an empty offer ends the shortcut that it has
+            refusal = ShortcutOffer(message.service, reason=f"its hub refuses the client: {error.code}")
         send_to_client(self._state, session.source, refusal)
 
     def _on_hello(self, source: Endpoint, name: str, hello: ClientHello) -> None:
