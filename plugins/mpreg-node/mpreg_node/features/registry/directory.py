@@ -194,7 +194,13 @@ class Directory(Feature):
         holders = [self.instances.holder(name), *(holder for _, _, holder in self.holders(name))]
         if not any(holder is not None and holder.kind != "node" for holder in holders):
             return False
-        return not any(name == hub.hub or name in hub.ids for hub in state.summaries().values())
+        return not self.is_node(name)
+
+    def is_node(self, name: str) -> bool:
+        """True if a member of this node's pools, or a node below one, has this id."""
+        state = self._state
+        hubs = state.summaries().values()
+        return state.member(name) is not None or any(name == hub.hub or name in hub.ids for hub in hubs)
 
     def below(self, hub: NodeId) -> tuple[int | None, list[str]]:
         """Return the number of instances below a hub, and their services. The count is None if it is not known here."""

@@ -249,6 +249,9 @@ class Locator:
                 backend = self.planner.local_backend(service, local) if is_counted else None
                 yield _local_candidate(flow, local, backend)
         is_narrowed = flow.hub == state.id
+        if not (takes_any or is_narrowed) and self._directory.is_node(name):
+            # The hub below knew only an instance of this name. Any team can choose one, so the node comes first.
+            yield from self._to_node(structs.replace(flow, node=name, instance=None), name)
         for stack, member, _ in self._directory.holders(name):
             if is_narrowed and stack.tier != state.lower:
                 continue
