@@ -24,7 +24,7 @@ from typing import Any
 
 import msgspec
 
-from mpreg_core import MpregError
+from mpreg_core import MpregError, errors
 
 IO_MODULES = frozenset(
     (
@@ -75,6 +75,13 @@ def struct(kind: type[msgspec.Struct], fields: dict[str, Any]) -> Any:
     return kind(**fields)
 
 
+def error(kind: type[MpregError], args: tuple[object, ...]) -> MpregError:
+    """Restricted `errors._restored`, by which `pickle` builds an error."""
+    if not (isinstance(kind, type) and issubclass(kind, MpregError)):
+        raise NotAllowedError(f"the recording has {kind!r} in the place of an error")
+    return kind.__new__(kind, *args)
+
+
 OF_VALUES = ("__contains__", "__getitem__", "__len__")
 
 METHODS = (types.MethodType, types.BuiltinMethodType, types.MethodDescriptorType, types.FunctionType)
@@ -102,6 +109,7 @@ STANDARD: dict[tuple[str, str], Any] = {
     ("functools", "partial"): partial,
     ("itertools", "count"): itertools.count,
     ("logging", "getLogger"): logging.getLogger,
+    ("mpreg_core.errors", "_restored"): error,
     ("msgspec", "Struct"): msgspec.Struct,
     ("msgspec._utils", "rebuild"): struct,
     ("msgspec.json", "Decoder"): msgspec.json.Decoder,
@@ -115,11 +123,12 @@ STANDARD: dict[tuple[str, str], Any] = {
     ("types", "SimpleNamespace"): types.SimpleNamespace,
     ("typing", "Union"): typing.Union,
 }
-"""Allowed names of the standard library and of msgspec, each with what it resolves to."""
+"""Allowed names of the standard library, of msgspec and of mpreg's errors, each with what it resolves to."""
 
 STANDARD |= {
-    ("builtins", kind.__name__): kind
-    for kind in vars(builtins).values()
+    (module.__name__, kind.__name__): kind
+    for module in (builtins, errors)
+    for kind in vars(module).values()
     if isinstance(kind, type) and (issubclass(kind, Exception) or kind in PLAIN)
 }
 

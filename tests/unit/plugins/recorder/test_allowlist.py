@@ -12,6 +12,7 @@ from functools import partial
 import pytest
 from msgspec import msgpack
 
+from mpreg_core import errors
 from mpreg_node.kernel.item_store import make_item
 from mpreg_node.kernel.kernel import Kernel
 from mpreg_recorder import sandbox, serialization
@@ -49,6 +50,8 @@ HOSTILE = {
     "all names that a function knows": pickle.dumps(Calls(getattr, make_item, "__globals__")),
     "the same by a function that reads attributes": pickle.dumps(operator.attrgetter("x.__globals__")),
     "a function of a node": pickle.dumps(Calls(make_item, "a/b", b"", "", 0, 0)),
+    "another class as an error": pickle.dumps(Calls(errors._restored, dict, ())),
+    "a function beside the errors": name("mpreg_core.errors", "place_of"),
     "a change of a class": name("mpreg_node.kernel.state", "NodeState")[:-1] + b"}b.",
     "a change of a function": pickle.dumps(Calls(serialization.fill, make_item, ((), None, None, "x"))),
 }
@@ -58,6 +61,12 @@ HOSTILE = {
 def test_a_recording_that_names_or_calls_anything_else_is_refused(frozen):
     with pytest.raises(NotAllowedError):
         serialization.thaw(frozen)
+
+
+@pytest.mark.parametrize("kind", [errors.ForbiddenError, errors.UnauthenticatedError])
+def test_the_error_of_a_refused_token_may_be_in_a_recording(kind):
+    thawed = serialization.thaw(serialization.freeze(kind("no", where="hub")))
+    assert (type(thawed), str(thawed)) == (kind, "hub: no")
 
 
 @pytest.fixture(scope="module")
