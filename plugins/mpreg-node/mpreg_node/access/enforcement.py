@@ -91,7 +91,7 @@ class Access:
             return verdict.is_allowed
         if action not in self._unfiltered:
             self._unfiltered += (action,)
-            self._refuse(verdict, _doing(action, name))
+            self._refuse(verdict, f"{_doing(action, name)} as part of a result")
         return True
 
     def require(self, action: Action, name: str, what: str = "") -> None:
