@@ -23,6 +23,7 @@ class Messages(Workload):
 
     def prepare(self) -> None:
         self.lives: dict[Host, int] = {}
+        self.senders: dict[int, object] = {}
         self.got: dict[tuple[Host, int], Counter[int]] = {}
         self.since_s: dict[tuple[Host, int], float] = {}
         self.owed: list[tuple[int, tuple[Host, int]]] = []
@@ -39,6 +40,7 @@ class Messages(Workload):
                 got, self.since_s[me] = self.got.setdefault(me, Counter()), self.now_s
                 async for message in messages:
                     got[message.payload] += 1
+                    self.require(message.identity == self.senders[message.payload], f"{host.name} got {message}")
                     is_once = got[message.payload] == 1 or message.topic == "news.kept"
                     self.require(is_once, f"{host.name} got message {message.payload} twice")
         except MpregError:
@@ -46,6 +48,7 @@ class Messages(Workload):
 
     async def act(self, host: Host, rng: Random) -> None:
         number, is_kept, begun_s = next(self.numbers), rng.random() < 0.5, self.now_s
+        self.senders[number] = self.identity_of(host)
         is_calm = self.trouble.is_calm_since(begun_s)
         known = [each for each, since_s in self.since_s.items() if since_s + KNOWN_S < begun_s and is_calm]
         publish = partial(host.api.publish, f"news.{'kept' if is_kept else 'plain'}", number, at_least_once=is_kept)

@@ -22,6 +22,7 @@ class Queues(Workload):
 
     def prepare(self) -> None:
         self.puts: dict[int, Outcome] = {}
+        self.producers: dict[int, object] = {}
         self.acks: dict[int, list[Outcome]] = {}
         self.leased: dict[int, tuple[str, float]] = {}  # to whom, until when
         self.of_key: dict[str, list[int]] = {"a": [], "b": []}
@@ -39,6 +40,7 @@ class Queues(Workload):
             return
         jobs, outcome = [next(self.numbers) for _ in range(rng.choice((1, 1, 3)))], Outcome()
         self.puts |= dict.fromkeys(jobs, outcome)
+        self.producers |= dict.fromkeys(jobs, self.identity_of(host))
         if key := rng.choice(("", "", *self.of_key)):
             stored = [job for job in self.of_key[key] if self.puts[job].is_done]
             self.follows |= {job: stored + jobs[:at] for at, job in enumerate(jobs)}
@@ -57,6 +59,7 @@ class Queues(Workload):
 
     async def _do(self, host: Host, job: Any, rng: Random) -> None:
         number = job.payload
+        self._require_producer(job)
         if job.left_s > 0:
             self._require_open(number, host.name)
             self.require(
@@ -81,6 +84,9 @@ class Queues(Workload):
         elif choice < 0.9:
             await self.attempt(rng, partial(job.nak, rng.choice((0, 1))))
 
+    def _require_producer(self, job: Any) -> None:
+        self.require(job.identity == self.producers[job.payload], f"job {job.payload} claims {job.identity}")
+
     def _require_open(self, number: int, where: str) -> None:
         self.require(not self.puts[number].is_void, f"{where} got job {number} after {self.puts[number].error!r}")
         self.require(
@@ -96,6 +102,7 @@ class Queues(Workload):
                     async for job in jobs:
                         self._require_open(job.payload, name)
                         self.require(job.payload not in left, f"job {job.payload} is stored twice")
+                        self._require_producer(job)
                         left.append(job.payload)
                         await job.ack()
                         idle.deadline = anyio.current_time() + 20

@@ -8,7 +8,7 @@ from typing import Any
 
 import anyio
 
-from mpreg_core import InvalidInputError, MpregError
+from mpreg_core import InvalidInputError, MpregError, Principal
 from swarm.chance import impatiently, log_uniform
 from swarm.federation import Host, Violation
 from swarm.trouble import Trouble
@@ -64,6 +64,11 @@ class Workload:
     def require(self, holds: object, text: str) -> None:
         if not holds:
             self.federation.fail(Violation(self.name, text))
+
+    def identity_of(self, host: Host) -> Principal | None:
+        """What receivers must see of a program."""
+        is_verified = self.federation.plan.has_roles and host in self.federation.clients
+        return Principal(host.name, ("program",)) if is_verified else None
 
     async def attempt(self, rng: Random, operation: Callable[[], Awaitable[Any]], outcome: Any = None) -> Outcome:
         """Run an operation that may fail, or be cancelled. An `outcome` that is passed in is filled in."""
