@@ -75,7 +75,7 @@ class ServiceAccess:
         self._node.add_handler(service, self._guarded(service, handler) if service in calls.BY_GRANTS else handler)
 
     def _guarded(self, service: str, handler: Handler) -> Handler:
-        rule, is_for_all = self.rules[service], service in calls.WAITS or service == calls.CLUSTERS
+        rule, waits, is_audited = self.rules[service], service in calls.WAITS, service == calls.CLUSTERS
 
         async def guarded(request: Request) -> Payload:
             if not request.client or len(request.path) > 1:  # of a node, or of a built-in role at another door
@@ -83,7 +83,8 @@ class ServiceAccess:
             session = self._requests.client_of(request.id)
             if not isinstance(session, ClientSession):
                 raise UnavailableError("the caller no longer waits for this request")
-            if session.may_ask_until_ns and not is_for_all:
+            may_lose_role = waits and session.principal is not None
+            if session.may_ask_until_ns and not (may_lose_role or is_audited):
                 return await handler(request)
             return await rule(ClientCall(session.access, request, handler))
 
