@@ -16,11 +16,9 @@ from mpreg_client.arguments import explains_wrong_calls
 from mpreg_client.leases import Lease, held
 from mpreg_client.state import KeyValueBase
 from mpreg_client.watch import with_retries
+from mpreg_client.wire.key_prefixes import BARRIERS as BARRIERS
 from mpreg_core.api.state import Scope, StateEntry
 from mpreg_core.errors import ConflictError, NotFoundError, RequestTimeoutError
-
-BARRIERS = "mpreg.barriers/"
-"""Prefix of the keys of barriers. The barrier's name follows, then the id of one program, or `GATE`."""
 
 GATE = "gate"
 LEFT_MAX = 100

@@ -16,6 +16,8 @@ from mpreg_client.semaphores import SEMAPHORES, place
 from mpreg_client.service_watch import ServiceWatch
 from mpreg_client.state import KeyValueBase
 from mpreg_client.wire.catalog import SERVICES_LISTED
+from mpreg_client.wire.key_prefixes import LEADERS as LEADERS
+from mpreg_client.wire.key_prefixes import LOCKS as LOCKS
 from mpreg_core.api.catalog import Catalog, InstanceStatus, Service
 from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
 from mpreg_core.api.members import MemberSeen
@@ -26,9 +28,6 @@ from mpreg_core.errors import InvalidInputError, NotFoundError
 if TYPE_CHECKING:
     from mpreg_client.barriers import Barrier
     from mpreg_client.queues import Queue, QueueChannel
-
-LOCKS, LEADERS = "mpreg.locks/", "mpreg.leaders/"
-"""Prefixes of the keys of locks and leader elections."""
 
 
 PLACES_MAX = 1_000

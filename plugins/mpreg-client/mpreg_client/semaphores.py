@@ -12,11 +12,9 @@ import anyio
 
 from mpreg_client.leases import PLACES, Lease, held
 from mpreg_client.state import KeyValueBase
+from mpreg_client.wire.key_prefixes import SEMAPHORES as SEMAPHORES
 from mpreg_core.api.state import Scope, StateChange
 from mpreg_core.errors import ExistsError, LeaseLostError, MpregError, RequestTimeoutError
-
-SEMAPHORES = "mpreg.semaphores/"
-"""Prefix of the keys of semaphores. The name follows, then the number of a permit, or `LINE`."""
 
 LINE = "line"
 """Key of the wait queue. It sorts after all numbers, so a watch has listed all permits when it yields this key."""

@@ -2,16 +2,12 @@
 
 import re
 
+from mpreg_client.wire.key_prefixes import BARRIERS, FAILOVER_POLICIES, LEADERS, LOCKS, SEMAPHORES, SERVICE_POLICIES
 from mpreg_core.names import BODY, PARTS
 
-LOCK_KEYS = ("mpreg.locks/", "mpreg.leaders/")
-"""The name follows."""
-
-SHARED_LOCK_KEYS = ("mpreg.semaphores/", "mpreg.barriers/")
-"""The name follows, then a slash and one more word."""
-
-POLICY_KEYS = ("mpreg.failover/", "mpreg.policy/")
-"""The service follows."""
+LOCK_KEYS = (LOCKS, LEADERS)
+SHARED_LOCK_KEYS = (SEMAPHORES, BARRIERS)
+POLICY_KEYS = (FAILOVER_POLICIES, SERVICE_POLICIES)
 
 _BODY_PREFIXES = re.compile(rf"(?:{re.escape(BODY)}|{re.escape(PARTS)}[^.]*\.(?=.))+", re.DOTALL)
 

@@ -5,6 +5,7 @@ from typing import Generic, TypeVar
 
 from msgspec import Struct, ValidationError, convert
 
+from mpreg_client.wire.key_prefixes import FAILOVER_POLICIES, SERVICE_POLICIES
 from mpreg_core.api.messages import Json
 from mpreg_core.api.state import Scope
 from mpreg_core.errors import InvalidInputError
@@ -36,8 +37,8 @@ class PolicyKind(Generic[PolicyT]):
             raise InvalidInputError(f"expected a {self.name} {self.form}: {error}", where=where) from None
 
 
-FAILOVER = PolicyKind("mpreg.failover/", Failover, "failover policy", '{"groups": [{"<region or local>": <weight>}]}')
-SERVICE_POLICY = PolicyKind("mpreg.policy/", ServicePolicy, "service policy", '{"fail_open": <true or false>}')
+FAILOVER = PolicyKind(FAILOVER_POLICIES, Failover, "failover policy", '{"groups": [{"<region or local>": <weight>}]}')
+SERVICE_POLICY = PolicyKind(SERVICE_POLICIES, ServicePolicy, "service policy", '{"fail_open": <true or false>}')
 
 
 def check_policy(key: str, value: Json, scope: Scope) -> None:
