@@ -354,3 +354,17 @@ async def test_without_enforcement_a_refusal_is_only_reported(running, caplog, i
         assert (
             """would refuse 'somebody' (blog) at client: writing 'key' needs the grant write: ["key"]""" in caplog.text
         )
+
+
+async def test_each_list_that_would_be_filtered_is_counted(running):
+    async with running({"blog": {}}, enforce=False) as hub:
+        await hub.node.state.put("pay/limit", 1)
+        client = await hub.client("blog")
+        for _ in range(3):
+            assert len(await client.state.list("")) == 1
+        assert hub.node.counters()["mpreg_access_refused_total", (("door", "client"), ("enforced", "false"))] == 3
+
+
+async def test_write_alone_does_not_show_the_holder_of_a_key(running):
+    async with running({"blog": {"write": [""]}}) as hub:
+        assert await is_allowed((await hub.client("blog")).state.take("key", 1, ttl=5, wait=0)) is False

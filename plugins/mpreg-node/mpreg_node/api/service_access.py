@@ -86,7 +86,8 @@ class ServiceAccess:
             may_lose_role = waits and session.principal is not None
             if session.may_ask_until_ns and not (may_lose_role or is_audited):
                 return await handler(request)
-            return await rule(ClientCall(session.access, request, handler))
+            access = self._node.access(session.access.identity, "client", str(session.source))  # reports in a step
+            return await rule(ClientCall(access, request, handler))
 
         return guarded
 
@@ -134,7 +135,10 @@ class ServiceAccess:
         return await it.unfiltered()
 
     async def _take(self, it: ClientCall) -> Any:
-        return await self._poll(it, "write", decode_call(it.request, calls.TakeCall).key)
+        key = decode_call(it.request, calls.TakeCall).key
+        if it.access.decide("write", key).is_allowed:
+            it.access.require("read", key)  # a timeout names the holder, from the key's value
+        return await self._poll(it, "write", key)
 
     async def _list(self, it: ClientCall) -> Payload:
         call = decode_call(it.request, calls.ListCall)
