@@ -20,12 +20,14 @@ from mpreg_node.features.clients.access import RULES
 
 pytestmark = pytest.mark.anyio
 
+JWT = {"method": "jwt", "secret_key": "5f1c9a7e" * 8}
 PORTS = dict.fromkeys(("listen_port", "gossip_port", "membership_port", "consensus_port", "routing_port"), 0)
 
 
 class Hub:
     def __init__(self, audit_file, clients):
         self.audit_file, self.clients = audit_file, clients
+        self.authentication = JWT
 
     def config(self, roles, **authorization):
         data = {
@@ -34,7 +36,7 @@ class Hub:
             "monitoring": {"metrics_port": 0},
             "plugins": {"options": {"admin-http": {"audit_file": str(self.audit_file)}}},
             "security": {
-                "authentication": {"method": "jwt", "secret_key": "5f1c9a7e" * 8},
+                "authentication": self.authentication,
                 "authorization": {"roles": roles, **authorization},
             },
         }
@@ -368,3 +370,29 @@ async def test_each_list_that_would_be_filtered_is_counted(running):
 async def test_write_alone_does_not_show_the_holder_of_a_key(running):
     async with running({"blog": {"write": [""]}}) as hub:
         assert await is_allowed((await hub.client("blog")).state.take("key", 1, ttl=5, wait=0)) is False
+
+
+@pytest.mark.parametrize("before", [None, JWT | {"secret_key": "0b7d3e91" * 8}], ids=["anonymous", "stolen secret"])
+async def test_new_authentication_ends_a_session_that_it_would_refuse(running, before):
+    async with running({}) as hub:
+        hub.authentication = before
+        hub.reload({})
+        anonymous = mp.Client(str(hub.embedded.endpoints["routing"]))
+        client = await (hub.client("admin") if before else hub.clients.enter_async_context(anonymous))
+        await client.serve("pay", echo)
+        hub.authentication = JWT
+        hub.reload({})
+        with anyio.fail_after(20):
+            await until(lambda: not hub.embedded.driver.core.clients.sessions)
+
+
+async def test_new_authentication_fails_no_request_of_a_valid_token(running):
+    async with running({}) as hub:
+        client, sessions = await hub.client("operator"), hub.embedded.driver.core.clients.sessions
+        await client.serve("pay", echo)
+        (first,) = sessions
+        hub.authentication = JWT | {"token_expiry": 60}
+        hub.reload({})
+        while first in sessions:
+            assert (await client.request("pay", 1)).payload == 1
+        assert (await client.request("pay", 2)).payload == 2

@@ -113,6 +113,8 @@ def change(driver: Driver, before: Plan, after: Plan) -> None:
         record = state.own_record(state.upper)
         state.settings = replace(state.settings, authenticator=after.authenticator, **changeable_settings(after.config))
         core.clients.reauthorize()
+        if _credentials(before) != _credentials(after):
+            core.clients.reauthenticate()
         state.parts_of = parts_of(after.resolved)
         for tier, strategies in after.resolved.pools.items():
             for family in MACHINES:
@@ -125,7 +127,7 @@ def change(driver: Driver, before: Plan, after: Plan) -> None:
 
 def moves_services(before: Plan, after: Plan) -> bool:
     """True if the HTTP API and other services must restart, because their address or authentication has changed."""
-    if _roles_claim(before) != _roles_claim(after):  # an open stream has the names from the earlier claims
+    if _credentials(before) != _credentials(after):
         return True
     new = after.config.security  # gossip keys are of nodes alone, and services follow the roles as they run
     security = structs.replace(before.config.security, gossip_keys=new.gossip_keys, authorization=new.authorization)
@@ -134,9 +136,10 @@ def moves_services(before: Plan, after: Plan) -> bool:
     return has_moved or not changed_services(before, after) <= after.listeners.keys()
 
 
-def _roles_claim(plan: Plan) -> tuple[str, ...]:
-    section = plan.config.security.authorization
-    return section.roles_claim if section is not None else ()
+def _credentials(plan: Plan) -> object:
+    """The settings that turn a token into an identity. Open connections have the identities from before a change."""
+    security = plan.config.security
+    return security.authentication, security.authorization.roles_claim if security.authorization is not None else ()
 
 
 def changed_services(before: Plan, after: Plan) -> set[str]:

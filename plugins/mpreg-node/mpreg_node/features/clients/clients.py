@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Any
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from mpreg_client.wire.frames import (
     FROM_CLIENT,
@@ -33,6 +33,7 @@ from mpreg_client.wire.frames import (
     Took,
 )
 from mpreg_client.wire.outcomes import FULL, INSTANCE_LOST
+from mpreg_core.contracts.access import ANYBODY
 from mpreg_core.contracts.events import AccessRefused, Actor, NodeStateChanged, Published, ServingChanged
 from mpreg_core.errors import ForbiddenError, InvalidInputError, MpregError, RequestTimeoutError, UnauthenticatedError
 from mpreg_core.frames.codec import CLIENT_CHANNEL, Envelope, MessageDecoder
@@ -70,6 +71,9 @@ SILENT_NS = 60 * NS_PER_S
 
 RENEW_MS = 5 * MS_PER_S
 """Time before its token expires at which a client is asked to reconnect."""
+
+REAUTHENTICATE_MS = 3 * MS_PER_S
+"""Time that a client has to reconnect after the node's authentication has changed."""
 
 CHECK_NS = NS_PER_S
 """Interval between checks for idle sessions and expired or revoked tokens."""
@@ -286,6 +290,17 @@ class Clients(Feature):
             if not (was_operator and session.may_ask_until_ns):
                 self._services.reauthorize(session)
                 self.subscriptions.reauthorize(session)
+
+    def reauthenticate(self) -> None:
+        """Let the sessions without a certificate expire soon. A client with a valid token reconnects in time."""
+        end_ms = self._state.wall_ms + REAUTHENTICATE_MS
+        for source, session in self.sessions.items():
+            identity = session.identity
+            if (identity.is_token or identity == ANYBODY) and not 0 < identity.expires_ms <= end_ms:
+                session.identity, session.to_renew = structs.replace(identity, expires_ms=end_ms), True
+                apply_roles(session)
+                send_to_client(self._state, source, MoveOn())
+                self._check_by(end_ms)
 
     def dismiss(self) -> None:
         """Ask all clients to move to another node, because this one is draining."""
