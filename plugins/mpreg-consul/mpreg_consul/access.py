@@ -44,4 +44,4 @@ def require(access: Access, action: Action, record: Cluster) -> None:
             access.require_role("operator", "changing a node or its checks")
         else:
             is_visible = access.decide("discover", service).is_allowed
-            access.require(action, service, "" if is_visible else "using an id of another service")
+            access.require(action, service, "" if is_visible else "using this id")

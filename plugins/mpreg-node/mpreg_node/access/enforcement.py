@@ -134,7 +134,7 @@ class Access:
         self._report(AccessRefused(self.actor, what, needed, is_enforced))
         if is_enforced:
             if hides_name and verdict.verbs:
-                needed = f"a grant {' or '.join(verdict.verbs)} for it"
+                needed = f"the grant {' or '.join(verdict.verbs)} for its service"
             held = f"the role{'s' * (len(roles) > 1)} {', '.join(roles)[:200]}" if roles else "no known role"
             raise ForbiddenError(f"{what} needs {needed}, and {self.identity.subject[:100]!r} has {held}")
 

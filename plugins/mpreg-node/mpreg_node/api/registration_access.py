@@ -103,7 +103,7 @@ def _require_service(access: Access, service: str, what: str = "") -> None:
 def _require_all(access: Access, name: str, instances: Iterable[Instance]) -> None:
     for service in sorted({it.service for it in instances}):
         is_visible = access.decide("discover", service).is_allowed
-        _require_service(access, service, "" if is_visible else f"using the id {name!r:.80} of another service")
+        _require_service(access, service, "" if is_visible else f"using the id {name!r:.80}")
 
 
 def _require_tags(access: Access, tags: Mapping[str, str], existing: Sequence[Instance]) -> None:

@@ -185,9 +185,10 @@ class Tokens:
         if is_own and self._roles_claim:  # `issue` writes `role`
             names += role_names(claims, ())
         if built_in_role(names, self._roles) == "none" and self._with_grants.isdisjoint(names):
-            known = ", ".join(
-                sorted(self._roles or ()) + ["those of security.authorization.roles"] * bool(self._with_grants)
-            )
+            if names and self._with_grants:  # the known roles would name other teams
+                has = f"the token of {subject[:100]!r} has the role {', '.join(names)[:200]!r}"
+                raise ForbiddenError(f"{has}, which this node does not know; add it to security.authorization.roles")
+            known = ", ".join(sorted(self._roles or ())) or "of this node"
             paths = " or ".join(self._roles_claim or ("roles", "role"))
             hint = "" if names else f": it has no claim {paths}; set security.authorization.roles_claim"
             raise ForbiddenError(f"the token of {subject[:100]!r} has none of the roles {known}{hint}")
