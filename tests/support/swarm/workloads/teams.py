@@ -49,6 +49,7 @@ class Teams(Workload):
     async def _visit(self, hub: Any, rng: Random) -> None:
         async with Client(f"{hub.machine.name}:8084", token=token_of("visitor", "team0")) as client:
             tries = [(action, draw_name(rng, action)) for action in rng.choices(sorted(OPERATIONS), k=3)]
+            tries = [each for each in tries if each != ("call", "pay")]  # `Requests` counts the runs of that service
             for _ in range(2):
                 for action, name in tries:
                     await self._compare(hub, client, action, name)
