@@ -17,6 +17,7 @@ from swarm.run import Run
 from mpreg_client import leases
 from mpreg_client.wire.jobs import Kept
 from mpreg_core import limits
+from mpreg_node import Access
 from mpreg_node.api.commands import Commands
 from mpreg_node.features.operations.findings import Findings
 from mpreg_node.kernel.pool_stack import PoolStack
@@ -55,8 +56,8 @@ async def believes_in_its_renewal(lease, entry):
     return True
 
 
-def acknowledges_at_once(self, call, answer, put=broker.QueueBroker.put):
-    put(self, call, lambda outcome: None)
+def acknowledges_at_once(self, call, answer, *more, put=broker.QueueBroker.put):
+    put(self, call, lambda outcome: None, *more)
     answer(Kept())
 
 
@@ -64,8 +65,8 @@ async def decides_after_any_write(self, *arguments, decide=Commands.decide, **ho
     return await decide(self, *arguments, **how | {"exactly_next": False})
 
 
-def ignores_the_keys(self, call, answer, put=broker.QueueBroker.put):
-    put(self, structs.replace(call, jobs=tuple(structs.replace(job, key="") for job in call.jobs)), answer)
+def ignores_the_keys(self, call, answer, *more, put=broker.QueueBroker.put):
+    put(self, structs.replace(call, jobs=tuple(structs.replace(job, key="") for job in call.jobs)), answer, *more)
 
 
 PLANTED = {
@@ -83,6 +84,7 @@ PLANTED = {
         (("queues",), *["pause"] * 8),
     ),
     "early put": (broker.QueueBroker, "put", acknowledges_at_once, "queues", (("queues",), "partition", "blackout")),
+    "no refusal": (Access, "require", lambda *_: None, "teams", (("teams",),)),
     "silent doctor": (Findings, "known", lambda self: [], "doctor", ((), "crash")),
 }
 
