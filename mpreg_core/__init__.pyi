@@ -20,6 +20,13 @@ from mpreg_core.api.clusters import Cluster as Cluster
 from mpreg_core.api.clusters import ClusterStatus as ClusterStatus
 from mpreg_core.api.clusters import Coordinates as Coordinates
 from mpreg_core.api.clusters import HealthCheck as HealthCheck
+from mpreg_core.api.headers import NO_HEADERS as NO_HEADERS
+from mpreg_core.api.headers import HeaderBlock as HeaderBlock
+from mpreg_core.api.headers import decode_headers as decode_headers
+from mpreg_core.api.headers import encode_headers as encode_headers
+from mpreg_core.api.headers import from_http as from_http
+from mpreg_core.api.headers import needs_support as needs_support
+from mpreg_core.api.headers import to_http as to_http
 from mpreg_core.api.identity import ROLES as ROLES
 from mpreg_core.api.identity import Identity as Identity
 from mpreg_core.api.identity import Principal as Principal
@@ -36,6 +43,7 @@ from mpreg_core.api.messages import Json as Json
 from mpreg_core.api.messages import Message as Message
 from mpreg_core.api.messages import Reply as Reply
 from mpreg_core.api.messages import Request as Request
+from mpreg_core.api.messages import Response as Response
 from mpreg_core.api.node import Check as Check
 from mpreg_core.api.node import FindingView as FindingView
 from mpreg_core.api.node import Health as Health

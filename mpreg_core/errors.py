@@ -277,7 +277,7 @@ class WrongFederationError(RequestError):
 
 
 class WrongVersionError(RequestError):
-    """The hub and the client use incompatible protocol versions. Nothing was sent. Update the older one."""
+    """A hub or a program runs a release that is too old for this call. Update it."""
 
     code = "wire"
     retryable = False

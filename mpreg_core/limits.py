@@ -30,6 +30,10 @@ PATH_NODES_MAX = 2 * HOPS_MAX  # that a request or an answer names; a later rele
 # requests
 REQUEST_BYTES_MAX = 512 * 1024  # one request's or reply's payload
 """Refused: `PayloadTooLargeError`."""
+HEADERS_MAX = 64  # of one request, reply, message or job
+"""Refused: `InvalidInputError`."""
+HEADER_BYTES_MAX = 8 * 1024  # of all those headers, as JSON
+"""Refused: `InvalidInputError`."""
 REQUEST_TIMEOUT_S_MAX = 300.0
 """Refused: `InvalidInputError`."""
 HEDGE_S_MIN = 0.001

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Protocol, TypeAlias, TypedDict,
 
 from msgspec import Struct
 
+from mpreg_core.api.headers import NO_HEADERS
 from mpreg_core.api.identity import Principal
 
 if TYPE_CHECKING:
@@ -52,6 +53,7 @@ class Request(Struct, frozen=True, dict=True):
     - `trace`: the caller's W3C `traceparent`; empty if the caller does not trace.
     - `identity`: the caller, as the first node verified it. None if nobody was authenticated, if a node's own program
       calls, or if a node of release 0.2 or older passed the request on.
+    - `headers`: those of the caller, read-only. A lookup ignores case. Nobody has verified them.
     """
 
     id: str
@@ -62,6 +64,7 @@ class Request(Struct, frozen=True, dict=True):
     client: str = ""
     trace: str = ""
     identity: Principal | None = None
+    headers: Mapping[str, str] = NO_HEADERS
 
     @property
     def left_s(self) -> float:
@@ -76,6 +79,7 @@ class Reply(Struct, frozen=True):
     - `served_by`: the node that served it. `path` are the nodes from the caller to that one.
     - `seconds`: the latency, as the caller measured it.
     - `instance`: the client or registered application that replied; empty if the node itself did.
+    - `headers`: those of the handler's `Response`.
     """
 
     payload: Any
@@ -83,6 +87,14 @@ class Reply(Struct, frozen=True):
     path: tuple[str, ...]
     seconds: float
     instance: str = ""
+    headers: Mapping[str, str] = NO_HEADERS
+
+
+class Response(Struct, frozen=True):
+    """What a handler returns to send `headers` with its `payload`. The caller finds them in `Reply.headers`."""
+
+    payload: Any
+    headers: Mapping[str, str] = NO_HEADERS
 
 
 class Message(Struct, frozen=True):
@@ -92,7 +104,7 @@ class Message(Struct, frozen=True):
     publisher's node counts as one, as does each other node that leads to subscribers, and each queue group. For other
     messages it is None.
 
-    `identity` tells a subscriber who published the message, as `Request.identity` does.
+    `identity` tells a subscriber who published the message, as `Request.identity` does. `headers` are the publisher's.
     """
 
     topic: str
@@ -101,6 +113,7 @@ class Message(Struct, frozen=True):
     id: str
     receivers: int | None = None
     identity: Principal | None = None
+    headers: Mapping[str, str] = NO_HEADERS
 
 
 Handler: TypeAlias = Callable[[Any], Awaitable[Payload]]
@@ -117,6 +130,7 @@ class RequestOptions(TypedDict, total=False):
     hedge: float | None
     trace: str
     inherit_deadline: bool
+    headers: Mapping[str, str] | None
 
 
 class Requesting(Protocol):
@@ -187,6 +201,7 @@ class MessagesApi(Protocol):
         hedge: float | None = None,
         trace: str = "",
         inherit_deadline: bool = True,
+        headers: Mapping[str, str] | None = None,
     ) -> Any:
         """Send a request to the nearest healthy instance of a service, and return its `Reply`.
 
@@ -205,7 +220,13 @@ class MessagesApi(Protocol):
         """Withdraw a service. Requests in flight still get their replies."""
 
     async def publish(
-        self, topic: str, payload: Payload, *, at_least_once: bool = False, allow_no_receivers: bool = False
+        self,
+        topic: str,
+        payload: Payload,
+        *,
+        at_least_once: bool = False,
+        allow_no_receivers: bool = False,
+        headers: Mapping[str, str] | None = None,
     ) -> Message:
         """Publish a message. With `at_least_once`, each hop stores it until the next hop has it."""
 

@@ -323,6 +323,7 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
         hedge: float | None = None,
         trace: str = "",
         inherit_deadline: bool = True,
+        headers: Mapping[str, str] | None = None,
         identity: Principal | None = None,
     ) -> Any:
         """Send a request as a client does, perhaps for a caller that this node has authenticated and authorized.
@@ -336,6 +337,7 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
         :param hedge: seconds after which a second instance gets the request.
         :param trace: a W3C `traceparent`.
         :param inherit_deadline: a handler's request ends by the handler's deadline.
+        :param headers: text for the handler, beside the payload.
         :param identity: the caller that the handler sees.
         :returns: the `Reply`, or with `reply` its payload.
         :raises RequestError: the request failed.
@@ -354,6 +356,7 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
         *,
         at_least_once: bool = False,
         allow_no_receivers: bool = False,
+        headers: Mapping[str, str] | None = None,
         identity: Principal | None = None,
     ) -> Message:
         """Publish as a client does, perhaps for a caller that this node has authenticated and authorized.
@@ -362,6 +365,7 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
         :param payload: bytes, a JSON value or an object.
         :param at_least_once: each hop stores the message until the next hop has it.
         :param allow_no_receivers: such a message may have no subscriber.
+        :param headers: text for the subscribers, beside the payload.
         :param identity: the publisher that subscribers see.
         :returns: the `Message`.
         :raises PayloadTooLargeError: the payload is too large.

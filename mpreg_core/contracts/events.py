@@ -301,7 +301,7 @@ class Published(Event, frozen=True):
     """A published message reached this node. `payload` is JSON text, or a zero byte followed by the published bytes.
 
     `chosen` are the subscribers here that get the message for their queue groups. If not `plain`, the other subscribers
-    have it already. `identity` is the verified publisher.
+    have it already. `identity` is the verified publisher. `headers` are a JSON object, or empty.
     """
 
     id: str
@@ -311,6 +311,7 @@ class Published(Event, frozen=True):
     chosen: tuple[int, ...] = ()
     plain: bool = True
     identity: Principal | None = None
+    headers: bytes = b""
 
 
 class SpreadMeasured(Event, frozen=True):

@@ -34,6 +34,7 @@ from mpreg_core.api.messages import Json as Json
 from mpreg_core.api.messages import Message as Message
 from mpreg_core.api.messages import Reply as Reply
 from mpreg_core.api.messages import Request as Request
+from mpreg_core.api.messages import Response as Response
 from mpreg_core.api.state import Decision as Decision
 from mpreg_core.api.state import StateChange as StateChange
 from mpreg_core.api.state import StateEntry as StateEntry

@@ -9,7 +9,7 @@ import os
 import random
 import sys
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from ssl import SSLContext
@@ -68,6 +68,7 @@ from mpreg_client.wire.services import WORK
 from mpreg_client.write_order import IN_DOUBT_MS, WriteOrder, raise_if_late
 from mpreg_core.api.catalog import Catalog, InstanceStatus
 from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
+from mpreg_core.api.headers import NO_HEADERS, decode_headers, encode_headers
 from mpreg_core.api.members import MemberSeen
 from mpreg_core.api.messages import Handler, Json, Message, Payload, Reply, T, Value, typed_request
 from mpreg_core.api.state import (
@@ -268,6 +269,7 @@ class Client(Federation):
         hedge: float | None = None,
         trace: str = "",
         inherit_deadline: bool = True,
+        headers: Mapping[str, str] | None = None,
     ) -> Any:
         """Send a request to the nearest healthy instance of a service, and wait for the reply.
 
@@ -283,6 +285,7 @@ class Client(Federation):
             `idempotent`.
         :param trace: a W3C `traceparent`. The default is that of the current OpenTelemetry span.
         :param inherit_deadline: in a handler or a task that it awaits, shorten `timeout` to the time that it has left.
+        :param headers: text for the handler, beside the payload: up to 64 names and 8 KiB.
         :returns: a `Reply`, or a value of the type `reply`.
         :raises NoRouteError: there is no healthy instance, or the route broke.
         :raises RequestTimeoutError: no reply arrived before the deadline.
@@ -290,6 +293,7 @@ class Client(Federation):
         :raises HandlerError: the handler raised an exception. An `MpregError` of a handler keeps its code.
         :raises ReplyTypeError: the reply is not of the type `reply`.
         :raises PayloadTooLargeError: the payload is too large; use `request_body`.
+        :raises WrongVersionError: a hub on the route, or the instance, is too old for an option.
 
         Example::
 
@@ -298,6 +302,7 @@ class Client(Federation):
             assert await client.request("billing.total", {"items": [4]}, reply=int, idempotent=True) == 4
         """
         encoded = request_payload(service, payload, target, timeout, hedge, idempotent=idempotent)
+        block = b"" if headers is None else encode_headers(headers)
         parent = parent_of(service)
         if parent is not None and inherit_deadline:
             timeout = parent.timeout_for(service, timeout)
@@ -312,7 +317,7 @@ class Client(Federation):
         request = ClientRequest.of(
             attached.pending.new_number(),
             service,
-            RequestEnvelope(encoded, round(timeout * 1000) or 1, trace=trace),
+            RequestEnvelope(encoded, round(timeout * 1000) or 1, "", trace, None, block),
             idempotent=idempotent,
             target=target,
             hedge_ms=round(hedge * 1000) if hedge else 0,
@@ -333,7 +338,8 @@ class Client(Federation):
         if reply is not None:
             return read_reply(service, came, reply, answer.where)
         took_s = (time.monotonic_ns() - begun_ns) // 1000 / 1_000_000
-        return Reply(came, answer.where, answer.path, took_s, answer.instance)
+        headers = decode_headers(answer.headers) if answer.headers else NO_HEADERS
+        return Reply(came, answer.where, answer.path, took_s, answer.instance, headers)
 
     async def _by_shortcut(
         self, request: ClientRequest, flow: ClientFlow, upstream: ClientUpstream, begun_ns: int
@@ -400,6 +406,7 @@ class Client(Federation):
         *,
         at_least_once: bool = False,
         allow_no_receivers: bool = False,
+        headers: Mapping[str, str] | None = None,
         timeout: float = 5.0,
     ) -> Message:
         """Publish a message to the subscribers of a topic, and return when the hub has accepted it.
@@ -411,6 +418,7 @@ class Client(Federation):
         :param payload: as in `request`, up to 128 KiB.
         :param at_least_once: store and forward the message until its subscribers have it.
         :param allow_no_receivers: with `at_least_once`, do not raise if the topic has no subscriber.
+        :param headers: as in `request`.
         :param timeout: seconds to wait for the hub's response.
         :returns: the `Message`, with its `id` and, with `at_least_once`, the number of `receivers`.
         :raises NoReceiversError: with `at_least_once`, no subscriber appeared within two seconds, or within a shorter
@@ -424,18 +432,18 @@ class Client(Federation):
         """
         check_texts(topic=topic)
         check_timeout(timeout)
-        encoded = encode_payload(payload)
+        encoded, block = encode_payload(payload), encode_headers(headers)
         if len(encoded) > MESSAGE_BYTES_MAX:
             raise PayloadTooLargeError(
                 f"expected a message of at most {MESSAGE_BYTES_MAX} bytes, got {len(encoded)} once encoded"
             )
         wait_ms = round(min(timeout, REQUEST_TIMEOUT_S_MAX) * 1000)
         done = await self._done(
-            lambda number: Publish(number, topic, encoded, at_least_once, allow_no_receivers, wait_ms),
+            lambda number: Publish(number, topic, encoded, at_least_once, allow_no_receivers, wait_ms, block),
             timeout + SPARE_S,
             again=at_least_once,
         )
-        return Message(topic, payload, self.hub or "", done.id, done.receivers)
+        return Message(topic, payload, self.hub or "", done.id, done.receivers, None, decode_headers(block))
 
     @asynccontextmanager
     async def subscribe(

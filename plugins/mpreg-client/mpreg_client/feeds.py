@@ -7,9 +7,10 @@ from typing import Generic, TypeVar
 
 from mpreg_client.runtime.timers import OneShot, one_shots
 from mpreg_client.wire.payload import decode_payload
+from mpreg_core.api.headers import decode_headers
 from mpreg_core.api.identity import Principal
 from mpreg_core.api.messages import Message
-from mpreg_core.errors import HandlerError
+from mpreg_core.errors import HandlerError, InvalidInputError
 from mpreg_core.limits import EVENT_QUEUE_MAX
 
 logger = logging.getLogger("mpreg.messages")
@@ -17,18 +18,19 @@ logger = logging.getLogger("mpreg.messages")
 T = TypeVar("T")
 
 
-def received(topic: str, payload: bytes, origin: str, id: str, identity: Principal | None = None) -> Message | None:
+def received(
+    topic: str, payload: bytes, origin: str, id: str, identity: Principal | None = None, headers: bytes = b""
+) -> Message | None:
     """A message for subscribers. None if it cannot be decoded here, which is logged.
 
     How deeply JSON may be nested depends on the stack of the program, so other nodes may have decoded it.
     """
     try:
-        decoded = decode_payload(payload)
-    except HandlerError as error:
+        return Message(topic, decode_payload(payload), origin, id, None, identity, decode_headers(headers))
+    except (HandlerError, InvalidInputError) as error:
         text = "dropped a message on %s that %s published: %s"
         logger.warning(text, topic, origin, error, extra={"event": "MessageDropped"})
         return None
-    return Message(topic, decoded, origin, id, None, identity)
 
 
 class Drops:

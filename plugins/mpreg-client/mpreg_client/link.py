@@ -89,7 +89,7 @@ class Link:
         self.hub: str = ""
         self.default_scope: Scope = "federation"  # the hub's
         self.clock = HubClock()
-        self.has_shortcuts = False
+        self.has_shortcuts = self.has_metadata = False
         self.rtt_ns = 0
         self.heard_at = time.monotonic()
         self.left = anyio.Event()
@@ -130,7 +130,9 @@ class Link:
             if shortcut_to and await link._exchange(Ping(True, padding), hint) != Pong(False, shortcut_to, padding):
                 raise BrokenLinkError(f"another program listens at {Endpoint(host, port)}")
             link._on_welcome(
-                await link._exchange(ClientHello(federation, WIRE_VERSION, token, bool(shortcut_to)), hint)
+                await link._exchange(
+                    ClientHello(federation, WIRE_VERSION, token, bool(shortcut_to), has_metadata=True), hint
+                )
             )
         except BaseException:
             connected.close()
@@ -164,6 +166,7 @@ class Link:
             advice = OTHER_FEDERATION if welcome.code == WrongFederationError.code else ""
             raise error_of(welcome.code, welcome.message + advice, welcome.node)
         self.hub, self.default_scope, self.has_shortcuts = welcome.node, welcome.default_scope, welcome.has_shortcuts
+        self.has_metadata = welcome.has_metadata
         self.clock.set(welcome.wall_ms)
         if welcome.now_ns:
             self._offset.on_round_trip(self._exchanged_s, seconds(welcome.now_ns), time.monotonic())

@@ -8,6 +8,8 @@ from msgspec import Struct, structs
 from mpreg_client.link import Link
 from mpreg_client.runtime.timers import Deadlines, OneShot, one_shots
 from mpreg_client.wire.frames import Answer, ClientRequest, Done, Publish
+from mpreg_client.wire.outcomes import TOO_OLD, error_at, too_old
+from mpreg_core.api.headers import needs_support
 from mpreg_core.errors import MpregError, UnavailableError
 
 UNREAD_MAX = 1_000
@@ -39,8 +41,11 @@ class PendingCall:
         return self.link is None and not self.lost
 
     def send(self, link: Link) -> None:
-        """Send the message. If the send buffer is full, the call fails."""
+        """Send the message. If the send buffer is full, or the hub is too old for it, the call fails."""
         self.link = link
+        if not link.has_metadata and (feature := _metadata_of(self.message)):
+            self.end(error_at(TOO_OLD, link.hub, too_old(f"the hub {link.hub}", feature)))
+            return
         try:
             link.put(_timed(self.message, self._begun_s, link))
         except UnavailableError as error:
@@ -52,6 +57,11 @@ class PendingCall:
             self.is_over, self.answer = True, answer
             if not self.ended.done():
                 self.ended.set_result(None)
+
+
+def _metadata_of(message: Struct) -> str:
+    """Return the name of what a message has, and a hub without `has_metadata` would drop. Else an empty string."""
+    return "headers" if isinstance(message, ClientRequest | Publish) and needs_support(message.headers) else ""
 
 
 def _timed(message: Struct, begun_s: float, link: Link) -> Struct:

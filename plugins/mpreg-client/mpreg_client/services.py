@@ -50,8 +50,8 @@ class ServiceTable:
     def take(self, call: Call, calls: HandlerPool, link: Link) -> None:
         """Run a call that came on `link`, and send its result there as soon as the send buffer has room."""
 
-        def ended(id: str, code: str, payload: bytes, message: str, delivered: bool) -> None:
-            link.put(Handled(id, code, payload, message, delivered))
+        def ended(id: str, code: str, payload: bytes, message: str, delivered: bool, headers: bytes = b"") -> None:
+            link.put(Handled(id, code, payload, message, delivered, headers))
 
         if call.service not in self._served:
             message = f"the client no longer serves {call.service!r}"

@@ -99,7 +99,9 @@ class Subscriptions:
                 feeds.append(in_group[0])
                 in_group.append(in_group.pop(0))
         message = (
-            received(delivery.topic, delivery.payload, delivery.origin, delivery.id, delivery.identity)
+            received(
+                delivery.topic, delivery.payload, delivery.origin, delivery.id, delivery.identity, delivery.headers
+            )
             if feeds
             else None
         )

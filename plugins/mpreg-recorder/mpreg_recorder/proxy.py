@@ -223,11 +223,18 @@ def _handled(log: InputLog, on_handled: Callable[..., list[Any]]) -> Callable[..
     entries, note, note_actions = log.entries, log.entries.append, log.actions.append
 
     def reported(
-        now_ns: int, call: str, code: str, payload: bytes, message: str = "", *, delivered: bool = True
+        now_ns: int,
+        call: str,
+        code: str,
+        payload: bytes,
+        message: str = "",
+        *,
+        delivered: bool = True,
+        headers: bytes = b"",
     ) -> list[Any]:
-        actions = on_handled(now_ns, call, code, payload, message, delivered=delivered)
+        actions = on_handled(now_ns, call, code, payload, message, delivered=delivered, headers=headers)
         kept = zero_chunks(payload, FRAME_HEAD_BYTES) if len(payload) > LARGE else payload
-        note(("on_handled", now_ns, call, code, kept, message, delivered))
+        note(("on_handled", now_ns, call, code, kept, message, delivered, headers))
         note_actions(actions)
         if len(entries) >= log.entries_max or len(payload) > LARGE:
             log.flush(repeats=kept is not payload)

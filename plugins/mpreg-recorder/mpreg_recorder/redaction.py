@@ -114,8 +114,9 @@ class _Run:
             plane, source, frames, *rest = given
             redacted: list[Any] = [plane, source, [self._frame(plane, frame) for frame in frames], *rest]
         elif name == "on_handled":
-            call, code, payload, message, delivered = given
+            call, code, payload, message, delivered, *headers = given
             redacted = [call, code, pseudonymizer.content(payload), pseudonymizer.word(message), delivered]
+            redacted += map(pseudonymizer.content, headers)
         elif name == STEP:
             redacted = [[self._call(*call) for call in given[0]]]
         elif name == RESULT:

@@ -60,7 +60,7 @@ class Replay:
             known = None if identity is None else convert(identity, Identity)
             actions: Sequence[Any] = core.on_frames(now_ns, plane, Endpoint(*source), frames, lane, known)
         elif name == "on_handled":
-            actions = core.on_handled(now_ns, *arguments[:-1], delivered=arguments[-1])
+            actions = core.on_handled(now_ns, *arguments[:4], delivered=arguments[4], headers=b"".join(arguments[5:]))
         elif name == RESULT:
             number, outcome, is_error = arguments
             self._stubs.setdefault(number, ExternalStub(number)).outcomes.append((outcome, is_error))

@@ -12,13 +12,13 @@ from mpreg_client.runtime.slots import Slots
 from mpreg_client.runtime.timers import Deadlines, OneShot, one_shots
 from mpreg_client.wire.outcomes import FULL
 
-Ran: TypeAlias = tuple[str, bytes, str, bool]
-"""The result of a handler: error code or empty, payload, message, and whether it may have had an effect."""
+Ran: TypeAlias = tuple[str, bytes, str, bool] | tuple[str, bytes, str, bool, bytes]
+"""A handler's result: error code or empty, payload, message, whether it may have had an effect, and any headers."""
 
 Run = Callable[[], Awaitable[Ran]]
 """Runs a handler."""
 
-Ended = Callable[[str, str, bytes, str, bool], None]
+Ended = Callable[..., None]
 """Callback for a result: the call's id, then the fields of `Ran`."""
 
 IDLE_MAX = 64

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator, Mapping
 from contextvars import Context, copy_context
 from math import inf
 from types import coroutine
@@ -18,8 +18,10 @@ from mpreg_client.traces import trace_id_of
 from mpreg_client.typed import RefusedPayloadError, taking_requests
 from mpreg_client.wire.error_details import RETRY_AFTER_MS_MAX, ErrorDetails
 from mpreg_client.wire.frames import RequestEnvelope
+from mpreg_client.wire.outcomes import TOO_OLD, too_old
 from mpreg_client.wire.payload import decode_payload, encode_payload
-from mpreg_core.api.messages import Handler, Request
+from mpreg_core.api.headers import NO_HEADERS, decode_headers, encode_headers, needs_support
+from mpreg_core.api.messages import Handler, Request, Response
 from mpreg_core.errors import DeclinedError, InvalidInputError, MpregError, in_words
 from mpreg_core.limits import ERROR_CHARACTERS_MAX, NAME_CHARACTERS_MAX, REQUEST_BYTES_MAX
 from mpreg_core.names import INTERNAL
@@ -68,7 +70,10 @@ async def outcome_of(
     running_call.set(running := RunningCall(deadline_s, current_task()))
     try:
         payload = decode_payload(envelope.payload)
-        request = Request(call, service, payload, path[0], path, envelope.client, envelope.trace, envelope.identity)
+        headers = decode_headers(envelope.headers) if envelope.headers else NO_HEADERS
+        request = Request(
+            call, service, payload, path[0], path, envelope.client, envelope.trace, envelope.identity, headers
+        )
         vars(request)["time_left"] = lambda: max(0.0, deadline_s - time.monotonic())
         given = await handler(request)
     except ExpiredError:
@@ -92,14 +97,27 @@ async def outcome_of(
         return "handler_failed", details, sendable(f"the handler of {service} raised {in_words(error)}"), True
     finally:
         running.is_over, running.task = True, None
+    response = given if type(given) is Response else None
     try:
-        answer = encode_payload(given)
+        answer = encode_payload(given if response is None else response.payload)
     except InvalidInputError as error:
         return "handler_failed", b"", sendable(f"the handler's reply: {error.message}"), True
     if len(answer) > REQUEST_BYTES_MAX:
         too_large = f"expected a reply of at most {REQUEST_BYTES_MAX} bytes, got {len(answer)} once encoded"
         return "payload_too_large", b"", too_large, True
-    return "", answer, "", True
+    return ("", answer, "", True) if response is None else with_headers(answer, response.headers, envelope)
+
+
+def with_headers(answer: bytes, headers: Mapping[str, str], request: RequestEnvelope) -> Ran:
+    """Return a success with headers, or an error if they are invalid or cannot reach the caller."""
+    try:
+        block = encode_headers(headers)
+    except InvalidInputError as error:
+        return "handler_failed", b"", sendable(f"the handler's reply: {error.message}"), True
+    if request.headers is None and needs_support(block):
+        why = too_old("a node on the route", "headers")
+        return TOO_OLD.code, b"", f"the handler has run and replied with headers, but {why}", True
+    return "", answer, "", True, block
 
 
 def _retry_after_ms(given_s: object) -> int:

@@ -7,6 +7,7 @@ from typing import Annotated, TypeAlias
 
 from msgspec import Meta, Struct
 
+from mpreg_core.api.headers import HeaderBlock
 from mpreg_core.api.identity import Principal
 from mpreg_core.api.state import Scope
 from mpreg_core.limits import ERROR_CHARACTERS_MAX, PATH_NODES_MAX, SHORTCUTS_MAX, UNCLAIMED_S_MAX
@@ -30,6 +31,7 @@ class RequestEnvelope(Struct, frozen=True, gc=False):
     - `client`: the name of the calling client, set by its hub. Empty if a node's own program calls.
     - `trace`: the caller's `traceparent` (W3C Trace Context), or empty.
     - `identity`: the verified caller, set by the first node. No frame from a client has this field.
+    - `headers`: None if a node without headers has passed the request on, so that the reply can have none.
 
     On the wire, the fields are spread over `ClientRequest`, `RequestFrame` and `Call`, whose `of` and `envelope`
     convert. To add a field, append it here and to those three, with a default.
@@ -40,6 +42,7 @@ class RequestEnvelope(Struct, frozen=True, gc=False):
     client: Name = ""
     trace: Name = ""
     identity: Principal | None = None
+    headers: HeaderBlock | None = b""
 
 
 class InstanceScope(Struct, frozen=True, array_like=True, gc=False):
@@ -68,13 +71,15 @@ class HubShare(Struct, frozen=True, array_like=True, gc=False):
 class ClientHello(Struct, frozen=True, array_like=True, tag=1):
     """The first message of a connection. `token` authenticates the client, if the node asks for that.
 
-    If it `is_shortcut`, the client has another hub, and a refusal costs it nothing.
+    If it `is_shortcut`, the client has another hub, and a refusal costs it nothing. If it `has_metadata`, it knows
+    headers, tags and keys.
     """
 
     federation: Name
     wire: int
     token: str = ""
     is_shortcut: bool = False
+    has_metadata: bool = False
 
 
 class ClientRequest(Struct, frozen=True, array_like=True, tag=2, gc=False):
@@ -97,6 +102,7 @@ class ClientRequest(Struct, frozen=True, array_like=True, tag=2, gc=False):
     deadline_ns: int = 0
     is_retry: bool = False
     failed_at: Name = ""
+    headers: HeaderBlock = b""
 
     @staticmethod
     def of(
@@ -110,11 +116,14 @@ class ClientRequest(Struct, frozen=True, array_like=True, tag=2, gc=False):
         scope: InstanceScope | None = None,
     ) -> "ClientRequest":
         """Return the frame that carries an envelope to the hub."""
-        return ClientRequest(number, service, it.payload, it.budget_ms, idempotent, target, hedge_ms, it.trace, scope)
+        return ClientRequest(
+            number, service, it.payload, it.budget_ms, idempotent, target, hedge_ms, it.trace, scope, 0, False, "",
+            it.headers or b"",
+        )  # fmt: skip
 
     def envelope(self, client: str, identity: Principal | None = None) -> RequestEnvelope:
         """Return the envelope, with the name and the identity that the hub knows the client by."""
-        return RequestEnvelope(self.payload, self.budget_ms, client, self.trace, identity)
+        return RequestEnvelope(self.payload, self.budget_ms, client, self.trace, identity, self.headers)
 
 
 class Offer(Struct, frozen=True, array_like=True, tag=3):
@@ -138,6 +147,7 @@ class Handled(Struct, frozen=True, array_like=True, tag=4, gc=False):
     payload: bytes
     message: ErrorText = ""
     delivered: bool = True
+    headers: HeaderBlock = b""
 
 
 class Publish(Struct, frozen=True, array_like=True, tag=5, gc=False):
@@ -152,6 +162,7 @@ class Publish(Struct, frozen=True, array_like=True, tag=5, gc=False):
     at_least_once: bool = False
     allow_no_receivers: bool = False
     wait_ms: int = UNCLAIMED_S_MAX * 1000
+    headers: HeaderBlock = b""
 
 
 class Subscribe(Struct, frozen=True, array_like=True, tag=6):
@@ -183,7 +194,7 @@ class ClientWelcome(Struct, frozen=True, array_like=True, tag=8):
     """The node takes the client; with a `code` it does not, and says why. `default_scope` is the node's.
 
     If it `has_shortcuts`, it answers `FindShortcut`. `wall_ms` is its time; if that is 0, its writes take no `Window`.
-    `now_ns` is its monotonic time, or 0.
+    `now_ns` is its monotonic time, or 0. If it `has_metadata`, it knows headers, tags and keys.
     """
 
     node: Name
@@ -193,6 +204,7 @@ class ClientWelcome(Struct, frozen=True, array_like=True, tag=8):
     has_shortcuts: bool = False
     wall_ms: Annotated[int, Meta(ge=0, le=2**46)] = 0
     now_ns: int = 0
+    has_metadata: bool = False
 
 
 class Answer(Struct, frozen=True, array_like=True, tag=9, gc=False):
@@ -208,6 +220,7 @@ class Answer(Struct, frozen=True, array_like=True, tag=9, gc=False):
     retry_after_ms: int = 0
     instance: Name = ""
     was_retried: bool = False
+    headers: HeaderBlock = b""
 
 
 class Call(Struct, frozen=True, array_like=True, tag=10, gc=False):
@@ -225,15 +238,18 @@ class Call(Struct, frozen=True, array_like=True, tag=10, gc=False):
     trace: Name = ""
     deadline_ns: int = 0
     identity: Principal | None = None
+    headers: HeaderBlock | None = None
 
     @staticmethod
     def of(call: str, service: str, it: RequestEnvelope, path: Path, budget_ms: int, deadline_ns: int = 0) -> "Call":
         """Return the frame that carries an envelope to a client's handler, with the budget that is left."""
-        return Call(call, service, it.payload, path, budget_ms, it.client, it.trace, deadline_ns, it.identity)
+        return Call(
+            call, service, it.payload, path, budget_ms, it.client, it.trace, deadline_ns, it.identity, it.headers
+        )
 
     def envelope(self) -> RequestEnvelope:
         """Return the envelope."""
-        return RequestEnvelope(self.payload, self.budget_ms, self.client, self.trace, self.identity)
+        return RequestEnvelope(self.payload, self.budget_ms, self.client, self.trace, self.identity, self.headers)
 
 
 class Delivery(Struct, frozen=True, array_like=True, tag=11, gc=False):
@@ -244,6 +260,7 @@ class Delivery(Struct, frozen=True, array_like=True, tag=11, gc=False):
     payload: bytes
     origin: Name
     identity: Principal | None = None
+    headers: HeaderBlock = b""
 
 
 class Done(Struct, frozen=True, array_like=True, tag=12):

@@ -69,6 +69,7 @@ DRAINING = Ending(
 )
 NOT_SERVED = Ending("not_found", False, "the chosen node or program no longer serves it")
 NOT_CONNECTED = Ending("unavailable", False, "the endpoint of a registered cluster refused the connection")
+TOO_OLD = Ending("wire", False, "a hub on the route, or the instance, is too old for the headers, the tags or the key")
 
 # after delivery
 
@@ -92,6 +93,11 @@ ERRORS: dict[str, type[MpregError]] = {
     )
 }  # fmt: skip
 """The error classes of replies, by code."""
+
+
+def too_old(peer: str, feature: str) -> str:
+    """Return the message of `TOO_OLD`."""
+    return f"{peer} runs a release before 0.3, which has no {feature}: update it, or send none"
 
 
 def error_in(answer: Answer | Done, hub: str) -> MpregError:

@@ -12,6 +12,7 @@ from mpreg_client.arguments import request_payload
 from mpreg_client.wire.outcomes import error_in
 from mpreg_client.wire.payload import decode_payload
 from mpreg_client.wire.services import to_json
+from mpreg_core.api.headers import decode_headers
 from mpreg_core.api.messages import Json, Payload, Reply
 from mpreg_core.api.state import Scope
 from mpreg_core.errors import (
@@ -91,7 +92,14 @@ class Commands:
         if reply.code:
             raise error_in(reply.answer(0), reply.where)
         took_s = round(seconds(outcome.duration_ns), 6)
-        return Reply(decode_payload(reply.payload), reply.where, reply.path, took_s, reply.instance)
+        return Reply(
+            decode_payload(reply.payload),
+            reply.where,
+            reply.path,
+            took_s,
+            reply.instance,
+            decode_headers(reply.headers),
+        )
 
     async def ask(self, node: NodeId, service: str, call: Struct, kind: type[ResultT], **how: Any) -> ResultT:
         """Call an internal service of another node. `how` is as in `request`."""

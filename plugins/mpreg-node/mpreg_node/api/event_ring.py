@@ -161,7 +161,8 @@ def _text_of(entry: Entry) -> bytes:
 
 
 def _plain(value: Struct) -> dict[str, object]:
-    return {name: _by_name(getattr(value, name)) for name in value.__struct_fields__}
+    """Headers are left out: they often hold credentials, and events go to logs."""
+    return {name: _by_name(getattr(value, name)) for name in value.__struct_fields__ if name != "headers"}
 
 
 def _by_name(value: object) -> object:

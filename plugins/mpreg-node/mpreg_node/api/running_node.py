@@ -29,6 +29,7 @@ from mpreg_client.wire.services import (
 )
 from mpreg_core.api.catalog import Catalog, InstanceStatus
 from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
+from mpreg_core.api.headers import decode_headers, encode_headers
 from mpreg_core.api.identity import Identity, Principal
 from mpreg_core.api.members import MemberSeen, PoolSeen
 from mpreg_core.api.messages import Body, Handler, Json, Message, Payload, Value, typed_node_request
@@ -294,6 +295,7 @@ class RunningNode(Federation, NodeApi):
         hedge: float | None = None,
         trace: str = "",
         inherit_deadline: bool = True,
+        headers: Mapping[str, str] | None = None,
         identity: Principal | None = None,
         heard: Callable[[Outcome], None] | None = None,
     ) -> Any:
@@ -312,6 +314,7 @@ class RunningNode(Federation, NodeApi):
                     hedge_s=hedge,
                     trace=told,
                     identity=identity,
+                    headers=encode_headers(headers),
                     heard=heard,
                 )
         except BaseException as error:
@@ -373,25 +376,33 @@ class RunningNode(Federation, NodeApi):
         *,
         at_least_once: bool = False,
         allow_no_receivers: bool = False,
+        headers: Mapping[str, str] | None = None,
         identity: Principal | None = None,
         timeout: float = 5.0,
     ) -> Message:
         check_texts(topic=topic)
-        encoded = encode_payload(payload)
+        encoded, block = encode_payload(payload), encode_headers(headers)
         if not at_least_once:
             with self._driver.step() as core:
                 self._driver.check_running()
-                return Message(topic, payload, core.state.id, core.messages.publish(topic, encoded, identity))
+                message_id = core.messages.publish(topic, encoded, identity, block)
+            return Message(topic, payload, self.name, message_id, None, None, decode_headers(block))
 
         check_timeout(timeout)
 
         def publish(core: NodeCore, answer: Answer) -> None:
             core.messages.publish_to_receivers(
-                topic, encoded, answer, allow_no_receivers=allow_no_receivers, wait_ns=ns(timeout), identity=identity
+                topic,
+                encoded,
+                answer,
+                allow_no_receivers=allow_no_receivers,
+                wait_ns=ns(timeout),
+                identity=identity,
+                headers=block,
             )
 
         taken: Taken = await self.commands.durable(self._driver.perform(publish))
-        return Message(topic, payload, self._state.id, taken.id, taken.receivers)
+        return Message(topic, payload, self._state.id, taken.id, taken.receivers, None, decode_headers(block))
 
     @asynccontextmanager
     async def subscribe(
@@ -429,7 +440,7 @@ class RunningNode(Federation, NodeApi):
 
     def _on_published(self, event: Published) -> None:
         if self.subscriptions:
-            delivery = Delivery(event.id, event.topic, event.payload, event.origin, event.identity)
+            delivery = Delivery(event.id, event.topic, event.payload, event.origin, event.identity, event.headers)
             queues = tuple(self._queues[token] for token in event.chosen if token in self._queues)
             self.subscriptions.take(delivery, queues, plain=event.plain)
 

@@ -1,4 +1,4 @@
-"""Peers of a release without tables: how to recognize them, and the form in which they read an instance."""
+"""Peers of earlier releases: how to recognize them, and the form in which they read an instance."""
 
 from collections.abc import Iterable
 
@@ -10,8 +10,16 @@ from mpreg_core.contracts.members import Member
 from mpreg_core.limits import RECORD_NAMES_BYTES_MAX
 from mpreg_node.kernel.bindings import NodeSettings
 from mpreg_node.kernel.pool_stack import PoolStack
-from mpreg_node.kernel.state import CORE_PROTOCOL
+from mpreg_node.kernel.state import CORE_PROTOCOL, has_protocol
 from mpreg_node.wire.directory_rows import name_bytes
+
+METADATA_PROTOCOL = 8
+"""The version of `CORE_PROTOCOL` from which nodes know headers, tags and keys."""
+
+
+def has_metadata(member: Member) -> bool:
+    """False for a node that would drop the headers, the tags or the key of a call."""
+    return has_protocol(member, METADATA_PROTOCOL)
 
 
 def has_tables(member: Member) -> bool:

@@ -132,11 +132,19 @@ class NodeCore(Kernel):
         self.add(feature)
 
     def on_handled(
-        self, now_ns: int, call: str, code: str, payload: bytes, message: str = "", *, delivered: bool = True
+        self,
+        now_ns: int,
+        call: str,
+        code: str,
+        payload: bytes,
+        message: str = "",
+        *,
+        delivered: bool = True,
+        headers: bytes = b"",
     ) -> list[Action]:
         """A handler ended: empty `code` for success, else an error's code. If not `delivered`, it did nothing."""
         self.step(now_ns)
-        ended = partial(self.requests.on_handled, call, code, payload, message, delivered=delivered)
+        ended = partial(self.requests.on_handled, call, code, payload, message, delivered=delivered, headers=headers)
         self.state.core_errors.attempt("the end of a handler", ended)
         return self.finish()
 

@@ -283,8 +283,12 @@ class Driver:
         self._on_storage_failed(self.journal.failure_of(journal))
         self.carry_out(self.core.on_refused(clock.now_ns(), journal))
 
-    def _on_handled(self, call: str, code: str, payload: bytes, message: str, delivered: bool) -> None:
-        self.carry_out(self.core.on_handled(clock.now_ns(), call, code, payload, message, delivered=delivered))
+    def _on_handled(
+        self, call: str, code: str, payload: bytes, message: str, delivered: bool, headers: bytes = b""
+    ) -> None:
+        self.carry_out(
+            self.core.on_handled(clock.now_ns(), call, code, payload, message, delivered=delivered, headers=headers)
+        )
 
     def _on_outbox_dropped(self, plane: Plane, reason: str, count: int) -> None:
         self.core.state.count("mpreg_frames_out_dropped_total", count, plane=plane, reason=reason)

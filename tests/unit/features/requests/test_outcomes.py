@@ -34,7 +34,7 @@ def test_a_request_says_on_its_way_all_that_its_caller_said(desk):
     )
     assert frame == RequestFrame(
         id=frame.id, service="pay", payload=b"1", path=("l-us-1",), hops_left=HOPS_MAX, budget_ms=1_500, node=to,
-        may_spill=True, **said
+        may_spill=True, headers=b"", **said
     )  # fmt: skip
     ((_, other),) = desk.does(lambda requests: requests.ask(desk.tell, "pay", b"1", NS_PER_S))
     assert other.id != frame.id

@@ -196,11 +196,17 @@ class Clients(Feature):
         self.on_closed(source)  # an earlier one from there is gone
         to_renew = identity.expires_ms - state.wall_ms <= RENEW_MS
         session = self.sessions[source] = ClientSession(source, name, identity, state.now_ns, to_renew, access=access)
+        session.has_metadata = hello.has_metadata
         apply_roles(session)
         self._round.hurry(state.now_ns + CHECK_NS)
         self._check_by(identity.expires_ms)
         welcome = ClientWelcome(
-            state.id, default_scope=state.default_scope, has_shortcuts=True, wall_ms=state.wall_ms, now_ns=state.now_ns
+            state.id,
+            default_scope=state.default_scope,
+            has_shortcuts=True,
+            wall_ms=state.wall_ms,
+            now_ns=state.now_ns,
+            has_metadata=True,
         )
         send_to_client(state, source, welcome)
 
@@ -260,7 +266,7 @@ class Clients(Feature):
         if result.call not in session.calls:
             return
         if result.delivered:
-            self._requests.on_handled(result.call, result.code, result.payload, result.message)
+            self._requests.on_handled(result.call, result.code, result.payload, result.message, headers=result.headers)
         else:  # the client is full, or has just withdrawn the service
             self._refused(result.call, source, result.code, result.message, result.payload)
 

@@ -67,10 +67,11 @@ class ClientMessages:
                 wait_ns=publish.wait_ms * NS_PER_MS,
                 publisher=session.publisher,
                 identity=session.principal,
+                headers=publish.headers,
             )
             session.publishing += 1  # `on_result` may have been called already: then nothing waits
         else:
-            message_id = self._messages.publish(topic, payload, session.principal)
+            message_id = self._messages.publish(topic, payload, session.principal, publish.headers)
             send_to_client(self._state, session.source, Done(number, id=message_id))
 
     def on_subscribe(self, session: ClientSession, subscribe: Subscribe) -> None:
@@ -89,7 +90,9 @@ class ClientMessages:
             self._set_parts(session, *key, parts)
             for part in parts if subscribe.again and not subscribe.queue else ():
                 for record in self._messages.custody.missed(part):
-                    delivery = Delivery(record.id, record.topic, record.payload, record.origin, record.identity)
+                    delivery = Delivery(
+                        record.id, record.topic, record.payload, record.origin, record.identity, record.headers
+                    )
                     send_to_client(self._state, session.source, delivery)
         self._receivers.cache_clear()
         send_to_client(self._state, session.source, Done(subscribe.number))
@@ -172,7 +175,7 @@ class ClientMessages:
         if not self._sessions:
             return
         receivers = self._receivers(event.topic) if event.plain else ()
-        delivery = Delivery(event.id, event.topic, event.payload, event.origin, event.identity)
+        delivery = Delivery(event.id, event.topic, event.payload, event.origin, event.identity, event.headers)
         for token in event.chosen:
             if token in self._in_groups:
                 source, queue = self._in_groups[token]

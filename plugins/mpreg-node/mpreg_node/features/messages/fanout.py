@@ -169,7 +169,14 @@ class Fanout:
         if token is None:
             return None
         event = Published(
-            record.id, record.topic, record.payload, record.origin, (token,), plain=False, identity=record.identity
+            record.id,
+            record.topic,
+            record.payload,
+            record.origin,
+            (token,),
+            plain=False,
+            identity=record.identity,
+            headers=record.headers,
         )
         self._state.emit(None, event)
         return self.local.client(token)

@@ -13,6 +13,7 @@ from collections.abc import Iterable
 from msgspec import structs
 
 from mpreg_client.wire.payload import is_payload
+from mpreg_core.api.headers import decode_headers
 from mpreg_core.api.identity import Principal
 from mpreg_core.contracts.events import MemberChanged, Published
 from mpreg_core.contracts.gossip import Item
@@ -89,12 +90,12 @@ class Messages(Feature):
 
     # publishing
 
-    def publish(self, topic: str, payload: bytes, identity: Principal | None = None) -> str:
+    def publish(self, topic: str, payload: bytes, identity: Principal | None = None, headers: bytes = b"") -> str:
         """Publish a message at most once to all subscribers in the federation, and return its id.
 
         Raises `InvalidInputError`, `PayloadTooLargeError`.
         """
-        record = self._record(topic, payload, identity, at_least_once=False)
+        record = self._record(topic, payload, identity, headers, at_least_once=False)
         self._forward(record, message_item(record, self._state.wall_ms), None)
         return record.id
 
@@ -108,6 +109,7 @@ class Messages(Feature):
         wait_ns: int = WAIT_NS,
         publisher: str = "",
         identity: Principal | None = None,
+        headers: bytes = b"",
     ) -> None:
         """Publish at least once, and call `done` with the number of receivers once the message is durable.
 
@@ -115,19 +117,23 @@ class Messages(Feature):
         too many messages wait here, an `OverloadedError`. Raises as `publish` does. `publisher` is the client that
         publishes: it may take only a part of the room.
         """
-        record, now_ns = self._record(topic, payload, identity, at_least_once=True), self._state.now_ns
+        record, now_ns = self._record(topic, payload, identity, headers, at_least_once=True), self._state.now_ns
         held = HeldMessage(record, now_ns, now_ns + min(wait_ns, WAIT_NS), done, publisher, allow_no_receivers)
         if not self._refuse_if_full(held):
             self._unclaimed.add(held)
 
-    def _record(self, topic: str, payload: bytes, identity: Principal | None, *, at_least_once: bool) -> MessageRecord:
+    def _record(
+        self, topic: str, payload: bytes, identity: Principal | None, headers: bytes, *, at_least_once: bool
+    ) -> MessageRecord:
         if len(topic) > TOPIC_CHARACTERS_MAX or not is_topic(topic):
             raise InvalidInputError(f"expected a topic of dot-separated words, without * and #, got {topic!r:.80}")
         if len(payload) > MESSAGE_BYTES_MAX:
             raise PayloadTooLargeError(f"expected a message of at most {MESSAGE_BYTES_MAX} bytes, got {len(payload)}")
         if not is_payload(payload):
             raise InvalidInputError(f"expected a message of JSON text or of marked bytes, got {payload[:40]!r}")
-        return MessageRecord(self._state.new_id(), topic, payload, self._state.id, at_least_once, identity)
+        if headers:
+            decode_headers(headers)
+        return MessageRecord(self._state.new_id(), topic, payload, self._state.id, at_least_once, identity, headers)
 
     def _refuse_if_full(self, held: HeldMessage) -> bool:
         if self.custody.has_room(held.record.size, held.publisher):
@@ -193,9 +199,9 @@ class Messages(Feature):
         self.custody.acknowledge(source, TookCustody(stack.pool, record.id, deliver.group))
 
     def _is_new_everywhere(self, record: MessageRecord, item: Item) -> bool:
-        """Mark a message as seen, by its stamp without the identity: an older node on another path drops that."""
-        if record.identity is not None:
-            item = message_item(structs.replace(record, identity=None), item.born_ms)
+        """Mark a message as seen, by its stamp without the fields that an older node on another path drops."""
+        if record.is_extended:
+            item = message_item(structs.replace(record, identity=None, headers=b""), item.born_ms)
         news = [stack.items.mark_seen(item.stamp) for stack in self._state.lowest_first()]
         return all(news)
 
@@ -217,7 +223,7 @@ class Messages(Feature):
             else [each for each in stacks if each is not source_pool and each.items.is_news(item)]
         )
         is_new = source_pool is None or len(others) == len(stacks) - 1
-        if is_new and record.identity is not None:
+        if is_new and record.is_extended:
             may_come_back = source_pool is None and self.fanout.propagation.is_leaf  # see `_send_into`
             if not may_come_back and not self._is_new_everywhere(record, item):
                 return
@@ -233,7 +239,13 @@ class Messages(Feature):
 
     def _deliver_locally(self, source_pool: PoolStack | None, record: MessageRecord, chosen: Iterable[int]) -> None:
         event = Published(
-            record.id, record.topic, record.payload, record.origin, tuple(sorted(chosen)), identity=record.identity
+            record.id,
+            record.topic,
+            record.payload,
+            record.origin,
+            tuple(sorted(chosen)),
+            identity=record.identity,
+            headers=record.headers,
         )
         self._state.emit(source_pool, event)
 

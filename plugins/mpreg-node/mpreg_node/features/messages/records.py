@@ -8,6 +8,7 @@ from typing import Annotated
 from msgspec import Meta, Struct, msgpack, structs
 
 from mpreg_client.wire.payload import is_payload
+from mpreg_core.api.headers import HeaderBlock
 from mpreg_core.api.identity import Principal
 from mpreg_core.contracts.gossip import BULK, Item
 from mpreg_core.frames.numbers import Natural
@@ -34,11 +35,19 @@ class MessageRecord(Struct, frozen=True, array_like=True):
     origin: Name
     at_least_once: bool = False
     identity: Principal | None = None
+    headers: HeaderBlock = b""
+
+    @property
+    def is_extended(self) -> bool:
+        """True if it has fields that a node of an earlier release drops."""
+        return self.identity is not None or bool(self.headers)
 
     @property
     def size(self) -> int:
         """The bytes that count against the bounds of buffers."""
-        return len(self.payload) + (0 if self.identity is None else len(msgpack.encode(self.identity)))
+        return (
+            len(self.payload) + len(self.headers) + (0 if self.identity is None else len(msgpack.encode(self.identity)))
+        )
 
 
 Pattern = Annotated[str, Meta(max_length=TOPIC_CHARACTERS_MAX)]
@@ -132,7 +141,7 @@ def read_message(payload: bytes) -> MessageRecord:
 def message_item(record: MessageRecord, born_ms: int) -> Item:
     """A published message as an item: delivered once, not kept.
 
-    Without an identity, it has the same bytes as in all releases, and so the same stamp.
+    Unless it `is_extended`, it has the same bytes as in all releases, and so the same stamp.
     """
-    payload = msgpack.encode(structs.astuple(record)[:-1] if record.identity is None else record)
+    payload = msgpack.encode(record if record.is_extended else structs.astuple(record)[:-2])
     return make_item(f"{MESSAGE}/{record.id}", payload, record.origin, born_ms, BULK, kept=False)

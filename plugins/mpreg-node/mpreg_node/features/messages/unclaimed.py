@@ -124,7 +124,7 @@ class UnclaimedMessages:
     # at a leaf
 
     def _ask(self, held: HeldMessage) -> None:
-        topic, size = held.record.topic, len(held.record.payload)
+        topic, size = held.record.topic, held.record.size
         if self._asking_count >= CUSTODY_MESSAGES_MAX or self._asking_bytes + size > CUSTODY_BYTES_MAX:
             why = f"{self._asking_count} messages wait at this node for its hub's acknowledgement; publish more slowly"
             held.done(OverloadedError(why, where=self._state.id))
@@ -137,7 +137,7 @@ class UnclaimedMessages:
     def _wait(self, held: HeldMessage) -> None:
         self._asking.setdefault(held.record.topic, []).append(held)
         self._asking_count += 1
-        self._asking_bytes += len(held.record.payload)
+        self._asking_bytes += held.record.size
         self._query_by(min(held.until_ns, held.since_ns + ANSWER_NS))
 
     def _query_by(self, due_ns: int) -> None:
@@ -147,7 +147,7 @@ class UnclaimedMessages:
     def _pop(self, topic: str) -> list[HeldMessage]:
         waiting = self._asking.pop(topic, [])
         self._asking_count -= len(waiting)
-        self._asking_bytes -= sum(len(held.record.payload) for held in waiting)
+        self._asking_bytes -= sum(held.record.size for held in waiting)
         return waiting
 
     def _resume(self, topic: str) -> None:

@@ -29,6 +29,7 @@ class ConnectedClient(Protocol):
     requests: dict[int, str]
     calls: dict[str, None]
     is_closed: bool
+    has_metadata: bool
 
 
 class Attempt(Struct):

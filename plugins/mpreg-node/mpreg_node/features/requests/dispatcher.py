@@ -11,6 +11,7 @@ from mpreg_client.wire.reasons import Reason
 from mpreg_core.frames.codec import CLIENT_CHANNEL
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_MS
+from mpreg_node.compat.peers import has_metadata
 from mpreg_node.features.requests.admission import AdmissionControl
 from mpreg_node.features.requests.attempt import HERE, Attempt, ConnectedClient
 from mpreg_node.features.requests.breakers import Backend, Caller
@@ -83,6 +84,10 @@ class Dispatcher:
             pending.tried = spillover.begin_second_pass(pending.tried)
             return self.dispatch(pending)
         self._set_timer(pending)
+        if pending.too_old:
+            return pending.refusal(
+                self._state.id, outcomes.TOO_OLD, outcomes.too_old(pending.too_old, pending.metadata)
+            )
         return pending.refusal(self._state.id, outcomes.NO_WAY, self._locator.why_not(flow, reason))
 
     def _takes_retry(self, pending: PendingRequest, candidate: Candidate) -> bool:
@@ -93,13 +98,18 @@ class Dispatcher:
 
     def _start(self, pending: PendingRequest, candidate: Candidate) -> str:
         """Start an attempt. Return why the candidate has no route, or an empty string."""
+        has_headers = pending.envelope.headers
         if candidate.target is None:
+            if has_headers and (client := self._old_client(candidate)) and pending.metadata:
+                return _pass_over(pending, candidate, f"the instance {client}")
             attempt = self._run(pending, candidate)
         else:
             hop = next_hop(self._state, pending.flow, candidate, frozenset(pending.path + pending.tried))
             if isinstance(hop, str):
                 pending.is_known = pending.is_known or candidate.is_known
                 return hop or outcomes.NO_WAY.when
+            if has_headers and not has_metadata(hop.member) and pending.metadata:
+                return _pass_over(pending, candidate, f"the node {hop.member.id}")
             attempt = self._take_shortcut(pending, candidate, hop) or self._forward(pending, candidate, hop)
         attempt.begin(len(pending.envelope.payload))
         pending.attempts += (attempt,)
@@ -110,6 +120,11 @@ class Dispatcher:
             attempt.limit_probe(pending.deadline_ns)
             self._set_timer(pending)
         return ""
+
+    def _old_client(self, candidate: Candidate) -> str:
+        """Return the name of a local instance if it is a client without `has_metadata`."""
+        client = self._clients.get(candidate.key)
+        return "" if client is None or client.has_metadata or candidate.local is None else candidate.local.id
 
     def _ask_limiter(self, pending: PendingRequest, candidate: Candidate, backend: Backend) -> Shed:
         """Return why a backend does not take a request. Else the request may start, unless it now has a `waiter`."""
@@ -218,7 +233,9 @@ class Dispatcher:
             return None
         if (shortcut := self._shortcuts.pick(hop, pending.path)) is None:
             return None
-        _, upstream = shortcut
+        flow, upstream = shortcut
+        if not flow.has_metadata and pending.metadata:
+            return None
         path, now_ns = upstream.path, self._state.now_ns
         self._send(pending, path.endpoint, upstream.scope.flow, route=path.rest, is_shortcut=True, may_spill=True)
         return Attempt(pending.id, now_ns, candidate.backend, to=path.first, endpoint=path.endpoint, shortcut=shortcut)
@@ -269,6 +286,13 @@ class Dispatcher:
 
     def _draining(self, pending: PendingRequest) -> ReplyFrame:
         return pending.refusal(self._state.id, outcomes.DRAINING, Reason.DRAINING.value)
+
+
+def _pass_over(pending: PendingRequest, candidate: Candidate, peer: str) -> str:
+    """Note that a candidate is too old for a request, or lies behind a node that is."""
+    pending.too_old = peer
+    pending.tried += (candidate.key,)
+    return outcomes.TOO_OLD.when
 
 
 def _is_spared(pending: PendingRequest, backend: Backend | None, *, is_surplus: bool) -> bool:

@@ -8,6 +8,7 @@ from mpreg_client.wire.error_details import details_of
 from mpreg_client.wire.frames import Answer, ErrorText, Micros, Path, Port, RequestEnvelope, Share
 from mpreg_client.wire.outcomes import effective_code
 from mpreg_client.wire.reasons import Reason, reason_of
+from mpreg_core.api.headers import HeaderBlock
 from mpreg_core.api.identity import Principal
 from mpreg_core.contracts.router import Policy
 from mpreg_core.frames.numbers import Natural
@@ -106,6 +107,7 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
     may_spill: bool = False
     failed_at: Name = ""
     identity: Principal | None = None
+    headers: HeaderBlock | None = None
 
     @staticmethod
     def of(
@@ -129,12 +131,12 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
         return RequestFrame(
             id, flow.service, it.payload, path, hops_left, budget_ms, idempotent, flow.node, flow.instance, flow.hub,
             flow.region, flow.climb, flow.policy, hedge_ms, is_hedge, it.client, it.trace, flow.served_in, flow.zone,
-            flow.beyond_pool, is_retry, route, is_shortcut, may_spill, failed_at, it.identity,
+            flow.beyond_pool, is_retry, route, is_shortcut, may_spill, failed_at, it.identity, it.headers,
         )  # fmt: skip
 
     def envelope(self) -> RequestEnvelope:
         """Return the envelope."""
-        return RequestEnvelope(self.payload, self.budget_ms, self.client, self.trace, self.identity)
+        return RequestEnvelope(self.payload, self.budget_ms, self.client, self.trace, self.identity, self.headers)
 
     def flow(self) -> FlowKey:
         """Return the key."""
@@ -190,6 +192,7 @@ class ReplyFrame(Struct, frozen=True, array_like=True, tag=2, gc=False):
     is_from_handler: bool = False
     shed: Shed = ""
     spilled: Spilled = ""
+    headers: HeaderBlock = b""
 
     @property
     def reason(self) -> Reason | None:
@@ -205,7 +208,7 @@ class ReplyFrame(Struct, frozen=True, array_like=True, tag=2, gc=False):
         """Return the reply as the response to a client's request `number`."""
         return Answer(
             number, self.code, self.payload, self.where, self.path, self.message, self.delivered, self.retry_after_ms,
-            self.instance, self.was_retried,
+            self.instance, self.was_retried, self.headers,
         )  # fmt: skip
 
 
@@ -223,6 +226,7 @@ class TreePath(Struct, frozen=True, array_like=True):
     - `forbidden_by`: the first hub that has shortcuts off.
     - `has_others`: a hub between the two has more than one destination for the flow.
     - `is_encrypted`: a hub encrypts its connections.
+    - `has_metadata`: all hubs know headers, tags and keys. The first hub sets it, and an older one drops it.
     """
 
     relays: Annotated[
@@ -232,6 +236,7 @@ class TreePath(Struct, frozen=True, array_like=True):
     forbidden_by: Name = ""
     has_others: bool = False
     is_encrypted: bool = False
+    has_metadata: bool = False
 
 
 class Exit(Struct, frozen=True, array_like=True):

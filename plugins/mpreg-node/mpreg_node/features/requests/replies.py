@@ -55,4 +55,4 @@ def no_room(request_id: str, where: NodeId) -> ReplyFrame:
 def size_of(reply: ReplyFrame) -> int:
     """Return the approximate size of a reply in bytes."""
     texts = len(reply.id) + len(reply.message) + sum(map(len, reply.path))
-    return len(reply.payload) + texts + OVERHEAD_BYTES
+    return len(reply.payload) + len(reply.headers) + texts + OVERHEAD_BYTES

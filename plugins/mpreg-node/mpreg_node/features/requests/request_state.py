@@ -19,6 +19,7 @@ from msgspec import Struct
 from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_client.wire.outcomes import Ending
 from mpreg_client.wire.retries import Failure, is_refusal
+from mpreg_core.api.headers import needs_support
 from mpreg_core.ids import NodeId
 from mpreg_core.limits import ERROR_CHARACTERS_MAX, HOPS_MAX
 from mpreg_core.names import INTERNAL, Endpoint
@@ -93,6 +94,13 @@ class PendingRequest(Struct):
     """Its place in the queue of a local instance."""
     is_transient: bool = False
     """True if a refusal since the last hold said that the route has only just disappeared."""
+    too_old: str = ""
+    """The last node or client that was passed over because of `metadata`."""
+
+    @property
+    def metadata(self) -> str:
+        """The name of what this request has, and a peer without `has_metadata` would drop. Else an empty string."""
+        return "headers" if needs_support(self.envelope.headers) else ""
 
     @property
     def is_from_shortcut(self) -> bool:

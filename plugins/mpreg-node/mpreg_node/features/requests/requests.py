@@ -63,7 +63,7 @@ JITTER_NS = 20 * NS_PER_MS
 HOP_RESERVE_NS = 2 * NS_PER_MS
 """Subtracted at each hop, so that a `timeout` reply arrives before the caller gives up."""
 
-ROUTE_ERRORS = frozenset(("no_route", "overloaded", "unavailable", "timeout"))
+ROUTE_ERRORS = frozenset(("no_route", "overloaded", "unavailable", "timeout", "wire"))
 """Errors that blame the route, unless a handler raised them."""
 
 OLDEST_SEEN = 16
@@ -295,7 +295,15 @@ class Requests(Feature):
         self._finish(pending, reply, attempt)
 
     def on_handled(
-        self, call: str, code: str, payload: bytes, message: str, *, delivered: bool = True, client: str = ""
+        self,
+        call: str,
+        code: str,
+        payload: bytes,
+        message: str,
+        *,
+        delivered: bool = True,
+        client: str = "",
+        headers: bytes = b"",
     ) -> None:
         """Handle the result of a local instance: an empty code, or an error. If not `delivered`, it did nothing.
 
@@ -305,6 +313,8 @@ class Requests(Feature):
         if pending is None or not pending.attempts or (attempt := pending.attempts[-1]).to != HERE:
             return  # the request has ended, or is elsewhere: no attempt follows one that is open here
         reply = ReplyFrame(call, code, payload, self._state.id, pending.path, message, delivered, 0, attempt.instance)
+        if headers:
+            reply = structs.replace(reply, headers=headers)
         if code or client:
             details = details_of(payload)
             reply = structs.replace(reply, retry_after_ms=details.retry_after_ms, was_retried=details.was_retried)
@@ -475,7 +485,7 @@ class Requests(Feature):
         is_final = refusal.reason is Reason.DRAINING and (pending.previous is not None or pending.flow.node is not None)
         is_final = is_final or bool(pending.route) or pending.is_from_shortcut  # its sender decides
         is_final = is_final or pending.spillover is not None or pending.error is not None or bool(pending.failed_at)
-        wait_ns = None if is_final else self._hold_policy.wait_ns(pending)
+        wait_ns = None if is_final or refusal.code == outcomes.TOO_OLD.code else self._hold_policy.wait_ns(pending)
         if wait_ns is None:
             return False
         pending.why, pending.holds, pending.tried, pending.failed = refusal.message, pending.holds + 1, (), None

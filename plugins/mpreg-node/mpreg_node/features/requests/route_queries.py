@@ -13,6 +13,7 @@ from msgspec import structs
 from mpreg_core.contracts.members import Member
 from mpreg_core.ids import ZONE, NodeId
 from mpreg_core.limits import HOPS_MAX, RELAYS_MAX, SHORTCUTS_MAX
+from mpreg_node.compat.peers import has_metadata
 from mpreg_node.features.requests.frames import (
     NO_ENVELOPE,
     Exit,
@@ -151,7 +152,7 @@ class RouteQueries:
         standbys = (
             Waypoint(it.id, it.address.host, it.address.routing)
             for it in (stack.table.present() if stack is not None else ())
-            if it.stands_by_for is not None and it.status == "alive" and not it.draining and knows_shortcuts(it)
+            if it.stands_by_for is not None and it.status == "alive" and not it.draining and has_metadata(it)
         )
         return (self._me(), *sorted(standbys, key=lambda it: it.id))[:RELAYS_MAX]
 
