@@ -13,6 +13,18 @@ if TYPE_CHECKING:
     from mpreg_testkit.conformance.report import Report
 
 
+ASYNCIO_PLUGIN = "mpreg_testkit.pytest_asyncio_plugin"
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Support pytest-asyncio if it is active and has loop scopes for tests, as from its version 0.26."""
+    try:
+        config.getini("asyncio_default_test_loop_scope")
+    except ValueError:
+        return
+    config.pluginmanager.import_plugin(ASYNCIO_PLUGIN)
+
+
 @pytest.fixture(scope="session")
 def mpreg_conformance() -> "Callable[..., Report]":
     """Plays the kit on a spec and fails the test with the report card; takes what `check_strategy` takes."""
@@ -34,7 +46,7 @@ def mpreg_hub(anyio_backend_name: str) -> Iterator[str]:
 
     The hub runs in a thread of its own, so a test may block. The hub takes no configuration from the environment, and
     forgets everything when the test ends. The fixture uses `anyio_backend`, so pytest runs an `async` test with anyio,
-    also without its mark.
+    also without its mark, unless pytest-asyncio runs it.
     """
     from anyio.from_thread import start_blocking_portal
 
@@ -54,13 +66,22 @@ async def _hub() -> AsyncIterator[str]:
 
 
 @pytest.fixture
-async def mpreg_client(mpreg_hub: str, request: pytest.FixtureRequest) -> "AsyncIterator[Client]":
+def mpreg_client(mpreg_hub: str, request: pytest.FixtureRequest) -> "Client":
     """A client of `mpreg_hub`, for `async` tests. Another test would pass without doing any of its calls."""
-    from mpreg_client.client import Client
-
     test = getattr(request.function, "hypothesis", None)
     if not iscoroutinefunction(test.inner_test if test is not None else request.function):
         message = "mpreg_client: expected an `async` test; write `async def`, or use mpreg_hub and mpreg.sync.Client"
         pytest.fail(message, pytrace=False)
+    loop = "anyio"
+    if request.config.pluginmanager.has_plugin(ASYNCIO_PLUGIN) and (mark := request.node.get_closest_marker("asyncio")):
+        loop = mark.kwargs.get("loop_scope") or request.config.getini("asyncio_default_test_loop_scope")
+    client: Client = request.getfixturevalue(f"_mpreg_client_on_{loop}_loop")
+    return client
+
+
+@pytest.fixture
+async def _mpreg_client_on_anyio_loop(mpreg_hub: str) -> "AsyncIterator[Client]":
+    from mpreg_client.client import Client
+
     async with Client(mpreg_hub) as client:
         yield client
