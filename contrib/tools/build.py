@@ -35,6 +35,7 @@ NEED_MORE = (
     "mpreg_node.observe.traces",
     "mpreg_recorder.command",
     "mpreg_recorder.picture",
+    "mpreg_testkit.pytest_asyncio_plugin",
     "mpreg_testkit.pytest_plugin",
 )
 """These need what an extra brings, or the program that loads them: `mpreg` or pytest."""
@@ -71,6 +72,7 @@ def look_into(folder: Path) -> None:
     listed = subprocess.check_output(listing, cwd=source, text=True).split()
     own = [path for path in listed if (source / path).exists() and not re.match(NOT_CODE, path)]
     code = {f"{source.name}/{path}" for path in own} | {path.name for path in folder.glob("legacy/*.py")}
+    code |= {f"mpreg/sync/{path.name}" for path in folder.glob("alias/*.*")}
     with ZipFile(wheel) as archive:
         about = {"METADATA", "WHEEL", "RECORD", "entry_points.txt", "licenses/LICENSE"}
         compare(wheel, {re.sub(r"^[^/]+\.dist-info/", "", path) for path in archive.namelist()}, code | about)

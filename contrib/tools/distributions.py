@@ -11,7 +11,7 @@ import sys
 import tomllib
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from traceback import extract_stack
+from traceback import walk_stack
 
 ROOT = Path(__file__).resolve().parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
@@ -42,10 +42,9 @@ def located(requirements: Iterable[str]) -> list[str]:
     """Return the requirements, with a direct reference to this clone for each of ours.
 
     The names of our distributions belong to nobody on a package index, so an installer must never look for them there.
-    An sdist gets version ranges instead, and so does the wheel that is built from it.
+    An archive for other machines gets version ranges instead.
     """
-    is_sdist = (ROOT / "PKG-INFO").exists() or any(frame.name == "build_sdist" for frame in extract_stack())
-    by_version = is_sdist or bool(os.environ.get(RANGES))
+    by_version = bool(os.environ.get(RANGES)) or _is_for_other_machines()
     commit_url = None if by_version else _commit_url()
     lines = []
     for line in requirements:
@@ -60,6 +59,21 @@ def located(requirements: Iterable[str]) -> list[str]:
             # For pip 23.2, `name[extra] @ URL` does not say where `name` is. It would ask an index.
             lines += [f"{wanted} @ {url}" for wanted in dict.fromkeys((ours["name"], ours["wanted"]))]
     return lines
+
+
+def _is_for_other_machines() -> bool:
+    """True in the build of an sdist, of a wheel from an sdist, and of a wheel by `uv build --wheel`.
+
+    PEP 517 does not tell a backend what a wheel is for. uv builds in CACHE/builds-vN/, and writes a wheel that it will
+    install into that cache.
+    """
+    calls = {frame.f_code.co_name: frame for frame, _ in walk_stack(sys._getframe())}
+    if "build_sdist" in calls or (ROOT / "PKG-INFO").exists():
+        return True
+    builds = Path(sys.prefix).resolve().parent
+    if "build_wheel" not in calls or not builds.name.startswith("builds-v"):
+        return False
+    return not Path(calls["build_wheel"].f_locals["wheel_directory"]).resolve().is_relative_to(builds.parent)
 
 
 def _commit_url() -> str | None:

@@ -88,8 +88,11 @@ def pipx(box: Sandbox) -> None:
 
 
 def uv_tool(box: Sandbox) -> None:
+    """The tool's environment is private, so the README runs its program with `uv run`."""
     box.run(*UV, "tool", "install", "--python", box.interpreter, ROOT)
     box.demo()
+    run = ["run", "--python", box.interpreter, "--isolated", "--no-project", "--with", "./plugins/mpreg-client"]
+    box.run(*UV, *run, "python", "-I", "-c", "import anyio; from mpreg_client import Client", cwd=ROOT)
 
 
 def uv_git(box: Sandbox) -> None:
@@ -107,11 +110,13 @@ def client(box: Sandbox) -> None:
     for install in (box.uv, box.pip):
         install(f"{GIT_URL}#subdirectory=plugins/mpreg-client")
         box.python("from mpreg_client import Client; import importlib.util as u; assert not u.find_spec('mpreg_node')")
+        box.python("from mpreg.sync import Client")
 
 
 def wheels(box: Sandbox) -> None:
     """By their file names, with the dependencies from the index. Then by name, from the folder alone."""
-    box.uv(*sorted(ROOT.glob("dist/*.whl")))
+    box.run(*UV, "build", "--wheel", "--out-dir", "built", ROOT)  # not from an sdist, unlike those in dist
+    box.uv(*box.folder.glob("built/*.whl"), *sorted(ROOT.glob("dist/mpreg_*.whl")))
     box.run(*UV, "pip", "uninstall", "--python", "env", "mpreg", *PATHS)
     pip = [sys.executable, "-m", "pip", "--python", str(box.programs / "python")]
     box.run(*pip, "install", "--no-index", "--find-links", ROOT / "dist", "mpreg")

@@ -101,6 +101,21 @@ def test_a_release_requires_by_version(distributions: Any, monkeypatch: pytest.M
     assert lines == [f"mpreg-node[jwt]~={VERSION}", "mpreg-core==0.1.0"]
 
 
+def test_uv_builds_a_wheel_that_names_this_clone_only_to_install_it(
+    distributions: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    def build_wheel(wheel_directory: Path) -> Any:
+        return distributions.located(["mpreg-core"])
+
+    monkeypatch.setattr(sys, "prefix", str(tmp_path / "cache/builds-v0/env"))
+    assert build_wheel(tmp_path / "dist") == [f"mpreg-core~={VERSION}"]
+    assert build_wheel(tmp_path / "cache/builds-v0/out") == [f"mpreg-core @ {ROOT.as_uri()}/mpreg_core"]
+
+
+def test_mpreg_sync_is_the_same_with_the_client_alone() -> None:
+    assert (ROOT / "plugins/mpreg-client/alias/__init__.py").read_text() == (ROOT / "contrib/mpreg/sync.py").read_text()
+
+
 def test_every_distribution_has_a_readme_a_licence_and_types(distributions: Any) -> None:
     for folder in distributions.FOLDERS:
         assert (folder / project(folder)["readme"]).exists()

@@ -1,0 +1,5 @@
+"""The client for programs that are not async, as `mpreg_client.sync` has it."""
+
+from mpreg_client.sync import Client
+
+__all__ = ["Client"]
