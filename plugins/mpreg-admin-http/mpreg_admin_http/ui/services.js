@@ -6,6 +6,7 @@ import { isOfService } from "./model.js";
 const PAGE = 25;
 const INSTANCES_MAX = 50; // so many more instances of a service come with each click
 const SUMMED_UP = "mpreg.other";
+const FRAGMENT = "#services/"; // and the name, percent-encoded: the URL of a service
 const TYPING_MS = 250;
 const FIGURES = ["req/s", "errors/s", "p50", "p99"]; // labels for a narrow screen, where the table has no head
 const ORDER = ["unhealthy", "unknown", "degraded", "healthy"];
@@ -21,15 +22,19 @@ export class Services {
   #asked = 0;
   #isReading = false;
   #timer = 0;
+  #mustScroll = false; // the section is hidden until its first rows have come
 
   constructor() {
     byId("services-search").addEventListener("input", () => {
+      if (linked()) link("");
       clearTimeout(this.#timer);
       this.#timer = setTimeout(() => this.#turn([]), TYPING_MS);
     });
     byId("services-status").addEventListener("change", () => this.#turn([]));
     byId("services-next").addEventListener("click", () => this.#next && this.#turn([...this.#afters, this.#next]));
     byId("services-previous").addEventListener("click", () => this.#turn(this.#afters.slice(0, -1)));
+    addEventListener("hashchange", () => (linked() || !location.hash) && this.#select(linked()));
+    if (linked()) this.#select(linked());
   }
 
   /** `read(query)` gives an answer of `/api/services`, or `{error}`. A source without a catalog has none. */
@@ -42,10 +47,17 @@ export class Services {
 
   /** Show the instances of one service. */
   open(name) {
-    const isSum = name === SUMMED_UP;
-    byId("services-search").value = isSum ? "" : name;
-    if (!isSum) this.#open.set(name, INSTANCES_MAX);
+    link(name === SUMMED_UP ? "" : name);
+    this.#select(linked());
     byId("services-search").focus();
+  }
+
+  /** Without a name, show all services. */
+  #select(name) {
+    byId("services-search").value = name;
+    byId("services-status").value = "";
+    this.#open = new Map(name ? [[name, INSTANCES_MAX]] : []);
+    this.#mustScroll = Boolean(name);
     this.#turn([]);
   }
 
@@ -90,6 +102,8 @@ export class Services {
     byId("services-next").hidden = !this.#next;
     byId("services-previous").hidden = !this.#afters.length;
     this.#drawRows();
+    if (this.#mustScroll) byId("services").scrollIntoView();
+    this.#mustScroll = false;
   }
 
   #drawRows() {
@@ -105,6 +119,8 @@ export class Services {
   #make(name) {
     const showing = (howMany) => () => {
       this.#open.set(name, howMany(this.#open.get(name) ?? 0));
+      if (this.#open.get(name)) link(name);
+      else if (linked() === name) link("");
       this.#drawRows();
     };
     const toggle = el("button", { type: "button", class: "link" }, name);
@@ -126,6 +142,21 @@ export class Services {
     last.hidden = !shown || instances.length <= shown;
     last.querySelector("button").textContent = count(Math.max(instances.length - shown, 0), "more instance");
   }
+}
+
+/** The service that the page's URL names, or "". */
+function linked() {
+  const name = location.hash.startsWith(FRAGMENT) ? location.hash.slice(FRAGMENT.length) : "";
+  try {
+    return decodeURIComponent(name);
+  } catch {
+    return name; // typed with a bare %
+  }
+}
+
+/** Put a service, or none, into the address bar and the history. */
+function link(name) {
+  if (name !== linked()) history.pushState(null, "", name ? FRAGMENT + encodeURIComponent(name) : location.pathname + location.search);
 }
 
 /** The last name before all those that begin with a text. */

@@ -372,6 +372,28 @@ def test_a_service_shows_its_traffic_checks_and_breakers_as_text(node, served, p
         assert not page.text("#trouble"), "the rest of the page goes on"
 
 
+@pytest.mark.slow
+def test_a_service_has_a_url_that_opens_it(node, served, page):
+    show(node)
+    node.instances = [instance(HOSTILE, "odd"), *(instance(f"s{number:02}", f"i{number}") for number in range(40))]
+    opened = "document.querySelector('#services .instance b')?.innerText"
+    with served() as running:
+        page.open(running.url)
+        page.wait(f"{SERVICES}.length")
+        click(page, "#services tbody button")
+        clicked = page.run("return location.href")
+        page.run("history.back()")
+        page.wait(f"!{opened} && {SERVICES}.length === 25")
+        for url, wanted in ((clicked, "odd"), (f"{running.url}#services/s39", "i39")):
+            page.open("about:blank")
+            page.open(url)
+            page.wait(f"{opened} === '{wanted}' && {SERVICES}.length === 1")
+            page.wait("document.querySelector('#services .instance').getBoundingClientRect().bottom < innerHeight")
+        assert page.complaints() == []
+        page.run("location.hash = '#services/100%'")
+        page.wait("document.getElementById('services-note').innerText === 'No service matches.'")
+
+
 def words(page, selector):
     return " ".join(page.text(selector).split())
 
