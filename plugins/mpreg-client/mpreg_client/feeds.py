@@ -2,9 +2,10 @@
 
 import logging
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Sequence
-from typing import Generic, TypeVar
+from collections.abc import Callable, Sequence
+from typing import TypeVar
 
+from mpreg_client.loops import Source
 from mpreg_client.runtime.timers import OneShot, one_shots
 from mpreg_client.wire.payload import decode_payload
 from mpreg_core.api.headers import decode_headers
@@ -41,7 +42,7 @@ class Drops:
         self.on_drop: Callable[[], object] = lambda: None
 
 
-class Feed(Generic[T]):
+class Feed(Source[T]):
     """The unread values of one subscriber. `dropped` counts those that it was too slow for.
 
     Several tasks may read it; each value goes to one of them. `what` names the values in the log. `drops` also counts
@@ -49,12 +50,15 @@ class Feed(Generic[T]):
     """
 
     def __init__(self, what: str = "values", drops: Drops | None = None) -> None:
+        super().__init__()
         self._what = what
         self._drops = drops or Drops()
         self._queue: deque[T] = deque()
         self._waiting: dict[OneShot[None], None] = {}  # one for each blocked reader
         self._has_ended = False
         self.dropped = 0
+        self.leave_group: Callable[[], None] | None = None
+        """Set if nobody would redeliver unread values. `stop` then calls it, and loops read the rest first."""
 
     def put(self, value: T) -> None:
         """Append a value. If the buffer is full, drop the oldest."""
@@ -88,8 +92,18 @@ class Feed(Generic[T]):
         self._queue.clear()
         return values
 
+    def stop(self) -> None:
+        super().stop()
+        if self.leave_group is not None:
+            self.leave_group()
+        self._has_ended = True
+        self._wake()
+
     def end(self) -> None:
         """Close the feed: loops that still read it end."""
+        if self.is_stopped and self._queue:
+            text = "the program stops with %d unread %s: only a client's queue group gets at-least-once ones again"
+            logger.warning(text, len(self._queue), self._what, extra={"event": "MessageDropped"})
         self._has_ended = True
         self._queue.clear()
         self._wake()
@@ -100,11 +114,8 @@ class Feed(Generic[T]):
             if not news.done():
                 news.set_result(None)
 
-    def __aiter__(self) -> AsyncIterator[T]:
-        return self
-
     async def __anext__(self) -> T:
-        while not self._queue:
+        while not self._queue or (self.is_stopped and self.leave_group is None):
             if self._has_ended:
                 raise StopAsyncIteration
             news = one_shots()()

@@ -14,6 +14,7 @@ import random
 import time
 from collections.abc import Sequence
 from functools import partial
+from math import inf
 
 import anyio
 from anyio.abc import TaskGroup
@@ -91,6 +92,7 @@ class HubConnection:
         self._linked = anyio.Event()
         self._calls: dict[Link, HandlerPool] = {}
         self._had_hub = False
+        self._drain_until = inf
         self._to_acknowledge: dict[tuple[str, str], None] = {}  # messages by id, and their queues
 
     def put(self, message: Struct) -> None:
@@ -117,17 +119,22 @@ class HubConnection:
             self.put(Took(message.id, queue))
 
     async def finish(self, within_s: float) -> None:
-        """Withdraw all services, and wait at most `within_s` for the running handlers."""
+        """Withdraw all services, and wait for the running handlers and the stopped loops.
+
+        The wait ends `within_s` after the first call.
+        """
         services = self._serving.for_new_work
         for service in services:
             self._serving.withdraw(service)
-        with anyio.move_on_after(within_s):
+        with anyio.move_on_after(within_s) as scope:
+            scope.deadline = self._drain_until = min(self._drain_until, scope.deadline)
             if services and self.link is not None:
                 for service in services:
                     self.link.put(Offer(0, service, False))
                 await self._heard(self.link)
             for service in services:
                 self._serving.remove(service)
+            await self._subscriptions.loops.wait(within_s)
             while any(map(len, self._calls.values())):
                 await anyio.sleep(FINISH_POLL_S)
 

@@ -2,9 +2,9 @@
 
 from collections.abc import AsyncIterator, Callable
 
-import anyio
-
 from mpreg_client.feeds import Drops, Feed, received
+from mpreg_client.loops import Loop, Loops, current_event_loop
+from mpreg_client.runtime.awaiters import current_task
 from mpreg_client.trie import TopicTrie
 from mpreg_client.wire.frames import Delivery
 from mpreg_core.api.messages import Message
@@ -24,12 +24,14 @@ class GroupReader:
     def __init__(self, feed: Feed[Message], finish: Callable[[Message], None]) -> None:
         self._feed = feed
         self._finish = finish
-        self._task = anyio.get_current_task()
+        self._task = current_task()
+        self._event_loop = current_event_loop()
         self._last: Message | None = None
         self._is_reading = False
 
     def __aiter__(self) -> AsyncIterator[Message]:
-        return self if anyio.get_current_task() == self._task else GroupReader(self._feed, self._finish)
+        is_shared = current_task() is self._task or current_event_loop() is not self._event_loop  # a blocking client
+        return Loop(self._feed, self if is_shared else GroupReader(self._feed, self._finish))
 
     async def __anext__(self) -> Message:
         if self._is_reading:
@@ -52,11 +54,12 @@ class GroupReader:
 class Subscriptions:
     """Feeds by pattern and queue group, with a cache of the matches by topic. The empty group means no group."""
 
-    def __init__(self) -> None:
+    def __init__(self, loops: Loops | None = None) -> None:
         self._feeds: TopicTrie[dict[str, list[Feed[Message]]]] = TopicTrie()
         self._of_topic: dict[tuple[str, str], list[Feed[Message]]] = {}
         self._seen: dict[str, None] = {}  # ids of plain messages, oldest first
         self.drops = Drops()
+        self.loops = loops or Loops()
 
     def __bool__(self) -> bool:
         return bool(self._feeds)
@@ -69,6 +72,7 @@ class Subscriptions:
     def add(self, pattern: str, queue: str = "") -> Feed[Message]:
         """Add a subscription, and return its feed."""
         feed: Feed[Message] = Feed(f"messages on {pattern}", self.drops)
+        self.loops.add(feed)
         queues = self._feeds.get(pattern) or self._feeds.put(pattern, {})
         queues.setdefault(queue, []).append(feed)
         self._of_topic.clear()

@@ -71,6 +71,7 @@ class Portal:
         self._waiting: set[Task[Any]] = set()  # the loop has not seen them yet
         self._loop: asyncio.AbstractEventLoop
         self._tasks: TaskGroup
+        self._closing: anyio.Event
 
     @property
     def is_own_thread(self) -> bool:
@@ -96,17 +97,20 @@ class Portal:
 
     async def _live(self) -> None:
         self._loop = asyncio.get_running_loop()
+        self._closing = anyio.Event()
         async with self._make() as client, anyio.create_task_group() as self._tasks:
             self._is_open = True
             self.connected.set(client)
-            await anyio.sleep_forever()
+            await self._closing.wait()
+            await client._attached.finish(client._drain_timeout)  # handlers and loops still make calls
+            self._is_open = False
+            self._tasks.cancel_scope.cancel()
 
     # for other threads, once it is connected
 
     def close(self) -> None:
-        """Cancel all calls, and have the client close. Returns at once."""
-        self._is_open = False
-        self.post(self._tasks.cancel_scope.cancel)
+        """Have the client drain, cancel the remaining calls, and close. Returns at once."""
+        self.post(self._closing.set)
 
     def post(self, call: Callable[[], object]) -> None:
         """Have a function called in the loop, with the caller's context variables, if the loop still runs."""
