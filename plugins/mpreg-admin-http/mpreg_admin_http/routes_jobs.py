@@ -7,22 +7,40 @@ of the queue's scope.
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from contextlib import suppress
 from hashlib import blake2b
-from random import getrandbits
-from typing import Annotated
+from typing import Annotated, Any
 
 import anyio
-from msgspec import UNSET, Meta, MsgspecError, Struct, UnsetType, msgpack
+from msgspec import UNSET, Meta, MsgspecError, Struct, UnsetType, convert, msgpack
 
 from mpreg_admin_http.call import Call
 from mpreg_admin_http.messages import Input, Name, Nothing, Wait
 from mpreg_admin_http.payloads import IdentityAnswer, identity_response, payload_in
 from mpreg_admin_http.route import AnyRoute, Route
-from mpreg_admin_http.rules import needs
+from mpreg_admin_http.rules import Rule, needs
 from mpreg_client.arguments import check_texts
-from mpreg_client.queues import TIME_S_MAX, check_kept, encode_job
-from mpreg_client.wire.jobs import FOREVER, JOBS_MAX, End, Given, GivenJob, JobId, NewJob, Put, Settle, Take
+from mpreg_client.queues import TIME_S_MAX, check_kept, new_job
+from mpreg_client.wire.jobs import (
+    DEAD_LETTER_SUFFIX,
+    FOREVER,
+    JOBS_MAX,
+    End,
+    Given,
+    GivenJob,
+    JobFailure,
+    JobId,
+    JobState,
+    NewJob,
+    Remove,
+    Settle,
+    Show,
+    Shown,
+    ShownJob,
+    Take,
+    shortened_reason,
+)
 from mpreg_client.wire.payload import decode_payload
-from mpreg_core import InvalidInputError, Json, PoolId, Scope
+from mpreg_core import HandlerError, InvalidInputError, Json, NotFoundError, PoolId, Scope
+from mpreg_core.api.headers import decode_headers, encode_headers
 from mpreg_core.frames.numbers import Natural
 
 POLL_S_MAX = 5.0
@@ -31,16 +49,22 @@ POLL_S_MAX = 5.0
 CHECKSUM_BYTES = 8
 """A receipt ends with a checksum, because a damaged one could name another job. It is no signature."""
 
+Delay = Annotated[float, Meta(ge=0, le=TIME_S_MAX)]
 VisibilityTimeout = Annotated[float, Meta(ge=0.001, le=TIME_S_MAX)]
 
 
 class NewJobBody(Input, frozen=True):
-    """Jobs with the same `key` are delivered one at a time, in order. A repeat with the same `id` is stored once."""
+    """Jobs with the same `key` are delivered one at a time, in order. A repeat with the same `id` is stored once.
+
+    The first delivery is after `delay` seconds.
+    """
 
     payload: Json = None
     payload_base64: bytes | None = None
     key: Annotated[str, Meta(max_length=256)] = ""
     id: Name | None = None
+    delay: Delay = 0.0
+    headers: dict[str, str] | None = None
 
 
 class JobsBody(Input, frozen=True):
@@ -71,9 +95,10 @@ class AckBody(Input, frozen=True):
 
 
 class NakBody(AckBody, frozen=True):
-    """The job is visible again after `delay` seconds."""
+    """The job is visible again after `delay` seconds. A dead letter keeps 256 bytes of the last `reason`."""
 
-    delay: Annotated[float, Meta(ge=0, le=TIME_S_MAX)] = 0.0
+    delay: Delay = 0.0
+    reason: str = ""
 
 
 class ExtendBody(AckBody, frozen=True):
@@ -82,8 +107,25 @@ class ExtendBody(AckBody, frozen=True):
     visibility_timeout: VisibilityTimeout | None = None
 
 
+class Selection(Input, frozen=True):
+    """All jobs of a queue, or the one with this `id`."""
+
+    id: Name | None = None
+    scope: Scope = "federation"
+
+
+class JobsQuery(Selection, frozen=True):
+    """At most `limit` jobs, or the one with this `id`. `after` is the `next` of the previous page."""
+
+    limit: Annotated[int, Meta(ge=1, le=JOBS_MAX)] = 20
+    after: Annotated[str, Meta(max_length=64)] = ""
+
+
 class JobAnswer(Struct, frozen=True, kw_only=True):
-    """A delivered job: `payload`, or `payload_base64` if it is bytes. `attempt` counts from 1."""
+    """A delivered job: `payload`, or `payload_base64` if it is bytes. `attempt` counts from 1.
+
+    A dead letter has a `failure`.
+    """
 
     payload: Json | UnsetType = UNSET
     payload_base64: bytes | UnsetType = UNSET
@@ -91,12 +133,43 @@ class JobAnswer(Struct, frozen=True, kw_only=True):
     attempt: int
     receipt: str
     identity: IdentityAnswer | UnsetType = UNSET
+    headers: dict[str, str] | UnsetType = UNSET
+    failure: JobFailure | UnsetType = UNSET
 
 
 class JobsAnswer(Struct, frozen=True):
     """Fetched jobs."""
 
     jobs: list[JobAnswer]
+
+
+class StoredJob(Struct, frozen=True, kw_only=True):
+    """A job in its queue. `reason` says why the last of its `attempts` failed. A dead letter keeps both."""
+
+    id: str
+    state: JobState
+    payload: Json | UnsetType = UNSET
+    payload_base64: bytes | UnsetType = UNSET
+    key: str
+    attempts: int
+    reason: str
+    age_s: float
+    identity: IdentityAnswer | UnsetType = UNSET
+    headers: dict[str, str] | UnsetType = UNSET
+
+
+class StoredJobs(Struct, frozen=True):
+    """A page of jobs, oldest first. `next` is null on the last page."""
+
+    jobs: list[StoredJob]
+    next: str | None
+
+
+class RemovedJobs(Struct, frozen=True):
+    """The `count` of purged or requeued jobs. The `skipped` ones stay, because workers have them."""
+
+    count: int
+    skipped: int
 
 
 class Receipt(Struct, frozen=True, array_like=True):
@@ -120,17 +193,14 @@ def _queue(name: str) -> str:
 async def put(call: Call[Nothing, JobsBody]) -> Nothing:
     call.begin_work()
     queue = _queue(call.path["name"])
-    jobs = [NewJob(_number(queue, it.id), encode_job(payload_in(it)), it.key) for it in call.body.jobs]
-    batch = (Put, queue, call.body.scope, call.access.principal)
-    await call.backend.queues.together.add(batch, jobs, sum(len(it.payload) for it in jobs))
+    jobs = [_new_job(queue, it) for it in call.body.jobs]
+    await call.backend.queues.put(queue, call.body.scope, jobs, call.access.principal)
     return Nothing()
 
 
-def _number(queue: str, given: str | None) -> int:
-    """Return the 62 bits by which the pool recognizes a job that is put twice."""
-    if given is None:
-        return getrandbits(62)
-    return int.from_bytes(blake2b(msgpack.encode((queue, given)), digest_size=8).digest()) >> 2
+def _new_job(queue: str, body: NewJobBody) -> NewJob:
+    delay_ms, headers = round(body.delay * 1000), encode_headers(body.headers)
+    return new_job(queue, payload_in(body), key=body.key, id=body.id, delay_ms=delay_ms, headers=headers)
 
 
 async def fetch(call: Call[Nothing, FetchBody]) -> JobsAnswer:
@@ -138,7 +208,8 @@ async def fetch(call: Call[Nothing, FetchBody]) -> JobsAnswer:
     while True:
         call.begin_work()
         wait_ms = round(max(0.0, min(POLL_S_MAX, end_s - anyio.current_time())) * 1000)
-        take = Take(queue, body.scope, body.limit, round(body.visibility_timeout * 1000), body.attempts, wait_ms)
+        within_ms = round(body.visibility_timeout * 1000)
+        take = Take(queue, body.scope, body.limit, within_ms, body.attempts, wait_ms, has_headers=True)
         pool = call.node.state.pool(body.scope)
         given = await call.backend.queues.take(take)
         assert isinstance(given, Given)
@@ -148,11 +219,21 @@ async def fetch(call: Call[Nothing, FetchBody]) -> JobsAnswer:
 
 def _answer(take: Take, pool: PoolId, job: GivenJob) -> JobAnswer:
     text = _sealed(msgpack.encode(Receipt(take.queue, take.scope, pool, job.id, job.attempt, take.within_ms)))
-    attempt, payload = job.attempt - job.spared, decode_payload(job.payload)
-    sender = identity_response(job.identity)
-    if isinstance(payload, bytes):
-        return JobAnswer(payload_base64=payload, key=job.key, attempt=attempt, receipt=text, identity=sender)
-    return JobAnswer(payload=payload, key=job.key, attempt=attempt, receipt=text, identity=sender)
+    return JobAnswer(attempt=job.attempt - job.spared, receipt=text, failure=job.failure or UNSET, **_content(job))
+
+
+def _content(job: GivenJob | ShownJob) -> dict[str, Any]:
+    """Return the fields that the producer has set. A payload that cannot be decoded is given as bytes."""
+    try:
+        payload = decode_payload(job.payload)
+    except HandlerError:
+        payload = job.payload
+    return {
+        "payload_base64" if isinstance(payload, bytes) else "payload": payload,
+        "key": job.key,
+        "identity": identity_response(job.identity),
+        "headers": dict(decode_headers(job.headers)) or UNSET,
+    }
 
 
 def _sealed(data: bytes) -> str:
@@ -180,9 +261,9 @@ def _receipt(call: Call[Nothing, AckBody] | Call[Nothing, NakBody] | Call[Nothin
     return receipt
 
 
-async def _settle(call: Call[Nothing, AckBody] | Call[Nothing, NakBody], free_ms: int) -> Nothing:
+async def _settle(call: Call[Nothing, AckBody] | Call[Nothing, NakBody], free_ms: int, reason: str = "") -> Nothing:
     receipt = _receipt(call)
-    end = End(receipt.job, receipt.attempt, free_ms, may_fail=True)
+    end = End(receipt.job, receipt.attempt, free_ms, may_fail=True, reason=shortened_reason(reason))
     check_kept(
         await call.backend.queues.together.add((Settle, receipt.queue, receipt.scope), (end,)), end, receipt.queue
     )
@@ -194,7 +275,7 @@ async def ack(call: Call[Nothing, AckBody]) -> Nothing:
 
 
 async def nak(call: Call[Nothing, NakBody]) -> Nothing:
-    return await _settle(call, round(call.body.delay * 1000))
+    return await _settle(call, round(call.body.delay * 1000), call.body.reason)
 
 
 async def extend(call: Call[Nothing, ExtendBody]) -> Nothing:
@@ -204,6 +285,54 @@ async def extend(call: Call[Nothing, ExtendBody]) -> Nothing:
     return Nothing()
 
 
+async def show(call: Call[JobsQuery, Nothing]) -> StoredJobs:
+    queue, query = _queue(call.path["name"]), call.query
+    try:
+        after = convert(query.after.split("-"), JobId, strict=False) if query.after else None
+    except MsgspecError:
+        raise InvalidInputError(f"expected the `next` of a page, got {query.after!r}", where="query.after") from None
+    shown = await call.backend.queues.ask(Show(queue, query.scope, query.limit, query.id, after))
+    assert isinstance(shown, Shown)
+    if query.id is not None and not shown.jobs:
+        raise _no_job(queue, query.id)
+    jobs = [
+        StoredJob(id=it.id, state=it.state, attempts=it.attempts, reason=it.reason, age_s=it.age_s, **_content(it))
+        for it in shown.jobs
+    ]
+    return StoredJobs(jobs, f"{at.place}-{at.page}-{at.position}" if (at := shown.next) else None)
+
+
+async def purge(call: Call[Nothing, Selection]) -> RemovedJobs:
+    return await _remove(call, _queue(call.path["name"]), requeues=False)
+
+
+async def requeue(call: Call[Nothing, Selection]) -> RemovedJobs:
+    return await _remove(call, _queue(_requeued_to(call)) + DEAD_LETTER_SUFFIX, requeues=True)
+
+
+def _requeued_to(call: Call[Nothing, Selection]) -> str:
+    """The path may name the queue or its dead-letter queue."""
+    return call.path["name"].removesuffix(DEAD_LETTER_SUFFIX)
+
+
+async def _remove(call: Call[Nothing, Selection], queue: str, *, requeues: bool) -> RemovedJobs:
+    call.begin_work()
+    removed = await call.backend.queues.remove(Remove(queue, call.body.scope, requeues, call.body.id))
+    if call.body.id is not None and not (removed.count or removed.skipped):
+        raise _no_job(queue, call.body.id)
+    return RemovedJobs(removed.count, removed.skipped)
+
+
+def _no_job(queue: str, id: str) -> NotFoundError:
+    return NotFoundError(f"the queue {queue!r:.80} has no job {id!r:.80}: `mpreg queues show` lists the ids")
+
+
+async def _may_requeue(call: Call[Nothing, Selection]) -> None:
+    call.access.require("dequeue", _requeued_to(call) + DEAD_LETTER_SUFFIX)
+    call.access.require("enqueue", _requeued_to(call))
+
+
+_REQUEUE = Rule("`dequeue` for the dead-letter queue, and `enqueue` for the queue", _may_requeue)
 _ENQUEUE = needs("enqueue", "the queue", lambda call: call.path["name"])
 _DEQUEUE = needs("dequeue", "the queue", lambda call: call.path["name"])
 
@@ -230,5 +359,18 @@ ROUTES: tuple[AnyRoute, ...] = (
         method="POST", path="/api/queues/{name:path}/extend", role="operator", handler=extend, query=Nothing,
         body=ExtendBody, response=Nothing, summary="Restarts a job's visibility timeout. 409: another worker has it.",
         rule=_DEQUEUE,
+    ),
+    Route(
+        method="GET", path="/api/queues/{name:path}/jobs", role="operator", handler=show, query=JobsQuery, body=Nothing,
+        response=StoredJobs, summary="Lists the jobs of a queue, without delivering them.", rule=_DEQUEUE,
+    ),
+    Route(
+        method="POST", path="/api/queues/{name:path}/requeue", role="operator", handler=requeue, query=Nothing,
+        body=Selection, response=RemovedJobs, summary="Moves dead letters back to their queue, with new attempts.",
+        rule=_REQUEUE,
+    ),
+    Route(
+        method="POST", path="/api/queues/{name:path}/purge", role="operator", handler=purge, query=Nothing,
+        body=Selection, response=RemovedJobs, summary="Deletes the jobs that no worker has.", rule=_DEQUEUE,
     ),
 )  # fmt: skip

@@ -9,7 +9,7 @@ from mpreg_client.wire import jobs
 from mpreg_client.wire.services import WatchAnswer, WatchCall
 from mpreg_core.api.messages import Json
 from mpreg_core.api.state import KeysApi, Scope, StateEntry
-from mpreg_core.errors import ExistsError, InvalidInputError, MpregError, NotFoundError
+from mpreg_core.errors import ExistsError, InvalidInputError, MpregError, NotFoundError, WrongVersionError
 
 
 def lacks_field(error: MpregError, field: str) -> bool:
@@ -25,6 +25,15 @@ def lacks_service(error: MpregError, service: str) -> bool:
 def lacks_withdraw(error: MpregError, call: jobs.Call) -> bool:
     """Return True if a hub of an older release has refused a call because it is a `Withdraw`."""
     return isinstance(call, jobs.Withdraw) and isinstance(error, InvalidInputError)
+
+
+def explain_refusal(error: MpregError, call: jobs.Call) -> MpregError:
+    """Return `WrongVersionError` if a hub of an older release does not know a call about queues, else `error`."""
+    is_unknown = isinstance(error, InvalidInputError) and error.message.endswith("at `$[0]`")  # the tag
+    if not (is_unknown and isinstance(call, jobs.StrictPut | jobs.Show | jobs.Remove)):
+        return error
+    what = "for jobs with headers or a delay" if isinstance(call, jobs.Put) else "to show, requeue or purge jobs"
+    return WrongVersionError(f"a hub is too old {what}: update it", where=error.where)
 
 
 def return_unread_jobs(give_back: Callable[[jobs.Take, list[jobs.End]], None], request: bytes, reply: bytes) -> None:

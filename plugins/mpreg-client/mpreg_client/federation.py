@@ -11,6 +11,7 @@ import anyio
 
 from mpreg_client.arguments import check_texts, explains_wrong_calls
 from mpreg_client.leases import Lease, held
+from mpreg_client.loops import Loops
 from mpreg_client.releases import Releases
 from mpreg_client.semaphores import SEMAPHORES, place
 from mpreg_client.service_watch import ServiceWatch
@@ -444,7 +445,11 @@ class Federation(MessagesApi, ABC):
     def _queue_channel(self) -> "QueueChannel":
         from mpreg_client.queues import QueueChannel
 
-        return QueueChannel(self.request)
+        return QueueChannel(self.request, self._loops)
+
+    @cached_property
+    def _loops(self) -> Loops:
+        return Loops()
 
 
 def _check_number(name: str, number: int) -> None:

@@ -2,7 +2,7 @@
 
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from math import ceil
 from random import getrandbits, uniform
@@ -14,9 +14,11 @@ from msgspec.structs import replace
 
 from mpreg_client.arguments import check_choice, check_texts, explains_wrong_calls
 from mpreg_client.batcher import Batcher
-from mpreg_client.compat import lacks_withdraw
+from mpreg_client.compat import explain_refusal, lacks_withdraw
+from mpreg_client.loops import Loops, Source
 from mpreg_client.runtime.background import spawn_detached
 from mpreg_client.typed import typed_value
+from mpreg_client.unsettled_jobs import UnsettledJobs
 from mpreg_client.wire import jobs as wire
 from mpreg_client.wire.jobs import (
     DAY_MS,
@@ -31,18 +33,20 @@ from mpreg_client.wire.jobs import (
     Kept,
     Look,
     NewJob,
-    Put,
+    Remove,
+    Removed,
     Seen,
     Settle,
     Take,
     Withdraw,
 )
 from mpreg_client.wire.payload import decode_payload, encode_payload
+from mpreg_core.api.headers import decode_headers, encode_headers
 from mpreg_core.api.identity import Principal
 from mpreg_core.api.messages import T
 from mpreg_core.api.state import ANYTHING, Scope
 from mpreg_core.errors import ConflictError, HandlerError, InvalidInputError, MpregError, PayloadTooLargeError
-from mpreg_core.limits import MESSAGE_BYTES_MAX
+from mpreg_core.limits import MESSAGE_BYTES_MAX, NAME_CHARACTERS_MAX
 
 logger = logging.getLogger("mpreg.queues")
 
@@ -79,8 +83,30 @@ def encode_job(payload: Any) -> bytes:
     return encoded
 
 
+def new_job(queue: str, payload: Any, *, key: str, id: str | None, delay_ms: int, headers: bytes) -> NewJob:
+    """Return a job for the wire. Raises as `encode_job` does."""
+    number = getrandbits(62) if id is None else wire.id_within(queue, id)
+    return NewJob(number, encode_job(payload), key, headers, id or "", delay_ms)
+
+
+def _delay_ms(delay: float) -> int:
+    if not (isinstance(delay, int | float) and 0 <= delay <= TIME_S_MAX):
+        raise InvalidInputError(f"expected a delay of 0 to {TIME_S_MAX:g} s, got {delay!r:.80}", where="delay")
+    return round(delay * 1000)
+
+
+def _check_id(id: str, jobs: int) -> None:
+    check_texts(id=id)
+    if not 1 <= len(id) <= NAME_CHARACTERS_MAX:
+        raise InvalidInputError(f"expected 1 to {NAME_CHARACTERS_MAX} characters, got {len(id)}", where="id")
+    if jobs > 1:
+        raise InvalidInputError(f"expected one job with an id, got {jobs}: put each with its own id", where="id")
+
+
 def check_kept(kept: Kept, end: End, queue: str) -> None:
     """Raise `ConflictError` if an acknowledgement came too late to count."""
+    if end.id in kept.dead and queue.endswith(wire.DEAD_LETTER_SUFFIX):
+        raise ConflictError("the dead letter's visibility timeout expired, and it was requeued")
     if end.id in kept.dead:
         raise ConflictError(f"the job's visibility timeout expired: it is in the queue {queue}.dead now")
     if end in kept.taken:
@@ -90,13 +116,15 @@ def check_kept(kept: Kept, end: End, queue: str) -> None:
 class QueueChannel:
     """Sends the queue calls of one client or node to its hub, in batches. `request` is that of the client or node."""
 
-    def __init__(self, request: Callable[..., Awaitable[Any]]) -> None:
+    def __init__(self, request: Callable[..., Awaitable[Any]], loops: Loops | None = None) -> None:
         self._request = request
         self._returns_in_flight = 0
         self._lost_until: dict[tuple[str, Scope], float] = {}
         self._begun: dict[tuple[str, Scope], list[Job[Any]]] = {}  # not reported yet
         self._throttled_until = 0.0
-        self.loops: WeakSet[Jobs[Any]] = WeakSet()
+        self._sources: WeakSet[Jobs[Any]] = WeakSet()
+        self._loops = loops or Loops()
+        self.unsettled = UnsettledJobs()
         self.together = Batcher(self._send)
 
     async def ask(self, call: Call, identity: Principal | None = None) -> Answer:
@@ -106,11 +134,36 @@ class QueueChannel:
         """
         request = self._request if identity is None else partial(self._request, identity=identity)
         wait_s = call.wait_ms / 1000 if isinstance(call, Take) else 0.0
-        reply = await request(
-            wire.service_of(call), wire.encode(call), timeout=wait_s + ANSWER_S, idempotent=wire.is_idempotent(call)
-        )
+        service, timeout_s = wire.service_of(call), wait_s + ANSWER_S
+        try:
+            reply = await request(service, wire.encode(call), timeout=timeout_s, idempotent=wire.is_idempotent(call))
+        except InvalidInputError as error:
+            raise explain_refusal(error, call) from None
         answer: Answer = wire.answers.decode(reply.payload)
         return answer
+
+    async def put(self, queue: str, scope: Scope, jobs: Sequence[NewJob], identity: Principal | None = None) -> None:
+        """Enqueue jobs, in one call with those of concurrent tasks."""
+        size = sum(len(job.payload) + len(job.headers) + len(job.name) for job in jobs)
+        await self.together.add((wire.put_for(jobs), queue, scope, identity), jobs, size)
+
+    async def remove(self, call: Remove) -> Removed:
+        """Purge or requeue all selected jobs, page by page. After an error, the call can be repeated."""
+        count = 0
+        while True:
+            removed = await self.ask(call)
+            assert isinstance(removed, Removed)
+            count += removed.count
+            if removed.until_ms is None:
+                return replace(removed, count=count)
+            call = replace(call, until_ms=removed.until_ms)
+            if not removed.count:  # another hub or a worker was faster
+                await anyio.sleep(FINISH_POLL_S)
+
+    def add(self, jobs: "Jobs[Any]") -> None:
+        """Register an iterator, which a signal stops, and which closes with this channel."""
+        self._sources.add(jobs)
+        self._loops.add(jobs)
 
     async def _send(self, kind: tuple[Any, ...], items: Sequence[Any]) -> Answer:
         """Send a batch. Its `kind` is `Put` or `Settle`, the queue, the scope, and perhaps an identity."""
@@ -180,8 +233,10 @@ class QueueChannel:
 
     async def close(self) -> None:
         """Return all prefetched jobs, because the client closes or the node stops."""
-        for jobs in tuple(self.loops):
+        for jobs in tuple(self._sources):
             jobs.close()
+        if not any(jobs.is_stopped and jobs.running for jobs in self._sources):  # else the drain waits for them
+            self.unsettled.close()
         await self.finish()
 
     async def finish(self, most_s: float = FINISH_S) -> None:
@@ -226,7 +281,14 @@ class Queue(Generic[T]):
         self._scope: Scope = scope
         self._kind = kind
 
-    async def put(self, *payloads: T, key: str = "") -> None:
+    async def put(
+        self,
+        *payloads: T,
+        key: str = "",
+        id: str | None = None,
+        delay: float = 0.0,
+        headers: Mapping[str, str] | None = None,
+    ) -> None:
         """Enqueue jobs, and return when a quorum of hubs has stored them.
 
         If a hub fails during the call, the client retries at another one, and the jobs are deduplicated.
@@ -234,6 +296,11 @@ class Queue(Generic[T]):
         :param payloads: one job or several, each up to 128 KiB: bytes, JSON values or objects of the queue's type.
         :param key: an ordering key. Jobs with the same key are delivered one at a time, in the order in which they were
             put.
+        :param id: an idempotency key for one job. A repeat is ignored while the queue has the job, and while the pool
+            remembers it among its last 16,000 or so.
+        :param delay: seconds before the first delivery, up to one day. Later jobs of the same `key` wait too.
+        :param headers: text for `Job.headers`, as in `request`.
+        :raises WrongVersionError: a hub is too old for `headers` or `delay`.
         :raises OverloadedError: the queue is full.
         :raises PayloadTooLargeError: a job is too large.
         :raises InvalidInputError: a job is not of the queue's type, or the call has more jobs than the queue can hold.
@@ -241,23 +308,24 @@ class Queue(Generic[T]):
         Example::
 
             await client.queue("orders").put({"step": "pay"}, {"step": "ship"}, key="customer-7")
+            await client.queue("reminders").put({"order": 7}, id="order-7", delay=3600, headers={"tenant": "acme"})
         """
         check_texts(key=key)
-        jobs, size = [], 0
-        payload: Any
-        for payload in payloads:
-            encoded = encode_job(payload)
-            if self._kind is not ANYTHING:
-                typed_value(decode_payload(encoded), self._kind, self._name)
-            jobs.append(NewJob(getrandbits(62), encoded, key))
-            size += len(encoded)
+        if id is not None:
+            _check_id(id, len(payloads))
+        delay_ms, block = _delay_ms(delay), encode_headers(headers)
+        jobs = [new_job(self._name, each, key=key, id=id, delay_ms=delay_ms, headers=block) for each in payloads]
+        if self._kind is not ANYTHING:
+            for job in jobs:
+                typed_value(decode_payload(job.payload), self._kind, self._name)
         if jobs:
-            await self._channel.together.add((Put, self._name, self._scope), jobs, size)
+            await self._channel.put(self._name, self._scope, jobs)
 
     def work(self, *, within: float = 30.0, attempts: int = 5, ahead: int = 1, until_empty: bool = False) -> "Jobs[T]":
         """Consume jobs as a worker. Several tasks may share the iterator.
 
-        A job that is not of the queue's type is skipped and logged, which counts as an attempt.
+        A job that is not of the queue's type is skipped and logged, which counts as an attempt. The loop ends after its
+        current job when `until_stopped` sees a signal.
 
         The visibility timeout of a prefetched job starts when it is fetched. Prefetched jobs return to the queue,
         without being charged an attempt, at the first iteration after half of `within`, if the worker dies, or when an
@@ -284,7 +352,9 @@ class Queue(Generic[T]):
             if not (isinstance(number, int) and 1 <= number <= most):
                 raise InvalidInputError(f"expected 1 to {most}, got {number!r:.80}", where=name)
         wait_ms = 0 if until_empty else round(WAIT_S * 1000)
-        take = Take(self._name, self._scope, ahead, round(within * 1000), attempts, wait_ms, tells_begun=True)
+        take = Take(
+            self._name, self._scope, ahead, round(within * 1000), attempts, wait_ms, tells_begun=True, has_headers=True
+        )
         return Jobs(self._channel, take, self._kind)
 
 
@@ -296,6 +366,8 @@ class Job(Generic[T]):
     :ivar attempt: its delivery count, from 1.
     :ivar key: its ordering key, or an empty string.
     :ivar identity: the verified producer or None, as `Request.identity`.
+    :ivar headers: those of `put`.
+    :ivar failure: for a dead letter, its `reason` and its `attempts`. Else None.
 
     Example::
 
@@ -310,6 +382,8 @@ class Job(Generic[T]):
         self.attempt = given.attempt - given.spared
         self.key = given.key
         self.identity = given.identity
+        self.headers = decode_headers(given.headers)
+        self.failure = given.failure
         self.given = given
         self._channel = desk
         self._take = take
@@ -351,20 +425,21 @@ class Job(Generic[T]):
         """
         await self._settle(FOREVER)
 
-    async def nak(self, delay: float = 0.0) -> None:
+    async def nak(self, delay: float = 0.0, *, reason: str = "") -> None:
         """Reject the job, so that it is redelivered. The delivery counts as an attempt.
 
         :param delay: seconds before the job is visible again, up to one day.
+        :param reason: why it failed. A dead letter keeps the first 256 bytes of the last one.
 
         Example::
 
             await client.queue("webhooks").put("order.paid")
             async for job in client.queue("webhooks").work(until_empty=True):
-                await job.nak(delay=60)
+                await job.nak(delay=60, reason="the receiver responded with 503")
         """
-        if not (isinstance(delay, int | float) and 0 <= delay <= TIME_S_MAX):
-            raise InvalidInputError(f"expected a delay of 0 to {TIME_S_MAX:g} s, got {delay!r:.80}", where="delay")
-        await self._settle(round(delay * 1000))
+        if not isinstance(reason, str):
+            raise InvalidInputError(f"expected a string, got {reason!r:.80}: convert it with `str`", where="reason")
+        await self._settle(_delay_ms(delay), wire.shortened_reason(reason))
         self._ends_at = 0.0
 
     async def extend(self) -> None:
@@ -384,18 +459,20 @@ class Job(Generic[T]):
         await self._channel.ask(Settle(take.queue, take.scope, (end,)))
         self._ends_at = asked_at + take.within_ms / 1000
 
-    async def _settle(self, free_ms: int) -> None:
-        """Send an ack, nak or extension, also if the caller is cancelled meanwhile."""
+    async def _settle(self, free_ms: int, reason: str = "") -> None:
+        """Send an ack or a nak, also if the caller is cancelled meanwhile."""
+        end = End(self.given.id, self.given.attempt, free_ms, may_fail=True, reason=reason)
+        self._is_reported = True
+        self._channel.unsettled.remove(self)
         try:
-            await self._tell(free_ms)
+            await self._tell(end)
         except anyio.get_cancelled_exc_class():
-            self._channel.give_back(self._take, [End(self.given.id, self.given.attempt, free_ms, may_fail=True)])
+            self._channel.give_back(self._take, [end])
             raise
 
-    async def _tell(self, free_ms: int) -> None:
+    async def _tell(self, end: End) -> None:
         """Send it to the pool. While the pool has no quorum, retry until the visibility timeout ends."""
-        end, take = End(self.given.id, self.given.attempt, free_ms, may_fail=True), self._take
-        self._is_reported = True
+        take = self._take
         while True:
             try:
                 check_kept(await self._channel.together.add((Settle, take.queue, take.scope), (end,)), end, take.queue)
@@ -406,7 +483,7 @@ class Job(Generic[T]):
             await anyio.sleep(uniform(0, RETRY_S))
 
 
-class Jobs(Generic[T]):
+class Jobs(Source[Job[T]]):
     """An iterator over jobs that fails over between hubs.
 
     Prefetched jobs are returned when the iterator is no longer referenced. After an `async with`, they are back in the
@@ -414,12 +491,20 @@ class Jobs(Generic[T]):
     """
 
     def __init__(self, channel: QueueChannel, take: Take, kind: Any) -> None:
+        super().__init__()
         self._channel = channel
         self._take = take
         self._lock = anyio.Lock(fast_acquire=True)
         self._ready: deque[Job[T]] = deque()
         self._kind = kind
-        channel.loops.add(self)
+        self._fetching: anyio.CancelScope | None = None
+        channel.add(self)
+
+    def stop(self) -> None:
+        super().stop()
+        self.close()
+        if self._fetching is not None:
+            self._fetching.cancel()
 
     def close(self) -> None:
         """Return the prefetched jobs to the queue, without waiting."""
@@ -435,26 +520,34 @@ class Jobs(Generic[T]):
         self.close()
         await self._channel.finish(ANSWER_S)
 
-    def __aiter__(self) -> "Jobs[T]":
-        return self
-
     async def __anext__(self) -> Job[T]:
-        async with self._lock:
-            least_s = self._take.within_ms / 2000  # a job that waited here for longer than that goes to another worker
-            while not self._ready or self._ready[0].left_s <= least_s:
-                if self._ready:  # they have little time left, and no program saw them
-                    self.close()
-                    await self._channel.finish(ANSWER_S)
-                await self._fetch()
-                least_s = 0.0
-            job = self._ready.popleft()
-        if job.given.is_ahead:
+        job = await self._next_ready()
+        if job is not None and job.given.is_ahead:
             try:
                 await self._channel.begin(self._take, job)
             except BaseException:
                 self._channel.give_back(self._take, [job.given.unseen])
                 raise
+        if job is None or self.is_stopped:
+            self._ready.extend([job] if job else ())
+            await self.__aexit__()
+            raise StopAsyncIteration
+        self._channel.unsettled.add(job, self._take.queue, job._ends_at)
         return job
+
+    async def _next_ready(self) -> Job[T] | None:
+        """Return the next job, which is fetched if necessary, or None if the iterator is stopped."""
+        async with self._lock:
+            least_s = self._take.within_ms / 2000  # a job that waited here for longer than that goes to another worker
+            while not self.is_stopped:
+                if self._ready and self._ready[0].left_s > least_s:
+                    return self._ready.popleft()
+                with anyio.CancelScope() as self._fetching:
+                    if self._ready:  # they have little time left, and no program saw them
+                        await self.__aexit__()
+                    await self._fetch()
+                least_s = 0.0
+        return None
 
     async def _fetch(self) -> None:
         """Fetch more jobs. Raises `StopAsyncIteration` if there are none and the worker does not wait.
@@ -484,12 +577,12 @@ class Jobs(Generic[T]):
             try:
                 payload: Any = decode_payload(job.payload)
                 fitting = payload if self._kind is ANYTHING else typed_value(payload, self._kind, take.queue)
+                self._ready.append(Job(channel, take, job, ends_at, fitting))
             except (HandlerError, InvalidInputError) as error:
                 if isinstance(error.__context__, TypeError):  # the type is wrong, and not the job
                     self._ready.clear()
                     channel.give_back(take, [each.unseen for each in given.jobs])
                     raise
                 logger.warning("skipped a job, in attempt %d: %s", job.attempt, error, extra={"event": "JobLeftOut"})
-                channel.give_back(take, [End(job.id, job.attempt, UNFIT_MS)])
-            else:
-                self._ready.append(Job(channel, take, job, ends_at, fitting))
+                reason = wire.shortened_reason(error.message)
+                channel.give_back(take, [End(job.id, job.attempt, UNFIT_MS, reason=reason)])

@@ -1,7 +1,9 @@
 """The client for programs that are not async: the same names without `await`, for scripts, Django and Celery."""
 
+import signal
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
 from functools import partial, update_wrapper, wraps
 from inspect import getdoc, unwrap
@@ -15,11 +17,13 @@ from mpreg_client.client import Client as AsyncClient
 from mpreg_client.federation import LEADERS, LOCKS, once
 from mpreg_client.hub_keys import HubKeys
 from mpreg_client.leases import Lease as AsyncLease
+from mpreg_client.loops import stop_loops
 from mpreg_client.prefix_watch import PrefixWatch as AsyncPrefixWatch
 from mpreg_client.queues import Job as AsyncJob
 from mpreg_client.queues import Jobs as AsyncJobs
 from mpreg_client.runtime.thread import ClientThread, default_threads, in_worker, is_exiting
 from mpreg_client.semaphores import SEMAPHORES
+from mpreg_client.signals import STOP_SIGNALS
 from mpreg_client.typed import taken_by
 from mpreg_client.watch import Watch as AsyncWatch
 from mpreg_client.wire.frames import Offer
@@ -28,7 +32,7 @@ from mpreg_core.api.catalog import InstanceStatus, Service
 from mpreg_core.api.members import Happening
 from mpreg_core.api.messages import Message, Payload, Reply, RequestOptions, T, TypeForm
 from mpreg_core.api.state import ANYTHING, DEFAULT_SCOPE, NOTHING, Scope, StateChange, StateEntry
-from mpreg_core.errors import LeaseLostError
+from mpreg_core.errors import InvalidInputError, LeaseLostError
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -36,6 +40,34 @@ V = TypeVar("V")
 
 if TYPE_CHECKING:
     from mpreg_core.api.state import D
+
+_SIGNAL_POLL_S = 0.05
+"""Python runs signal handlers in the main thread, but a signal for another thread does not wake that one."""
+
+
+def until_stopped() -> None:
+    """Wait for SIGINT or SIGTERM, in the main thread. Then close the client, which drains its requests in flight.
+
+    At the signal, the open loops over jobs and messages in other threads finish their current item and end, and
+    prefetched jobs return to their queues. The client waits for these loops, too.
+
+    Example::
+
+        with sync.Client("hub-1:8084", drain_timeout=20) as client:
+            sync.until_stopped()
+    """
+    received: list[int] = []
+    try:
+        before = {each: signal.signal(each, lambda number, _: received.append(number)) for each in STOP_SIGNALS}
+    except ValueError:
+        raise InvalidInputError("only the main thread gets signals: call `until_stopped` there") from None
+    try:
+        while not received:
+            time.sleep(_SIGNAL_POLL_S)
+    finally:
+        for each, handler in before.items():
+            signal.signal(each, handler or signal.SIG_DFL)
+    stop_loops()
 
 
 class _Blocking:
@@ -101,8 +133,8 @@ class Client(_Blocking):
     def close(self) -> None:
         """Withdraw the services, wait for running handlers, and disconnect. A later call reconnects.
 
-        It releases all locks: their `left_s` is 0, and their blocks end with `LeaseLostError`. A call that waits in
-        another thread raises `UnavailableError`.
+        Calls still work during the wait. Then it releases all locks: their `left_s` is 0, and their blocks end with
+        `LeaseLostError`. A call that waits in another thread raises `UnavailableError`.
 
         Example::
 
@@ -299,9 +331,17 @@ class Queue(_Blocking, Generic[T]):
         self._scope: Scope = scope
         self._kind = kind
 
-    def put(self, *payloads: T, key: str = "") -> None:
+    def put(
+        self,
+        *payloads: T,
+        key: str = "",
+        id: str | None = None,
+        delay: float = 0.0,
+        headers: Mapping[str, str] | None = None,
+    ) -> None:
         """Enqueue jobs, and return when a quorum of hubs has stored them."""
-        self._thread.run(lambda client: client.queue(self._name, self._kind, scope=self._scope).put(*payloads, key=key))
+        how: dict[str, Any] = {"key": key, "id": id, "delay": delay, "headers": headers}
+        self._thread.run(lambda client: client.queue(self._name, self._kind, scope=self._scope).put(*payloads, **how))
 
     def work(self, *, within: float = 30.0, attempts: int = 5, ahead: int = 1, until_empty: bool = False) -> "Jobs[T]":
         """Consume jobs as a worker. Threads may share the iterator."""
@@ -314,7 +354,7 @@ class Queue(_Blocking, Generic[T]):
 
 
 class Job(_Blocking, Generic[T]):
-    """A delivered job. `attempt` is its delivery count, from 1. `identity` is its verified producer, or None."""
+    """A delivered job, with `payload`, `attempt`, `key`, `headers`, `identity` and `failure` as the async `Job`."""
 
     def __init__(self, thread: ClientThread, job: AsyncJob[T]) -> None:
         super().__init__(thread)
@@ -322,6 +362,8 @@ class Job(_Blocking, Generic[T]):
         self.attempt = job.attempt
         self.key = job.key
         self.identity = job.identity
+        self.headers = job.headers
+        self.failure = job.failure
         self._job = job
 
     @property
@@ -337,9 +379,9 @@ class Job(_Blocking, Generic[T]):
         """Acknowledge the job, and return when the pool has committed that."""
         self._run(lambda _: self._job.ack())
 
-    def nak(self, delay: float = 0.0) -> None:
+    def nak(self, delay: float = 0.0, *, reason: str = "") -> None:
         """Reject the job: it is redelivered, after `delay` seconds at the earliest."""
-        self._run(lambda _: self._job.nak(delay))
+        self._run(lambda _: self._job.nak(delay, reason=reason))
 
     def extend(self) -> None:
         """Restart the visibility timeout. Raises `ConflictError` if another worker has the job."""
@@ -353,8 +395,8 @@ class Each(_Blocking, Generic[V]):
         super().__init__(thread)
         self._items = items
 
-    def __iter__(self) -> Self:
-        return self
+    def __iter__(self) -> Iterator[V]:
+        return Each(self._thread, aiter(self._items)) if self._process == getpid() else self
 
     def __next__(self) -> V:
         try:
@@ -369,6 +411,12 @@ class Jobs(Each[Any], Generic[T]):
 
     _items: AsyncJobs[T]
 
+    def __iter__(self) -> Iterator[Job[T]]:
+        def blocking(job: AsyncJob[T]) -> Job[T]:  # it keeps `self` from returning the prefetched jobs
+            return Job(self._thread, job)
+
+        return map(blocking, super().__iter__()) if self._process == getpid() else self
+
     def __next__(self) -> Job[T]:
         return Job(self._thread, super().__next__())
 
@@ -376,7 +424,7 @@ class Jobs(Each[Any], Generic[T]):
         return self
 
     def __exit__(self, *error: object) -> None:
-        if self._process == getpid():
+        if self._process == getpid() and not self._items.is_stopped:  # else they are back, and the client may be closed
             self._thread.run(lambda client: self._items.__aexit__(*error))
 
     def __del__(self) -> None:
@@ -390,6 +438,9 @@ class _Watching(Each[V]):
     def __init__(self, thread: ClientThread, items: AsyncIterator[V]) -> None:
         super().__init__(thread, items)
         self._run = thread.run  # a child that was forked looks by its own client
+
+    def __iter__(self) -> Self:
+        return self
 
     @property
     def gaps(self) -> int:

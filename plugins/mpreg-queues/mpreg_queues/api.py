@@ -10,12 +10,26 @@ import msgspec
 from msgspec import MsgspecError
 from msgspec.structs import replace
 
-from mpreg_client.wire.jobs import QUEUES, WORK, Answer, Call, CopiedJob, Look, Put, QueueSeen, Seen, calls, encode
+from mpreg_client.wire.jobs import (
+    QUEUES,
+    WORK,
+    Answer,
+    Call,
+    CopiedJob,
+    Look,
+    NewJob,
+    Put,
+    QueueSeen,
+    Seen,
+    calls,
+    encode,
+    id_within,
+)
 from mpreg_core import InvalidInputError, MpregError, NotFoundError, Principal, Request, Scope
+from mpreg_core.api.headers import decode_headers
 from mpreg_node import FeatureAccess
 from mpreg_queues.backup import QueueBackup, parts
 from mpreg_queues.feature import PendingCall, Queues
-from mpreg_queues.records import id_within
 
 HISTORY_ID_TIMEOUT_S = 5.0
 """Time limit for a pool to decide on its history id."""
@@ -104,16 +118,26 @@ class QueuesApi:
             call = calls.decode(payload)
         except (MsgspecError, TypeError) as error:
             raise InvalidInputError(f"expected a call about queues: {error}") from None
-        if not isinstance(call, Put) or request.identity is None:
+        if not isinstance(call, Put):
             return encode(await self.ask(call))
-        if request.client and {"operator", "admin"}.isdisjoint(request.identity.roles):
+        _check_headers(call.jobs)
+        if request.client and request.identity and {"operator", "admin"}.isdisjoint(request.identity.roles):
             # All queues of a pool share the ids. With another team's id, a client would suppress that team's job.
-            call = replace(call, jobs=tuple(replace(job, id=id_within(call.queue, job.id)) for job in call.jobs))
+            jobs = tuple(replace(job, id=id_within(call.queue, job.name or job.id)) for job in call.jobs)
+            call = replace(call, jobs=jobs)
         return encode(await self.ask(call, request.identity))
+
+
+def _check_headers(jobs: Sequence[NewJob | CopiedJob]) -> None:
+    """Raise `InvalidInputError` for headers that no worker could read."""
+    for block in {job.headers for job in jobs}:
+        decode_headers(block)
 
 
 def _copied(jobs: Sequence[Any]) -> list[CopiedJob]:
     try:
-        return [job if isinstance(job, CopiedJob) else msgspec.convert(job, CopiedJob) for job in jobs]
+        found = [job if isinstance(job, CopiedJob) else msgspec.convert(job, CopiedJob) for job in jobs]
     except msgspec.ValidationError as error:
         raise InvalidInputError(f"expected the jobs of a backup: {error}", where="jobs") from None
+    _check_headers(found)
+    return found

@@ -13,11 +13,12 @@ from typing import Any
 
 from msgspec.structs import astuple
 
-from mpreg_client.wire.jobs import CopiedJob, JobId, Kept, NewJob, Put
+from mpreg_client.wire.jobs import DAY_MS, CopiedJob, JobId, Kept, NewJob, Put, StrictPut, put_for
 from mpreg_core import Decided, MpregError, NoQuorumError
+from mpreg_node.kernel.state import NodeState
 from mpreg_queues.broker import QueueBroker
 from mpreg_queues.options import QueueOptions
-from mpreg_queues.records import HISTORY_ID_KEY, Page, Producers, encode
+from mpreg_queues.records import HISTORY_ID_KEY, Origin, Origins, Page, encode, size_of
 from mpreg_queues.waiters import Reply
 
 PART_BYTES = 256 * 1024
@@ -29,7 +30,8 @@ OVERCOMMIT = 2
 class QueueBackup:
     """Backup and restore for one pool. `name` is its history id, empty until one is decided."""
 
-    def __init__(self, broker: QueueBroker) -> None:
+    def __init__(self, state: NodeState, broker: QueueBroker) -> None:
+        self._state = state
         self._broker = broker
         self._waiting: list[Callable[[str], None]] = []
         self.name = ""
@@ -68,7 +70,7 @@ class QueueBackup:
 
         def measure(missing: Sequence[CopiedJob]) -> None:
             index, options = self._broker.job_index, self._limits()
-            size = sum(len(job.payload) for job in missing)
+            size = sum(size_of(job) for job in missing)
             found = {f"bytes of jobs ({OVERCOMMIT} times `max_bytes`)": (size, options.max_bytes - index.bytes)}
             for queue, count in Counter(job.queue for job in missing).items():
                 limit = f"jobs in the queue {queue} ({OVERCOMMIT} times `max_jobs`)"
@@ -82,12 +84,16 @@ class QueueBackup:
 
         def enqueue(missing: Sequence[CopiedJob]) -> None:
             puts = [
-                Put(queue, "pool", tuple(NewJob(job.id, job.payload, job.key) for job in group))
+                Put(queue, "pool", tuple(map(self._new_job, group)))
                 for queue, group in groupby(missing, key=lambda job: job.queue)
             ]
-            self._put_next(iter(puts), {job.id: job.identity for job in missing}, reply, Kept())
+            self._put_next(iter(puts), {job.id: Origin(job.identity, job.failure) for job in missing}, reply, Kept())
 
         self._find_missing(name, jobs, enqueue, reply)
+
+    def _new_job(self, job: CopiedJob) -> NewJob:
+        delay_ms = min(DAY_MS, max(0, job.due_ms - self._state.wall_ms))
+        return NewJob(job.id, job.payload, job.key, job.headers, job.name, delay_ms)
 
     def _find_missing(
         self, name: str, jobs: Sequence[CopiedJob], then: Callable[[Sequence[CopiedJob]], None], reply: Reply
@@ -102,16 +108,18 @@ class QueueBackup:
             knows_acks, known = bool(name) and name == self.name, self._broker.job_index.ids
             then([job for job in jobs if job.id not in known and not (knows_acks and self._is_done(job.at))])
 
+        if put_for(map(self._new_job, jobs)) is StrictPut:
+            self._broker.consensus.require_metadata()
         self._broker.consensus.after_read(find)
 
-    def _put_next(self, puts: Iterator[Put], producers: Producers, reply: Reply, outcome: object) -> None:
+    def _put_next(self, puts: Iterator[Put], origins: Origins, reply: Reply, outcome: object) -> None:
         """Enqueue one batch after the other, so that jobs of the same key keep their order."""
         put = next(puts, None)
         if isinstance(outcome, MpregError) or put is None:
             reply(outcome if isinstance(outcome, MpregError) else Kept())
             return
         try:
-            self._broker.put(put, partial(self._put_next, puts, producers, reply), self._limits(), producers)
+            self._broker.put(put, partial(self._put_next, puts, origins, reply), self._limits(), origins)
         except MpregError as error:
             reply(error)
 
@@ -128,16 +136,22 @@ def _jobs(slot: int, page: Page, left: Iterable[int]) -> Iterator[CopiedJob]:
     for position in left:
         job = page.jobs[position]
         if job.payload:  # else it is finished and compacted, and its ack has yet to arrive
-            yield CopiedJob(page.queue, job.id, job.payload, job.key, JobId(slot, page.number, position), job.identity)
+            at, due_ms = JobId(slot, page.number, position), job.born_ms + job.delay_ms if job.delay_ms else 0
+            yield CopiedJob(
+                page.queue, job.id, job.payload, job.key, at, job.identity, job.headers, job.name, due_ms, job.failure
+            )
 
 
 def parts(jobs: Iterable[CopiedJob]) -> Iterator[list[tuple[Any, ...]]]:
-    """Split jobs into parts of about `PART_BYTES`. A job without an identity has the row of all releases."""
+    """Split jobs into parts of about `PART_BYTES`. A row ends with its last field that is not empty."""
     part: list[tuple[Any, ...]] = []
     size = 0
     for job in jobs:
-        part.append(astuple(job)[:-1] if job.identity is None else astuple(job))
-        size += len(job.queue) + len(job.payload) + len(job.key) + len(encode(job.identity)) + 100
+        row = astuple(job)
+        while not row[-1]:
+            row = row[:-1]
+        part.append(row)
+        size += len(encode(row)) + 64
         if size >= PART_BYTES:
             yield part
             part, size = [], 0

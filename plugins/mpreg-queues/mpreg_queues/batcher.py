@@ -1,15 +1,15 @@
 """Batches enqueued jobs into pages, and proposes these."""
 
 from collections import deque
+from itertools import islice
 
-from mpreg_client.wire.jobs import JOBS_MAX, PLACES_MAX, NewJob
+from mpreg_client.wire.jobs import DEAD_LETTER_SUFFIX, JOBS_MAX, PLACES_MAX, NewJob
 from mpreg_core import InvalidInputError, MpregError, NoQuorumError, OverloadedError
 from mpreg_node.kernel.state import NodeState
 from mpreg_queues.consensus import ConsensusClient
-from mpreg_queues.dead_letters import DEAD_LETTER_SUFFIX
 from mpreg_queues.job_index import JobIndex, QueueIndex
 from mpreg_queues.options import QueueOptions
-from mpreg_queues.records import PAGE_PREFIX, UNDELIVERED, DeliveryState, Job, Page, encode
+from mpreg_queues.records import PAGE_PREFIX, UNDELIVERED, DeliveryState, Job, Page, encode, size_of
 from mpreg_queues.slot import PageSlot
 from mpreg_queues.waiters import Consumer, OpenProposal, PendingReply, SlotChange
 
@@ -28,7 +28,7 @@ RESERVED_SLOTS = 1
 
 
 class EnqueueBatcher:
-    """Jobs that are not yet proposed, by queue, each with its caller. `bytes` is the size of their payloads."""
+    """Jobs that are not yet proposed, by queue, each with its caller. `bytes` is their size."""
 
     def __init__(self, state: NodeState, job_index: JobIndex, consensus: ConsensusClient) -> None:
         self._state = state
@@ -47,14 +47,14 @@ class EnqueueBatcher:
         count, held = queue.count + len(self._jobs.get(queue.name, ())), self._job_index.bytes + self.bytes
         if count + len(jobs) > options.max_jobs:
             raise OverloadedError(f"the queue {queue.name} is full: it has {count} jobs of at most {options.max_jobs}")
-        if held + sum(len(job.payload) for job in jobs) > options.max_bytes:
+        if held + sum(size_of(job) for job in jobs) > options.max_bytes:
             most = f"{held} bytes of at most {options.max_bytes}"
             raise OverloadedError(f"the queues of {self._consensus.pool} are full: their jobs have {most}")
 
     def add(self, queue: str, jobs: list[Job], pending: PendingReply) -> None:
         """Add jobs to the next page of a queue."""
         self._jobs.setdefault(queue, deque()).extend((job, pending) for job in jobs)
-        self.bytes += sum(len(job.payload) for job in jobs)
+        self.bytes += sum(size_of(job) for job in jobs)
 
     def advance(self, consumers: dict[str, deque[Consumer]]) -> None:
         """Propose pages. The same decision delivers jobs to waiting workers."""
@@ -80,7 +80,7 @@ class EnqueueBatcher:
         if not is_kept and pending.end_ns > self._state.woke_ns:
             return False
         waiting.popleft()
-        self.bytes -= len(job.payload)
+        self.bytes -= size_of(job)
         if is_kept:
             pending.done()
         else:
@@ -95,7 +95,7 @@ class EnqueueBatcher:
         if slot is None:
             while waiting:
                 job, pending = waiting.popleft()
-                self.bytes -= len(job.payload)
+                self.bytes -= size_of(job)
                 pending.fail(OverloadedError(f"queue storage of {self._consensus.pool} is full ({PLACES_MAX} pages)"))
             return
         before = slot.page if slot.unfinished else self._job_index.next_page(slot, queue.name, self._state.wall_ms)
@@ -109,9 +109,9 @@ class EnqueueBatcher:
                 break
             proposed.jobs.append(waiting.popleft())
         jobs = [job for job, _ in proposed.jobs]
-        self.bytes -= sum(len(job.payload) for job in jobs)
+        self.bytes -= sum(size_of(job) for job in jobs)
         deliveries = before.deliveries
-        if consumers and not queue.ready and not queue.unconfirmed and not any(job.key for job in jobs):
+        if consumers and not queue.ready and not queue.unconfirmed and _suit_all(jobs, consumers):
             deliveries = deliveries | self._deliver_with_page(consumers, before, len(jobs), proposed.change)
         page = Page(before.number, queue.name, (*before.jobs, *jobs), deliveries, before.former)
         self._consensus.propose(f"{PAGE_PREFIX}{slot.number}", encode(page), slot.page_index, proposed)
@@ -159,7 +159,7 @@ class EnqueueBatcher:
         """Handle an uncommitted page: retry in another slot if another hub took this one, else fail its jobs."""
         if is_taken:
             self._jobs.setdefault(proposed.queue, deque()).extendleft(reversed(proposed.jobs))
-            self.bytes += sum(len(job.payload) for job, _ in proposed.jobs)
+            self.bytes += sum(size_of(job) for job, _ in proposed.jobs)
             return
         self._job_index.update_vacancy(proposed.slot)
         pool = self._consensus.pool
@@ -170,6 +170,13 @@ class EnqueueBatcher:
             pending.fail(error)
 
 
+def _suit_all(jobs: list[Job], consumers: deque[Consumer]) -> bool:
+    """True if each worker that is next in line can have any of these jobs at once."""
+    if any(job.key or job.delay_ms for job in jobs):
+        return False
+    return not any(job.headers for job in jobs) or all(it.take.has_headers for it in islice(consumers, len(jobs)))
+
+
 def _size(job: Job) -> int:
-    """Return the bytes of a job's payload, identity and key."""
+    """Return the bytes of a job's content and key."""
     return job.content_bytes + len(job.key.encode())

@@ -18,34 +18,58 @@ from collections.abc import Callable
 from functools import partial
 from math import inf
 
-from mpreg_client.wire.jobs import FOREVER, JOBS_MAX, End, Given, GivenJob, JobId, Kept, Put, Settle, Take
-from mpreg_core import NS_PER_MS, ConflictError, Decided, InvalidInputError, NoQuorumError, OverloadedError, ns
+from mpreg_client.wire.jobs import (
+    DEAD_LETTER_SUFFIX,
+    FOREVER,
+    End,
+    Given,
+    GivenJob,
+    JobId,
+    Kept,
+    Put,
+    Settle,
+    Take,
+    shortened_reason,
+)
+from mpreg_core import (
+    NS_PER_MS,
+    ConflictError,
+    Decided,
+    InvalidInputError,
+    NoQuorumError,
+    OverloadedError,
+    ns,
+)
+from mpreg_core.api.headers import needs_support
+from mpreg_core.errors import WrongVersionError
 from mpreg_core.units import NEVER_NS
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_queues.batcher import EnqueueBatcher
 from mpreg_queues.compaction import PageCompactor
 from mpreg_queues.consensus import DECISION_TIMEOUT_NS, ConsensusClient
-from mpreg_queues.dead_letters import DEAD_LETTER_SUFFIX, dead_letter_consumer
+from mpreg_queues.dead_letters import dead_letter_consumer
 from mpreg_queues.job_index import JobIndex, QueueIndex
 from mpreg_queues.options import QueueOptions
 from mpreg_queues.recent_deliveries import RecentDeliveries
 from mpreg_queues.records import (
     DELIVERIES_PREFIX,
-    NO_PRODUCERS,
+    NO_ORIGIN,
+    NO_ORIGINS,
     PAGE_PREFIX,
+    REJECTED,
     UNDELIVERED,
     DeliveryState,
     DeliveryStates,
     Job,
-    Producers,
+    Origins,
     dead_letter_id,
     deliveries_decoder,
     encode,
     page_decoder,
 )
 from mpreg_queues.slot import PageSlot
-from mpreg_queues.waiters import Consumer, OpenProposal, PendingReply, Reply, SlotChange
+from mpreg_queues.waiters import Consumer, OpenProposal, PendingReply, Reply, SlotChange, ignore
 
 HEAD_START_NS = 20 * NS_PER_MS
 """The hub that proposed a change may deliver its jobs first. The others wait this long, to avoid conflicts."""
@@ -95,9 +119,7 @@ class QueueBroker:
 
     # Calls of programs
 
-    def put(
-        self, put: Put, reply: Reply, limits: QueueOptions | None = None, producers: Producers = NO_PRODUCERS
-    ) -> None:
+    def put(self, put: Put, reply: Reply, limits: QueueOptions | None = None, origins: Origins = NO_ORIGINS) -> None:
         """Enqueue jobs, except those whose ids are known. Raises `OverloadedError` or `InvalidInputError`.
 
         If this hub's process was paused, the producer may have retried at another hub. If the deduplication window may
@@ -111,7 +133,7 @@ class QueueBroker:
 
         def add(has_quorum: bool) -> None:
             fresh = self.job_index.unknown(put.jobs)
-            jobs = [Job(job.id, job.payload, self._state.wall_ms, job.key, producers.get(job.id)) for job in fresh]
+            jobs = [Job.of(job, self._state.wall_ms, origins.get(job.id, NO_ORIGIN)) for job in fresh]
             if not jobs:
                 reply(Kept())
             elif not has_quorum:
@@ -180,6 +202,12 @@ class QueueBroker:
                 self._changes.setdefault(end.id.place, SlotChange()).ends.append((end, pending))
         self._advance()
 
+    def claim(self, consumer: Consumer, slot: PageSlot, positions: list[int]) -> None:
+        """Deliver particular jobs to a `mover`."""
+        slot.claimed.update(positions)
+        self._changes.setdefault(slot.number, SlotChange()).claims.append((consumer, slot.page.number, positions))
+        self._advance()
+
     def leave(self, consumer: Consumer) -> None:
         """Cancel a take, and return the jobs that were delivered for it."""
         consumer.is_gone = True
@@ -200,7 +228,7 @@ class QueueBroker:
         """Make jobs that no worker has begun visible at once, without counting the attempt."""
         if given:
             ends = tuple(job.unseen for job in given)
-            self.settle(Settle(consumer.take.queue, consumer.take.scope, ends), _ignore)
+            self.settle(Settle(consumer.take.queue, consumer.take.scope, ends), ignore)
 
     def dismiss(self) -> None:
         """End all waiting takes, so that their workers go to another hub. Called if this node drains or leaves the
@@ -229,8 +257,7 @@ class QueueBroker:
 
     def _dead_letter_expired(self) -> None:
         for slot, positions in self.job_index.claim_expired(self._state.now_ns - ns(self.options().max_age)):
-            queue = slot.page.queue
-            consumer = dead_letter_consumer(self, Take(queue, "pool", JOBS_MAX, 0, 0, 0), self._state.now_ns)
+            consumer = dead_letter_consumer(self, slot.page.queue, self._state.now_ns, is_expired=True)
             self._changes.setdefault(slot.number, SlotChange()).claims.append((consumer, slot.page.number, positions))
         self._advance()
 
@@ -271,7 +298,7 @@ class QueueBroker:
         """Add the reports of begun jobs to the slot's next change. Nobody waits for that decision."""
         ends, end_ns = self._begun.pop(number, []), self._state.now_ns + DECISION_TIMEOUT_NS
         self._changes.setdefault(number, SlotChange()).ends.extend(
-            (end, PendingReply(_ignore, 1, end_ns, queue=queue)) for end, queue in ends
+            (end, PendingReply(ignore, 1, end_ns, queue=queue)) for end, queue in ends
         )
 
     def _advance(self) -> None:
@@ -300,7 +327,7 @@ class QueueBroker:
                 slot = self.job_index.slot(int(event.key[len(PAGE_PREFIX) :]))
                 self._turnover_before_waking()
                 page = page_decoder.decode(event.value)
-                self.job_index.learn_page(slot, event.index, page, visible_ns)
+                self.job_index.learn_page(slot, event.index, page, visible_ns, self._state.wall_ms)
                 if event.is_ordered:
                     self.job_index.release(slot, page.number, slot.unconfirmed)
             else:
@@ -420,13 +447,19 @@ class QueueBroker:
         while waiting and (picked := self.job_index.claim(queue, waiting[0].take.most)):
             take = waiting[0].take
             slot, positions = picked
-            is_dead = {each for each in positions if slot.delivery(each).charged >= take.attempts}
-            is_dead |= self.job_index.dead_lettered(slot, positions)
+            is_dead = self.job_index.dead_lettered(slot, positions)
+            if not queue.name.endswith(DEAD_LETTER_SUFFIX):
+                is_dead |= {each for each in positions if slot.delivery(each).charged >= take.attempts}
             claims = self._changes.setdefault(slot.number, SlotChange()).claims
-            if is_dead and not queue.name.endswith(DEAD_LETTER_SUFFIX):
-                claims.append((dead_letter_consumer(self, take, self._state.now_ns), slot.page.number, sorted(is_dead)))
+            if is_dead:
+                mover = dead_letter_consumer(self, queue.name, self._state.now_ns)
+                claims.append((mover, slot.page.number, sorted(is_dead)))
                 positions = [each for each in positions if each not in is_dead]
-            if positions:
+            if not take.has_headers and any(needs_support(slot.page.jobs[each].headers) for each in positions):
+                self.job_index.unclaim(slot, slot.page.number, positions)
+                message = f"a job of the queue {queue.name} has headers: update this worker, and the hubs on its route"
+                waiting.popleft().reply(WrongVersionError(message, where=self._state.id))
+            elif positions:
                 claims.append((waiting.popleft(), slot.page.number, positions))
         if waiting and not queue.is_reading and self._read_ns <= self._state.now_ns and _waits_for_read(queue):
             self._read_barrier([queue], self._advance)
@@ -450,9 +483,7 @@ class QueueBroker:
                 continue
             self.job_index.unclaim(slot, page, set(positions).difference(free))
             for position in free:
-                found[position] = found.get(position, UNDELIVERED).delivered(
-                    consumer.take, is_first=position == free[0]
-                )
+                found[position] = consumer.delivered(found.get(position, UNDELIVERED), is_first=position == free[0])
             consumer.proposed_ns = self._state.now_ns
             proposed.claims.append((consumer, page, free))
         if proposed.ends or proposed.claims or proposed.discards:
@@ -503,7 +534,8 @@ class QueueBroker:
                 )
             pending.done()
         else:
-            found[end.id.position] = delivery.next(end.free_ms, delivery.attempts - bool(end.unseen))
+            reason = "" if end.must or end.unseen else shortened_reason(end.reason) or REJECTED
+            found[end.id.position] = delivery.next(end.free_ms, delivery.attempts - bool(end.unseen), reason)
             proposed.ends.append((end, pending))
 
     def _is_dead(self, end: End, page: int, delivery: DeliveryState) -> bool:
@@ -519,7 +551,9 @@ class QueueBroker:
     def _requeue_consumer(self, slot: PageSlot, consumer: Consumer, page: int, positions: list[int]) -> None:
         """Drop a consumer's claim, and put the consumer first in line for other jobs."""
         self.job_index.unclaim(slot, page, positions)
-        if consumer.is_worker and not consumer.is_gone:
+        if not consumer.is_worker:
+            consumer.reply(Given())
+        elif not consumer.is_gone:
             self._consumers.setdefault(consumer.take.queue, deque()).appendleft(consumer)
             self._search(consumer, SEARCH_READS)
 
@@ -540,7 +574,8 @@ class QueueBroker:
         if consumer.is_gone and given:
             self._return_unseen(consumer, given)
         elif given:
-            self._state.count("mpreg_jobs_total", len(given), step="given" if consumer.is_worker else "dead")
+            if consumer.is_worker or not slot.page.queue.endswith(DEAD_LETTER_SUFFIX):
+                self._state.count("mpreg_jobs_total", len(given), step="given" if consumer.is_worker else "dead")
             consumer.given = given
             self._recent.add(consumer.take, given, self._state.now_ns)
             consumer.reply(Given(consumer.given, (consumer.proposed_ns - consumer.since_ns) // NS_PER_MS))
@@ -566,6 +601,8 @@ def _given(slot: PageSlot, page: int, positions: list[int]) -> tuple[GivenJob, .
                     delivery.spared,
                     delivery.is_ahead,
                     job.identity,
+                    job.headers,
+                    job.failure,
                 )
             )
     return tuple(given)
@@ -578,10 +615,6 @@ def _waits_for_read(queue: QueueIndex) -> bool:
         count >= UNCONFIRMED_MAX or position not in slot.invisible or not slot.delivery(position).visibility_timeout_ms
         for count, (slot, position) in enumerate(unconfirmed)
     )
-
-
-def _ignore(_: object) -> None:
-    """Reply callback for a call that nobody waits for."""
 
 
 def _would_overtake(end: End, delivery: DeliveryState, slot: PageSlot) -> bool:

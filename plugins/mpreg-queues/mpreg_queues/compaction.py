@@ -9,7 +9,7 @@ from mpreg_core import NS_PER_S
 from mpreg_node.kernel.state import NodeState
 from mpreg_queues.consensus import ConsensusClient
 from mpreg_queues.job_index import JobIndex
-from mpreg_queues.records import PAGE_PREFIX, Page, encode
+from mpreg_queues.records import PAGE_PREFIX, Job, Page, encode
 from mpreg_queues.slot import PageSlot
 from mpreg_queues.waiters import OpenProposal, SlotChange
 
@@ -86,7 +86,7 @@ class PageCompactor:
         if not slot.unfinished or sum(job.content_bytes for job in jobs) < 2 * live + SMALL_BYTES:
             return None
         kept = (
-            job if position in slot.unfinished else replace(job, payload=b"", identity=None)
+            job if position in slot.unfinished else Job(job.id, b"", job.born_ms, job.key)
             for position, job in enumerate(jobs)
         )
         return replace(slot.page, jobs=tuple(kept))

@@ -3,6 +3,8 @@
 from collections.abc import Callable, Iterator
 
 from mpreg_core import NS_PER_S, Proposal, ReadDone
+from mpreg_core.errors import WrongVersionError
+from mpreg_node.compat.peers import has_metadata
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_queues.slot import PageSlot
@@ -44,6 +46,13 @@ class ConsensusClient:
     def may_be_behind(self) -> bool:
         """True if this process was paused, and no read barrier has succeeded since."""
         return self._confirmed_ns < self._state.woke_ns
+
+    def require_metadata(self) -> None:
+        """Raise `WrongVersionError` if a member, even a failed one, would deliver jobs without headers or delay."""
+        members = (entry.member for entry in self._stack.table)
+        if old := sorted(it.id for it in members if it.status != "left" and not has_metadata(it)):
+            message = f"pool {self.pool} has a member that is too old for jobs with headers or a delay: update {old[0]}"
+            raise WrongVersionError(message, where=old[0])
 
     def propose(self, key: str, value: bytes, after: int, proposed: OpenProposal) -> None:
         """Propose a value that commits only if `after` is still the key's latest index (compare-and-swap)."""

@@ -1,61 +1,96 @@
 """Dead-letter queues: a job that has used up its attempts moves to a queue of its own, where people can inspect it.
 
 The hub takes such a job as a worker does, enqueues it in the dead-letter queue, and acknowledges it. If the hub dies
-meanwhile, another one does the same after the visibility timeout.
+meanwhile, another one does the same after the visibility timeout. A requeue is the same move in the other direction.
 """
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from msgspec.structs import replace
 
-from mpreg_client.wire.jobs import Answer, End, Given, Kept, NewJob, Put, Settle, Take
+from mpreg_client.wire.jobs import (
+    DEAD_LETTER_SUFFIX,
+    JOBS_MAX,
+    Answer,
+    End,
+    Given,
+    GivenJob,
+    JobFailure,
+    NewJob,
+    Put,
+    Settle,
+    Take,
+)
 from mpreg_core import MpregError
+from mpreg_queues.job_index import JobIndex
 from mpreg_queues.options import QueueOptions
-from mpreg_queues.records import Producers, dead_letter_id
-from mpreg_queues.waiters import Consumer, Reply
+from mpreg_queues.records import TIMED_OUT, TOO_OLD, Origin, Origins, dead_letter_id
+from mpreg_queues.waiters import Consumer, Reply, ignore
 
 MOVE_TIMEOUT_MS = 30_000
-DEAD_LETTER_SUFFIX = ".dead"
-"""A queue's name with this suffix names its dead-letter queue."""
 
 
 class Broker(Protocol):
-    """The part of `QueueBroker` that the dead-letter consumer calls."""
+    """The part of `QueueBroker` that a move needs."""
 
     options: Callable[[], QueueOptions]
+    job_index: JobIndex
 
-    def put(self, put: Put, reply: Reply, limits: QueueOptions, producers: Producers) -> None: ...
+    def put(self, put: Put, reply: Reply, limits: QueueOptions, origins: Origins) -> None: ...
 
     def settle(self, settle: Settle, reply: Reply) -> None: ...
 
 
-def dead_letter_consumer(broker: Broker, take: Take, now_ns: int) -> Consumer:
-    """Return a consumer that moves the jobs delivered to it from the queue of `take` to its dead-letter queue."""
+def mover(queue: str, now_ns: int, on_jobs: Callable[[tuple[GivenJob, ...]], None]) -> Consumer:
+    """Return a consumer by which this hub takes jobs. `on_jobs` gets none if another hub was faster."""
 
-    def move_to_dead_letters(given: Answer | MpregError) -> None:
+    def reply(given: Answer | MpregError) -> None:
         assert isinstance(given, Given)
+        on_jobs(given.jobs)
 
-        def acknowledge(outcome: Answer | MpregError) -> None:
-            if not isinstance(outcome, MpregError):  # else a hub retries after `MOVE_TIMEOUT_MS`
-                ends = tuple(End(job.id, job.attempt) for job in given.jobs)
-                broker.settle(Settle(take.queue, take.scope, ends), lambda _: None)
+    return Consumer(Take(queue, "pool", JOBS_MAX, MOVE_TIMEOUT_MS, 0, 0), reply, now_ns, is_worker=False)
 
-        if take.queue.endswith(DEAD_LETTER_SUFFIX):  # expired dead letters are dropped
-            acknowledge(Kept())
-            return
-        jobs = tuple(NewJob(dead_letter_id(job.id), job.payload, job.key) for job in given.jobs)
-        producers = {dead_letter_id(job.id): job.identity for job in given.jobs}
-        limits = replace(broker.options(), max_bytes=sys.maxsize)  # the ack frees as much as the put takes
-        try:
-            broker.put(Put(f"{take.queue}{DEAD_LETTER_SUFFIX}", take.scope, jobs), acknowledge, limits, producers)
-        except MpregError as error:
-            acknowledge(error)
 
-    return Consumer(
-        Take(take.queue, take.scope, take.most, MOVE_TIMEOUT_MS, take.attempts, 0),
-        move_to_dead_letters,
-        now_ns,
-        is_worker=False,
-    )
+def dead_letter_consumer(broker: Broker, queue: str, now_ns: int, *, is_expired: bool = False) -> Consumer:
+    """Return a consumer that moves the jobs delivered to it to the dead-letter queue. Dead letters are dropped."""
+
+    def failure_of(job: GivenJob) -> JobFailure:
+        delivery = broker.job_index.slots[job.id.place].delivery(job.id.position)
+        return JobFailure(TOO_OLD if is_expired else delivery.reason or TIMED_OUT, max(0, delivery.charged))
+
+    def on_jobs(given: tuple[GivenJob, ...]) -> None:
+        if given and queue.endswith(DEAD_LETTER_SUFFIX):
+            _acknowledge(broker, queue, given, ignore)
+        elif given:  # if this fails, a hub retries after `MOVE_TIMEOUT_MS`
+            move(broker, queue, [replace(job, failure=failure_of(job)) for job in given], ignore)
+
+    return mover(queue, now_ns, on_jobs)
+
+
+def move(broker: Broker, queue: str, given: Sequence[GivenJob], reply: Reply) -> None:
+    """Move jobs that were just delivered to a `mover`: from a queue to its dead letters, or from these back."""
+    is_requeue = queue.endswith(DEAD_LETTER_SUFFIX)
+    target = queue.removesuffix(DEAD_LETTER_SUFFIX) if is_requeue else queue + DEAD_LETTER_SUFFIX
+    stored = broker.job_index.slots[given[0].id.place].page.jobs
+    jobs = [NewJob(dead_letter_id(it.id), it.payload, it.key, it.headers, stored[it.id.position].name) for it in given]
+    origins = {dead_letter_id(it.id): Origin(it.identity, None if is_requeue else it.failure) for it in given}
+
+    def on_put(outcome: Answer | MpregError) -> None:
+        if not isinstance(outcome, MpregError):
+            _acknowledge(broker, queue, given, reply)
+        elif is_requeue and outcome.definite:
+            broker.settle(Settle(queue, "pool", tuple(job.unseen for job in given)), lambda _: reply(outcome))
+        else:
+            reply(outcome)
+
+    limits = replace(broker.options(), max_bytes=sys.maxsize)  # the ack frees as much as the put takes
+    try:
+        broker.put(Put(target, "pool", tuple(jobs)), on_put, limits, origins)
+    except MpregError as error:
+        on_put(error)
+
+
+def _acknowledge(broker: Broker, queue: str, given: Sequence[GivenJob], reply: Reply) -> None:
+    broker.settle(Settle(queue, "pool", tuple(End(job.id, job.attempt) for job in given)), reply)

@@ -4,20 +4,23 @@ A queue belongs to the pool of a scope. If this node is in that pool, its broker
 forwarded to the hub above.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
 from msgspec import MsgspecError
 
+from mpreg_client.compat import explain_refusal
 from mpreg_client.wire.jobs import (
     PLACES_MAX,
     Call,
     Look,
     Put,
-    QueueSeen,
+    Remove,
     Seen,
     Settle,
+    Show,
+    StrictPut,
     Take,
     Withdraw,
     answers,
@@ -30,12 +33,15 @@ from mpreg_core import NS_PER_MS, NS_PER_S, Decided, NodeStateChanged, PoolLeft,
 from mpreg_core.units import NEVER_NS
 from mpreg_node import Feature, FeatureContext
 from mpreg_node.features.requests.request_state import Outcome
-from mpreg_node.kernel.feature import Usage
+from mpreg_node.kernel.context import CounterKey
+from mpreg_node.kernel.feature import Problem, Usage
 from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_queues.administration import remove, show
 from mpreg_queues.backup import QueueBackup
 from mpreg_queues.broker import QueueBroker
+from mpreg_queues.monitoring import dead_letters, problems, statistics, without_worker
 from mpreg_queues.options import QueueOptions
-from mpreg_queues.records import DELIVERIES_PREFIX, HISTORY_ID_KEY, NO_PRODUCERS, PAGE_PREFIX
+from mpreg_queues.records import DELIVERIES_PREFIX, HISTORY_ID_KEY, NO_ORIGINS, PAGE_PREFIX, Origin
 from mpreg_queues.waiters import Consumer, Reply
 
 PARENT_TIMEOUT_NS = 8 * NS_PER_S
@@ -73,7 +79,7 @@ class Queues(Feature):
         if (retained := self.brokers.get(stack.pool)) is not None:
             retained.dismiss()
         self.brokers[stack.pool] = QueueBroker(self._state, stack, lambda: self.options(), self._wake)
-        self.backups[stack.pool] = QueueBackup(self.brokers[stack.pool])
+        self.backups[stack.pool] = QueueBackup(self._state, self.brokers[stack.pool])
 
     def _on_left(self, stack: PoolStack, _: PoolLeft) -> None:
         if stack is self._state.retained:
@@ -119,6 +125,18 @@ class Queues(Feature):
                 found.append(Usage(name, longest.count, options.max_jobs, "jobs", advice))
         return found
 
+    def problems(self) -> Sequence[Problem]:
+        return [each for broker in self.brokers.values() for each in problems(broker, self._state.now_ns)]
+
+    def gauges(self) -> Mapping[CounterKey, float]:
+        """Return sums by pool: the names of queues are unbounded, and may be private."""
+        found: dict[CounterKey, float] = {}
+        for pool, broker in self.brokers.items():
+            index, labels = broker.job_index, (("pool", pool),)
+            found["mpreg_dead_letters", labels] = sum(dead_letters(index).values())
+            found["mpreg_jobs_without_worker", labels] = sum(without_worker(index, self._state.now_ns).values())
+        return found
+
     def clean(self) -> None:
         for broker in self.brokers.values():
             broker.clean()
@@ -136,7 +154,7 @@ class Queues(Feature):
                 raise UnavailableError(message, where=self._state.id)
             return PendingCall(self, broker, self._begin(broker, call, reply, producer))
         wait_ns = call.wait_ms * NS_PER_MS if isinstance(call, Take) else 0
-        on_reply = partial(_on_parent_reply, reply)
+        on_reply = partial(_on_parent_reply, call, reply)
         payload = b"\0" + encode(call)
         request = self._context.requests.ask(
             on_reply,
@@ -152,7 +170,10 @@ class Queues(Feature):
     def _begin(self, broker: QueueBroker, call: Call, reply: Reply, producer: Principal | None) -> Consumer | None:
         match call:
             case Put():
-                broker.put(call, reply, None, {job.id: producer for job in call.jobs} if producer else NO_PRODUCERS)
+                if isinstance(call, StrictPut):
+                    broker.consensus.require_metadata()
+                origins = dict.fromkeys((job.id for job in call.jobs), Origin(producer)) if producer else NO_ORIGINS
+                broker.put(call, reply, None, origins)
             case Take():
                 return broker.take(call, reply)
             case Settle():
@@ -160,27 +181,12 @@ class Queues(Feature):
             case Withdraw():
                 broker.withdraw(call.id, reply)
             case Look():
-                reply(Seen(tuple(self.seen(broker))))
+                reply(Seen(tuple(statistics(broker, self._state.wall_ms))))
+            case Show():
+                show(self._state, broker, call, reply)
+            case Remove():
+                remove(self._state, broker, call, reply)
         return None
-
-    def seen(self, broker: QueueBroker) -> Iterator[QueueSeen]:
-        """Yield the statistics of a pool's queues, sorted by name."""
-        job_index, workers, wall_ms = broker.job_index, broker.workers(), self._state.wall_ms
-        working: dict[str, int] = {}
-        oldest: dict[str, int] = {}
-        for slot in job_index.slots.values():
-            if slot.unfinished:
-                name = slot.page.queue
-                working[name] = working.get(name, 0) + len(slot.invisible)
-                born_ms = min(slot.page.jobs[position].born_ms for position in slot.unfinished)
-                oldest[name] = min(born_ms, oldest.get(name, born_ms))
-        for name in sorted({*job_index.queues, *workers}):
-            queue, invisible = job_index.queue(name), working.get(name, 0)
-            age_s = max(0, wall_ms - oldest.get(name, wall_ms)) / 1000
-            waiting = workers.get(name, 0)
-            yield QueueSeen(
-                name, broker.consensus.pool, queue.count - invisible, invisible, queue.bytes, waiting, age_s
-            )
 
 
 class PendingCall:
@@ -201,10 +207,11 @@ class PendingCall:
             self._broker.leave(self._taker)
 
 
-def _on_parent_reply(reply: Reply, outcome: Outcome) -> None:
+def _on_parent_reply(call: Call, reply: Reply, outcome: Outcome) -> None:
     """Pass on the response to a forwarded call."""
     response: Any = outcome.reply
     if response.code:
-        reply(error_of(response.code, response.message, response.where, delivered=response.delivered))
+        error = error_of(response.code, response.message, response.where, delivered=response.delivered)
+        reply(explain_refusal(error, call))
     else:
         reply(answers.decode(response.payload[1:]))

@@ -14,7 +14,7 @@ from typing import TypeAlias
 from mpreg_client.wire.jobs import JOBS_MAX, PLACES_MAX, JobId, NewJob
 from mpreg_core import NS_PER_MS
 from mpreg_queues.deduplication import FORMER_MIN, DeduplicationIndex, former_of
-from mpreg_queues.records import DeliveryState, DeliveryStates, Page, dead_letter_id
+from mpreg_queues.records import DeliveryState, DeliveryStates, Page, dead_letter_id, size_of
 from mpreg_queues.slot import PageSlot
 
 JobRef: TypeAlias = tuple[int, int, int]
@@ -28,13 +28,15 @@ VACANT_MIN = 256
 
 
 class QueueIndex:
-    """The unfinished jobs of one queue. `count` and `bytes` are their number and the size of their payloads."""
+    """The unfinished jobs of one queue. `count` and `bytes` are their number and their size."""
 
-    __slots__ = ("by_key", "bytes", "count", "is_reading", "name", "ready", "tail", "unconfirmed")
+    __slots__ = ("active_ns", "by_key", "bytes", "count", "is_reading", "name", "ready", "tail", "unconfirmed")
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.count = self.bytes = 0
+        self.active_ns = 0
+        """When a worker last had one of the jobs, or the delay of a nak ended."""
         self.ready: list[JobRef] = []
         """Min-heap of candidates for delivery. Entries may be stale or repeated, so `JobIndex.claim` checks each."""
         self.by_key: dict[str, deque[JobRef]] = {}
@@ -50,7 +52,7 @@ class QueueIndex:
 class JobIndex:
     """The slots and queues of a pool.
 
-    `newest` is the highest page number seen or proposed. `bytes` is the size of the payloads of all unfinished jobs.
+    `newest` is the highest page number seen or proposed. `bytes` is the size of all unfinished jobs.
     """
 
     def __init__(self) -> None:
@@ -100,6 +102,11 @@ class JobIndex:
         """Return the index of a queue. An empty one is not stored, because callers may name any number of queues."""
         return self.queues.get(name) or QueueIndex(name)
 
+    def slots_of(self, queue: str) -> list[PageSlot]:
+        """Return the slots with unfinished jobs of a queue, oldest page first."""
+        slots = (slot for slot in self.slots.values() if slot.unfinished and slot.page.queue == queue)
+        return sorted(slots, key=lambda slot: (slot.page.number, slot.number))
+
     def tail(self, name: str) -> PageSlot | None:
         """Return the slot of a queue's newest page, unless that page was replaced."""
         page, number = self.queue(name).tail
@@ -107,8 +114,11 @@ class JobIndex:
 
     # Decisions of the engine
 
-    def learn_page(self, slot: PageSlot, index: int, page: Page, visible_ns: int) -> None:
-        """Apply a decided page. Its new jobs are invisible until `visible_ns`, and unconfirmed until `release`."""
+    def learn_page(self, slot: PageSlot, index: int, page: Page, visible_ns: int, wall_ms: int) -> None:
+        """Apply a decided page. Its new jobs are invisible until `visible_ns` and for their delay.
+
+        They are unconfirmed until `release`.
+        """
         if index <= slot.page_index:
             return
         slot.page_index = index
@@ -120,23 +130,25 @@ class JobIndex:
             self._clear(slot)
             learned = 0
         queue = self.queue(page.queue)
-        if freed := [each for each in slot.unfinished if not page.jobs[each].payload]:  # their acks have yet to arrive
-            self._add_bytes(queue, -sum(len(slot.page.jobs[each].payload) for each in freed))
+        # Compaction drops payloads whose acks have yet to arrive here, and an older hub drops trace headers.
+        if shrunk := [each for each in slot.unfinished if not page.jobs[each].payload or slot.page.jobs[each].headers]:
+            self._add_bytes(queue, sum(size_of(page.jobs[each]) - size_of(slot.page.jobs[each]) for each in shrunk))
         slot.page = page
         if learned < len(page.jobs):
             self.queues[page.queue] = queue
             queue.unconfirmed[slot.number] = slot
             queue.tail = max(queue.tail, (page.number, slot.number))
-            slot.learned_ns += [visible_ns] * (len(page.jobs) - learned)
             self.turnover += (len(page.jobs) - learned) / (VACANT_MIN * FORMER_MIN)
         for position in range(learned, len(page.jobs)):
             job = page.jobs[position]
             self.ids.add(job.id, slot)
             slot.unfinished.add(position)
             slot.unconfirmed.add(position)
-            slot.invisible[position] = visible_ns
+            due_ns = visible_ns + job.delay_left_ms(wall_ms) * NS_PER_MS if job.delay_ms else visible_ns
+            slot.invisible[position] = due_ns
+            slot.learned_ns.append(due_ns)
             queue.count += 1
-            self._add_bytes(queue, len(job.payload))
+            self._add_bytes(queue, size_of(job))
             if job.key:
                 self._insert(queue.by_key.setdefault(job.key, deque()), (page.number, slot.number, position))
         for position, delivery in slot.all_deliveries().items():
@@ -179,6 +191,7 @@ class JobIndex:
     ) -> None:
         if position not in slot.unfinished:
             return
+        queue.active_ns = visible_ns
         if not delivery.is_done:
             slot.invisible[position] = visible_ns + delivery.visibility_timeout_ms * NS_PER_MS
             return
@@ -197,7 +210,7 @@ class JobIndex:
             self.queues.pop(queue.name, None)
         elif len(queue.ready) > 2 * queue.count + JOBS_MAX:  # the workers are at other hubs
             queue.ready = sorted({ref for ref in queue.ready if self._is_unfinished(ref)})
-        self._add_bytes(queue, -len(job.payload))
+        self._add_bytes(queue, -size_of(job))
         if job.key:
             fifo = queue.by_key[job.key]
             fifo.remove((slot.page.number, slot.number, position))
@@ -239,6 +252,8 @@ class JobIndex:
             queue = self.queue(slot.page.queue)
             for position in due:
                 del slot.invisible[position]
+                if slot.delivery(position).visibility_timeout_ms:
+                    queue.active_ns = now_ns
                 heappush(queue.ready, (slot.page.number, slot.number, position))
         return min(slot.invisible.values(), default=None)
 
@@ -282,7 +297,7 @@ class JobIndex:
     def claim_expired(self, before_ns: int) -> Iterator[tuple[PageSlot, list[int]]]:
         """Claim the visible jobs of which this hub learned before `before_ns`."""
         for slot in self.slots.values():
-            if slot.unfinished and slot.learned_ns[0] < before_ns:
+            if slot.unfinished and min(slot.learned_ns) < before_ns:
                 old = {each for each in slot.unfinished if slot.learned_ns[each] < before_ns}
                 found = sorted(old - slot.invisible.keys() - slot.claimed - slot.unconfirmed)
                 found = [each for each in found if self.ids.verdict(slot, each) == "give"]

@@ -6,13 +6,12 @@ jobs that there ever were. The structs are positional: only append fields.
 """
 
 from collections.abc import Mapping
-from hashlib import blake2b
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 import msgspec
 from msgspec import Struct
 
-from mpreg_client.wire.jobs import FOREVER, JobId, Take
+from mpreg_client.wire.jobs import FOREVER, CopiedJob, JobFailure, JobId, NewJob, Take
 from mpreg_core import Principal
 
 PAGE_PREFIX, DELIVERIES_PREFIX = "queues.jobs.", "queues.marks."
@@ -21,16 +20,33 @@ PAGE_PREFIX, DELIVERIES_PREFIX = "queues.jobs.", "queues.marks."
 HISTORY_ID_KEY = "queues.memory"
 """Key of the pool's history id: see `backup`."""
 
-Producers: TypeAlias = Mapping[int, Principal | None]
-"""The verified producers of jobs, by job id. They are no part of a `Put`, which a client encodes."""
+REJECTED, TIMED_OUT, TOO_OLD = (
+    "rejected by `nak`",
+    "not acknowledged within the visibility timeout",
+    "older than `max_age`",
+)
+"""The reasons of a failure that no worker has explained."""
 
-NO_PRODUCERS: Producers = {}
+
+class Origin(NamedTuple):
+    """The verified producer of a job, and why it is a dead letter. Neither is in a `Put`, which a client encodes."""
+
+    identity: Principal | None = None
+    failure: JobFailure | None = None
 
 
-class Job(Struct, frozen=True, array_like=True, gc=False):
+Origins: TypeAlias = Mapping[int, Origin]
+"""By job id."""
+
+NO_ORIGIN = Origin()
+NO_ORIGINS: Origins = {}
+
+
+class Job(Struct, frozen=True, array_like=True, gc=False, omit_defaults=True):
     """A job. The producer chose `id`, for deduplication. `born_ms` is the wall clock of the hub that enqueued it.
 
-    `identity` is the verified producer. A hub of release 0.2 or older drops it if it rewrites the page.
+    `identity` is the verified producer. A hub of release 0.2 or older drops it and all later fields if it rewrites the
+    page.
     """
 
     id: int
@@ -38,11 +54,36 @@ class Job(Struct, frozen=True, array_like=True, gc=False):
     born_ms: int
     key: str = ""
     identity: Principal | None = None
+    headers: bytes = b""
+    name: str = ""
+    delay_ms: int = 0
+    failure: JobFailure | None = None
+
+    @classmethod
+    def of(cls, new: NewJob, born_ms: int, origin: Origin) -> "Job":
+        """Return the record of a new job."""
+        identity, failure = origin
+        return cls(new.id, new.payload, born_ms, new.key, identity, new.headers, new.name, new.delay_ms, failure)
 
     @property
     def content_bytes(self) -> int:
-        """The size of the payload and the identity, which compaction frees."""
-        return len(self.payload) + (0 if self.identity is None else len(encode(self.identity)))
+        """The size of all that compaction frees."""
+        details = self.identity, self.name, self.failure
+        return size_of(self) + (len(encode(details)) if any(details) else 0)
+
+    @property
+    def shown_id(self) -> str:
+        """The id by which operators select the job."""
+        return self.name or f"{self.id % 2**64:016x}"
+
+    def delay_left_ms(self, wall_ms: int) -> int:
+        """Return the rest of the delay. It is by the wall clock, so that a restart does not begin it again."""
+        return max(0, self.delay_ms - max(0, wall_ms - self.born_ms))
+
+
+def size_of(job: Job | NewJob | CopiedJob) -> int:
+    """Return the bytes of a job that count towards `max_bytes`."""
+    return len(job.payload) + len(job.headers)
 
 
 class DeliveryState(Struct, frozen=True, array_like=True, gc=False, omit_defaults=True):
@@ -60,7 +101,9 @@ class DeliveryState(Struct, frozen=True, array_like=True, gc=False, omit_default
     spared: int = 0
     """Earlier deliveries that were prefetched and never begun. They do not count towards the dead-letter queue."""
     is_ahead: bool = False
-    """True if the latest delivery is a prefetch that its worker has not reported as begun."""
+    """True if the latest delivery is a prefetch that its worker has not reported as begun, or a hub's move."""
+    reason: str = ""
+    """Why a worker has rejected the latest delivery. Empty if none has."""
 
     @property
     def is_done(self) -> bool:
@@ -75,9 +118,14 @@ class DeliveryState(Struct, frozen=True, array_like=True, gc=False, omit_default
         """The attempts that count towards the dead-letter queue."""
         return self.attempts - self.spared - self.is_ahead
 
-    def next(self, timeout_ms: int, attempts: int) -> "DeliveryState":
+    def next(self, timeout_ms: int, attempts: int, reason: str = "") -> "DeliveryState":
         """Return the state after an ack, a nack, a new timeout or a discard."""
-        return DeliveryState(self.change + 1, attempts, timeout_ms, self.spared)
+        return DeliveryState(self.change + 1, attempts, timeout_ms, self.spared, False, reason)
+
+    def moving(self, timeout_ms: int) -> "DeliveryState":
+        """Return the state while a hub moves the job to another queue. That is not charged, and keeps the reason."""
+        spared = self.spared + self.is_ahead
+        return DeliveryState(self.change + 1, self.attempts + 1, timeout_ms, spared, True, self.reason)
 
     def delivered(self, take: Take, *, is_first: bool) -> "DeliveryState":
         """Return the state after a delivery. The first job of a batch is always charged."""
@@ -110,13 +158,8 @@ class DeliveryStates(Struct, frozen=True, array_like=True):
 
 
 def dead_letter_id(job: JobId) -> int:
-    """Return the id of a job's dead letter. Two hubs derive the same one, so it is deduplicated."""
+    """Return the id of a job's dead letter, or of a requeued one. Two hubs derive the same, so it is deduplicated."""
     return -(job.page << 22 | job.place << 8 | job.position)
-
-
-def id_within(queue: str, chosen: int) -> int:
-    """Return a job id for one that a client chose. It cannot be made to equal an id in another queue."""
-    return int.from_bytes(blake2b(encode((queue, chosen)), digest_size=8).digest()) >> 2
 
 
 encode = msgspec.msgpack.Encoder().encode

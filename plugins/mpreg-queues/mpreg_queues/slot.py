@@ -1,5 +1,6 @@
 """One storage slot of a pool's queues: a page of jobs, and their delivery states."""
 
+from mpreg_client.wire.jobs import JobState
 from mpreg_queues.records import UNDELIVERED, DeliveryState, Page
 
 
@@ -28,7 +29,7 @@ class PageSlot:
         self.page_index = 0
         """Consensus index of that page, 0 for none; it never decreases."""
         self.learned_ns: list[int] = []
-        """When this hub learned of each job of the page, by position."""
+        """When this hub learned of each job of the page, or when its delay ends, by position."""
         self.deliveries: dict[int, DeliveryState] = {}
         """Delivery states decided after the page. They override `Page.deliveries` if `deliveries_page` is this page."""
         self.deliveries_page = 0
@@ -51,6 +52,15 @@ class PageSlot:
     def is_outdated(self) -> bool:
         """True if the slot has a newer page, of which only the delivery states have arrived."""
         return self.deliveries_page > self.page.number
+
+    def state(self, position: int) -> JobState:
+        """Return the state of an unfinished job."""
+        if position not in self.invisible:
+            return "waiting"
+        delivery = self.delivery(position)
+        if delivery.visibility_timeout_ms:
+            return "retrying" if delivery.reason and not delivery.is_ahead else "working"
+        return "delayed" if self.page.jobs[position].delay_ms and not delivery.change else "waiting"
 
     def all_deliveries(self) -> dict[int, DeliveryState]:
         """Return a copy of the delivery states of the page, by position."""

@@ -7,10 +7,14 @@ from msgspec import Struct, field
 
 from mpreg_client.wire.jobs import Answer, End, GivenJob, JobId, Kept, Take
 from mpreg_core import MpregError
-from mpreg_queues.records import Job
+from mpreg_queues.records import DeliveryState, Job
 from mpreg_queues.slot import PageSlot
 
 Reply: TypeAlias = Callable[[Answer | MpregError], None]
+
+
+def ignore(_: object) -> None:
+    """Reply callback for a call that nobody waits for."""
 
 
 class PendingReply(Struct, eq=False):
@@ -44,7 +48,7 @@ class Consumer(Struct, eq=False):
     """A take that waits for jobs from `since_ns` to `end_ns`.
 
     `proposed_ns` is when a delivery to it was last proposed, and `given` are the jobs that it got. `is_gone`: it was
-    cancelled. `is_worker` is false for the dead-letter consumer, which gets no other jobs if it misses its own.
+    cancelled. `is_worker` is false for a hub that moves jobs: if it misses its own, it gets an empty reply.
     """
 
     take: Take
@@ -55,6 +59,10 @@ class Consumer(Struct, eq=False):
     is_gone: bool = False
     is_worker: bool = True
     given: tuple[GivenJob, ...] = ()
+
+    def delivered(self, before: DeliveryState, *, is_first: bool) -> DeliveryState:
+        """Return the state of a job after its delivery to this consumer."""
+        return before.delivered(self.take, is_first=is_first) if self.is_worker else before.moving(self.take.within_ms)
 
 
 class SlotChange(Struct, eq=False):

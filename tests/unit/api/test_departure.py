@@ -107,7 +107,7 @@ WRITES = [
         for verb in ("renew", "release")
     ),
     ("POST", "/api/queues/{name}/put", {"jobs": [{}]}, True),
-    ("POST", "/api/queues/{name}/fetch", None, True),
+    *(("POST", f"/api/queues/{{name}}/{verb}", None, True) for verb in ("fetch", "requeue", "purge")),
     *(("POST", f"/api/queues/{{name}}/{verb}", {"receipt": ""}, False) for verb in ("ack", "nak", "extend")),
     ("POST", "/api/counters/{key}", None, False),
 ]

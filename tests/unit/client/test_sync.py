@@ -246,7 +246,8 @@ with (
         assert lease.left_s > 0
         job.ack()
         client.publish("t", "parent")
-        print(next(messages).payload, next(jobs).payload, next(values), flush=True)
+        print(next(messages).payload, (job := next(jobs)).payload, next(values), flush=True)
+        job.ack()
     else:
         for call in (job.ack, job.nak, job.extend, jobs.__next__, messages.__next__):
             try:

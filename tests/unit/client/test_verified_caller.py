@@ -114,7 +114,7 @@ async def test_a_dead_letter_keeps_its_producer_through_a_restart_and_a_backup(n
 
 async def test_the_fields_that_a_client_appends_to_a_job_are_ignored(node):
     async with teams(node) as (_, pay, blog):
-        await blog.request(QUEUES, msgpack.encode((1, "mail", "federation", [(7, b"1", "", PAY)], PAY)))
+        await blog.request(QUEUES, msgpack.encode((1, "mail", "federation", [(7, b"1", "", b"", "", 0, PAY)], PAY)))
         assert await producers(pay, "mail") == [BLOG]
 
 

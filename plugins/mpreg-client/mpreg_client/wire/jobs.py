@@ -3,17 +3,21 @@
 Each call is a MessagePack request for one of two services. Fields are only ever appended, with defaults.
 """
 
-from typing import Annotated, TypeAlias
+from collections.abc import Iterable
+from hashlib import blake2b
+from typing import Annotated, Literal, TypeAlias
 
 import msgspec
 from msgspec import Meta, Struct
 
 from mpreg_client.wire.services import QUEUES as QUEUES
 from mpreg_client.wire.services import WORK as WORK
+from mpreg_core.api.headers import HeaderBlock, needs_support
 from mpreg_core.api.identity import Principal
 from mpreg_core.api.state import Scope
 from mpreg_core.frames.numbers import Natural
 from mpreg_core.limits import NAME_CHARACTERS_MAX, REQUEST_TIMEOUT_S_MAX
+from mpreg_core.names import Name
 
 FOREVER = -1
 """The redelivery delay that means: the job is acknowledged."""
@@ -30,18 +34,53 @@ ENDS_MAX = 1_000
 DAY_MS = 86_400_000
 """Longest visibility timeout, and longest delay of a job."""
 
+REASON_BYTES_MAX = 256
+"""Longest reason of a nak. The reasons of a whole page are in one record."""
+
+DEAD_LETTER_SUFFIX = ".dead"
+"""A queue's name with this suffix names its dead-letter queue."""
+
+JobState: TypeAlias = Literal["waiting", "delayed", "working", "retrying"]
+"""A job is `delayed` by its producer, and `retrying` during the delay of a nak."""
+
+Reason: TypeAlias = Annotated[str, Meta(max_length=REASON_BYTES_MAX)]
 QueueName: TypeAlias = Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX)]
 PlaceNumber: TypeAlias = Annotated[int, Meta(ge=0, lt=PLACES_MAX)]
 Position: TypeAlias = Annotated[int, Meta(ge=0, lt=JOBS_MAX)]
 Delay: TypeAlias = Annotated[int, Meta(ge=FOREVER, le=DAY_MS)]
 
 
-class NewJob(Struct, frozen=True, array_like=True, gc=False):
-    """A job to enqueue. `id` is random, for deduplication. `key`: see `Queue.put`."""
+class JobFailure(Struct, frozen=True, gc=False):
+    """The cause of a dead letter.
+
+    :ivar reason: that of the last `nak`, or that the visibility timeout or `max_age` expired.
+    :ivar attempts: how often a worker began the job.
+    """
+
+    reason: Reason
+    attempts: Natural
+
+
+class NewJob(Struct, frozen=True, array_like=True, gc=False, omit_defaults=True):
+    """A job to enqueue: see `Queue.put`. `id` is for deduplication: random, or made of `name`, the producer's id."""
 
     id: int
     payload: bytes
     key: str = ""
+    headers: HeaderBlock = b""
+    name: Name = ""
+    delay_ms: Annotated[int, Meta(ge=0, le=DAY_MS)] = 0
+
+
+def id_within(queue: str, chosen: int | str) -> int:
+    """Return a job id for one that a client chose. It cannot be made to equal an id in another queue."""
+    return int.from_bytes(blake2b(encode((queue, chosen)), digest_size=8).digest()) >> 2
+
+
+def shortened_reason(reason: str) -> str:
+    """Return a reason of at most `REASON_BYTES_MAX` bytes. One that was cut ends with `...`."""
+    data = reason.encode(errors="replace")
+    return (data if len(data) <= REASON_BYTES_MAX else data[: REASON_BYTES_MAX - 3] + b"...").decode(errors="ignore")
 
 
 class JobId(Struct, frozen=True, array_like=True, gc=False):
@@ -68,6 +107,8 @@ class GivenJob(Struct, frozen=True, array_like=True, gc=False):
     spared: int = 0
     is_ahead: bool = False
     identity: Principal | None = None
+    headers: bytes = b""
+    failure: JobFailure | None = None
 
     @property
     def unseen(self) -> "End":
@@ -83,6 +124,7 @@ class End(Struct, frozen=True, array_like=True, gc=False):
     never begun, `unseen` is its `change`: it is returned, and the attempt does not count. `may_fail`: the worker reads
     `Kept.taken`, which older workers do not. `is_begun`: the worker only reports that it has begun a prefetched job,
     and the response waits for no decision. `free_ms` is then its remaining time, so that an older hub changes nothing.
+    `reason` explains a nak.
     """
 
     id: JobId
@@ -92,6 +134,7 @@ class End(Struct, frozen=True, array_like=True, gc=False):
     unseen: int = 0
     may_fail: bool = False
     is_begun: bool = False
+    reason: Reason = ""
 
 
 class Put(Struct, frozen=True, array_like=True, tag=1):
@@ -102,12 +145,22 @@ class Put(Struct, frozen=True, array_like=True, tag=1):
     jobs: tuple[NewJob, ...]
 
 
+class StrictPut(Put, frozen=True, array_like=True, tag=6):
+    """A `Put` with headers or delays. Older hubs refuse this call; in a `Put`, they would ignore those fields."""
+
+
+def put_for(jobs: Iterable[NewJob]) -> type[Put]:
+    """Return the call that these jobs need."""
+    return StrictPut if any(job.delay_ms or (job.headers and needs_support(job.headers)) for job in jobs) else Put
+
+
 class Take(Struct, frozen=True, array_like=True, tag=2):
     """Give a worker up to `most` jobs for `within_ms` each, as soon as there is one. The answer is `Given`.
 
     Without a job, the answer comes after `wait_ms` and is empty. With 0, it is empty if no job is free that was put
     before. A job that was given `attempts` times already goes to the dead letters. `tells_begun`: the worker sends
     `End.is_begun`. `id` is random, for a `Withdraw`; workers of older versions give none.
+    `has_headers`: the worker knows headers. An older hub on the way drops this field, as it would drop them.
     """
 
     queue: QueueName
@@ -118,6 +171,7 @@ class Take(Struct, frozen=True, array_like=True, tag=2):
     wait_ms: Annotated[int, Meta(ge=0, le=int(REQUEST_TIMEOUT_S_MAX * 1000))]
     tells_begun: bool = False
     id: int = 0
+    has_headers: bool = False
 
 
 class Settle(Struct, frozen=True, array_like=True, tag=3):
@@ -144,8 +198,38 @@ class Withdraw(Struct, frozen=True, array_like=True, tag=5):
     id: int
 
 
+class Show(Struct, frozen=True, array_like=True, tag=7):
+    """Read up to `limit` jobs `after` one, oldest first, without delivering them. The response is `Shown`.
+
+    `id` selects a job by `ShownJob.id`. Older hubs refuse this call.
+    """
+
+    queue: QueueName
+    scope: Scope
+    limit: Annotated[int, Meta(ge=1, le=JOBS_MAX)]
+    id: Name | None = None
+    after: JobId | None = None
+
+
+class Remove(Struct, frozen=True, array_like=True, tag=8):
+    """Remove one page of jobs that no worker has. The response is `Removed`. Older hubs refuse this call.
+
+    With `requeues`, they are dead letters, and return to their queue. `id` selects a job by `ShownJob.id`. `until_ms`
+    is from the previous response: it excludes the jobs that came since the first call.
+    """
+
+    queue: QueueName
+    scope: Scope
+    requeues: bool = False
+    id: Name | None = None
+    until_ms: int | None = None
+
+
 class CopiedJob(Struct, frozen=True, array_like=True, gc=False):
-    """A job in a backup. `id` is that of `NewJob`, and `at` is where the pool kept it."""
+    """A job in a backup. `id` is that of `NewJob`, and `at` is where the pool kept it.
+
+    `due_ms` is the wall clock time at which its delay ends.
+    """
 
     queue: str
     id: int
@@ -153,9 +237,13 @@ class CopiedJob(Struct, frozen=True, array_like=True, gc=False):
     key: str
     at: JobId
     identity: Principal | None = None
+    headers: HeaderBlock = b""
+    name: Name = ""
+    due_ms: Natural = 0
+    failure: JobFailure | None = None
 
 
-Call: TypeAlias = Put | Take | Settle | Look | Withdraw
+Call: TypeAlias = Put | StrictPut | Take | Settle | Look | Withdraw | Show | Remove
 
 
 def service_of(call: Call) -> str:
@@ -194,7 +282,8 @@ class QueueSeen(Struct, frozen=True, omit_defaults=False):
     """A queue, as a hub knows it.
 
     `waiting` jobs are free for workers, or blocked by another one of their key. `working` ones are with workers, or
-    their delay is not over. `workers` wait for jobs at this hub. `oldest_s` is the age of the oldest job.
+    the delay of a nak is not over. `delayed` ones wait for the delay of their put. `workers` wait for jobs at this hub.
+    `oldest_s` is the age of the oldest job.
     """
 
     name: str
@@ -204,6 +293,7 @@ class QueueSeen(Struct, frozen=True, omit_defaults=False):
     bytes: int
     workers: int
     oldest_s: float
+    delayed: int = 0
 
 
 class Seen(Struct, frozen=True, array_like=True, tag=3):
@@ -212,7 +302,39 @@ class Seen(Struct, frozen=True, array_like=True, tag=3):
     queues: tuple[QueueSeen, ...] = ()
 
 
-Answer: TypeAlias = Kept | Given | Seen
+class ShownJob(Struct, frozen=True, kw_only=True):
+    """A stored job. `id` is the producer's, or else a number in hex. `reason` says why its last attempt failed.
+
+    A dead letter has the `attempts` and the `reason` that it had in its queue.
+    """
+
+    id: str
+    state: JobState
+    payload: bytes
+    key: str
+    headers: bytes
+    attempts: int
+    reason: str
+    age_s: float
+    identity: Principal | None
+
+
+class Shown(Struct, frozen=True, array_like=True, tag=4):
+    """Stored jobs. If there are more, `next` is the `after` of the next call."""
+
+    jobs: tuple[ShownJob, ...] = ()
+    next: JobId | None = None
+
+
+class Removed(Struct, frozen=True, array_like=True, tag=5):
+    """The `count` of removed jobs. Without `until_ms`, none is left but the `skipped` ones, which workers have."""
+
+    count: int = 0
+    until_ms: int | None = None
+    skipped: int = 0
+
+
+Answer: TypeAlias = Kept | Given | Seen | Shown | Removed
 
 encode = msgspec.msgpack.Encoder().encode
 calls = msgspec.msgpack.Decoder(Call)

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
 
 from msgspec import Struct
@@ -68,6 +68,7 @@ class FeatureContext:
     - `messages`: publishes, subscribes, and knows the subscribers elsewhere.
     - `probes`: test the ports of members, gossip, the engines and the disk.
     - `future_writes`: repairs keys that were written under a clock far ahead.
+    - `plugin_features`: the inner parts of all plugins' features, by name, once the node runs.
     """
 
     state: NodeState
@@ -83,6 +84,7 @@ class FeatureContext:
     messages: Messages = _NOT_GIVEN
     probes: Probes = _NOT_GIVEN
     future_writes: FutureWrites = _NOT_GIVEN
+    plugin_features: Mapping[str, Feature] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)

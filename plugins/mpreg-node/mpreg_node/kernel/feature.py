@@ -49,6 +49,14 @@ class Usage(Struct, frozen=True):
     largest: int = 1
 
 
+class Problem(NamedTuple):
+    """A warning for `mpreg doctor`: the `kind` of finding, the node or pool `where` it is, and `what` is wrong."""
+
+    kind: str
+    where: str
+    what: str
+
+
 class Feature:
     """Base class of features. A feature fills the tables, and overrides the callbacks, that it needs.
 
@@ -90,6 +98,10 @@ class Feature:
 
     def usage(self) -> Sequence[Usage]:
         """Return the utilization of the feature's stores, for the health check `storage`."""
+        return ()
+
+    def problems(self) -> Sequence[Problem]:
+        """Return the warnings of a plugin's feature. They do not affect the node's health."""
         return ()
 
     def gauges(self) -> Mapping[CounterKey, float]:

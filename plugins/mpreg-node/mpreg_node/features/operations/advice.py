@@ -120,6 +120,15 @@ ADVICE: dict[str, tuple[str, str]] = {
         "If one more voter is lost, the pool loses its quorum.",
         "Restart the other voters, each with its old `node.data_dir`.",
     ),
+    "dead_letters": (
+        "These jobs were not done. They are deleted after the `max_age` of queues.",
+        "`mpreg queues show NAME.dead` has the reasons. Fix the cause and run `mpreg queues requeue NAME`, or delete "
+        "them with `mpreg queues purge NAME.dead`.",
+    ),
+    "queue_without_worker": (
+        "These jobs wait, and become dead letters after the `max_age` of queues. A full queue refuses new jobs.",
+        "Start a worker. If one runs, compare its queue's name and scope with `mpreg queues`, and read its log.",
+    ),
     "queue_groups_truncated": (
         "Messages that pass an older node do not reach the queue groups that it does not know.",
         "Update the older nodes of that pool. Until then, use fewer subscriptions with a queue: wildcards help.",
