@@ -46,10 +46,18 @@ BODIES_OPEN_MAX = 64  # at one server
 """Refused: `OverloadedError`."""
 
 # instances, and the tags of nodes
-TAGS_MAX = 16  # of a node
-"""Refused: in the node's configuration."""
-TAG_BYTES_MAX = 128  # of a node's tag, and of an instance's zone
-"""Refused: at the registration, or in the node's configuration."""
+TAGS_MAX = 16  # of a node, a handler, a request or a split
+"""Refused: `InvalidInputError`, or in the node's configuration."""
+TAG_BYTES_MAX = 128  # of the name or value of such a tag, and of an instance's zone
+"""Refused: `InvalidInputError`, or in the node's configuration."""
+RECORD_TAGS_BYTES_MAX = 32 * 1024  # of all handlers at a node of tier `cluster`, with the names of their services
+"""Refused: at `serve`."""
+SPLIT_SHARES_MAX = 8  # of one service
+"""Refused: when the policy is written."""
+SELECTED_TAGS_MAX = 32  # names of tags that one hub's requests for a service have used lately
+"""Harmless: the next request with the oldest name waits for a round trip between the hubs."""
+BREAKDOWN_BYTES_MAX = 512 * 1024  # the instances of one service behind a hub, told apart for tags and keys
+"""Counted: `mpreg_limit_exceeded_total`. Keys then hash by hub, and requests with tags search hub by hub."""
 REGISTRATION_BYTES_MAX = 128 * 1024  # the tags and the definitions of checks of one registration, as JSON
 """Refused: at the registration."""
 CHECKS_MAX = 256  # of one registration

@@ -130,6 +130,8 @@ class RequestOptions(TypedDict, total=False):
     hedge: float | None
     trace: str
     inherit_deadline: bool
+    tags: Mapping[str, str] | None
+    key: str | None
     headers: Mapping[str, str] | None
 
 
@@ -201,19 +203,23 @@ class MessagesApi(Protocol):
         hedge: float | None = None,
         trace: str = "",
         inherit_deadline: bool = True,
+        tags: Mapping[str, str] | None = None,
+        key: str | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> Any:
         """Send a request to the nearest healthy instance of a service, and return its `Reply`.
 
         With `reply=Paid`, it returns the payload as that type. An `idempotent` request is retried at another instance
         after a failure, or after `hedge` seconds. A handler's request ends by the handler's deadline, unless
-        `inherit_deadline` is false.
+        `inherit_deadline` is false. Only instances with all `tags` serve it, and one `key` keeps to one instance.
         """
 
-    async def serve(self, service: str, handler: Handler, *, concurrency: int | None = None) -> None:
+    async def serve(
+        self, service: str, handler: Handler, *, concurrency: int | None = None, tags: Mapping[str, str] | None = None
+    ) -> None:
         """Register a handler as an instance of a service. The whole federation can call it.
 
-        At most `concurrency` calls run at once. Without it, the limit adapts.
+        At most `concurrency` calls run at once. Without it, the limit adapts. Requests and splits select by `tags`.
         """
 
     async def stop_serving(self, service: str) -> None:

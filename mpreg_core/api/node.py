@@ -249,6 +249,8 @@ class OperationsApi(Protocol):
         :param timeout: the deadline, in seconds.
         :param idempotent: the request may be retried.
         :param hedge: seconds after which a second instance gets the request.
+        :param tags: the tags that the instance must have.
+        :param key: requests with the same key reach the same instance.
         :param identity: the caller that the handler sees.
         :returns: the `TraceView`.
         :raises PayloadTooLargeError: the payload is too large.
@@ -323,6 +325,8 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
         hedge: float | None = None,
         trace: str = "",
         inherit_deadline: bool = True,
+        tags: Mapping[str, str] | None = None,
+        key: str | None = None,
         headers: Mapping[str, str] | None = None,
         identity: Principal | None = None,
     ) -> Any:

@@ -4,6 +4,7 @@ from collections import Counter
 
 import msgspec
 
+from mpreg_client.wire.selectors import tags_of
 from mpreg_client.wire.services import CLUSTERS, ClustersCall
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.contracts.events import BreakerChanged
@@ -73,7 +74,7 @@ class Services:
         for node in nodes:
             if node.startswith("c-"):
                 names.append(node)
-                self.world.command(node, lambda core: core.registry.serve("pay"))
+                self.world.command(node, lambda core: core.registry.serve("pay", tags=tags_of(more.get("tags"))))
             else:
                 names.append(f"app-{len(self.at)}")
                 cluster = Cluster(
@@ -83,6 +84,13 @@ class Services:
             self.at[names[-1]] = node
         self.world.run(0.5)
         return names
+
+    def put(self, key, value):
+        self.world.command("g", lambda core: core.replication.put(key, value, "federation", None, None))
+        self.world.run(1.5)
+
+    def split(self, *shares):
+        self.put("mpreg.policy/pay", {"split": [{"tags": tags, "percent": percent} for tags, percent in shares]})
 
     def takes(self, name, seconds):
         self.world.nodes[self.at[name]].handling_s["pay" if name.startswith("c-") else f"http://{name}"] = seconds

@@ -64,6 +64,7 @@ from mpreg_client.wire.outcomes import NO_ANSWER, NODE_LOST, NOT_SENT, TIME_SPEN
 from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_client.wire.reasons import Reason, reason_of
 from mpreg_client.wire.retries import Failure, Retry, decide_retry
+from mpreg_client.wire.selectors import selector_of, tags_of
 from mpreg_client.wire.services import WORK
 from mpreg_client.write_order import IN_DOUBT_MS, WriteOrder, raise_if_late
 from mpreg_core.api.catalog import Catalog, InstanceStatus
@@ -269,6 +270,8 @@ class Client(Federation):
         hedge: float | None = None,
         trace: str = "",
         inherit_deadline: bool = True,
+        tags: Mapping[str, str] | None = None,
+        key: str | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> Any:
         """Send a request to the nearest healthy instance of a service, and wait for the reply.
@@ -285,6 +288,8 @@ class Client(Federation):
             `idempotent`.
         :param trace: a W3C `traceparent`. The default is that of the current OpenTelemetry span.
         :param inherit_deadline: in a handler or a task that it awaits, shorten `timeout` to the time that it has left.
+        :param tags: only an instance with all these tags serves the request, in whichever region it is.
+        :param key: requests with the same key reach the same instance of the nearest locality, while that has room.
         :param headers: text for the handler, beside the payload: up to 64 names and 8 KiB.
         :returns: a `Reply`, or a value of the type `reply`.
         :raises NoRouteError: there is no healthy instance, or the route broke.
@@ -311,7 +316,8 @@ class Client(Federation):
             check_texts(trace=trace)
         else:
             trace = current_trace()
-        is_open = target is None and hedge is None
+        selector = None if tags is None and key is None else selector_of(tags, key, target)
+        is_open = target is None and hedge is None and selector is None
         flow = attached.shortcuts.flows.get(service) if is_open else None
         upstream = attached.shortcuts.pick(service, flow, begun_ns) if flow is not None else None
         request = ClientRequest.of(
@@ -322,6 +328,7 @@ class Client(Federation):
             target=target,
             hedge_ms=round(hedge * 1000) if hedge else 0,
             scope=upstream.scope if upstream is not None else None,
+            selector=selector,
         )
         try:
             if flow is not None and upstream is not None:
@@ -490,7 +497,13 @@ class Client(Federation):
                 attached.put(Subscribe(0, pattern, False, queue))
 
     async def serve(
-        self, service: str, handler: Handler, *, concurrency: int | None = None, timeout: float = 5.0
+        self,
+        service: str,
+        handler: Handler,
+        *,
+        concurrency: int | None = None,
+        tags: Mapping[str, str] | None = None,
+        timeout: float = 5.0,
     ) -> None:
         """Register this program as an instance of a service, until `stop_serving` or until the client closes.
 
@@ -502,9 +515,11 @@ class Client(Federation):
             annotated with another type, it gets the payload as that type, and a caller with a payload of another type
             gets `InvalidInputError`. If it raises `DeclinedError`, the request goes to another instance.
         :param concurrency: the most calls that run at once. Without it, the limit adapts.
+        :param tags: up to 16 names and values, such as `{"version": "2"}`, by which requests and splits select it.
         :param timeout: seconds to wait for the hub's response.
         :raises InvalidInputError: the name is invalid, the handler is not an async function with one parameter, or
             `concurrency` is not a positive integer.
+        :raises WrongVersionError: the hub is too old for `tags`.
 
         Example::
 
@@ -515,7 +530,9 @@ class Client(Federation):
             assert await client.request("greet", "Ada", reply=str) == "hello, Ada"
         """
         check_concurrency(concurrency)
-        await self._serve(Offer(0, service, True, concurrency or 0, concurrency is None), handler, timeout)
+        await self._serve(
+            Offer(0, service, True, concurrency or 0, concurrency is None, tags_of(tags)), handler, timeout
+        )
 
     async def _serve(self, offer: Offer, handler: Handler, timeout: float) -> None:
         service = offer.service

@@ -7,7 +7,7 @@ from msgspec import Struct, structs
 
 from mpreg_client.link import Link
 from mpreg_client.runtime.timers import Deadlines, OneShot, one_shots
-from mpreg_client.wire.frames import Answer, ClientRequest, Done, Publish
+from mpreg_client.wire.frames import Answer, ClientRequest, Done, Offer, Publish
 from mpreg_client.wire.outcomes import TOO_OLD, error_at, too_old
 from mpreg_core.api.headers import needs_support
 from mpreg_core.errors import MpregError, UnavailableError
@@ -61,6 +61,10 @@ class PendingCall:
 
 def _metadata_of(message: Struct) -> str:
     """Return the name of what a message has, and a hub without `has_metadata` would drop. Else an empty string."""
+    if isinstance(message, Offer) and message.tags:
+        return "tags"
+    if isinstance(message, ClientRequest) and message.selector is not None:
+        return message.selector.feature
     return "headers" if isinstance(message, ClientRequest | Publish) and needs_support(message.headers) else ""
 
 

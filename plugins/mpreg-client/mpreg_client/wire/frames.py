@@ -7,6 +7,7 @@ from typing import Annotated, TypeAlias
 
 from msgspec import Meta, Struct
 
+from mpreg_client.wire.selectors import Selector, Tags
 from mpreg_core.api.headers import HeaderBlock
 from mpreg_core.api.identity import Principal
 from mpreg_core.api.state import Scope
@@ -103,6 +104,7 @@ class ClientRequest(Struct, frozen=True, array_like=True, tag=2, gc=False):
     is_retry: bool = False
     failed_at: Name = ""
     headers: HeaderBlock = b""
+    selector: Selector | None = None
 
     @staticmethod
     def of(
@@ -114,11 +116,12 @@ class ClientRequest(Struct, frozen=True, array_like=True, tag=2, gc=False):
         target: str | None = None,
         hedge_ms: int = 0,
         scope: InstanceScope | None = None,
+        selector: Selector | None = None,
     ) -> "ClientRequest":
         """Return the frame that carries an envelope to the hub."""
         return ClientRequest(
             number, service, it.payload, it.budget_ms, idempotent, target, hedge_ms, it.trace, scope, 0, False, "",
-            it.headers or b"",
+            it.headers or b"", selector,
         )  # fmt: skip
 
     def envelope(self, client: str, identity: Principal | None = None) -> RequestEnvelope:
@@ -137,6 +140,7 @@ class Offer(Struct, frozen=True, array_like=True, tag=3):
     until_further_notice: bool = True
     concurrency: Annotated[int, Meta(ge=0)] = 0
     is_adaptive: bool = True
+    tags: Tags = ()
 
 
 class Handled(Struct, frozen=True, array_like=True, tag=4, gc=False):

@@ -14,6 +14,7 @@ class Reason(Enum):
     INSTANCE_LOST = "the program that ran the handler ended or lost its connection"
     HUB_LOST = "the client's connection to its hub broke before the answer came"
     REPLY_DROPPED = "a send buffer on the return path was full, so the reply was dropped"
+    RETURNED = "the instance for this request is at the node that sent it"
 
 
 _BY_MESSAGE = {reason.value: reason for reason in Reason}

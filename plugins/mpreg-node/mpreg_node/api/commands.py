@@ -11,6 +11,7 @@ from msgspec import Struct
 from mpreg_client.arguments import request_payload
 from mpreg_client.wire.outcomes import error_in
 from mpreg_client.wire.payload import decode_payload
+from mpreg_client.wire.selectors import Selector
 from mpreg_client.wire.services import to_json
 from mpreg_core.api.headers import decode_headers
 from mpreg_core.api.messages import Json, Payload, Reply
@@ -53,6 +54,7 @@ class Commands:
         idempotent: bool = False,
         climb: PoolTier | None = None,
         hedge_s: float | None = None,
+        selector: Selector | None = None,
         heard: Callable[[Outcome], None] | None = None,
         **envelope: Any,
     ) -> Reply:
@@ -75,6 +77,7 @@ class Commands:
                 cluster=cluster,
                 climb=climb,
                 hedge_ns=ns(hedge_s or 0),
+                selector=selector,
                 **envelope,
             )
             request_ids.append(request_id)

@@ -118,7 +118,7 @@ def _described(core: NodeCore, service: str, local: LocalInstance) -> Instance:
         region=settings.region,
         status=local.status,
         endpoints=(local.endpoint,) if local.endpoint else (),
-        tags=dict(settings.tags) if local.kind == "node" else {},
+        tags={} if local.kind == "application" else dict(core.directory.instances.tags_of(local)),
         zone=local.zone,
         coordinates=settings.coordinates,
         load=local.load,
@@ -196,7 +196,7 @@ def discover_here(
     ranked, notes = caller.rank(instances), {}
     policy = core.requests.locator.failover(FlowKey(service)) if near is None else None
     if policy is not None:
-        order = policy.order({it.region for it in ranked}, state.settings.region, lambda: 0.5)
+        order = policy.order({it.region for it in ranked}, state.settings.region, lambda _: 0.5)
         turns = {region: turn for turn, region in enumerate(order)}
         ranked.sort(key=lambda it: (it.region not in turns, not it.is_available, turns.get(it.region, 0)))
         notes = {it.id: OUTSIDE for it in ranked if it.region not in turns and it.id != state.id}

@@ -18,6 +18,7 @@ from mpreg_client.typed import read_reply, taking_requests
 from mpreg_client.wire.catalog import SERVICES_LISTED, CatalogCall
 from mpreg_client.wire.frames import Delivery
 from mpreg_client.wire.payload import encode_payload
+from mpreg_client.wire.selectors import selector_of, tags_of
 from mpreg_client.wire.services import (
     CATALOG_HUBS,
     PROPOSE,
@@ -295,6 +296,8 @@ class RunningNode(Federation, NodeApi):
         hedge: float | None = None,
         trace: str = "",
         inherit_deadline: bool = True,
+        tags: Mapping[str, str] | None = None,
+        key: str | None = None,
         headers: Mapping[str, str] | None = None,
         identity: Principal | None = None,
         heard: Callable[[Outcome], None] | None = None,
@@ -312,6 +315,7 @@ class RunningNode(Federation, NodeApi):
                     timeout_s=timeout,
                     idempotent=idempotent,
                     hedge_s=hedge,
+                    selector=None if tags is None and key is None else selector_of(tags, key, target),
                     trace=told,
                     identity=identity,
                     headers=encode_headers(headers),
@@ -330,14 +334,20 @@ class RunningNode(Federation, NodeApi):
         return nullcontext(trace or current_trace()) if self._traces is None else self._traces.asking(service, trace)
 
     async def serve(
-        self, service: str, handler: Handler, *, concurrency: int | None = None, timeout: float = 5.0
+        self,
+        service: str,
+        handler: Handler,
+        *,
+        concurrency: int | None = None,
+        tags: Mapping[str, str] | None = None,
+        timeout: float = 5.0,
     ) -> None:
         check_timeout(timeout)
         check_texts(service=service)
         check_handler(handler)
         check_concurrency(concurrency)
         with self._driver.step() as core:
-            core.registry.serve(service, None, concurrency)
+            core.registry.serve(service, None, concurrency, tags_of(tags))
         self.add_handler(service, handler, concurrency or 0)
 
     def access(self, identity: Identity, door: str, source: str = "") -> Access:

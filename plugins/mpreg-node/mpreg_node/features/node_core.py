@@ -18,6 +18,7 @@ from mpreg_node.features.probes.probes import Probes
 from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.registry.instances import Instances
 from mpreg_node.features.registry.owners import Owners
+from mpreg_node.features.registry.policies import SERVICE_POLICY
 from mpreg_node.features.registry.registrations import RegistrationStore
 from mpreg_node.features.registry.registry import NodeRegistry
 from mpreg_node.features.registry.stranded import StrandedOwners
@@ -26,6 +27,8 @@ from mpreg_node.features.requests.hold_policy import HoldPolicy
 from mpreg_node.features.requests.locator import Locator
 from mpreg_node.features.requests.picker import Picker
 from mpreg_node.features.requests.requests import Requests
+from mpreg_node.features.requests.splits import Splits
+from mpreg_node.features.requests.suggestions import Suggestions
 from mpreg_node.features.shared.tables import Tables
 from mpreg_node.features.spec import AnyFeatureSpec, FeatureContext, FindStrategy
 from mpreg_node.features.state.clock import ClockSync
@@ -72,10 +75,16 @@ class NodeCore(Kernel):
         self.replication = Replication(state)
         self._future_writes = future_writes = FutureWrites(state, self.clock, self.replication)
         self.clock.on_corrected, self.clock.on_polled = future_writes.on_corrected, future_writes.repair
-        locator = Locator(state, self.directory, self.uplink, self.replication.policy)
+        splits = Splits(
+            state,
+            self.directory.dimensions,
+            lambda: [it.key for it in self.replication.entries(SERVICE_POLICY.prefix, "federation")],
+            partial(self.replication.policy, SERVICE_POLICY),
+        )
+        locator = Locator(state, self.directory, self.uplink, splits, self.replication.policy)
         services = ClientServices(state, self.registry)
         hold_policy = HoldPolicy(state, self.uplink, self.directory)
-        self.requests = Requests(state, locator, hold_policy, services.serving)
+        self.requests = Requests(state, locator, hold_policy, Suggestions(state, self.directory), services.serving)
         self.picker = Picker(state, self.directory, locator)
         self.decisions = Decisions(state, self.replication)
         self.rollback = Rollback(state, self.replication, self.decisions)
@@ -96,7 +105,7 @@ class NodeCore(Kernel):
             self.registrations, self.directory, self.registry, self.takeover, self.owners, stranded,
             self.messages.fanout.propagation, self.messages, self.requests,
             self.clients, self.succession, self.round_trips, self.failback, self.id_conflicts,
-            self.handoff, self.tables, self.probes, self.picker,
+            self.handoff, self.tables, self.probes, self.picker, splits,
         ):  # fmt: skip
             self.add(feature)
         self.plugin_features: dict[str, Feature] = {}

@@ -3,23 +3,34 @@
 | key | row |
 |---|---|
 | `s<service>` | its instances, as one `InstanceGroup` for each region and zone |
+| `w<service>` | the dimensions that requests need: names of tags, and `IDENTITY` for keys |
+| `b<service>` | its breakdown: as `s`, with one group for each combination of values in these dimensions |
 | `i<instance id>` | the instance's `Holder` |
 | `#` | how many instances there are |
 | `#<hub>` | the same of another region's hub, in what a regional hub advertises downwards |
 
-Rows have what a load balancer needs, and change when that does. Endpoints, tags and the exact load are not in them.
+Rows have what a load balancer needs, and change when that does. Endpoints and the exact load are not in them.
+Only a service whose requests use tags, keys or a split has the rows `w` and `b`.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Annotated, TypeAlias
 
-from msgspec import Meta, Struct, msgpack
+from msgspec import Meta, Struct, msgpack, structs
 
 from mpreg_core.api.catalog import InstanceKind
 from mpreg_core.names import Name
 from mpreg_node.wire.hub_summary import COUNT_MAX, Count
 
-SERVICE, INSTANCE, COUNT = "s", "i", "#"
+SERVICE, WANTED, BREAKDOWN, INSTANCE, COUNT = "s", "w", "b", "i", "#"
+
+IDENTITY = ""
+"""The dimension that tells instances apart, by values from `identity`. No tag has this name."""
+
+Dimensions: TypeAlias = tuple[Name, ...]
+Labels: TypeAlias = tuple[tuple[Name, str | None], ...]
+"""A value for each of some dimensions, sorted. None stands for a tag that the instances lack."""
+
 
 REASON_CHARACTERS_MAX = 160
 CAPACITY_MAX = 1e24
@@ -35,6 +46,8 @@ class InstanceGroup(Struct, frozen=True, array_like=True, omit_defaults=True, gc
     - `capacity`: that of all but the lost ones. `weight`: the part of it that can take requests now.
     - `sample`: the id of one instance, which `hub` holds. It stands for the group where details cannot be fetched.
     - `reason`: what is wrong with that one, if none is healthy.
+    - `labels`: what its instances have in common, in a breakdown. A dimension that is missing is not known yet.
+    - `is_opaque`: they are behind a node that is too old for breakdowns. They count as having no tags.
     """
 
     region: Name
@@ -49,6 +62,8 @@ class InstanceGroup(Struct, frozen=True, array_like=True, omit_defaults=True, gc
     ejected: Count = 0
     lost: Count = 0
     reason: Annotated[str, Meta(max_length=REASON_CHARACTERS_MAX)] = ""
+    labels: Labels = ()
+    is_opaque: bool = False
 
     @property
     def live(self) -> int:
@@ -73,13 +88,16 @@ Groups: TypeAlias = tuple[InstanceGroup, ...]
 encode = msgpack.Encoder().encode
 decode_groups = msgpack.Decoder(Groups).decode
 decode_holder = msgpack.Decoder(Holder).decode
+decode_dimensions = msgpack.Decoder(Dimensions).decode
 decode_count = msgpack.Decoder(Count).decode
 
 
 def check_row(key: str, row: bytes) -> None:
     """Raises one of `topics.UNREADABLE`. Rows of a kind that a later release adds are kept unread."""
-    if key.startswith(SERVICE):
+    if key.startswith((SERVICE, BREAKDOWN)):
         decode_groups(row)
+    elif key.startswith(WANTED):
+        decode_dimensions(row)
     elif key.startswith(INSTANCE):
         decode_holder(row)
     elif key.startswith(COUNT):
@@ -92,6 +110,29 @@ def merged(groups: Iterable[InstanceGroup]) -> Groups:
     for group in groups:
         by_locality.setdefault((group.region, group.zone), []).append(group)
     return tuple(parts[0] if len(parts) == 1 else total(parts) for _, parts in sorted(by_locality.items()))
+
+
+def by_labels(groups: Iterable[InstanceGroup], combine: Callable[[Iterable[InstanceGroup]], Groups]) -> Groups:
+    """Apply `merged` or `outline` to each set of groups with equal labels."""
+    alike: dict[tuple[Labels, bool], list[InstanceGroup]] = {}
+    for group in groups:
+        alike.setdefault((group.labels, group.is_opaque), []).append(group)
+    return tuple(
+        structs.replace(group, labels=labels, is_opaque=is_opaque)
+        for (labels, is_opaque), parts in alike.items()
+        for group in combine(parts)
+    )
+
+
+def identity(instance: str, node: str) -> str:
+    """Return an instance's value in the dimension `IDENTITY`. Clients at several nodes may share a name."""
+    return f"{instance}@{node}"
+
+
+def anonymous(group: InstanceGroup) -> InstanceGroup:
+    """Return a group whose identity is that of its region, so that it merges with the others there."""
+    labels = tuple((name, group.region if name == IDENTITY else value) for name, value in group.labels)
+    return structs.replace(group, labels=labels)
 
 
 def total(groups: Iterable[InstanceGroup]) -> InstanceGroup:
@@ -117,7 +158,7 @@ def down(
     capacity = group.capacity if degraded or unhealthy or ejected else 0.0
     return InstanceGroup(
         group.region, 0, capacity, 0.0, group.sample, group.hub, group.zone,
-        degraded, unhealthy, ejected, lost, reason[:REASON_CHARACTERS_MAX],
+        degraded, unhealthy, ejected, lost, reason[:REASON_CHARACTERS_MAX], group.labels, group.is_opaque,
     )  # fmt: skip
 
 

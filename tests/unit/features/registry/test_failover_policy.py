@@ -15,15 +15,20 @@ from mpreg_node.features.registry.policies import (
 KEY = "mpreg.failover/pay"
 
 
+def draws(seed):
+    rng = Random(seed)
+    return lambda region: rng.random()
+
+
 def test_the_order_names_each_living_region_once_group_by_group() -> None:
     policy = FAILOVER.read({"groups": [{"local": 1, "us": 1}, {"us": 1, "eu": 2, "ap": 1}]}, KEY)
     for seed in range(50):
-        assert policy.order({"us", "eu", "sa"}, "us", Random(seed).random) == ["us", "eu"]
+        assert policy.order({"us", "eu", "sa"}, "us", draws(seed)) == ["us", "eu"]
 
 
 def test_regions_of_a_group_are_first_in_proportion_to_their_weights() -> None:
     policy = FAILOVER.read({"groups": [{"us": 8, "eu": 1, "local": 1}]}, KEY)
-    orders = [tuple(policy.order({"us", "eu", "ap"}, "ap", Random(seed).random)) for seed in range(3_000)]
+    orders = [tuple(policy.order({"us", "eu", "ap"}, "ap", draws(seed))) for seed in range(3_000)]
     assert all(sorted(order) == ["ap", "eu", "us"] for order in orders)
     first = Counter(order[0] for order in orders)
     assert first["us"] / 3_000 == pytest.approx(0.8, abs=0.03)

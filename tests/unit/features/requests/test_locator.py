@@ -155,7 +155,13 @@ def test_the_first_hub_chooses_the_region_by_policy_and_the_others_keep_to_it(
 
 def test_a_policy_is_looked_up_once_in_a_moment(world, monkeypatch):
     core, looked = world.nodes["l-us-1"].core, []
-    known = Locator(core.state, core.directory, core.uplink, lambda kind, service: looked.append(service))
+    known = Locator(
+        core.state,
+        core.directory,
+        core.uplink,
+        core.requests.locator.splits,
+        lambda kind, service: looked.append(service),
+    )
     monkeypatch.setattr(core.requests, "locator", known)
     monkeypatch.setattr(core.state, "now_ns", core.state.now_ns // CACHE_NS * CACHE_NS)
     for step, count in ((0, 1), (CACHE_NS - 1, 1), (1, 2)):

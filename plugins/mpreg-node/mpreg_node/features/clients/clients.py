@@ -60,6 +60,7 @@ from mpreg_node.features.requests.frames import FlowKey
 from mpreg_node.features.requests.replies import no_room
 from mpreg_node.features.requests.request_state import PendingRequest
 from mpreg_node.features.requests.requests import BUDGET_MS_MAX, Requests
+from mpreg_node.features.requests.subsets import Selection
 from mpreg_node.kernel.feature import Channel, Feature
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Round
@@ -234,6 +235,8 @@ class Clients(Feature):
             return
         if request.target is None:
             flow = _open_flow(state.id, request.service, request.scope)
+            if request.selector is not None:
+                flow = structs.replace(flow, selection=Selection.of(request.selector))
         else:
             flow = FlowKey(request.service, *self._registry.split_target(request.target, request.service))
         request_id = session.requests[request.number] = self._requests.new_id()

@@ -48,6 +48,7 @@ class ClientServices:
             "client",
             concurrency=offer.concurrency,
             is_adaptive=offer.is_adaptive or not offer.concurrency,
+            tags=dict(offer.tags),
         )
         self._registry.serve(service, local)
         if service not in session.services:

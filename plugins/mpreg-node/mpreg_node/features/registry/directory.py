@@ -9,19 +9,24 @@ Each hub advertises a table (`wire/directory_rows.py`) to the other hubs of its 
 
 So a change costs one small row at each hub. The rows of a member without a table are derived from what it gossips:
 from its record if it is a node of a local pool (`registry.py`), from its summary if it is a hub of an older release.
+
+The dimensions that a hub wants of a service spread along the same tree, and each hub then advertises a breakdown too.
 """
 
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
+
+from msgspec import structs
 
 from mpreg_core.contracts.events import MemberChanged, NodeStateChanged, PoolJoined, PoolLeft, SuccessionChanged
 from mpreg_core.contracts.members import Member
 from mpreg_core.deprecation import renamed
 from mpreg_core.ids import NodeId, PoolTier
-from mpreg_core.limits import REAP_AFTER_NS
+from mpreg_core.limits import BREAKDOWN_BYTES_MAX, REAP_AFTER_NS
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
-from mpreg_node.compat.peers import has_tables
+from mpreg_node.compat.peers import has_metadata, has_tables
+from mpreg_node.features.registry.dimensions import OwnDimensions
 from mpreg_node.features.registry.instances import Instances
 from mpreg_node.features.shared.bounded_cache import BoundedCache
 from mpreg_node.features.shared.tables import Tables, difference
@@ -30,18 +35,26 @@ from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Round
 from mpreg_node.wire.directory_rows import (
+    BREAKDOWN,
     COUNT,
+    IDENTITY,
     INSTANCE,
     SERVICE,
+    WANTED,
+    Dimensions,
     Groups,
     Holder,
     InstanceGroup,
+    anonymous,
+    by_labels,
     check_row,
     decode_count,
+    decode_dimensions,
     decode_groups,
     decode_holder,
     down,
     encode,
+    identity,
     merged,
     outline,
 )
@@ -61,6 +74,9 @@ WITHDRAWN_MAX = 65_536
 
 RECENT_MAX = 256
 """Changes that `changed_since` can list."""
+
+
+Sources: TypeAlias = list[tuple[Member, Mapping[str, bytes]]]
 
 
 class Advertisement(NamedTuple):
@@ -89,6 +105,7 @@ class Directory(Feature):
         self._state = state
         self.instances = instances
         instances.on_change = self._on_instance
+        self.dimensions = OwnDimensions(state, lambda service: self._touch((WANTED + service,)))
         self._table = tables.open(TOPIC, _subscribes, check_row, self._on_rows)
         self._stale: dict[str, None] = {}  # the keys whose rows are to be computed again
         self._ejected: dict[str, set[str]] = {}
@@ -129,20 +146,21 @@ class Directory(Feature):
         replica = self._table.replicas(stack).get(member.id)
         return replica.rows if replica is not None else {}
 
-    def offers(self, service: str) -> list[Advertisement]:
+    def offers(self, service: str, dimensions: Dimensions = ()) -> list[Advertisement]:
         """Return the advertisements of a service by the members of this node's pools, the lowest pool first."""
         key = SERVICE + service
         return [
-            Advertisement(stack, member, _as_member_is(member, decode_groups(rows[key])))
+            Advertisement(stack, member, _advertised(member, rows, service, dimensions))
             for stack in self._state.lowest_first()
             for member, rows in self.tables(stack)
             if key in rows
         ]
 
-    def groups(self, service: str) -> list[InstanceGroup]:
+    def groups(self, service: str, dimensions: Dimensions = ()) -> list[InstanceGroup]:
         """All instances of a service that this node knows of, with its circuit breakers applied."""
-        offered = (group for offer in self.offers(service) for group in self._ejecting(service, offer[1], offer[2]))
-        return [*self.local_groups(service), *offered]
+        offers = self.offers(service, dimensions)
+        offered = (group for offer in offers for group in self._ejecting(service, offer[1], offer[2]))
+        return [*self.local_groups(service, dimensions), *offered]
 
     def has_backend(self, service: str, key: str) -> bool:
         """True if the instance here with this key, or the member with this id, can still be asked for a service."""
@@ -166,9 +184,9 @@ class Directory(Feature):
         """True if a member has just withdrawn the row with this key, or has left with it."""
         return self._withdrawn.get(self._state.now_ns, key) is not None
 
-    def local_groups(self, service: str) -> Groups:
+    def local_groups(self, service: str, dimensions: Dimensions = ()) -> Groups:
         """The instances at this node."""
-        return self.instances.groups(service, self._ejected.get(service, ()))
+        return self.instances.groups(service, self._ejected.get(service, ()), dimensions)
 
     def services(self, stacks: Iterable[PoolStack] | None = None) -> set[str]:
         """The services at this node, and those that the members of some pools advertise. By default, of all pools."""
@@ -274,6 +292,7 @@ class Directory(Feature):
     def clean(self) -> None:
         """Recompute all rows, because reaped members take their rows with them."""
         self._withdrawn.expire(self._state.now_ns)
+        self.dimensions.expire()
         self._on_role()
 
     def keys(self) -> Iterator[str]:
@@ -290,7 +309,7 @@ class Directory(Feature):
         advertises = self._state.settings.tier != "cluster"
         for key in keys:
             self.version += 1
-            if key.startswith(SERVICE):
+            if key.startswith((SERVICE, BREAKDOWN)):
                 self._notify(key[1:])
             if advertises:
                 self._stale[key] = None
@@ -332,6 +351,8 @@ class Directory(Feature):
         state, keys = self._state, self._stale
         self._stale, self.due_ns = {}, NEVER_NS
         self._forget_replaced(keys)
+        self._advertise_breakdowns(keys)
+        keys = {key: None for key in keys if not key.startswith((WANTED, BREAKDOWN))}
         for key, row in self.upward(keys):
             self._table.put(state.upper, key, row)
         if state.lower == "regional":
@@ -339,13 +360,46 @@ class Directory(Feature):
             for key in keys:
                 self._table.put("regional", key, self._downward(key, beyond))
 
+    def _advertise_breakdowns(self, keys: Collection[str]) -> None:
+        """Compute the wanted dimensions and the breakdown of each service that one of the rows `keys` is about."""
+        state, own, upper = self._state, self.dimensions, self._state.upper_stack()
+        below, above = self._sources(state.lower), list(self.tables(upper)) if upper is not None else []
+        for service in dict.fromkeys(key[1:] for key in keys if key.startswith((SERVICE, WANTED, BREAKDOWN))):
+            leased = own.leased.get(service, ())
+            upward, downward = _wanted(service, leased, below), _wanted(service, leased, above)
+            dimensions = tuple(sorted({*upward, *downward, *own.of_splits.get(service, ())}))
+            self._put_breakdown(state.upper, service, upward, dimensions, below, merged)
+            if state.lower == "regional":
+                self._put_breakdown("regional", service, downward, dimensions, above, self._seen_from_below)
+
+    def _put_breakdown(
+        self,
+        tier: PoolTier,
+        service: str,
+        wanted: Dimensions,
+        dimensions: Dimensions,
+        sources: Sources,
+        combine: Callable[[Iterable[InstanceGroup]], Groups],
+    ) -> None:
+        """Set both rows for one pool. A breakdown that is too large first loses its identities."""
+        groups, row = list(self._known(service, sources, dimensions)) if dimensions else [], None
+        if tier == self._state.lower:
+            groups = [it if it.region == self._state.settings.region else anonymous(it) for it in groups]
+        for each in (groups, map(anonymous, groups)) if groups else ():
+            if len(encoded := encode(by_labels(each, combine))) <= BREAKDOWN_BYTES_MAX:
+                row = encoded
+                break
+            self._state.exceeded("BREAKDOWN_BYTES_MAX")
+        self._table.put(tier, WANTED + service, encode(wanted) if wanted else None)
+        self._table.put(tier, BREAKDOWN + service, row)
+
     def upward(self, keys: Iterable[str]) -> Iterator[tuple[str, bytes | None]]:
         """The rows for the pool above."""
         below = self._sources(self._state.lower)
         for key in keys:
             row = None
             if key.startswith(SERVICE):
-                groups = merged((*self.local_groups(key[1:]), *self._offered(key, below)))
+                groups = merged(self._known(key[1:], below))
                 row = encode(groups) if groups else None
             elif key.startswith(INSTANCE):
                 holder = self.instances.holder(key[1:])
@@ -357,25 +411,32 @@ class Directory(Feature):
                 row = encode(count) if count else None
             yield key, row
 
-    def _downward(self, key: str, beyond: list[tuple[Member, Mapping[str, bytes]]]) -> bytes | None:
+    def _downward(self, key: str, beyond: Sources) -> bytes | None:
         """A row for the regional pool that this hub leads. The ids of instances take the default route."""
         if key.startswith(SERVICE):
-            region, known = self._state.settings.region, (*self.local_groups(key[1:]), *self._offered(key, beyond))
-            near = merged(group for group in known if group.region == region and group.instances)
-            groups = (*near, *outline(group for group in known if group.region != region))
+            groups = self._seen_from_below(self._known(key[1:], beyond))
             return encode(groups) if groups else None
         if key.startswith(COUNT):
             return next((rows.get(COUNT) for member, rows in beyond if COUNT + member.id == key), None)
         return None
 
-    def _sources(self, tier: PoolTier | None) -> list[tuple[Member, Mapping[str, bytes]]]:
+    def _seen_from_below(self, groups: Iterable[InstanceGroup]) -> Groups:
+        """Sum up the groups of this region, and only name the other regions."""
+        region, known = self._state.settings.region, tuple(groups)
+        near = merged(group for group in known if group.region == region and group.instances)
+        return (*near, *outline(group for group in known if group.region != region))
+
+    def _sources(self, tier: PoolTier | None) -> Sources:
         stack = self._state.stack_of(tier)
         return [each for each in self.tables(stack) if not _leads(stack, each[0])] if stack is not None else []
 
-    def _offered(self, key: str, sources: Iterable[tuple[Member, Mapping[str, bytes]]]) -> Iterator[InstanceGroup]:
+    def _known(self, service: str, sources: Sources, dimensions: Dimensions = ()) -> Iterator[InstanceGroup]:
+        """Yield the instances at this node, and those that some members advertise."""
+        yield from self.local_groups(service, dimensions)
+        key = SERVICE + service
         for member, rows in sources:
             if key in rows:
-                yield from self._ejecting(key[1:], member, _as_member_is(member, decode_groups(rows[key])))
+                yield from self._ejecting(service, member, _advertised(member, rows, service, dimensions))
 
     def _ejecting(self, service: str, member: Member, groups: Groups) -> Iterable[InstanceGroup]:
         if member.id not in self._ejected.get(service, ()):
@@ -399,6 +460,32 @@ def _subscribes(tier: PoolTier, writer: Member, member: Member) -> bool:
 def _leads(stack: PoolStack, member: Member) -> bool:
     """Return True if a member is the pool's uplink. The global pool has none."""
     return stack.tier != "global" and member.leads(stack.tier)
+
+
+def _wanted(service: str, own: Iterable[str], sources: Sources) -> Dimensions:
+    """Return the dimensions that this node or one of some members wants."""
+    key = WANTED + service
+    asked = [decode_dimensions(rows[key]) for member, rows in sources if key in rows and member.status != "failed"]
+    return tuple(sorted(set(own).union(*asked)))
+
+
+def _advertised(member: Member, rows: Mapping[str, bytes], service: str, dimensions: Dimensions) -> Groups:
+    """Return a member's instances of a service, with labels in those of the `dimensions` that it has reported."""
+    if not dimensions:
+        return _as_member_is(member, decode_groups(rows[SERVICE + service]))
+    groups = decode_groups(rows.get(BREAKDOWN + service) or rows[SERVICE + service])
+    return _as_member_is(member, tuple(_labelled(member, it, dimensions) for it in groups))
+
+
+def _labelled(member: Member, group: InstanceGroup, dimensions: Dimensions) -> InstanceGroup:
+    """A node of a local pool reports all tags unasked, except for its own, which its handler has too."""
+    if not has_metadata(member):
+        return structs.replace(group, labels=tuple((name, None) for name in dimensions), is_opaque=True)
+    known = dict(group.labels)
+    if member.tier == "cluster":
+        inherited = member.tags if group.sample == member.id else {}
+        known = {**dict.fromkeys(dimensions), **inherited, IDENTITY: identity(group.sample, member.id), **known}
+    return structs.replace(group, labels=tuple((name, known[name]) for name in dimensions if name in known))
 
 
 def _as_member_is(member: Member, groups: Groups) -> Groups:

@@ -31,7 +31,7 @@ class Failover(Struct, frozen=True, forbid_unknown_fields=True):
         """Return all regions that the policy allows."""
         return {here if region == LOCAL else region for group in self.groups for region in group}
 
-    def order(self, alive: Collection[Region], here: Region, draw: Callable[[], float]) -> Sequence[Region]:
+    def order(self, alive: Collection[Region], here: Region, draw: Callable[[Region], float]) -> Sequence[Region]:
         """Return the live regions in the order to try: by group, and within a group by weighted random draw.
 
         `draw` returns a uniform number in [0, 1). Sorting by u^(1/weight) is weighted sampling without replacement
@@ -40,7 +40,7 @@ class Failover(Struct, frozen=True, forbid_unknown_fields=True):
         found: list[Region] = []
         for group in self.groups:
             named = {here if region == LOCAL else region: weight for region, weight in sorted(group.items())}
-            drawn = [(draw() ** (1 / weight), region) for region, weight in named.items() if region in alive]
+            drawn = [(draw(region) ** (1 / weight), region) for region, weight in named.items() if region in alive]
             found += [region for _, region in sorted(drawn, reverse=True) if region not in found]
         return found
 

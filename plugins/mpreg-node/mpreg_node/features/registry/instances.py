@@ -3,17 +3,28 @@
 The directory and the load balancer treat all three kinds alike. An application has one entry for each endpoint.
 """
 
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
 from msgspec import Struct, structs
 
 from mpreg_core.api.catalog import InstanceKind
 from mpreg_core.api.clusters import MAINTENANCE, NODE_FAILED, Cluster, ClusterStatus
 from mpreg_core.ids import ZONE
-from mpreg_core.limits import LOST_INSTANCES_MAX
+from mpreg_core.limits import LOST_INSTANCES_MAX, TAG_BYTES_MAX
 from mpreg_node.features.registry.registrations import Removal
 from mpreg_node.kernel.state import NodeState
-from mpreg_node.wire.directory_rows import Groups, Holder, InstanceGroup, down, merged
+from mpreg_node.wire.directory_rows import (
+    IDENTITY,
+    Dimensions,
+    Groups,
+    Holder,
+    InstanceGroup,
+    Labels,
+    by_labels,
+    down,
+    identity,
+    merged,
+)
 
 HANDLER = "."
 """The key of the node's own handler. No id can be the same."""
@@ -28,7 +39,7 @@ class LocalInstance(Struct, frozen=True):
 
     `node` is set for an application that was registered as served by a member. `reason` says why it is not healthy.
     `concurrency` is the most requests that it takes at once, or 0. If it `is_adaptive`, the limit may be lower.
-    One that `is_withdrawn` is in maintenance, or its owner has failed.
+    One that `is_withdrawn` is in maintenance, or its owner has failed. `tags` are its own, without those of its node.
     """
 
     key: str
@@ -44,6 +55,7 @@ class LocalInstance(Struct, frozen=True):
     concurrency: int = 0
     is_adaptive: bool = True
     is_withdrawn: bool = False
+    tags: Mapping[str, str] = {}
 
     @property
     def takes_requests(self) -> bool:
@@ -108,12 +120,26 @@ class Instances:
         """The row of an id, if it is one of an instance here."""
         return next((Holder(self._state.id, local.kind) for _, local in self.named(instance)), None)
 
-    def groups(self, service: str, ejected: Collection[str] = ()) -> Groups:
+    def tags_of(self, local: LocalInstance) -> Mapping[str, str]:
+        """The tags of an instance. This node's own handlers also have those of the node."""
+        return {**self._state.settings.tags, **local.tags} if local.kind == "node" else local.tags
+
+    def labels(self, local: LocalInstance, dimensions: Dimensions) -> Labels:
+        """An instance's values in some dimensions. A value that is too long for any request to name counts as none."""
+        tags = self.tags_of(local)
+        values = {name: tags[name] for name in dimensions if name in tags and len(tags[name]) <= TAG_BYTES_MAX}
+        values[IDENTITY] = identity(local.id, self._state.id)
+        return tuple((name, values.get(name)) for name in dimensions)
+
+    def groups(self, service: str, ejected: Collection[str] = (), dimensions: Dimensions = ()) -> Groups:
         """The instances of a service as rows have them. `ejected` are the keys whose circuit breaker is open."""
         endpoints: dict[tuple[str, str], list[LocalInstance]] = {}
         for local in self.of(service):
             endpoints.setdefault((local.id, "" if local.kind == "application" else local.key), []).append(local)
         groups = [self._group(parts, ejected) for parts in endpoints.values()]
+        if dimensions:
+            labels = (self.labels(parts[0], dimensions) for parts in endpoints.values())
+            return by_labels((structs.replace(it, labels=next(labels)) for it in groups), merged)
         for lost in self.lost.get(service, {}).values():
             groups.append(down(self._group([self._zoned(lost.local)], ()), lost.local.reason, lost=1))
         return merged(groups)
@@ -213,6 +239,7 @@ def _entries(instance: Cluster | None) -> Iterable[tuple[tuple[str, str], LocalI
             concurrency=instance.concurrency or 0,
             is_adaptive=instance.concurrency is None,
             is_withdrawn=any(it.id in (MAINTENANCE, NODE_FAILED) for it in instance.checks),
+            tags=instance.tags,
         )
         for service in instance.services:
             yield (service, local.key), local

@@ -1,23 +1,44 @@
 """The replicated keys that configure a service for the whole federation, and their validation."""
 
 from dataclasses import dataclass
-from typing import Generic, TypeVar
+from typing import Annotated, Generic, TypeVar
 
-from msgspec import Struct, ValidationError, convert
+from msgspec import Meta, Struct, ValidationError, convert
 
 from mpreg_client.wire.key_prefixes import FAILOVER_POLICIES, SERVICE_POLICIES
+from mpreg_client.wire.selectors import TagName, TagValue
 from mpreg_core.api.messages import Json
 from mpreg_core.api.state import Scope
 from mpreg_core.errors import InvalidInputError
+from mpreg_core.limits import SPLIT_SHARES_MAX, TAGS_MAX
 from mpreg_node.features.registry.failover import Failover
 
 PolicyT = TypeVar("PolicyT")
 
 
+class SplitShare(Struct, frozen=True, forbid_unknown_fields=True):
+    """The instances with all these `tags` get `percent` of the requests."""
+
+    tags: Annotated[dict[TagName, TagValue], Meta(min_length=1)]
+    percent: Annotated[float, Meta(ge=0, le=100)]
+
+
 class ServicePolicy(Struct, frozen=True, forbid_unknown_fields=True):
-    """With `fail_open`, unhealthy instances get requests while no healthy or degraded one is left."""
+    """With `fail_open`, unhealthy instances get requests while no healthy or degraded one is left.
+
+    The requests that `split` leaves go to the instances that none of its shares selects.
+    """
 
     fail_open: bool = False
+    split: Annotated[tuple[SplitShare, ...], Meta(max_length=SPLIT_SHARES_MAX)] = ()
+
+    def __post_init__(self) -> None:
+        if (percent := round(sum(it.percent for it in self.split), 9)) > 100:
+            raise ValueError(f"the shares of `split` add up to {percent:g} percent, which is over 100")
+        if len({frozenset(it.tags.items()) for it in self.split}) < len(self.split):
+            raise ValueError("two shares of `split` have the same tags")
+        if len({name for it in self.split for name in it.tags}) > TAGS_MAX:
+            raise ValueError(f"`split` names more than {TAGS_MAX} tags")
 
 
 @dataclass(frozen=True, eq=False)
@@ -38,7 +59,12 @@ class PolicyKind(Generic[PolicyT]):
 
 
 FAILOVER = PolicyKind(FAILOVER_POLICIES, Failover, "failover policy", '{"groups": [{"<region or local>": <weight>}]}')
-SERVICE_POLICY = PolicyKind(SERVICE_POLICIES, ServicePolicy, "service policy", '{"fail_open": <true or false>}')
+SERVICE_POLICY = PolicyKind(
+    SERVICE_POLICIES,
+    ServicePolicy,
+    "service policy",
+    '{"fail_open": <true or false>, "split": [{"tags": {"<name>": "<value>"}, "percent": <0 to 100>}]}',
+)
 
 
 def check_policy(key: str, value: Json, scope: Scope) -> None:

@@ -9,6 +9,7 @@ from msgspec import Struct, msgpack, structs
 
 from mpreg_client.arguments import check_concurrency
 from mpreg_client.instance_checks import wrong_numbers
+from mpreg_client.wire.selectors import Tags
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.contracts.events import ClusterChanged, MemberChanged
 from mpreg_core.contracts.gossip import NORMAL, Item
@@ -16,7 +17,13 @@ from mpreg_core.contracts.members import incarnation_limit
 from mpreg_core.errors import InvalidInputError
 from mpreg_core.frames.numbers import Natural
 from mpreg_core.ids import ZONE, NodeId
-from mpreg_core.limits import ITEM_BYTES_MAX, NAME_CHARACTERS_MAX, RECORD_NAMES_BYTES_MAX, SERVICES_PER_NODE_MAX
+from mpreg_core.limits import (
+    ITEM_BYTES_MAX,
+    NAME_CHARACTERS_MAX,
+    RECORD_NAMES_BYTES_MAX,
+    RECORD_TAGS_BYTES_MAX,
+    SERVICES_PER_NODE_MAX,
+)
 from mpreg_core.names import INTERNAL, SERVICE_CHARACTERS_MAX
 from mpreg_core.units import NEVER_NS
 from mpreg_node.compat.peers import has_older, has_tables, hub_as_cluster
@@ -31,9 +38,13 @@ from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Round
 from mpreg_node.kernel.topics import OwnRecord, Topic, Version
 from mpreg_node.wire.directory_rows import (
+    BREAKDOWN,
     COUNT,
+    IDENTITY,
     INSTANCE,
     SERVICE,
+    Dimensions,
+    Groups,
     Holder,
     InstanceGroup,
     check_row,
@@ -91,16 +102,23 @@ class NodeRegistry(Feature):
 
     # this node's own services
 
-    def serve(self, service: str, client: LocalInstance | None = None, concurrency: int | None = None) -> None:
+    def serve(
+        self, service: str, client: LocalInstance | None = None, concurrency: int | None = None, tags: Tags = ()
+    ) -> None:
         """This node's handler, or a client, serves a service from now on. Raises `InvalidInputError`.
 
-        `concurrency` is the fixed limit of the handler.
+        `concurrency` and `tags` are those of the handler.
         """
         check_concurrency(concurrency)
         state = self._state
         if not service or service.startswith(INTERNAL) or len(service) > SERVICE_CHARACTERS_MAX:
             expected = f"a service of 1 to {SERVICE_CHARACTERS_MAX} characters, not {INTERNAL}*"
             raise InvalidInputError(f"expected {expected}, got {service!r:.80}", where=state.id)
+        local = client or LocalInstance(
+            HANDLER, state.id, "node", concurrency=concurrency or 0, is_adaptive=not concurrency, tags=dict(tags)
+        )
+        if local.tags and state.settings.tier == "cluster":
+            self._check_room_for_tags(service, local)
         if service not in self.served:
             if len(self.served) >= SERVICES_PER_NODE_MAX:
                 message = f"a node serves at most {SERVICES_PER_NODE_MAX} services; serve this one at another node"
@@ -111,11 +129,21 @@ class NodeRegistry(Feature):
                 )
                 raise InvalidInputError(message, where=state.id)
             self._names_bytes += name_bytes(service)
-        local = client or LocalInstance(
-            HANDLER, state.id, "node", concurrency=concurrency or 0, is_adaptive=not concurrency
-        )
         self.served.setdefault(service, set()).add(local.key)
-        self._directory.instances.add(service, local)
+        self._directory.instances.add(service, structs.replace(local, zone=local.tags.get(ZONE, local.zone)))
+
+    def _check_room_for_tags(self, service: str, local: LocalInstance) -> None:
+        """Raise `InvalidInputError` if the tags would take more of this node's record than is kept for them."""
+        instances = self._directory.instances
+        others = [
+            (name, it.tags)
+            for instance in instances.ids()
+            for name, it in instances.named(instance)
+            if it.tags and (name, it.key) != (service, local.key)
+        ]
+        if len(encode([*others, (service, local.tags)])) > RECORD_TAGS_BYTES_MAX:
+            message = f"the tags of this node's services may take {RECORD_TAGS_BYTES_MAX} bytes; use a hub for more"
+            raise InvalidInputError(message, where=self._state.id)
 
     def unserve(self, service: str, key: str = HANDLER, lost_because: str = "") -> None:
         """The handler or the client with this key serves it no longer; others may go on."""
@@ -179,12 +207,28 @@ class NodeRegistry(Feature):
             return None, {}
         rows, usual = {}, (InstanceGroup(settings.region, sample=settings.id, hub=settings.id),)
         for service in sorted(directory.instances.services()):
-            groups = tuple(structs.replace(group, zone="") for group in directory.local_groups(service))
+            groups = self._reported(service)
             if groups != usual:
                 rows[SERVICE + service] = encode(groups)
+            found = directory.instances.of(service)
+            names = sorted({name for local in found for name in local.tags})
+            if names or (len(found) > 1 and settings.tags and directory.instances.has(service, HANDLER)):
+                rows[BREAKDOWN + service] = encode(self._reported(service, (IDENTITY, *names)))
         clients = sorted(name for name in directory.instances.ids() if name != settings.id)
         rows.update((INSTANCE + name, encode(Holder(settings.id, "client"))) for name in clients)
         return instance, rows
+
+    def _reported(self, service: str, dimensions: Dimensions = ()) -> Groups:
+        """The instances here, without what the readers of a record fill in: the node's zone, and absent tags."""
+        zone = self._state.settings.tags.get(ZONE)
+        return tuple(
+            structs.replace(
+                group,
+                zone="" if group.zone == zone else group.zone,
+                labels=tuple(label for label in group.labels if label[1] is not None),
+            )
+            for group in self._directory.local_groups(service, dimensions)
+        )
 
     def _publish(self, stack: PoolStack) -> None:
         """Tell the pool what this node serves. If the rows do not fit, each service counts as one instance there."""
@@ -233,9 +277,9 @@ class NodeRegistry(Feature):
         hub = stack.table.member(instance.hub) if instance is not None else None
         zone = next((it.tags[ZONE] for it in (member, hub) if it is not None and ZONE in it.tags), "")
         rows = dict(record.rows)
-        for key in (key for key in record.rows if key.startswith(SERVICE)):
-            placed = {"zone": zone, "hub": instance.hub if instance is not None else node}
-            rows[key] = encode([structs.replace(group, **placed) for group in decode_groups(rows[key])])
+        for key in (key for key in record.rows if key.startswith((SERVICE, BREAKDOWN))):
+            at = instance.hub if instance is not None else node
+            rows[key] = encode([structs.replace(it, zone=it.zone or zone, hub=at) for it in decode_groups(rows[key])])
         if instance is not None:
             usual = encode((InstanceGroup(instance.region, sample=node, hub=instance.hub, zone=zone),))
             rows = {SERVICE + service: usual for service in instance.services} | rows

@@ -16,7 +16,7 @@ from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate, chain, groupby
 from math import inf
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from msgspec import Struct
 
@@ -49,13 +49,25 @@ Priority: TypeAlias = tuple[int, float, float]
 """Rank, round-trip time in ns and distance in km. Lower is preferred."""
 
 
+class Contender(NamedTuple):
+    """An instance in rendezvous hashing: the hash of its `name`, and its `weight`.
+
+    `identity` and `capacity` are those of all instances with that name at its node.
+    """
+
+    name: int
+    weight: float
+    identity: int
+    capacity: float
+
+
 class BackendChoice(Struct, eq=False):
     """A backend in a plan: a local instance, or the instances of one region and zone behind `target`.
 
     `key` identifies it in `PendingRequest.tried`. `weight` is the available part of its `capacity`, and 0 for a last
     resort. Unless it `is_live`, it gets no request and only its capacity counts. `backend` is None if this node tracks
     no health for it. `is_known` is false for a hub that is only a default route. `ramp` is the fraction of
-    its weight that slow start leaves it.
+    its weight that slow start leaves it. Only a plan for keys has `contenders`.
     """
 
     key: str
@@ -72,6 +84,7 @@ class BackendChoice(Struct, eq=False):
     is_known: bool = True
     backend: Backend | None = None
     ramp: float = 1.0
+    contenders: tuple[Contender, ...] = ()
 
 
 class BalancerPlan:
@@ -135,6 +148,10 @@ class BalancerPlan:
     def has_others(self) -> bool:
         """True if more than one known backend could take a request."""
         return len({choice.key for level in self.levels for choice in level if choice.is_known}) > 1
+
+    def due_probes(self) -> list[BackendChoice]:
+        """Return the half-open backends that have no probe in flight."""
+        return [it for it in self._probes if it.backend is not None and not it.backend.is_probed]
 
     def choices(self, caller: Caller | None, now_ns: int) -> Iterator[BackendChoice]:
         """Yield all choices for one request, the pick first. Without a `caller`, the turn does not advance."""

@@ -8,6 +8,8 @@ from msgspec import structs
 from mpreg_client.wire import outcomes
 from mpreg_client.wire.frames import Call, CancelCall
 from mpreg_client.wire.reasons import Reason
+from mpreg_core.api.headers import needs_support
+from mpreg_core.backoff import Backoff
 from mpreg_core.frames.codec import CLIENT_CHANNEL
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_MS
@@ -29,6 +31,9 @@ HEDGE_HUBS = 4
 """A node that forwards to a hub lets the hub hedge, and hedges itself only after this multiple of the delay."""
 
 
+BREAKDOWN_POLL_NS = Backoff(10 * NS_PER_MS, 50 * NS_PER_MS)
+
+
 class Dispatcher:
     """Starts and cancels the attempts of requests. `clients` are those that serve, by the key of their instances.
 
@@ -47,6 +52,7 @@ class Dispatcher:
         self._dispatch_again = dispatch_again
         self._state = state
         self._locator = locator
+        self._split_services = locator.splits.services
         self._clients = clients
         self._shortcuts = shortcuts
         self._admission = admission
@@ -56,12 +62,18 @@ class Dispatcher:
         if pending.route:
             return self._relay(pending)
         flow, caller = pending.flow, (pending.path[0], pending.envelope.client)
+        if flow.selection is not None or flow.service in self._split_services:
+            flow = pending.flow = self._locator.splits.assign(flow)
+            if self._locator.lacks_breakdowns(flow) and self._await_breakdowns(pending):
+                return None
         if flow.instance is None and not pending.is_retry:
             pending.sample = caller
         avoid, reason, is_surplus = pending.path + pending.tried, "", False
         for candidate in self._locator.candidates(flow, caller):
             backend = candidate.backend
             if candidate.key in avoid or (pending.is_retry and not self._takes_retry(pending, candidate)):
+                if self._is_senders_own(pending, candidate):
+                    return pending.refusal(self._state.id, outcomes.NO_WAY, Reason.RETURNED.value)
                 if flow.beyond_pool and candidate.key in pending.path and not candidate.is_last_resort:
                     is_surplus = True  # the local hub before has healthy instances
                 continue
@@ -90,6 +102,23 @@ class Dispatcher:
             )
         return pending.refusal(self._state.id, outcomes.NO_WAY, self._locator.why_not(flow, reason))
 
+    def _await_breakdowns(self, pending: PendingRequest) -> bool:
+        """Hold a new request for a moment, within the first half of its time. Return True if it is held."""
+        until_ns = self._state.now_ns + BREAKDOWN_POLL_NS.delay(pending.holds)
+        if pending.tried or 2 * until_ns > pending.started_ns + pending.deadline_ns:
+            return False
+        pending.why, pending.holds = "other hubs have not reported their instances yet", pending.holds + 1
+        self._admission.schedule(pending, until_ns)
+        return True
+
+    def _is_senders_own(self, pending: PendingRequest, candidate: Candidate) -> bool:
+        """Return True if a key or a split leads back to the node of a local pool that has sent the request."""
+        it = pending.flow.selection
+        if it is None or it.is_returned or not (it.key or it.subset) or candidate.key != pending.previous:
+            return False
+        is_first = not (pending.tried or pending.is_retry or candidate.is_last_resort)
+        return is_first and candidate.flow.node == pending.previous and self._state.lower == "local"
+
     def _takes_retry(self, pending: PendingRequest, candidate: Candidate) -> bool:
         """Return True if a candidate leads to another instance than the one whose handler has failed."""
         if pending.failed_at:
@@ -98,9 +127,9 @@ class Dispatcher:
 
     def _start(self, pending: PendingRequest, candidate: Candidate) -> str:
         """Start an attempt. Return why the candidate has no route, or an empty string."""
-        has_headers = pending.envelope.headers
+        headers = pending.envelope.headers
         if candidate.target is None:
-            if has_headers and (client := self._old_client(candidate)) and pending.metadata:
+            if headers and (client := self._old_client(candidate)) and needs_support(headers):
                 return _pass_over(pending, candidate, f"the instance {client}")
             attempt = self._run(pending, candidate)
         else:
@@ -108,7 +137,7 @@ class Dispatcher:
             if isinstance(hop, str):
                 pending.is_known = pending.is_known or candidate.is_known
                 return hop or outcomes.NO_WAY.when
-            if has_headers and not has_metadata(hop.member) and pending.metadata:
+            if (headers or pending.flow.selection) and not has_metadata(hop.member) and pending.metadata:
                 return _pass_over(pending, candidate, f"the node {hop.member.id}")
             attempt = self._take_shortcut(pending, candidate, hop) or self._forward(pending, candidate, hop)
         attempt.begin(len(pending.envelope.payload))
@@ -231,10 +260,13 @@ class Dispatcher:
         is_first = not (pending.tried or pending.holds or pending.failed or pending.is_retry or pending.is_hedge)
         if not is_first or pending.hedge_ms or pending.spillover is not None:
             return None
+        selection = pending.flow.selection
+        if selection is not None and selection.key:  # a shortcut only knows shares
+            return None
         if (shortcut := self._shortcuts.pick(hop, pending.path)) is None:
             return None
         flow, upstream = shortcut
-        if not flow.has_metadata and pending.metadata:
+        if not flow.has_metadata and (selection is not None or pending.metadata):
             return None
         path, now_ns = upstream.path, self._state.now_ns
         self._send(pending, path.endpoint, upstream.scope.flow, route=path.rest, is_shortcut=True, may_spill=True)

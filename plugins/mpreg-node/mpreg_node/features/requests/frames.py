@@ -17,6 +17,7 @@ from mpreg_core.limits import HOPS_MAX, PATH_NODES_MAX, RELAYS_MAX
 from mpreg_core.names import Name
 from mpreg_node.features.requests.limiter import Shed
 from mpreg_node.features.requests.overload_counts import Spilled
+from mpreg_node.features.requests.subsets import Selection
 
 
 class Waypoint(Struct, frozen=True, array_like=True, gc=False):
@@ -37,6 +38,7 @@ class FlowKey(Struct, frozen=True, gc=False, cache_hash=True):
     - `beyond_pool`: a local hub has given the instances of its regional pool their share, and this request is for the
       others.
     - `is_own`: this node's own program calls, so its own handler comes first. This field does not travel.
+    - `selection`: the tags, the key and the share of a split, if it has any.
     """
 
     service: Name
@@ -50,6 +52,12 @@ class FlowKey(Struct, frozen=True, gc=False, cache_hash=True):
     zone: Name = ""
     beyond_pool: bool = False
     is_own: bool = False
+    selection: Selection | None = None
+
+    @property
+    def key(self) -> int:
+        """The hash of the key of a sticky request, or 0."""
+        return 0 if self.selection is None else self.selection.key
 
     @property
     def is_open(self) -> bool:
@@ -58,8 +66,9 @@ class FlowKey(Struct, frozen=True, gc=False, cache_hash=True):
 
     @property
     def target(self) -> "FlowKey":
-        """The key of all requests for the same service, node and instance, whichever way they take."""
-        return FlowKey(self.service, self.node, self.instance)
+        """The key of all requests for the same service, node, instance and tags, whichever way they take."""
+        tagged = Selection(self.selection.tags) if self.selection is not None and self.selection.tags else None
+        return FlowKey(self.service, self.node, self.instance, selection=tagged)
 
 
 NO_ENVELOPE = RequestEnvelope(b"", 0)
@@ -108,6 +117,7 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
     failed_at: Name = ""
     identity: Principal | None = None
     headers: HeaderBlock | None = None
+    selection: Selection | None = None
 
     @staticmethod
     def of(
@@ -132,6 +142,7 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
             id, flow.service, it.payload, path, hops_left, budget_ms, idempotent, flow.node, flow.instance, flow.hub,
             flow.region, flow.climb, flow.policy, hedge_ms, is_hedge, it.client, it.trace, flow.served_in, flow.zone,
             flow.beyond_pool, is_retry, route, is_shortcut, may_spill, failed_at, it.identity, it.headers,
+            flow.selection,
         )  # fmt: skip
 
     def envelope(self) -> RequestEnvelope:
@@ -142,7 +153,7 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
         """Return the key."""
         return FlowKey(
             self.service, self.node, self.instance, self.hub, self.region, self.climb, self.policy, self.served_in,
-            self.zone, self.beyond_pool,
+            self.zone, self.beyond_pool, False, self.selection,
         )  # fmt: skip
 
 

@@ -14,10 +14,11 @@ from typing import Any, NamedTuple
 
 from msgspec import Struct, structs
 
+from mpreg_client.wire.selectors import stable_hash
 from mpreg_core.contracts.router import Target
 from mpreg_core.ids import ZONE, NodeId, Region
 from mpreg_core.names import INTERNAL
-from mpreg_core.units import NS_PER_MS
+from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.registry.failover import Failover
 from mpreg_node.features.registry.instances import HANDLER, LocalInstance
@@ -31,9 +32,12 @@ from mpreg_node.features.requests.balancer import BackendChoice, BalancerPlan
 from mpreg_node.features.requests.breakers import Backend, Caller
 from mpreg_node.features.requests.frames import FlowKey
 from mpreg_node.features.requests.planner import Demand, InstanceScope, Planner
+from mpreg_node.features.requests.rendezvous import by_key, uniform
+from mpreg_node.features.requests.splits import Splits
+from mpreg_node.features.requests.subsets import EVERY_INSTANCE, Selection
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.uplink import Uplink
-from mpreg_node.wire.directory_rows import InstanceGroup, unavailable
+from mpreg_node.wire.directory_rows import InstanceGroup, Labels, unavailable
 
 
 class Candidate(Struct, frozen=True):
@@ -85,24 +89,39 @@ CACHE_NS = 100 * NS_PER_MS
 """Interval at which cached routes and policies are dropped. A route also ends with its plan."""
 
 POLICIES_MAX = 1_024
+LABELS_SHOWN = 8
+
+BREAKDOWN_NS = 2 * NS_PER_S
+"""Requests wait for the breakdowns of other hubs until this long after the first one that needed them."""
 
 
 class Locator:
     """Finds candidates in the service directory, the member tables and the hub summaries."""
 
     def __init__(
-        self, state: NodeState, directory: Directory, uplink: Uplink, policy_of: Callable[[PolicyKind[Any], str], Any]
+        self,
+        state: NodeState,
+        directory: Directory,
+        uplink: Uplink,
+        splits: Splits,
+        policy_of: Callable[[PolicyKind[Any], str], Any],
     ) -> None:
         self._state = state
         self._policy = lru_cache(POLICIES_MAX)(lambda kind, service, moment: policy_of(kind, service))
         self._uplink = uplink
+        self.splits = splits
         self._directory = directory
         self.planner = Planner(state, directory)
         self._routes: dict[FlowKey, CachedRoute] = {}
         self._routes_until_ns = 0
 
-    def candidates(self, flow: FlowKey, caller: Caller | None) -> Iterator[Candidate]:
-        """Yield the candidates for one request, best first. Without a `caller`, it is a dry run."""
+    def candidates(self, flow: FlowKey, caller: Caller | None, *, is_exact: bool = False) -> Iterator[Candidate]:
+        """Yield the candidates for one request, best first. Without a `caller`, it is a dry run.
+
+        Unless it `is_exact`, the other shares of a split stand in for the request's own.
+        """
+        if flow.selection is not None and flow.selection.subset is not None and not is_exact:
+            return self._by_subsets(flow, flow.selection, caller)
         now_ns = self._state.now_ns
         if now_ns >= self._routes_until_ns:
             self._routes, self._routes_until_ns = {}, now_ns - now_ns % CACHE_NS + CACHE_NS
@@ -115,8 +134,39 @@ class Locator:
             order = route.picked[first] = (route.candidate(first),), Fallbacks(route.plan, route.candidate, first)
         return chain(*order)
 
+    def _by_subsets(self, flow: FlowKey, selection: Selection, caller: Caller | None) -> Iterator[Candidate]:
+        """Yield the healthy candidates of each share in turn, and then all others.
+
+        The first share that has one takes the request. The later ones are a last resort, so its surplus spares them.
+        """
+        is_taken, is_leaf = False, self._state.upper == "local"
+        for subset in self.splits.preferences(flow.service, selection.subset or EVERY_INSTANCE):
+            narrowed, is_spare = structs.replace(flow, selection=structs.replace(selection, subset=subset)), is_taken
+            for it in self.candidates(narrowed, caller, is_exact=True):
+                is_usable = _is_usable(it) if it.is_known else is_leaf and (is_taken or not selection.is_returned)
+                if is_usable or subset == EVERY_INSTANCE:
+                    is_taken = True
+                    yield structs.replace(it, is_last_resort=True) if is_spare else it
+
+    def lacks_breakdowns(self, flow: FlowKey) -> bool:
+        """Ask the other hubs for what a request's tags and key need. Return True if it should wait for that."""
+        state, directory, selection = self._state, self._directory, flow.selection
+        if selection is None or not selection.feature or state.upper == "local" or flow.hub or not flow.is_open:
+            return False
+        if flow.service not in directory.dimensions.leased and not directory.groups(flow.service):
+            return False
+        asked = selection.asked
+        if state.now_ns >= directory.dimensions.lease(flow.service, asked) + BREAKDOWN_NS:
+            return False
+        groups, here = directory.groups(flow.service, selection.dimensions), state.settings.region
+        unknown = {it.region for it in groups if it.instances and not dict(it.labels).keys() >= set(asked)}
+        is_served_here = any(it.healthy and it.region == here and selection.has(it.labels) for it in groups)
+        return here in unknown if is_served_here and self.failover(flow) is None else bool(unknown)
+
     def shares(self, flow: FlowKey, path: tuple[NodeId, ...]) -> Shares | str:
         """Return how the balancer splits a flow that came along `path`, or why that cannot be fixed in advance."""
+        if flow.selection is None and flow.is_open and flow.service in self.splits.services:
+            return "it has a split, which the first hub applies to each request"
         if not self._is_balanced(flow):
             first = next((it for it in self._to_target(flow, None) if it.key not in path), None)
             return Shares([(first, 1.0)], False) if first is not None else self.why_not(flow)
@@ -156,6 +206,8 @@ class Locator:
         """Explain why a request has no candidate, or no route to one. `reason` is that of the last router."""
         if flow.is_open and (why := unavailable(self._directory.groups(flow.service))):
             return f"{flow.service!r} cannot be served: {why}"
+        if flow.selection is not None and flow.selection.tags and (why := self._unmatched(flow, flow.selection)):
+            return why
         if reason:
             return f"no route to an instance of {flow.service!r}: {reason}" if flow.is_open else reason
         if flow.node is not None:
@@ -174,6 +226,18 @@ class Locator:
                 return f"{flow.service!r} is registered without an endpoint, so it takes no requests"
             return f"{where}, but no remaining instance can take the request"
         return f"no known instance of {flow.service!r}"
+
+    def _unmatched(self, flow: FlowKey, selection: Selection) -> str:
+        """Say if a service has instances, but none that is live and has the request's tags."""
+        wanted = Selection(selection.tags)
+        groups = self._directory.groups(flow.service, wanted.dimensions)
+        if not groups or any(len(it.labels) < len(wanted.tags) for it in groups if it.live):
+            return ""
+        if matching := [it for it in groups if wanted.has(it.labels)]:
+            why = unavailable(matching)
+            return why and f"{flow.service!r} cannot be served with {_as_text(wanted.tags)}: {why}"
+        others = "; ".join(sorted({_as_text(it.labels) for it in groups if it.instances})[:LABELS_SHOWN])
+        return f"no instance of {flow.service!r} has {_as_text(wanted.tags)}; its instances have {others}"
 
     def regions(self, service: str) -> list[Region]:
         """Return the regions with live instances. An instance counts in its own region, whichever hub it is below."""
@@ -222,7 +286,8 @@ class Locator:
         if flow.service.startswith(INTERNAL) or not self._directory.instances.of(flow.service):
             yield Candidate(flow, key=HANDLER)
         else:
-            demand = Demand("here", self._state.settings.region, fails_open=self._fails_open(flow))
+            region, kind = self._state.settings.region, flow.selection and flow.selection.kind
+            demand = Demand("here", region, flow.zone if flow.key else "", False, self._fails_open(flow), kind)
             yield from self._planned(flow, caller, demand, is_whole_route=flow.climb is None)
 
     def _to_node(self, flow: FlowKey, node: NodeId) -> Iterator[Candidate]:
@@ -278,11 +343,13 @@ class Locator:
             scope = "below"
         elif flow.beyond_pool:
             scope = "beyond"
-        elif flow.is_own and self._directory.instances.has(flow.service, HANDLER):
+        elif flow.is_own and not flow.key and self._directory.instances.has(flow.service, HANDLER):
             scope = "own"
-        zone = flow.zone or (state.settings.tags.get(ZONE, "") if scope != "below" else "")
+        is_zone_final = scope == "below" or (scope == "beyond" and flow.key)
+        zone = flow.zone or ("" if is_zone_final else state.settings.tags.get(ZONE, ""))
+        kind = flow.selection and flow.selection.kind
         fails_open = state.upper != "local" and self._fails_open(flow)  # only a hub knows all instances
-        return Demand(scope, flow.served_in or state.settings.region, zone, fails_open=fails_open)
+        return Demand(scope, flow.served_in or state.settings.region, zone, fails_open=fails_open, selection=kind)
 
     def _fails_open(self, flow: FlowKey) -> bool:
         """Return True if the service asks for it, and its failover policy leaves no healthy or degraded instance."""
@@ -290,13 +357,14 @@ class Locator:
         policy: ServicePolicy | None = self._policy(SERVICE_POLICY, flow.service, moment)
         if policy is None or not policy.fail_open:
             return False
-        groups = self._directory.groups(flow.service)
+        tagged = flow.selection and Selection(flow.selection.tags)
+        groups = self._groups(flow.service, Demand("all", here, selection=tagged))
         usable = {it.region for it in groups if it.capacity and (it.healthy or it.degraded)}
         failover: Failover | None = self._policy(FAILOVER, flow.service, moment)
         return not usable or (failover is not None and usable.isdisjoint(failover.regions(here)))
 
     def _groups(self, service: str, demand: Demand) -> list[InstanceGroup]:
-        return [demand.counted(group) for group in self._directory.groups(service)]
+        return demand.selected(self._directory.groups(service, demand.dimensions))
 
     def _with_policy(
         self, flow: FlowKey, caller: Caller | None, demand: Demand, policy: Failover
@@ -308,7 +376,7 @@ class Locator:
             yield from (candidate for candidate in candidates if candidate.target is None or not candidate.is_known)
         else:
             if scope == "own":
-                candidates = self._planned(flow, caller, Demand("here", here))
+                candidates = self._planned(flow, caller, Demand("here", here, selection=demand.selection))
                 yield from (candidate for candidate in candidates if candidate.key == HANDLER)
             if self._defers(demand, policy):
                 yield Candidate(flow, Target(node=state.parent), is_known=False)
@@ -325,7 +393,12 @@ class Locator:
     def _by_policy(self, flow: FlowKey, caller: Caller | None, demand: Demand, policy: Failover) -> list[Region]:
         """The regions to try. Those in which all instances are ejected come last."""
         state, groups = self._state, self._groups(flow.service, demand)
-        draw = state.rng.random if caller is not None else lambda: 0.5
+
+        def draw(region: Region) -> float:
+            if flow.key:
+                return uniform(flow.key, stable_hash(f"region {region}"))
+            return state.rng.random() if caller is not None else 0.5
+
         live = {group.region for group in groups if group.live}
         usable = {group.region for group in groups if group.healthy or group.degraded}
         chosen = [flow.served_in] if flow.served_in in live else []
@@ -335,9 +408,11 @@ class Locator:
     def _planned(
         self, flow: FlowKey, caller: Caller | None, demand: Demand, *, is_whole_route: bool = False
     ) -> Iterator[Candidate]:
-        """Yield the candidates of one plan. If the flow has no others, cache it."""
+        """Yield the candidates of one plan. If the flow has no others, and no key, cache it."""
         plan = (self.planner.preview if caller is None else self.planner.plan)(flow.service, demand)
         candidate = partial(self._candidate, flow, demand)
+        if flow.key:
+            return map(candidate, by_key(plan, flow.key))
         if is_whole_route and caller is not None and plan.picks:
             self._routes[flow] = CachedRoute(plan, candidate)
         return map(candidate, plan.choices(caller, self._state.now_ns))
@@ -364,8 +439,20 @@ class Locator:
                 flow, served_in=served_in, zone=demand.zone, beyond_pool=self._state.upper != "local"
             )
         if target.node is not None:
-            return structs.replace(flow, node=target.node)
+            return structs.replace(flow, node=target.node, zone=choice.zone if flow.key else flow.zone)
         return structs.replace(flow, hub=target.hub, region=target.region, served_in=choice.region, zone=choice.zone)
+
+
+def _is_usable(candidate: Candidate) -> bool:
+    """Return True for a candidate that is healthy, or due for a probe."""
+    backend = candidate.backend
+    return not candidate.is_last_resort or (
+        backend is not None and backend.state == "half_open" and not backend.is_probed
+    )
+
+
+def _as_text(labels: Labels) -> str:
+    return ", ".join(f"no {name}" if value is None else f"{name}={value!r}" for name, value in labels)
 
 
 def _local_candidate(flow: FlowKey, local: LocalInstance, backend: Backend | None) -> Candidate:

@@ -240,6 +240,8 @@ class Picker(Feature):
     def _first(
         self, flow: FlowKey, client: str, path: tuple[NodeId, ...], hops_left: int, tried: tuple[str, ...]
     ) -> tuple[Pick, Backend | None] | str:
+        if flow.service in self._locator.splits.services:
+            flow = self._locator.splits.assign(flow)
         service, avoid, reason, has_others = flow.service, path + tried, "", False
         for candidate in self._locator.candidates(flow, (path[0], client)):
             if candidate.key in avoid:

@@ -1,6 +1,6 @@
 """Builds the load balancer's plans from the service directory, and caches them."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from math import inf
 from typing import Literal, TypeAlias
 
@@ -15,12 +15,14 @@ from mpreg_node.features.registry.directory import Advertisement, Directory
 from mpreg_node.features.registry.instances import HANDLER, LocalInstance
 from mpreg_node.features.requests.balancer import BackendChoice, BalancerPlan, Priority
 from mpreg_node.features.requests.breakers import FORGET_NS, Backend, CircuitBreakers
+from mpreg_node.features.requests.rendezvous import contenders
 from mpreg_node.features.requests.slow_start import Size, SlowStart, Source
+from mpreg_node.features.requests.subsets import Selection
 from mpreg_node.features.shared.bounded_cache import BoundedCache
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Round
-from mpreg_node.wire.directory_rows import InstanceGroup, total
+from mpreg_node.wire.directory_rows import Dimensions, InstanceGroup, total
 
 PLAN_NS = 250 * NS_PER_MS
 """Lifetime of a cached plan. Round-trip times and slow-start weights change without an event."""
@@ -49,7 +51,7 @@ InstanceScope: TypeAlias = Literal["own", "all", "beyond", "below", "here"]
 class Demand(Struct, frozen=True, gc=False):
     """A kind of request. `region` and `zone` come first; if `is_confined`, no other region may serve it.
 
-    If it `fails_open`, unhealthy instances count as healthy.
+    If it `fails_open`, unhealthy instances count as healthy. `selection` is the `kind` of the request's.
     """
 
     scope: InstanceScope
@@ -57,12 +59,26 @@ class Demand(Struct, frozen=True, gc=False):
     zone: str = ""
     is_confined: bool = False
     fails_open: bool = False
+    selection: Selection | None = None
+
+    @property
+    def is_sticky(self) -> bool:
+        return self.selection is not None and self.selection.key != 0
+
+    @property
+    def dimensions(self) -> Dimensions:
+        return () if self.selection is None else self.selection.dimensions
+
+    def selected(self, groups: Iterable[InstanceGroup]) -> list[InstanceGroup]:
+        """Return the groups that may serve this demand, as they count for it."""
+        if (it := self.selection) is not None:
+            groups = (group for group in groups if it.has(group.labels) and not (group.is_opaque and it.feature))
+        return [self._counted(group) for group in groups]
 
     def confined(self, region: Region) -> "Demand":
         return structs.replace(self, region=region, is_confined=True)
 
-    def counted(self, group: InstanceGroup) -> InstanceGroup:
-        """Return a group as it counts for this demand."""
+    def _counted(self, group: InstanceGroup) -> InstanceGroup:
         if not (self.fails_open and group.unhealthy):
             return group
         weight = group.weight + group.capacity * group.unhealthy / group.instances
@@ -157,28 +173,34 @@ class Planner:
     # making a plan
 
     def _make(self, service: str, demand: Demand, *, is_used: bool) -> BalancerPlan:
-        state = self._state
-        offers = [] if demand.scope == "here" else self._directory.offers(service)
+        state, selection = self._state, demand.selection or Selection()
+        offers = [] if demand.scope == "here" else self._directory.offers(service, demand.dimensions)
         if demand.scope == "below":
             offers = [offer for offer in offers if offer.stack.tier == state.lower and not offer.is_uplink]
         choices = list(self._local(service, demand))
         members = [choice for offer in offers for choice in self._remote(service, offer, demand)]
         fallbacks = [] if demand.scope == "here" else list(self._truncated_summaries(service, demand))
+        if selection.feature:
+            fallbacks += _unresolved(offers, demand)
         parent = state.parent if demand.scope not in ("here", "below") and not demand.is_confined else None
         up = [] if parent is None else [self._default_route(parent, demand)]
         is_leaf = state.upper == "local"
         if is_leaf:  # its hub knows all instances, and its pool only matters if the hub is gone
             choices, fallbacks = [*choices, *up], [choice for choice in members if choice.is_live]
+            if up and selection.key and not selection.is_returned:  # only the hub knows whose key it is
+                up[0].priority = (OWN - 1, 0.0, 0.0)
         else:
             choices, fallbacks = [*choices, *members], [*fallbacks, *up]
         if demand.is_confined:
             choices = [choice for choice in choices if choice.region == demand.region]
-        if len(choices) > 1 or any(choice.local is not None for choice in choices):
+        if selection.key and not is_leaf:
+            _level_regions(choices)
+        has_other_subsets = selection.subset is not None and not is_leaf
+        if len(choices) > 1 or has_other_subsets or any(choice.local is not None for choice in choices):
             for choice in choices:
                 self._attach_backend(service, choice, is_used=is_used)
-        return BalancerPlan(
-            choices, fallbacks, state.now_ns, no_spill=is_leaf or demand.scope in ("here", "below", "own")
-        )
+        no_spill = is_leaf or demand.is_sticky or demand.scope in ("here", "below", "own")
+        return BalancerPlan(choices, fallbacks, state.now_ns, no_spill=no_spill)
 
     def _attach_backend(self, service: str, choice: BackendChoice, *, is_used: bool) -> None:
         if not is_used:
@@ -194,6 +216,12 @@ class Planner:
     def _local(self, service: str, demand: Demand) -> Iterator[BackendChoice]:
         region, found = self._state.settings.region, self._directory.instances.of(service)
         found = [local for local in found if local.takes_requests]
+        groups: dict[str, InstanceGroup] = {}  # by key
+        if dimensions := demand.dimensions:
+            instances = self._directory.instances
+            selected = {it.labels: it for it in demand.selected(instances.groups(service, (), dimensions))}
+            groups = {it.key: group for it in found if (group := selected.get(instances.labels(it, dimensions)))}
+            found = [local for local in found if local.key in groups]
         if demand.fails_open:
             found = [structs.replace(it, status="healthy") if it.status == "unhealthy" else it for it in found]
         healthy = [local for local in found if local.status == "healthy"]
@@ -212,20 +240,17 @@ class Planner:
                 is_degraded=local.status == "degraded",
                 is_live=local.status != "unhealthy",
                 ramp=self._ramp(service, local.key),
+                contenders=contenders((groups[local.key],)) if demand.is_sticky else (),
             )
 
     def _remote(self, service: str, offer: Advertisement, demand: Demand) -> Iterator[BackendChoice]:
         """One choice for each region behind a member, and for each zone if that matters to the caller."""
         stack, member, groups = offer
         by_locality: dict[tuple[Region, str], list[InstanceGroup]] = {}
-        for group in map(demand.counted, groups):
+        for group in demand.selected(groups):
             is_zoned = bool(demand.zone) and group.region == demand.region
             if group.capacity:
                 by_locality.setdefault((group.region, group.zone if is_zoned else ""), []).append(group)
-        is_node = offer.is_uplink or member.tier in ("cluster", "global") or member.stands_by_for is not None
-        target = Target(hub=member.id, region=member.region)
-        if is_node:
-            target = Target(node=member.id, hub=member.parent if member.tier == "cluster" else None)
         is_farthest = offer.is_uplink or member.id in self._state.paths.faulty
         rtt_ns, km = (inf, inf) if is_farthest else self._distance(stack, member)
         for (region, zone), parts in by_locality.items():
@@ -240,11 +265,12 @@ class Planner:
                 zone,
                 group.capacity,
                 group.weight,
-                target=target,
+                target=_target(offer),
                 is_uplink=offer.is_uplink,
                 is_degraded=group.degraded > 0,
                 is_live=group.live > 0,
                 ramp=1 - withheld / sum(it.capacity for it in parts),
+                contenders=contenders(parts) if demand.is_sticky else (),
             )
 
     def _distance(self, stack: PoolStack, member: Member) -> tuple[float, float]:
@@ -274,6 +300,31 @@ class Planner:
                 assert hub.services is not None
                 if hub.services.may_have(service) and (not demand.is_confined or hub.region == demand.region):
                     yield BackendChoice(name, (SEEN, inf, inf), hub.region, target=Target(hub=name, region=hub.region))
+
+
+def _target(offer: Advertisement) -> Target:
+    member = offer.member
+    if offer.is_uplink or member.tier in ("cluster", "global") or member.stands_by_for is not None:
+        return Target(node=member.id, hub=member.parent if member.tier == "cluster" else None)
+    return Target(hub=member.id, region=member.region)
+
+
+def _unresolved(offers: Iterable[Advertisement], demand: Demand) -> Iterator[BackendChoice]:
+    """Yield the members with instances whose labels are unknown here. Each knows more, or leads to a node too old."""
+    count = len(demand.dimensions)
+    for offer in offers:
+        regions = (it.region for it in offer.groups if it.live and (it.is_opaque or len(it.labels) < count))
+        if region := next((it for it in regions if not demand.is_confined or it == demand.region), None):
+            yield BackendChoice(
+                offer.member.id, (SEEN, inf, inf), region, target=_target(offer), is_uplink=offer.is_uplink
+            )
+
+
+def _level_regions(choices: Sequence[BackendChoice]) -> None:
+    """Give all members of another region the distance of the nearest, so that a key has one instance there."""
+    nearest: dict[Region, Priority] = {}
+    for choice in sorted((it for it in choices if it.priority[0] == ABROAD), key=lambda it: it.priority):
+        choice.priority = nearest.setdefault(choice.region, choice.priority)
 
 
 def _priority(demand: Demand, region: Region, zone: str, rtt_ns: float, km: float) -> Priority:

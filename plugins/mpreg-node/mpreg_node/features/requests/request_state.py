@@ -100,6 +100,8 @@ class PendingRequest(Struct):
     @property
     def metadata(self) -> str:
         """The name of what this request has, and a peer without `has_metadata` would drop. Else an empty string."""
+        if self.flow.selection is not None and self.flow.selection.feature:
+            return self.flow.selection.feature
         return "headers" if needs_support(self.envelope.headers) else ""
 
     @property

@@ -18,6 +18,7 @@ from mpreg_client.wire.error_details import details_of
 from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_client.wire.reasons import Reason
 from mpreg_client.wire.retries import Retry, decide_retry
+from mpreg_client.wire.selectors import Selector
 from mpreg_client.wire.services import NEVER_REPEATED, UNCOUNTED, WAITS
 from mpreg_core.contracts.events import MemberChanged
 from mpreg_core.deprecation import renamed
@@ -46,6 +47,8 @@ from mpreg_node.features.requests.request_log import SAMPLED, SLOW_NS, RequestLo
 from mpreg_node.features.requests.request_state import Outcome, PendingRequest
 from mpreg_node.features.requests.shortcut_paths import PROBE, SourceRoute
 from mpreg_node.features.requests.shortcuts import Shortcuts
+from mpreg_node.features.requests.subsets import Selection
+from mpreg_node.features.requests.suggestions import Suggestions
 from mpreg_node.features.shared.bounded_cache import BoundedCache
 from mpreg_node.kernel.feature import Channel, Feature
 from mpreg_node.kernel.pool_stack import PoolStack
@@ -77,7 +80,12 @@ class Requests(Feature):
     sending = renamed("dispatcher")
 
     def __init__(
-        self, state: NodeState, locator: Locator, hold_policy: HoldPolicy, clients: Mapping[str, ConnectedClient]
+        self,
+        state: NodeState,
+        locator: Locator,
+        hold_policy: HoldPolicy,
+        suggestions: Suggestions,
+        clients: Mapping[str, ConnectedClient],
     ) -> None:
         self._state = state
         self.locator = locator
@@ -85,6 +93,7 @@ class Requests(Feature):
         self.admission = AdmissionControl(self.on_deadline)
         self._pending = self.admission.pending
         self._hold_policy = hold_policy
+        self._suggestions = suggestions
         self._id_pattern = f"{state.id.replace('%', '%%')}/{state.settings.started_ms:x}/%x"
         self._number = 0
         self.log = RequestLog(state)
@@ -125,6 +134,7 @@ class Requests(Feature):
         climb: PoolTier | None = None,
         hedge_ns: int = 0,
         host: str = "",
+        selector: Selector | None = None,
         **envelope: Any,
     ) -> str:
         """Start a request of a local caller, and return its id for `cancel`. `answer` gets the outcome in time.
@@ -133,9 +143,10 @@ class Requests(Feature):
         the first reply wins. `envelope` sets fields of `RequestEnvelope`. `host` is that of its `client`.
         """
         state, sent = self._state, RequestEnvelope(payload, timeout_ns // NS_PER_MS, **envelope)
+        selection = None if selector is None else Selection.of(selector)
         pending = PendingRequest(
             self.new_id(),
-            FlowKey(service, node=node, instance=cluster, climb=climb, is_own=not sent.client),
+            FlowKey(service, node=node, instance=cluster, climb=climb, is_own=not sent.client, selection=selection),
             sent,
             path=(state.id,),
             started_ns=state.now_ns,
@@ -281,6 +292,13 @@ class Requests(Feature):
                 self._state.count("mpreg_replies_unexpected_total")
             return
         route_error = "" if reply.is_from_handler else reply.code
+        if (
+            route_error
+            and reply.reason is Reason.RETURNED
+            and not reply.delivered
+            and self._take_back(pending, attempt)
+        ):
+            return
         if attempt.shortcut is not None:
             self._report_to_flow(attempt, reply)
             attempt.shortcut[1].path.is_heard = True
@@ -293,6 +311,17 @@ class Requests(Feature):
         elif self._fail(pending, attempt, reply, attempt.result_of(reply), is_of_route=route_error in ROUTE_ERRORS):
             return
         self._finish(pending, reply, attempt)
+
+    def _take_back(self, pending: PendingRequest, attempt: Attempt) -> bool:
+        """Serve a request that the hub has returned. It may go to the hub once more, if there is no room here."""
+        selection = pending.flow.selection
+        if selection is None or selection.is_returned or len(pending.attempts) > 1:
+            return False
+        attempt.end(self._breakers, pending.sample, None)
+        pending.flow = structs.replace(pending.flow, selection=structs.replace(selection, is_returned=True))
+        pending.attempts, pending.tried = (), tuple(key for key in pending.tried if key != attempt.to)
+        self._dispatch_again(pending)
+        return True
 
     def on_handled(
         self,
@@ -483,6 +512,7 @@ class Requests(Feature):
     def _hold(self, pending: PendingRequest, refusal: ReplyFrame) -> bool:
         """Hold the request if the hold policy expects a route soon. Return True if it is held."""
         is_final = refusal.reason is Reason.DRAINING and (pending.previous is not None or pending.flow.node is not None)
+        is_final = is_final or refusal.reason is Reason.RETURNED
         is_final = is_final or bool(pending.route) or pending.is_from_shortcut  # its sender decides
         is_final = is_final or pending.spillover is not None or pending.error is not None or bool(pending.failed_at)
         wait_ns = None if is_final or refusal.code == outcomes.TOO_OLD.code else self._hold_policy.wait_ns(pending)
@@ -543,6 +573,9 @@ class Requests(Feature):
             error = structs.replace(error, was_retried=True)
         if error.code == outcomes.NO_WAY.code and pending.previous and self._hold_policy.is_transient(pending):
             error = structs.replace(error, is_transient=True)
+        is_unknown = error.code == outcomes.NO_WAY.code and not (error.delivered or error.is_transient)
+        if is_unknown and (hint := self._suggestions.for_request(pending)):
+            error = structs.replace(error, message=(error.message + hint)[:ERROR_CHARACTERS_MAX])
         if pending.doubt and not error.delivered:
             message = f"{error.message}; an earlier attempt may have run: {pending.doubt}"
             error = structs.replace(error, message=message[:ERROR_CHARACTERS_MAX], delivered=True)

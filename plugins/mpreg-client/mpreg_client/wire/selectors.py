@@ -1,0 +1,65 @@
+"""Tags and keys, by which a request selects among the instances of its service."""
+
+from collections.abc import Mapping
+from typing import Annotated, TypeAlias
+
+from msgspec import Meta, Struct
+
+from mpreg_core.errors import InvalidInputError
+from mpreg_core.limits import TAG_BYTES_MAX, TAGS_MAX
+
+TagName: TypeAlias = Annotated[str, Meta(min_length=1, max_length=TAG_BYTES_MAX)]
+TagValue: TypeAlias = Annotated[str, Meta(max_length=TAG_BYTES_MAX)]
+Tags: TypeAlias = Annotated[tuple[tuple[TagName, TagValue], ...], Meta(max_length=TAGS_MAX)]
+"""Names and values, sorted."""
+
+
+class Selector(Struct, frozen=True, array_like=True, gc=False):
+    """The `tags` that a request's instance must have, and the `stable_hash` of its key, or 0."""
+
+    tags: Tags = ()
+    key: int = 0
+
+    @property
+    def feature(self) -> str:
+        """What the caller has asked for, as an error names it. Empty if nothing."""
+        return "tags" if self.tags else "keys" if self.key else ""
+
+
+def selector_of(tags: Mapping[str, str] | None, key: str | None, target: str | None) -> Selector | None:
+    """Validate the arguments of a request. Return None if they select nothing. Raises `InvalidInputError`."""
+    if key is not None and not (isinstance(key, str) and key):
+        raise InvalidInputError(f"key: expected a string that is not empty, such as 'user-7', got {key!r:.80}")
+    selector = Selector(tags_of(tags), stable_hash(key) if key else 0)
+    if selector.feature and target is not None:
+        raise InvalidInputError("`target` names the instance already: leave it out, or leave out `tags` and `key`")
+    return selector if selector.feature else None
+
+
+def tags_of(tags: Mapping[str, str] | None) -> Tags:
+    """Validate the tags of a handler or a request. Raises `InvalidInputError`."""
+    if tags is None:
+        return ()
+    if not isinstance(tags, Mapping):
+        raise InvalidInputError(f"tags: expected a mapping such as {{'version': '2'}}, got {tags!r:.80}")
+    if len(tags) > TAGS_MAX:
+        raise InvalidInputError(f"tags: expected at most {TAGS_MAX}, got {len(tags)}")
+    for name, value in tags.items():
+        if not (name and _is_short_text(name) and _is_short_text(value)):
+            expected = f"a name and a value that are strings of at most {TAG_BYTES_MAX} bytes"
+            raise InvalidInputError(f"tags: expected {expected}, got {name!r:.80}: {value!r:.80}")
+    return tuple(sorted(tags.items()))
+
+
+def _is_short_text(text: object) -> bool:
+    try:
+        return isinstance(text, str) and len(text.encode()) <= TAG_BYTES_MAX
+    except UnicodeEncodeError:
+        return False
+
+
+def stable_hash(text: str) -> int:
+    """Return a positive hash of 63 bits. All processes and releases must agree on it, or keys would move."""
+    from hashlib import blake2b  # few programs need it
+
+    return int.from_bytes(blake2b(text.encode(errors="surrogatepass"), digest_size=8).digest()) >> 1 or 1

@@ -1,0 +1,90 @@
+"""Sticky requests: weighted rendezvous hashing with bounded load.
+
+Each instance has a score for each key, and the highest one wins (Thaler and Ravishankar 1998; with the weights of
+Schindelhauer and Schomaker 2005). A member has the best score of the instances behind it. So every route ends at the
+same instance, and an instance that goes takes only its own keys along.
+
+A backend with far more than its share of the requests in flight passes a key on to the next in that key's order
+(Mirrokni, Thorup and Zadimoghaddam 2018, "Consistent Hashing with Bounded Loads").
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
+from math import log
+from operator import itemgetter
+
+from mpreg_client.wire.selectors import stable_hash
+from mpreg_node.features.requests.balancer import BackendChoice, BalancerPlan, Contender
+from mpreg_node.wire.directory_rows import IDENTITY, InstanceGroup
+
+LOAD_FACTOR, LOAD_SLACK = 1.25, 8
+"""The bound is this multiple of a backend's share, plus the slack. Without it, two requests of a session would part."""
+
+_MASK = 2**64 - 1
+_seed = lru_cache(16_384)(stable_hash)
+
+
+def uniform(key: int, seed: int) -> float:
+    """Return a number in (0, 1) for two hashes. All releases must agree on it. The multipliers are SplitMix64's."""
+    mixed = (key ^ seed) * 0xBF58476D1CE4E5B9 & _MASK
+    return ((((mixed ^ mixed >> 32) * 0x94D049BB133111EB & _MASK) >> 12) + 0.5) / 2**52
+
+
+def contenders(groups: Iterable[InstanceGroup]) -> tuple[Contender, ...]:
+    """Return the instances of a breakdown that have the best health among them."""
+    live = [it for it in groups if it.live]
+    found = []
+    for group in [it for it in live if it.healthy] or [it for it in live if it.degraded] or live:
+        identity = dict(group.labels).get(IDENTITY) or group.sample
+        name, is_named, _ = identity.partition("@")
+        weight = group.capacity / group.instances if is_named else group.capacity
+        found.append(Contender(_seed(name), weight, _seed(identity), group.capacity))
+    return tuple(found)
+
+
+def by_key(plan: BalancerPlan, key: int) -> Iterator[BackendChoice]:
+    """Yield all choices for a request with a key, the pick first. A half-open backend is probed by one of its keys."""
+    probes = plan.due_probes()
+    for level in plan.levels:
+        if probes:
+            nearest = min(it.priority for it in probes)
+            rivals = level if level[0].priority <= nearest else ()
+            if (first := _ranked([*probes, *rivals], key)[0]) in probes:
+                yield first
+            probes = []
+        yield from _bounded(_ranked(level, key)) if len(level) > 1 else level
+
+
+def _ranked(choices: Sequence[BackendChoice], key: int) -> list[BackendChoice]:
+    scored = [(_score(it, key), it) for it in choices]
+    if len({score for score, _ in scored}) < len(scored):
+        scored.sort(key=lambda it: _tie_break(it[0], it[1], key), reverse=True)
+    scored.sort(key=itemgetter(0), reverse=True)
+    return [choice for _, choice in scored]
+
+
+def _score(choice: BackendChoice, key: int) -> float:
+    best = 0.0
+    for name, weight, _, _ in choice.contenders:
+        if (score := -weight / log(uniform(key, name))) > best:
+            best = score
+    return best
+
+
+def _tie_break(score: float, choice: BackendChoice, key: int) -> tuple[float, float]:
+    """Order instances with one name by their nodes, and then by their connections or endpoints."""
+    tied = (it for it in choice.contenders if -it.weight / log(uniform(key, it.name)) == score)
+    by_node = max((-it.capacity / log(uniform(key, it.identity)) for it in tied), default=0.0)
+    return by_node, uniform(key, _seed(f"backend {choice.key}"))
+
+
+def _bounded(ranked: list[BackendChoice]) -> list[BackendChoice]:
+    """Move the backends that are at their bound to the end."""
+    if _active(ranked[0]) <= LOAD_SLACK or not (weight := sum(it.weight for it in ranked)):
+        return ranked
+    per_weight = LOAD_FACTOR * (1 + sum(map(_active, ranked))) / weight
+    return sorted(ranked, key=lambda it: _active(it) >= per_weight * it.weight + LOAD_SLACK)
+
+
+def _active(choice: BackendChoice) -> int:
+    return 0 if choice.backend is None else choice.backend.active + len(choice.backend.limiter.queue)
