@@ -42,6 +42,10 @@ DRAIN_RETRY_MS = 1_000  # delay before retrying a call that a draining node refu
 """No bound: a hint."""
 BODY_BYTES_MAX = 64 * 1024 * 1024  # of one request, sent in parts
 """Refused: `PayloadTooLargeError`."""
+STREAM_ITEM_BYTES_MAX = 256 * 1024  # of one item that a handler yields
+"""Refused: `PayloadTooLargeError`."""
+STREAMS_OPEN_MAX = 256  # of one service at one server, unless it sets a concurrency
+"""Refused: `OverloadedError`."""
 BODIES_OPEN_MAX = 64  # at one server
 """Refused: `OverloadedError`."""
 

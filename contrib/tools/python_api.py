@@ -39,7 +39,8 @@ SECTIONS = {
     "The client": "Client Client.hub Client.members Client.fetch_members Client.events Federation tls_context "
     "until_stopped MemberSeen Happening",
     "Requests and messages": "Client.request Client.serve Client.stop_serving Client.publish Client.subscribe Request "
-    "Principal Reply Message",
+    "Principal Reply Response Message",
+    "Streams and middleware": "Client.stream Stream Client.add_middleware Operation",
     "Large bodies": "request_body reply_body serving_body ReplyBody.*",
     "Service discovery": "Client.services Client.watch_services Client.catalog Client.discover Client.register "
     "Client.heartbeat Client.maintenance Client.deregister Cluster HealthCheck Coordinates "

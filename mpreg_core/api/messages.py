@@ -119,6 +119,9 @@ class Message(Struct, frozen=True):
 Handler: TypeAlias = Callable[[Any], Awaitable[Payload]]
 """An async function that takes a `Request`. If its parameter has another annotation, it takes the payload as that type.
 """
+_Outcome: TypeAlias = Awaitable[Payload] | AsyncIterator[Payload]
+AnyHandler: TypeAlias = Callable[[Any], _Outcome] | Callable[[Any, Request], _Outcome]
+"""What `serve` takes: a `Handler`, one that also takes the `Request` after its payload, or either with `yield`."""
 
 
 class RequestOptions(TypedDict, total=False):
@@ -215,7 +218,12 @@ class MessagesApi(Protocol):
         """
 
     async def serve(
-        self, service: str, handler: Handler, *, concurrency: int | None = None, tags: Mapping[str, str] | None = None
+        self,
+        service: str,
+        handler: AnyHandler,
+        *,
+        concurrency: int | None = None,
+        tags: Mapping[str, str] | None = None,
     ) -> None:
         """Register a handler as an instance of a service. The whole federation can call it.
 

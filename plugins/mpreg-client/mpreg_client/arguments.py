@@ -5,7 +5,8 @@ from collections.abc import Callable
 from functools import partial, wraps
 from typing import Any, TypeVar
 
-from mpreg_client.wire.payload import encode_payload
+from mpreg_client.typed import takes_request_second
+from mpreg_client.wire.payload import await_hint, encode_payload
 from mpreg_core.api.messages import Payload
 from mpreg_core.errors import InvalidInputError, PayloadTooLargeError, did_you_mean
 from mpreg_core.limits import HEDGE_S_MIN, NAME_CHARACTERS_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
@@ -74,7 +75,7 @@ def check_texts(**texts: object) -> None:
     """Raise `InvalidInputError` for the first of a call's names that is not a text, or that no frame may carry."""
     for name, text in texts.items():
         if not isinstance(text, str):
-            raise InvalidInputError(f"{name}: expected a string, got {text!r:.80}")
+            raise InvalidInputError(f"{name}: expected a string, got {text!r:.80}{await_hint(text)}")
         if len(text) > NAME_CHARACTERS_MAX:
             raise InvalidInputError(f"{name}: expected at most {NAME_CHARACTERS_MAX} characters, got {len(text)}")
 
@@ -99,7 +100,7 @@ def check_handler(handler: object) -> None:
     """
     function = _innermost(handler)
     is_plain = inspect.isfunction(function) or inspect.ismethod(function)
-    if function is None or (is_plain and not inspect.iscoroutinefunction(function)):
+    if function is None or (is_plain and not _is_async(function)):
         hint = "write `async def`, and call what blocks with `anyio.to_thread.run_sync`"
         raise InvalidInputError(f"expected an async function that takes a request, got {handler!r:.80}: {hint}")
     check_takes_request(handler)
@@ -108,10 +109,22 @@ def check_handler(handler: object) -> None:
 def check_plain_handler(handler: object) -> None:
     """Raise `InvalidInputError` for a handler that a thread cannot call: no function, or an async one."""
     function = _innermost(handler)
-    if function is None or inspect.iscoroutinefunction(function):
+    if function is None or _is_async(function):
         hint = "write `def`, or use the async client"
         raise InvalidInputError(f"expected a plain function that takes a request, got {handler!r:.80}: {hint}")
     check_takes_request(handler)
+
+
+def is_streaming(handler: object) -> bool:
+    """True for a handler with `yield`, perhaps below decorators. An `async def` around it returns one payload."""
+    function = _innermost(handler)
+    function = function if inspect.isroutine(function) else type(function).__call__
+    has_yield = inspect.isasyncgenfunction(function) or inspect.isgeneratorfunction(function)
+    return has_yield and not inspect.iscoroutinefunction(handler)
+
+
+def _is_async(function: object) -> bool:
+    return inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
 
 
 def _innermost(handler: object) -> object:
@@ -122,16 +135,16 @@ def _innermost(handler: object) -> object:
 
 
 def check_takes_request(handler: Any) -> None:
-    """Raise `InvalidInputError` for a function that cannot be called with one argument: each call of it would fail."""
+    """Raise `InvalidInputError` for a function that cannot be called with a request: each call of it would fail."""
     try:
         signature = inspect.signature(handler, follow_wrapped=False)
     except ValueError:  # written in C
         return
     try:
-        signature.bind(None)
+        signature.bind(*(None, None) if takes_request_second(handler) else (None,))
     except TypeError as error:
         message = f"expected a function that takes one argument, the request, got {handler!r:.80}: {error}"
-        raise InvalidInputError(message) from None
+        raise InvalidInputError(f"{message}; or take the payload, and then `request: Request`") from None
 
 
 def check_timeout(timeout_s: float) -> None:

@@ -6,7 +6,6 @@ request fails when the connection breaks, because it may have taken effect.
 
 import inspect
 import os
-import random
 import sys
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -23,7 +22,6 @@ from msgspec import structs
 from mpreg_client.arguments import (
     check_choice,
     check_concurrency,
-    check_handler,
     check_pattern,
     check_texts,
     check_timeout,
@@ -31,7 +29,9 @@ from mpreg_client.arguments import (
     request_payload,
 )
 from mpreg_client.compat import lacks_service, return_unread_jobs
+from mpreg_client.environment import default_hubs, default_name, default_tls, default_token
 from mpreg_client.federation import Federation
+from mpreg_client.handlers import Producer, adapt
 from mpreg_client.hub_connection import HubConnection
 from mpreg_client.hub_keys import ANSWER_S, HubKeys
 from mpreg_client.hub_selection import HubSelector
@@ -60,7 +60,16 @@ from mpreg_client.wire.frames import (
     RequestEnvelope,
     Subscribe,
 )
-from mpreg_client.wire.outcomes import NO_ANSWER, NODE_LOST, NOT_SENT, TIME_SPENT, effective_code, error_at, error_in
+from mpreg_client.wire.outcomes import (
+    NO_ANSWER,
+    NODE_LOST,
+    NOT_SENT,
+    TIME_SPENT,
+    effective_code,
+    error_at,
+    error_in,
+    explain_timeout,
+)
 from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_client.wire.reasons import Reason, reason_of
 from mpreg_client.wire.retries import Failure, Retry, decide_retry
@@ -71,7 +80,7 @@ from mpreg_core.api.catalog import Catalog, InstanceStatus
 from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
 from mpreg_core.api.headers import NO_HEADERS, decode_headers, encode_headers
 from mpreg_core.api.members import MemberSeen
-from mpreg_core.api.messages import Handler, Json, Message, Payload, Reply, T, Value, typed_request
+from mpreg_core.api.messages import AnyHandler, Handler, Json, Message, Payload, Reply, T, Value, typed_request
 from mpreg_core.api.state import (
     ANYTHING,
     DEFAULT_SCOPE,
@@ -92,7 +101,7 @@ from mpreg_core.errors import (
     did_you_mean,
 )
 from mpreg_core.limits import MESSAGE_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
-from mpreg_core.names import INTERNAL
+from mpreg_core.names import INTERNAL, PARTS
 from mpreg_core.units import NS_PER_MS
 
 GIVE_BACK_S = 1.0
@@ -115,9 +124,11 @@ class Client(Federation):
     The client uses the nearest healthy hub. If that hub fails, it reconnects to another one, and restores its services
     and subscriptions.
 
-    :param hubs: the addresses of hubs, as `host:routing_port`.
+    :param hubs: the addresses of hubs, as `host:routing_port`. Without any, the client reads `MPREG_HUBS`. Then the
+        default `token` is `MPREG_TOKEN` or the file `MPREG_TOKEN_FILE`, and the default `tls` comes from
+        `MPREG_CA_FILE`, `MPREG_CERT_FILE`, `MPREG_KEY_FILE` and `MPREG_CRL_FILE`.
     :param name: the name that others see as `Request.client` and `Reply.instance`: 1 to 63 letters, digits, `.`, `_`
-        and `-`. It must not be the id of a node. The default is a random name.
+        and `-`. It must not be the id of a node. The default is the host, the process id and a random suffix.
     :param federation: if given, the client refuses hubs of other federations.
     :param token: a bearer token, or a function that returns one. The function is called at each connect.
     :param tls: the context for hubs that use TLS, from `tls_context`. With a client certificate, no token is needed.
@@ -155,6 +166,8 @@ class Client(Federation):
         for option, seconds in (("connect_timeout", connect_timeout), ("drain_timeout", drain_timeout)):
             if not isinstance(seconds, int | float | None):
                 raise ConfigError(f"expected a number of seconds, got {seconds!r:.80}", where=option)
+        if not hubs:
+            hubs, token, tls = default_hubs(), token or default_token(), tls or default_tls()
         self._given_name = name
         get_token = token if callable(token) else lambda: token
         self._make_selector = partial(HubSelector, hubs, federation=federation, token=get_token, tls=tls)
@@ -165,15 +178,16 @@ class Client(Federation):
 
     def _begin(self) -> None:
         """Initialise the state that belongs to one process."""
-        self.name = self._given_name or f"client-{random.getrandbits(32):08x}"  # unlikely to collide with a node's id
+        self.name = self._given_name or default_name()
         self._selector = self._make_selector(self.name)
         self._serving = ServiceTable()
-        self._subscriptions = Subscriptions()
+        for cached in ("_loops", "_queue_channel", "_handlers"):
+            self.__dict__.pop(cached, None)
+        self._subscriptions = Subscriptions(self._loops)
         self._registered = ClientRegistrations()
         self._entered: HubConnection | None = None  # it knows the event loop
         self._order = WriteOrder(lambda: self._attached.clock.now_ms())
         self._exit = Teardown()
-        self.__dict__.pop("_queue_channel", None)
 
     @property
     def hub(self) -> str | None:
@@ -307,46 +321,50 @@ class Client(Federation):
             assert await client.request("billing.total", {"items": [4]}, reply=int, idempotent=True) == 4
         """
         encoded = request_payload(service, payload, target, timeout, hedge, idempotent=idempotent)
-        block = b"" if headers is None else encode_headers(headers)
-        parent = parent_of(service)
-        if parent is not None and inherit_deadline:
-            timeout = parent.timeout_for(service, timeout)
-        begun_ns, attached = time.monotonic_ns(), self._attached
-        if trace:
-            check_texts(trace=trace)
-        else:
-            trace = current_trace()
-        selector = None if tags is None and key is None else selector_of(tags, key, target)
-        is_open = target is None and hedge is None and selector is None
-        flow = attached.shortcuts.flows.get(service) if is_open else None
-        upstream = attached.shortcuts.pick(service, flow, begun_ns) if flow is not None else None
-        request = ClientRequest.of(
-            attached.pending.new_number(),
-            service,
-            RequestEnvelope(encoded, round(timeout * 1000) or 1, "", trace, None, block),
-            idempotent=idempotent,
-            target=target,
-            hedge_ms=round(hedge * 1000) if hedge else 0,
-            scope=upstream.scope if upstream is not None else None,
-            selector=selector,
-        )
-        try:
-            if flow is not None and upstream is not None:
-                answer = await self._by_shortcut(request, flow, upstream, begun_ns)
+        with self._middleware.sending("request", service, payload, headers, trace) as operation:
+            if operation is not None:
+                headers, trace = operation.headers, operation.trace
+            block = b"" if headers is None else encode_headers(headers)
+            parent = parent_of(service)
+            if parent is not None and inherit_deadline:
+                timeout = parent.timeout_for(service, timeout)
+            begun_ns, attached = time.monotonic_ns(), self._attached
+            if trace:
+                check_texts(trace=trace)
             else:
-                answer = await self._outcome(request, timeout + SPARE_S, again=idempotent)
-        except BaseException as error:
-            if parent is not None:
-                parent.on_error(error)
-            raise
-        if flow is None and is_open and len(answer.path) > 1 and not service.startswith(INTERNAL):
-            attached.shortcuts.on_forwarded(service)
-        came = decode_payload(answer.payload)
-        if reply is not None:
-            return read_reply(service, came, reply, answer.where)
-        took_s = (time.monotonic_ns() - begun_ns) // 1000 / 1_000_000
-        headers = decode_headers(answer.headers) if answer.headers else NO_HEADERS
-        return Reply(came, answer.where, answer.path, took_s, answer.instance, headers)
+                trace = current_trace()
+            selector = None if tags is None and key is None else selector_of(tags, key, target)
+            is_open = target is None and hedge is None and selector is None
+            flow = attached.shortcuts.flows.get(service) if is_open else None
+            upstream = attached.shortcuts.pick(service, flow, begun_ns) if flow is not None else None
+            request = ClientRequest.of(
+                attached.pending.new_number(),
+                service,
+                RequestEnvelope(encoded, round(timeout * 1000) or 1, "", trace, None, block),
+                idempotent=idempotent,
+                target=target,
+                hedge_ms=round(hedge * 1000) if hedge else 0,
+                scope=upstream.scope if upstream is not None else None,
+                selector=selector,
+            )
+            try:
+                if flow is not None and upstream is not None:
+                    answer = await self._by_shortcut(request, flow, upstream, begun_ns)
+                else:
+                    answer = await self._outcome(request, timeout + SPARE_S, again=idempotent)
+            except BaseException as error:
+                explain_timeout(error, service, timeout, (time.monotonic_ns() - begun_ns) / 1e9)
+                if parent is not None:
+                    parent.on_error(error)
+                raise
+            if flow is None and is_open and len(answer.path) > 1 and not service.startswith(INTERNAL):
+                attached.shortcuts.on_forwarded(service)
+            took_s = (time.monotonic_ns() - begun_ns) // 1000 / 1_000_000
+            headers = decode_headers(answer.headers) if answer.headers else NO_HEADERS
+            came = Reply(decode_payload(answer.payload), answer.where, answer.path, took_s, answer.instance, headers)
+            if operation is not None:
+                operation.result = came
+            return came if reply is None else read_reply(service, came.payload, reply, answer.where)
 
     async def _by_shortcut(
         self, request: ClientRequest, flow: ClientFlow, upstream: ClientUpstream, begun_ns: int
@@ -439,18 +457,22 @@ class Client(Federation):
         """
         check_texts(topic=topic)
         check_timeout(timeout)
-        encoded, block = encode_payload(payload), encode_headers(headers)
-        if len(encoded) > MESSAGE_BYTES_MAX:
-            raise PayloadTooLargeError(
-                f"expected a message of at most {MESSAGE_BYTES_MAX} bytes, got {len(encoded)} once encoded"
+        with self._middleware.sending("publish", topic, payload, headers) as operation:
+            encoded, block = encode_payload(payload), encode_headers(operation.headers if operation else headers)
+            if len(encoded) > MESSAGE_BYTES_MAX:
+                raise PayloadTooLargeError(
+                    f"expected a message of at most {MESSAGE_BYTES_MAX} bytes, got {len(encoded)} once encoded"
+                )
+            wait_ms = round(min(timeout, REQUEST_TIMEOUT_S_MAX) * 1000)
+            done = await self._done(
+                lambda number: Publish(number, topic, encoded, at_least_once, allow_no_receivers, wait_ms, block),
+                timeout + SPARE_S,
+                again=at_least_once,
             )
-        wait_ms = round(min(timeout, REQUEST_TIMEOUT_S_MAX) * 1000)
-        done = await self._done(
-            lambda number: Publish(number, topic, encoded, at_least_once, allow_no_receivers, wait_ms, block),
-            timeout + SPARE_S,
-            again=at_least_once,
-        )
-        return Message(topic, payload, self.hub or "", done.id, done.receivers, None, decode_headers(block))
+            message = Message(topic, payload, self.hub or "", done.id, done.receivers, None, decode_headers(block))
+            if operation is not None:
+                operation.result = message
+            return message
 
     @asynccontextmanager
     async def subscribe(
@@ -499,7 +521,7 @@ class Client(Federation):
     async def serve(
         self,
         service: str,
-        handler: Handler,
+        handler: AnyHandler,
         *,
         concurrency: int | None = None,
         tags: Mapping[str, str] | None = None,
@@ -513,11 +535,13 @@ class Client(Federation):
         :param service: the name of the service.
         :param handler: an async function that takes a `Request` and returns the reply's payload. If its parameter is
             annotated with another type, it gets the payload as that type, and a caller with a payload of another type
-            gets `InvalidInputError`. If it raises `DeclinedError`, the request goes to another instance.
-        :param concurrency: the most calls that run at once. Without it, the limit adapts.
+            gets `InvalidInputError`. It may then take the `Request` as a second parameter. To send headers, it returns
+            a `Response`. With `yield`, it serves `stream`. If it raises `DeclinedError`, the request goes to another
+            instance.
+        :param concurrency: the most calls that run at once. Without it, the limit adapts, or is 256 for streams.
         :param tags: up to 16 names and values, such as `{"version": "2"}`, by which requests and splits select it.
         :param timeout: seconds to wait for the hub's response.
-        :raises InvalidInputError: the name is invalid, the handler is not an async function with one parameter, or
+        :raises InvalidInputError: the name is invalid, the handler is not such an async function, or
             `concurrency` is not a positive integer.
         :raises WrongVersionError: the hub is too old for `tags`.
 
@@ -531,23 +555,23 @@ class Client(Federation):
         """
         check_concurrency(concurrency)
         await self._serve(
-            Offer(0, service, True, concurrency or 0, concurrency is None, tags_of(tags)), handler, timeout
+            Offer(0, service, True, concurrency or 0, concurrency is None, tags_of(tags)), adapt(handler), timeout
         )
 
-    async def _serve(self, offer: Offer, handler: Handler, timeout: float) -> None:
+    async def _serve(self, offer: Offer, given: Handler | Producer, timeout: float) -> None:
         service = offer.service
         check_texts(service=service)
         check_timeout(timeout)
-        check_handler(handler)
         attached = self._attached
-        self._serving.add(offer, handler)
-        try:
-            await self._done(lambda number: structs.replace(offer, number=number), timeout, again=True)
-        except BaseException:
-            self._serving.withdraw(service)
-            self._serving.remove(service)
-            attached.put(Offer(0, service, False))  # the hub may have taken the offer
-            raise
+        async with self._handlers.serving(service, given, offer.concurrency) as handler:
+            self._serving.add(offer, handler)
+            try:
+                await self._done(lambda number: structs.replace(offer, number=number), timeout, again=True)
+            except BaseException:
+                self._serving.withdraw(service)
+                self._serving.remove(service)
+                attached.put(Offer(0, service, False))  # the hub may have taken the offer
+                raise
 
     async def stop_serving(self, service: str, *, timeout: float = 5.0) -> None:
         """Withdraw a service of this program. Requests in flight still get their replies.
@@ -565,6 +589,7 @@ class Client(Federation):
             await self._done(lambda number: Offer(number, service, False), timeout, again=False)
         finally:
             self._serving.remove(service)
+            self._handlers.retire(service)
 
     # calls of the hub's internal services (`wire/services.py`); those that change nothing fail over to the next hub
 
@@ -775,7 +800,10 @@ class Client(Federation):
             if waiting.is_definite and refusal is not None and not refusal.retryable:
                 raise refusal
             ending = NOT_SENT if waiting.is_definite else NO_ANSWER
-            raise error_at(ending, hub or "no hub is connected", f"no answer in {timeout_s:g} s")
+            is_explained = isinstance(message, ClientRequest) and not message.service.startswith((INTERNAL, PARTS))
+            raise error_at(
+                ending, hub or "no hub is connected", "" if is_explained else f"no answer in {timeout_s:g} s"
+            )
         if isinstance(waiting.answer, MpregError):
             error = waiting.answer
         elif waiting.answer.code:

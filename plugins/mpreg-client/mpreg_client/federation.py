@@ -2,7 +2,7 @@
 
 import os
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from functools import cached_property, partial
 from typing import TYPE_CHECKING
@@ -10,8 +10,10 @@ from typing import TYPE_CHECKING
 import anyio
 
 from mpreg_client.arguments import check_texts, explains_wrong_calls
+from mpreg_client.handlers import HandlerFactory
 from mpreg_client.leases import Lease, held
 from mpreg_client.loops import Loops
+from mpreg_client.middleware import Middleware, MiddlewareChain
 from mpreg_client.releases import Releases
 from mpreg_client.semaphores import SEMAPHORES, place
 from mpreg_client.service_watch import ServiceWatch
@@ -22,13 +24,14 @@ from mpreg_client.wire.key_prefixes import LOCKS as LOCKS
 from mpreg_core.api.catalog import Catalog, InstanceStatus, Service
 from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
 from mpreg_core.api.members import MemberSeen
-from mpreg_core.api.messages import MessagesApi, T, TypeForm, Value
+from mpreg_core.api.messages import MessagesApi, Payload, RequestOptions, T, TypeForm, Value
 from mpreg_core.api.state import ANYTHING, DEFAULT_SCOPE, Decision, Scope
 from mpreg_core.errors import InvalidInputError, NotFoundError
 
 if TYPE_CHECKING:
     from mpreg_client.barriers import Barrier
     from mpreg_client.queues import Queue, QueueChannel
+    from mpreg_client.streams.caller import Stream
 
 
 PLACES_MAX = 1_000
@@ -115,6 +118,75 @@ class Federation(MessagesApi, ABC):
             alive = [member.id for member in await client.fetch_members() if member.status == "alive"]
         """
         raise NotImplementedError
+
+    def add_middleware(self, middleware: Middleware) -> None:
+        """Wrap each request, message and job that this program sends or handles, for logs, metrics or error reports.
+
+        The first middleware is the outermost. It sees the error of an operation, and can replace it but not suppress
+        it. It must not block. A subscription or a worker has the middleware that was added before it began.
+
+        :param middleware: a function that takes an `Operation`, and returns a context manager.
+
+        Example::
+
+            @contextmanager
+            def tenant(operation: Operation) -> Iterator[None]:
+                operation.headers.setdefault("tenant", "acme")
+                yield
+
+            client.add_middleware(tenant)
+        """
+        self._middleware.add(middleware)
+
+    @cached_property
+    def _middleware(self) -> MiddlewareChain:
+        return MiddlewareChain()
+
+    @cached_property
+    def _handlers(self) -> HandlerFactory:
+        return HandlerFactory(self, self._middleware)
+
+    def stream(
+        self,
+        service: str,
+        payload: Payload,
+        *,
+        item: TypeForm[T] = ANYTHING,
+        target: str | None = None,
+        timeout: float | None = 60.0,
+        headers: Mapping[str, str] | None = None,
+        tags: Mapping[str, str] | None = None,
+        key: str | None = None,
+    ) -> "Stream[T]":
+        """Call a service whose handler has `yield`. The request is sent when a loop or an `async with` begins.
+
+        The loop raises the errors of `request`. A handler's error follows the items that it has yielded.
+
+        :param service: the name of the service.
+        :param payload: as in `request`.
+        :param item: the type of the items: a dataclass, a msgspec Struct, a pydantic model, a JSON type or bytes.
+        :param target: as in `request`.
+        :param timeout: seconds to wait for each item. None waits forever. The whole stream has no deadline.
+        :param headers: as in `request`.
+        :param tags: as in `request`.
+        :param key: as in `request`.
+        :returns: the `Stream`.
+        :raises ReplyTypeError: an item is not of the type `item`.
+
+        Example::
+
+            async def words(text: str) -> AsyncIterator[str]:
+                for word in text.split():
+                    yield word
+
+            await client.serve("words", words)
+            assert [word async for word in client.stream("words", "to be", item=str)] == ["to", "be"]
+        """
+        from mpreg_client.streams.caller import Stream, StreamCall  # most programs need none
+
+        _check_wait(timeout)
+        routing: RequestOptions = {"target": target, "tags": tags, "key": key}
+        return Stream(self, self._middleware, StreamCall(service, payload, item, timeout, headers, routing))
 
     # services
 
@@ -405,8 +477,7 @@ class Federation(MessagesApi, ABC):
         check_texts(name=name)
         if not name:
             raise InvalidInputError("expected a name, got an empty string", where="name")
-        if timeout_s is not None and not (isinstance(timeout_s, int | float) and timeout_s > 0):
-            raise InvalidInputError(f"expected a timeout over 0 s, or None, got {timeout_s!r:.80}")
+        _check_wait(timeout_s)
         if not isinstance(ttl_s, int | float):
             raise InvalidInputError(f"expected a time to live in seconds, got {ttl_s!r:.80}", where="ttl")
         return lambda key: Lease(self.state, key, self.name, ttl_s, scope, self._releases, places)
@@ -450,6 +521,11 @@ class Federation(MessagesApi, ABC):
     @cached_property
     def _loops(self) -> Loops:
         return Loops()
+
+
+def _check_wait(timeout_s: float | None) -> None:
+    if timeout_s is not None and not (isinstance(timeout_s, int | float) and timeout_s > 0):
+        raise InvalidInputError(f"expected a timeout over 0 s, or None, got {timeout_s!r:.80}")
 
 
 def _check_number(name: str, number: int) -> None:

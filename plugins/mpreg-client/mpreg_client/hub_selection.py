@@ -30,7 +30,7 @@ class HubSelector:
             raise ConfigError(f"expected a context that `mpreg_client.tls_context` made, got {got}", where="tls")
         self._addresses = [_address(hub) for hub in hubs]
         if not self._addresses:
-            raise ConfigError("expected at least one hub, as host:routing_port")
+            raise ConfigError("expected at least one hub, as host:routing_port: pass it, or set MPREG_HUBS")
         self._name, self._federation, self._token, self._tls = name, federation, token, tls
         self.has_choice = len(self._addresses) > 1
         self.has_tls = tls is not None
@@ -117,5 +117,5 @@ def _address(hub: str) -> tuple[str, int]:
         raise ConfigError(f"expected each hub as an argument of its own, got {hub!r:.80}: split it at the commas")
     host, _, port = hub.rpartition(":") if isinstance(hub, str) else ("", "", "")
     if not host or "/" in host or not port.isdigit() or not 0 < int(port) < 65_536:
-        raise ConfigError(f"expected a hub as host:routing_port, got {hub!r:.80}")
+        raise ConfigError(f"expected a hub as host:routing_port, got {hub!r:.80}; the default routing_port is 8084")
     return host.strip("[]"), int(port)

@@ -10,33 +10,36 @@ from inspect import getdoc, unwrap
 from operator import attrgetter
 from os import getpid
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeAlias, TypeVar, Unpack, overload
 
-from mpreg_client.arguments import check_concurrency, check_plain_handler, explains_wrong_calls
+from mpreg_client.arguments import check_concurrency, explains_wrong_calls
 from mpreg_client.client import Client as AsyncClient
 from mpreg_client.federation import LEADERS, LOCKS, once
 from mpreg_client.hub_keys import HubKeys
 from mpreg_client.leases import Lease as AsyncLease
 from mpreg_client.loops import stop_loops
+from mpreg_client.middleware import Middleware, MiddlewareChain
 from mpreg_client.prefix_watch import PrefixWatch as AsyncPrefixWatch
 from mpreg_client.queues import Job as AsyncJob
 from mpreg_client.queues import Jobs as AsyncJobs
-from mpreg_client.runtime.thread import ClientThread, default_threads, in_worker, is_exiting
+from mpreg_client.runtime.thread import ClientThread, default_threads, is_exiting
 from mpreg_client.semaphores import SEMAPHORES
 from mpreg_client.signals import STOP_SIGNALS
-from mpreg_client.typed import taken_by
+from mpreg_client.streams.caller import Stream as AsyncStream
 from mpreg_client.watch import Watch as AsyncWatch
 from mpreg_client.wire.frames import Offer
+from mpreg_client.wire.selectors import tags_of
 from mpreg_client.wire.services import WatchAnswer, WatchCall
 from mpreg_core.api.catalog import InstanceStatus, Service
 from mpreg_core.api.members import Happening
-from mpreg_core.api.messages import Message, Payload, Reply, RequestOptions, T, TypeForm
+from mpreg_core.api.messages import Message, Payload, Reply, Request, RequestOptions, T, TypeForm
 from mpreg_core.api.state import ANYTHING, DEFAULT_SCOPE, NOTHING, Scope, StateChange, StateEntry
 from mpreg_core.errors import InvalidInputError, LeaseLostError
 
 P = ParamSpec("P")
 R = TypeVar("R")
 V = TypeVar("V")
+_Outcome: TypeAlias = Payload | Iterator[Payload]
 
 if TYPE_CHECKING:
     from mpreg_core.api.state import D
@@ -119,7 +122,14 @@ class Client(_Blocking):
     @_as(AsyncClient.__init__)  # type: ignore[arg-type]  # mypy dislikes `self` beside unknown options
     def __init__(self, *hubs: str, **options: Any) -> None:
         AsyncClient(*hubs, **options)  # whatever is wrong is told now
-        super().__init__(ClientThread(partial(AsyncClient, *hubs, **options)))
+        self._middleware = middleware = MiddlewareChain()
+
+        def make() -> AsyncClient:
+            client = AsyncClient(*hubs, **options)
+            client._middleware = middleware
+            return client
+
+        super().__init__(ClientThread(make))
 
     def __enter__(self) -> "Client":
         self._thread.start()
@@ -177,18 +187,50 @@ class Client(_Blocking):
     fetch_members = _blocking(AsyncClient.fetch_members)
 
     def serve(
-        self, service: str, handler: Callable[[Any], Payload], *, concurrency: int | None = None, timeout: float = 5.0
+        self,
+        service: str,
+        handler: Callable[[Any], _Outcome] | Callable[[Any, Request], _Outcome],
+        *,
+        concurrency: int | None = None,
+        tags: Mapping[str, str] | None = None,
+        timeout: float = 5.0,
     ) -> None:
         """Register an instance of a service. The handler is a plain function, and each call runs in its own thread.
 
         The service has `concurrency` threads. Without it, it has 40, and its limit adapts below that.
         """
         check_concurrency(concurrency)
-        offer = Offer(0, service, True, concurrency or default_threads(), concurrency is None)
-        check_plain_handler(handler)
-        handle = in_worker(handler)
-        handle.__annotations__["payload"] = taken_by(handler)
+        offer = Offer(0, service, True, concurrency or default_threads(), concurrency is None, tags_of(tags))
+        handle = self._thread.adapt(handler)
         self._thread.run(lambda client: client._serve(offer, handle, timeout))
+
+    def add_middleware(self, middleware: Middleware) -> None:
+        """Wrap each request, message and job that this program sends or handles. This does not connect.
+
+        Around calls and handlers, it runs in the client's own thread: pass values in `contextvars`, and do not block.
+        """
+        self._middleware.add(middleware)
+
+    def stream(
+        self,
+        service: str,
+        payload: Payload,
+        *,
+        item: TypeForm[T] = ANYTHING,
+        target: str | None = None,
+        timeout: float | None = 60.0,
+        headers: Mapping[str, str] | None = None,
+        tags: Mapping[str, str] | None = None,
+        key: str | None = None,
+    ) -> "Stream[T]":
+        """Call a service whose handler has `yield`. The request is sent when a loop or a `with` block begins."""
+
+        async def stream(client: AsyncClient) -> AsyncStream[T]:
+            return client.stream(
+                service, payload, item=item, target=target, timeout=timeout, headers=headers, tags=tags, key=key
+            )
+
+        return Stream(self._thread, self._thread.run(stream))
 
     def subscribe(
         self, pattern: str, *, queue: str = "", timeout: float = 5.0
@@ -430,6 +472,27 @@ class Jobs(Each[Any], Generic[T]):
     def __del__(self) -> None:
         if self._process == getpid():
             self._thread.post(self._items.close)
+
+
+class Stream(Each[V]):
+    """An iterator over the items of a stream. Its handler is cancelled after a `with`, or when it is dropped."""
+
+    _items: AsyncStream[V]
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __enter__(self) -> Self:
+        self._run(lambda _: self._items.__aenter__())
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        if self._process == getpid():
+            self._run(lambda _: self._items.__aexit__(*error))
+
+    def __del__(self) -> None:
+        if self._process == getpid():
+            self._thread.post(self._items._close)
 
 
 class _Watching(Each[V]):

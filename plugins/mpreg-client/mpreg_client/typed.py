@@ -6,14 +6,15 @@ Order)`. pydantic is never imported here: its models bring what is needed.
 
 import inspect
 import typing
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from functools import partial
+from types import SimpleNamespace
 from typing import Any, TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
-from mpreg_core.api.messages import Handler, Payload, Request
+from mpreg_core.api.messages import Request
 from mpreg_core.api.state import ANYTHING, StateEntry
 from mpreg_core.errors import InvalidInputError, ReplyTypeError, in_words
 
@@ -24,7 +25,7 @@ class _UnreadableTypeError(Exception):
     """JSON cannot be read as this type."""
 
 
-class RefusedPayloadError(Exception):
+class RefusedPayloadError(InvalidInputError):
     """A payload is not of the type that the handler takes: the handler did not run."""
 
 
@@ -81,24 +82,39 @@ def name_of(kind: Any) -> str:
     return kind.__name__ if isinstance(kind, type) and not typing.get_args(kind) else str(kind)
 
 
-def taking_requests(handler: Handler) -> Callable[[Request], Awaitable[Payload]]:
+def taking_requests(handler: Callable[..., T]) -> Callable[[Request], T]:
     """Adapt a handler to take a `Request`. Raises `InvalidInputError` for an annotation that cannot be read."""
-    kind = taken_by(handler)
-    if kind in (Request, Any, inspect.Parameter.empty, object):
+    kind, has_second = taken_by(handler), takes_request_second(handler)
+    is_untyped = kind in (Any, inspect.Parameter.empty, object)
+    if (is_untyped or kind is Request) and not has_second:
         return handler
 
-    async def typed(request: Request) -> Payload:
+    def typed(request: Request) -> T:
         try:
-            payload = read(request.payload, kind)
+            payload = request.payload if is_untyped else read(request.payload, kind)
         except (ValueError, TypeError) as error:
             raise RefusedPayloadError(f"{request.service} takes a value of type {name_of(kind)}: {error}") from None
-        return await handler(payload)
+        return handler(payload, request) if has_second else handler(payload)
 
     return typed
 
 
+def takes_request_second(handler: Any) -> bool:
+    """True if a handler requires a second argument that is annotated as `Request`, or else is named `request`."""
+    try:
+        inspect.signature(handler, follow_wrapped=False).bind(None, None)
+        _, second, *_ = inspect.signature(handler).parameters.values()
+    except (TypeError, ValueError):
+        return False
+    if second.default is not second.empty or second.kind not in (second.POSITIONAL_ONLY, second.POSITIONAL_OR_KEYWORD):
+        return False
+    if second.annotation is second.empty:
+        return second.name == "request"
+    return second.annotation is Request or str(second.annotation).strip("'").rpartition(".")[2] == "Request"
+
+
 def taken_by(handler: Any) -> Any:
-    """The annotation of a handler's first unbound parameter."""
+    """The annotation of a handler's first unbound parameter. No other annotation needs to be readable."""
     function = handler if inspect.isroutine(handler) or isinstance(handler, partial) else type(handler).__call__
     try:
         parameters = list(inspect.signature(handler).parameters.values())
@@ -111,8 +127,10 @@ def taken_by(handler: Any) -> Any:
         return kind
     while isinstance(function, partial):
         function = function.func
+    function = inspect.unwrap(function)
+    first = SimpleNamespace(__annotations__={"it": kind}, __type_params__=getattr(function, "__type_params__", ()))
     try:
-        return typing.get_type_hints(inspect.unwrap(function))[parameters[0].name]
+        return typing.get_type_hints(first, getattr(function, "__globals__", {}))["it"]
     except (NameError, AttributeError, TypeError) as error:
         if "Request" in kind:
             return Request

@@ -244,20 +244,27 @@ class Exchange:
             await self._ask(Fetch(self._body, 0, stop=True))
 
     async def _ask(self, message: Part | Fetch | Stay) -> Reply:
-        sent, pause_s = msgspec.to_builtins(message), RESEND_S.first
-        while True:
-            left_s = max(0.001, self._begun + self._timeout_s - time.monotonic())
-            try:
-                return await self._requester.request(
-                    self._parts, sent, target=self._server, timeout=left_s, idempotent=True
-                )
-            except MpregError as error:
-                if not _is_backpressure(error) or pause_s >= left_s:
-                    self.is_over = True
-                    error.definite = False  # the handler started with the first part
-                    raise
-            await anyio.sleep(pause_s * random.uniform(0.5, 1.0))
-            pause_s = RESEND_S.after(pause_s)
+        left_s = self._begun + self._timeout_s - time.monotonic()
+        try:
+            return await request_part(self._requester, self._parts, self._server, message, left_s)
+        except MpregError as error:
+            self.is_over = True
+            error.definite = False  # the handler started with the first part
+            raise
+
+
+async def request_part(asker: MessagesApi, parts: str, node: str, message: msgspec.Struct, timeout_s: float) -> Reply:
+    """Send a request to the private service of an open body or stream. After backpressure, it is sent again."""
+    sent, pause_s, begun_s = msgspec.to_builtins(message), RESEND_S.first, time.monotonic()
+    while True:
+        left_s = max(0.001, timeout_s - (time.monotonic() - begun_s))
+        try:
+            return await asker.request(parts, sent, target=node, timeout=left_s, idempotent=True)
+        except MpregError as error:
+            if not _is_backpressure(error) or pause_s >= left_s:
+                raise
+        await anyio.sleep(pause_s * random.uniform(0.5, 1.0))
+        pause_s = RESEND_S.after(pause_s)
 
 
 def _read(reply: Reply, kind: type[T]) -> T:

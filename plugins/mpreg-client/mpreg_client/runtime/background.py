@@ -4,6 +4,7 @@ import asyncio
 import logging
 import sys
 from collections.abc import Callable, Coroutine
+from contextvars import copy_context
 from functools import partial
 from typing import Any, TypeAlias
 
@@ -34,7 +35,7 @@ def spawn_detached(work: Work) -> bool:
 
     trio = sys.modules.get("trio")
     if trio is not None and trio.lowlevel.in_trio_run():
-        trio.lowlevel.spawn_system_task(run)
+        trio.lowlevel.spawn_system_task(run, context=copy_context())  # as asyncio does
         return True
     try:
         loop = asyncio.get_running_loop()

@@ -76,25 +76,10 @@ async def outcome_of(
         )
         vars(request)["time_left"] = lambda: max(0.0, deadline_s - time.monotonic())
         given = await handler(request)
-    except ExpiredError:
-        return EXPIRED
-    except RefusedPayloadError as error:
-        return InvalidInputError.code, b"", sendable(str(error)), False
-    except MpregError as error:
-        may_have_run = not (isinstance(error, DeclinedError) or (error.definite and service.startswith(INTERNAL)))
-        details = ErrorDetails(
-            _retry_after_ms(error.retry_after_s), may_have_run and running.was_retried(error)
-        ).encode()
-        return sendable(error.code, NAME_CHARACTERS_MAX), details, sendable(error.message), may_have_run
     except BaseException as error:
         if stops_task(error):
             raise
-        about = {"event": "HandlerFailed", "service": service}
-        if envelope.trace:
-            about["trace_id"] = trace_id_of(envelope.trace)
-        logger.exception("the handler of %s failed", service, extra=about)
-        details = ErrorDetails(was_retried=running.was_retried(error)).encode()
-        return "handler_failed", details, sendable(f"the handler of {service} raised {in_words(error)}"), True
+        return failure_of(error, service, envelope.trace, was_retried=running.was_retried(error))
     finally:
         running.is_over, running.task = True, None
     response = given if type(given) is Response else None
@@ -106,6 +91,24 @@ async def outcome_of(
         too_large = f"expected a reply of at most {REQUEST_BYTES_MAX} bytes, got {len(answer)} once encoded"
         return "payload_too_large", b"", too_large, True
     return ("", answer, "", True) if response is None else with_headers(answer, response.headers, envelope)
+
+
+def failure_of(error: BaseException, service: str, trace: str, *, was_retried: bool = False) -> Ran:
+    """Return the result of a handler that has raised. An exception that is no `MpregError` is logged."""
+    if isinstance(error, ExpiredError):
+        return EXPIRED
+    if isinstance(error, RefusedPayloadError):
+        return error.code, b"", sendable(error.message), False
+    if isinstance(error, MpregError):
+        may_have_run = not (isinstance(error, DeclinedError) or (error.definite and service.startswith(INTERNAL)))
+        details = ErrorDetails(_retry_after_ms(error.retry_after_s), may_have_run and was_retried).encode()
+        return sendable(error.code, NAME_CHARACTERS_MAX), details, sendable(error.message), may_have_run
+    about = {"event": "HandlerFailed", "service": service}
+    if trace:
+        about["trace_id"] = trace_id_of(trace)
+    logger.error("the handler of %s failed", service, exc_info=error, extra=about)
+    details = ErrorDetails(was_retried=was_retried).encode()
+    return "handler_failed", details, sendable(f"the handler of {service} raised {in_words(error)}"), True
 
 
 def with_headers(answer: bytes, headers: Mapping[str, str], request: RequestEnvelope) -> Ran:

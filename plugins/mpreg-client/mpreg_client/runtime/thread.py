@@ -9,7 +9,7 @@ import atexit
 import os
 import threading
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, closing, suppress
 from contextvars import ContextVar
 from functools import cache, partial
 from math import inf
@@ -20,10 +20,14 @@ from weakref import WeakSet
 import anyio
 from anyio import to_thread
 
+from mpreg_client.arguments import check_plain_handler, is_streaming
 from mpreg_client.client import Client
+from mpreg_client.handlers import Emit, Producer
 from mpreg_client.runtime.green import Outcome, greenlet_starter, join_threads, start_thread, unpatched
 from mpreg_client.runtime.nesting import enter_thread
 from mpreg_client.runtime.portal import ClosedError, Portal, Task, elsewhere
+from mpreg_client.typed import taking_requests
+from mpreg_core.api.messages import Handler, Request
 from mpreg_core.errors import InvalidInputError, MpregError
 
 SERVICE_THREADS = 40
@@ -113,6 +117,22 @@ class ClientThread:
         portal, client = self.start()
         return _Entered(portal, opened(client))
 
+    def adapt(self, function: Callable[..., Any]) -> Handler | Producer:
+        """As `handlers.adapt`, for a plain function. A generator runs in one thread from its start to its end."""
+        check_plain_handler(function)
+        call = taking_requests(function)
+        if not is_streaming(function):
+            return in_worker(call)
+        portal, _ = self.start()
+
+        def produce(request: Request, emit: Emit) -> None:
+            with closing(call(request)) as items, suppress(ClosedError):
+                for item in items:
+                    if not portal.begin(partial(emit, item)).get():
+                        break
+
+        return Producer(in_worker(produce))
+
 
 class _Entered(AbstractContextManager[T]):
     """An async context in one task. If the wait in `__enter__` is interrupted, as by Ctrl-C, nothing stays open."""
@@ -176,21 +196,21 @@ def default_threads() -> int:
     return SERVICE_THREADS if greenlet_starter() is None else 0
 
 
-def in_worker(handler: Callable[[Any], T]) -> Callable[[Any], Awaitable[T]]:
+def in_worker(handler: Callable[..., T]) -> Callable[..., Awaitable[T]]:
     """A plain handler as an async one. Each call has a thread, or with gevent a greenlet in the current thread."""
     start = greenlet_starter()
     limiter = cache(partial(anyio.CapacityLimiter, inf))  # made in the event loop; `Slots` limit the threads
 
-    def run(payload: Any) -> T:
+    def run(*args: Any) -> T:
         enter_thread()
         _runs_handler.set(True)
-        return handler(payload)
+        return handler(*args)
 
-    async def handle(payload: Any) -> T:
+    async def handle(*args: Any) -> T:
         if start is None:
-            return await to_thread.run_sync(run, payload, limiter=limiter())
+            return await to_thread.run_sync(run, *args, limiter=limiter())
         with anyio.CancelScope(shield=True):  # as a thread, it is not interrupted
-            answer = await elsewhere(start, partial(run, payload))
+            answer = await elsewhere(start, partial(run, *args))
         return answer
 
     return handle

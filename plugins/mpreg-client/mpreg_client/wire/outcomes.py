@@ -38,6 +38,7 @@ from mpreg_core.errors import (
     WrongVersionError,
 )
 from mpreg_core.limits import DRAIN_RETRY_MS
+from mpreg_core.names import INTERNAL, PARTS
 
 
 class Ending(Struct, frozen=True):
@@ -94,10 +95,24 @@ ERRORS: dict[str, type[MpregError]] = {
 }  # fmt: skip
 """The error classes of replies, by code."""
 
+EARLY_S = 0.05
+"""Hubs report a timeout up to so long before the caller's deadline."""
+
 
 def too_old(peer: str, feature: str) -> str:
     """Return the message of `TOO_OLD`."""
     return f"{peer} runs a release before 0.3, which has no {feature}: update it, or send none"
+
+
+def explain_timeout(error: BaseException, service: str, timeout_s: float, took_s: float) -> None:
+    """Add the service and the duration to a request's timeout. One that comes early is a handler's own error."""
+    if (
+        isinstance(error, RequestTimeoutError)
+        and took_s > timeout_s - EARLY_S
+        and not service.startswith((INTERNAL, PARTS))
+    ):
+        error.message = f"no reply from {service!r} in {round(timeout_s, 3):g} s: {error.message}"
+        error.args = (error.message,)
 
 
 def error_in(answer: Answer | Done, hub: str) -> MpregError:

@@ -4,7 +4,7 @@ No JSON text begins with the marker, so the two forms are never confused.
 """
 
 import re
-from collections.abc import Iterable
+from collections.abc import Awaitable, Iterable
 from math import isfinite
 from typing import Any
 
@@ -44,12 +44,20 @@ def encode_payload(payload: Payload) -> bytes:
 def model_json(value: Any) -> msgspec.Raw:
     """A pydantic model, which msgspec does not know. Its JSON has the aliases: pydantic reads it by them."""
     if not hasattr(value, "model_dump_json"):
-        raise TypeError(f"mpreg cannot send objects of type {type(value).__name__}")
+        raise TypeError(f"mpreg cannot send objects of type {type(value).__name__}{await_hint(value)}")
     text: bytes = value.model_dump_json(by_alias=True).encode()
     style = value.model_config.get("ser_json_inf_nan", "null")  # of NaN and the infinities: null, constants or strings
     if style == "constants" or (style == "null" and b"null" in text):
         check_plain(value.model_dump(mode="json"), numbers=True)
     return msgspec.Raw(text)
+
+
+def await_hint(value: object) -> str:
+    """Return the end of an error message about a value, if the program has forgotten to await it."""
+    if not isinstance(value, Awaitable):
+        return ""
+    name = getattr(value, "__qualname__", "").rpartition("<locals>.")[2]
+    return f"; an `await` is missing before {f'`{name}(...)`' if name else 'it'}"
 
 
 def check_json(value: object, text: bytes) -> None:

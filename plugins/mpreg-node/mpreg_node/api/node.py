@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import anyio
 from anyio.abc import TaskStatus
 
+from mpreg_client.middleware import bypass
 from mpreg_client.runtime.teardown import Teardown, only
 from mpreg_core.api.node import Check, Reloaded
 from mpreg_core.contracts.events import Occurrence, RequestDone
@@ -317,6 +318,7 @@ class Node:
 
     async def _serve(self, node: RunningNode, *, task_status: TaskStatus[None]) -> None:
         """Run the services, and start them anew whenever a change of the configuration concerns them."""
+        bypass.set(True)
         self._shown.update(self._plan.services.config)
         is_first = True
         while True:

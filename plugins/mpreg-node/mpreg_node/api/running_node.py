@@ -9,14 +9,16 @@ from typing import TYPE_CHECKING, Any, Protocol
 import anyio
 import msgspec
 
-from mpreg_client.arguments import check_concurrency, check_handler, check_texts, check_timeout, explains_wrong_calls
+from mpreg_client.arguments import check_concurrency, check_texts, check_timeout, explains_wrong_calls
 from mpreg_client.federation import Federation
+from mpreg_client.handlers import adapt
 from mpreg_client.runtime.nesting import parent_of
 from mpreg_client.subscriptions import Subscriptions
 from mpreg_client.traces import current_trace
 from mpreg_client.typed import read_reply, taking_requests
 from mpreg_client.wire.catalog import SERVICES_LISTED, CatalogCall
 from mpreg_client.wire.frames import Delivery
+from mpreg_client.wire.outcomes import explain_timeout
 from mpreg_client.wire.payload import encode_payload
 from mpreg_client.wire.selectors import selector_of, tags_of
 from mpreg_client.wire.services import (
@@ -33,7 +35,7 @@ from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
 from mpreg_core.api.headers import decode_headers, encode_headers
 from mpreg_core.api.identity import Identity, Principal
 from mpreg_core.api.members import MemberSeen, PoolSeen
-from mpreg_core.api.messages import Body, Handler, Json, Message, Payload, Value, typed_node_request
+from mpreg_core.api.messages import AnyHandler, Body, Handler, Json, Message, Payload, Value, typed_node_request
 from mpreg_core.api.node import (
     AddedCheck,
     Check,
@@ -302,30 +304,37 @@ class RunningNode(Federation, NodeApi):
         identity: Principal | None = None,
         heard: Callable[[Outcome], None] | None = None,
     ) -> Any:
-        parent = parent_of(service)
-        if parent is not None and inherit_deadline:
-            check_timeout(timeout)
-            timeout = parent.timeout_for(service, timeout)
-        try:
-            with self._span(service, trace) as told:
-                came = await self.commands.request(
-                    service,
-                    payload,
-                    target=target,
-                    timeout_s=timeout,
-                    idempotent=idempotent,
-                    hedge_s=hedge,
-                    selector=None if tags is None and key is None else selector_of(tags, key, target),
-                    trace=told,
-                    identity=identity,
-                    headers=encode_headers(headers),
-                    heard=heard,
-                )
-        except BaseException as error:
-            if parent is not None:
-                parent.on_error(error)
-            raise
-        return came if reply is None else read_reply(service, came.payload, reply, came.served_by)
+        with self._middleware.sending("request", service, payload, headers, trace) as operation:
+            if operation is not None:
+                headers, trace = operation.headers, operation.trace
+            parent = parent_of(service)
+            if parent is not None and inherit_deadline:
+                check_timeout(timeout)
+                timeout = parent.timeout_for(service, timeout)
+            begun_s = time.monotonic()
+            try:
+                with self._span(service, trace) as told:
+                    came = await self.commands.request(
+                        service,
+                        payload,
+                        target=target,
+                        timeout_s=timeout,
+                        idempotent=idempotent,
+                        hedge_s=hedge,
+                        selector=None if tags is None and key is None else selector_of(tags, key, target),
+                        trace=told,
+                        identity=identity,
+                        headers=encode_headers(headers),
+                        heard=heard,
+                    )
+            except BaseException as error:
+                explain_timeout(error, service, timeout, time.monotonic() - begun_s)
+                if parent is not None:
+                    parent.on_error(error)
+                raise
+            if operation is not None:
+                operation.result = came
+            return came if reply is None else read_reply(service, came.payload, reply, came.served_by)
 
     def _span(self, service: str, trace: str) -> AbstractContextManager[str]:
         """A span around a request, if this node traces. Gives the `traceparent` that goes along with the request."""
@@ -336,7 +345,7 @@ class RunningNode(Federation, NodeApi):
     async def serve(
         self,
         service: str,
-        handler: Handler,
+        handler: AnyHandler,
         *,
         concurrency: int | None = None,
         tags: Mapping[str, str] | None = None,
@@ -344,11 +353,11 @@ class RunningNode(Federation, NodeApi):
     ) -> None:
         check_timeout(timeout)
         check_texts(service=service)
-        check_handler(handler)
         check_concurrency(concurrency)
-        with self._driver.step() as core:
-            core.registry.serve(service, None, concurrency, tags_of(tags))
-        self.add_handler(service, handler, concurrency or 0)
+        async with self._handlers.serving(service, adapt(handler), concurrency) as adapted:
+            with self._driver.step() as core:
+                core.registry.serve(service, None, concurrency, tags_of(tags))
+            self.add_handler(service, adapted, concurrency or 0)
 
     def access(self, identity: Identity, door: str, source: str = "") -> Access:
         """Return what a caller may do here. `door` and `source` say where it came in, for reports.
@@ -378,6 +387,7 @@ class RunningNode(Federation, NodeApi):
             core.requests.flush(service, HANDLER)
             core.registry.unserve(service)
         self._driver.handlers.drain(service)
+        self._handlers.retire(service)
 
     async def publish(
         self,
@@ -391,28 +401,32 @@ class RunningNode(Federation, NodeApi):
         timeout: float = 5.0,
     ) -> Message:
         check_texts(topic=topic)
-        encoded, block = encode_payload(payload), encode_headers(headers)
-        if not at_least_once:
-            with self._driver.step() as core:
-                self._driver.check_running()
-                message_id = core.messages.publish(topic, encoded, identity, block)
-            return Message(topic, payload, self.name, message_id, None, None, decode_headers(block))
+        with self._middleware.sending("publish", topic, payload, headers) as operation:
+            encoded, block = encode_payload(payload), encode_headers(operation.headers if operation else headers)
 
-        check_timeout(timeout)
+            def publish(core: NodeCore, answer: Answer) -> None:
+                core.messages.publish_to_receivers(
+                    topic,
+                    encoded,
+                    answer,
+                    allow_no_receivers=allow_no_receivers,
+                    wait_ns=ns(timeout),
+                    identity=identity,
+                    headers=block,
+                )
 
-        def publish(core: NodeCore, answer: Answer) -> None:
-            core.messages.publish_to_receivers(
-                topic,
-                encoded,
-                answer,
-                allow_no_receivers=allow_no_receivers,
-                wait_ns=ns(timeout),
-                identity=identity,
-                headers=block,
-            )
-
-        taken: Taken = await self.commands.durable(self._driver.perform(publish))
-        return Message(topic, payload, self._state.id, taken.id, taken.receivers, None, decode_headers(block))
+            if at_least_once:
+                check_timeout(timeout)
+                taken: Taken = await self.commands.durable(self._driver.perform(publish))
+                message_id, receivers = taken.id, taken.receivers
+            else:
+                with self._driver.step() as core:
+                    self._driver.check_running()
+                    message_id, receivers = core.messages.publish(topic, encoded, identity, block), None
+            message = Message(topic, payload, self.name, message_id, receivers, None, decode_headers(block))
+            if operation is not None:
+                operation.result = message
+            return message
 
     @asynccontextmanager
     async def subscribe(

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 
+from mpreg_client.environment import CLIENT_VARIABLES
 from mpreg_core.errors import did_you_mean
 from mpreg_node.config.decode import Text, field_types, is_struct
 from mpreg_node.config.model import SECTION_OF, SECTIONS, NodeConfig
@@ -27,7 +28,7 @@ CONFIG_DIR = "MPREG_CONFIG_DIR"
 """Within a configuration file, this variable is the file's directory."""
 
 CONFIG_PATH = "MPREG_CONFIG_PATH"
-OTHER_VARIABLES = (CONFIG_PATH, "MPREG_API", "MPREG_TOKEN", "MPREG_PLUGINS", "MPREG_PLUGINS_BLOCK")
+OTHER_VARIABLES = (CONFIG_PATH, "MPREG_API", "MPREG_PLUGINS", "MPREG_PLUGINS_BLOCK", *CLIENT_VARIABLES)
 """Variables that are not configuration of a node, but of the programs around it."""
 
 

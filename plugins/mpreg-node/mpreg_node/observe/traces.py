@@ -19,10 +19,11 @@ from opentelemetry.context import Context
 from opentelemetry.trace import SpanKind, Status, StatusCode, TracerProvider
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
+from mpreg_client.spans import rpc_attributes, set_error
 from mpreg_core import __version__
 from mpreg_core.api.messages import Handler, Payload, Request
 from mpreg_core.contracts.events import RequestPassed
-from mpreg_core.errors import ConfigError, MpregError
+from mpreg_core.errors import ConfigError
 from mpreg_core.ids import NodeId
 from mpreg_node.observe import otel_variables
 
@@ -81,7 +82,7 @@ class Traces:
         span.end(end_ns)
 
     def _attributes(self, service: str) -> dict[str, str]:
-        return {"rpc.system.name": "mpreg", "rpc.method": service, "mpreg.node": self._node}
+        return {**rpc_attributes(service), "mpreg.node": self._node}
 
     @contextmanager
     def _span(self, service: str, kind: SpanKind, context: Context | None) -> Iterator[None]:
@@ -95,13 +96,8 @@ class Traces:
         ) as span:
             try:
                 yield
-            except MpregError as error:
-                span.set_attribute("error.type", error.code)
-                span.set_status(Status(StatusCode.ERROR, error.message))
-                raise
             except Exception as error:
-                span.set_attribute("error.type", type(error).__name__)
-                span.set_status(Status(StatusCode.ERROR))
+                set_error(span, error)
                 raise
 
 

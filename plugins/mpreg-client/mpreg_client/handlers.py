@@ -1,0 +1,72 @@
+"""From a program's function to the handler that a client or a node runs: types, middleware and streams."""
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import aclosing, asynccontextmanager
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+
+from mpreg_client.arguments import check_handler, is_streaming
+from mpreg_client.middleware import MiddlewareChain
+from mpreg_client.runtime.background import spawn_detached
+from mpreg_client.typed import taking_requests
+from mpreg_core.api.messages import Handler, MessagesApi, Payload, Request
+
+if TYPE_CHECKING:
+    from mpreg_client.streams.server import StreamServer
+
+Emit: TypeAlias = Callable[[Payload], Awaitable[bool]]
+
+CALLS_PER_STREAM = 4
+"""Most requests in flight for one open stream: one of each kind."""
+
+
+class Producer(NamedTuple):
+    """A handler with `yield`. `run` passes each item to `Emit`, until that returns False."""
+
+    run: Callable[[Request, Emit], Awaitable[None]]
+
+
+def adapt(function: Callable[..., Any]) -> Handler | Producer:
+    """Make an async function, perhaps with `yield`, take a `Request`. Raises `InvalidInputError`."""
+    check_handler(function)
+    call = taking_requests(function)
+
+    async def produce(request: Request, emit: Emit) -> None:
+        async with aclosing(call(request)) as items:
+            async for item in items:
+                if not await emit(item):
+                    break
+
+    return Producer(produce) if is_streaming(function) else call
+
+
+class HandlerFactory:
+    """Makes the handlers of one client or node, and keeps the private service of each one that streams."""
+
+    def __init__(self, server: MessagesApi, chain: MiddlewareChain) -> None:
+        self._server = server
+        self._chain = chain
+        self._streams: dict[str, StreamServer] = {}
+
+    @asynccontextmanager
+    async def serving(self, service: str, given: Handler | Producer, concurrency: int | None) -> AsyncIterator[Handler]:
+        """Yield the handler to register for a service. It replaces an earlier one, unless the block raises."""
+        if not isinstance(given, Producer):
+            yield self._chain.around(given)
+            self.retire(service)
+            return
+        from mpreg_client.streams.server import StreamServer  # most programs need none
+
+        streams = StreamServer(self._server, service, given, self._chain, concurrency)
+        await self._server.serve(streams.parts, streams.follow, concurrency=CALLS_PER_STREAM * streams.concurrency)
+        try:
+            yield streams.open
+        except BaseException:
+            spawn_detached(streams.retire)
+            raise
+        self.retire(service)
+        self._streams[service] = streams
+
+    def retire(self, service: str) -> None:
+        """Note that a service gets no new requests. Its open streams go on."""
+        if service in self._streams:
+            spawn_detached(self._streams.pop(service).retire)

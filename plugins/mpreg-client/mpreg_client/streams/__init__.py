@@ -1,0 +1,1 @@
+"""Streams of typed items, from a handler with `yield` to a caller that iterates."""

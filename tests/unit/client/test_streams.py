@@ -1,0 +1,219 @@
+"""A handler with `yield`, and a caller that iterates."""
+
+from dataclasses import dataclass
+from itertools import count
+
+import anyio
+import pytest
+from each_kind import each_kind
+from real_nodes import port_of, until
+
+from mpreg_client import (
+    Client,
+    HandlerError,
+    InvalidInputError,
+    MpregError,
+    NotFoundError,
+    OverloadedError,
+    PayloadTooLargeError,
+    ReplyTypeError,
+    Request,
+    RequestTimeoutError,
+)
+from mpreg_client.streams.buffer import ItemBuffer
+from mpreg_client.streams.protocol import AHEAD_BYTES, AHEAD_ITEMS, STREAM
+from mpreg_core.limits import STREAM_ITEM_BYTES_MAX
+
+
+@dataclass
+class Row:
+    number: int
+
+
+class Endless:
+    made = closed = 0
+
+    async def rows(self, request):
+        try:
+            for self.made in count():
+                yield self.made
+        finally:
+            self.closed += 1
+
+
+async def rows(last: Row):
+    for number in range(last.number):
+        yield Row(number)
+
+
+async def read(stream, into=None):
+    into = [] if into is None else into
+    async for item in stream:
+        into.append(item)
+    return into
+
+
+@pytest.fixture
+def short_waits(monkeypatch):
+    for name, seconds in {
+        "caller.POLL_S": 0.2,
+        "server.POLL_S": 0.1,
+        "server.IDLE_S": 0.6,
+        "server.HOLD_S": 0.3,
+    }.items():
+        monkeypatch.setattr(f"mpreg_client.streams.{name}", seconds)
+
+
+@each_kind
+async def test_typed_items_arrive_in_order(it):
+    await it.serve("rows", rows)
+    for total in (0, 1, 3 * AHEAD_ITEMS):
+        assert await read(it.stream("rows", Row(total), item=Row)) == [*map(Row, range(total))]
+    assert [service.name for service in await it.services("rows")] == ["rows"]
+
+
+@each_kind
+async def test_an_item_arrives_before_the_next_is_made(it):
+    got = []
+
+    async def echo(total: int, request: Request):
+        for number in range(total):
+            yield dict(request.headers) if number else None
+            await until(lambda number=number: len(got) > number)
+
+    await it.serve("echo", echo)
+    assert await read(it.stream("echo", 3, headers={"a": "1"}), got) == [None, {"a": "1"}, {"a": "1"}]
+
+
+@each_kind
+async def test_an_error_follows_the_items_before_it(it, caplog):
+    async def fails(how: str):
+        yield bytes(AHEAD_BYTES - 2)
+        yield bytes(STREAM_ITEM_BYTES_MAX - 1)
+        if how == "own":
+            raise NotFoundError("no row")
+        yield {"large": bytes(STREAM_ITEM_BYTES_MAX), "object": object()}[how]
+
+    await it.serve("fails", fails)
+    errors = {"own": NotFoundError, "large": PayloadTooLargeError, "object": HandlerError, "bug": HandlerError}
+    for how, error in errors.items():
+        with pytest.raises(error) as caught:
+            await read(it.stream("fails", how, item=bytes), got := [])
+        assert (len(got), caught.value.definite) == (2, False)
+    assert caplog.text.count("the handler of fails failed") == 1
+
+
+@each_kind
+async def test_wrong_use_is_explained(it):
+    async def plain(request):
+        return 1
+
+    await it.serve("rows", rows)
+    await it.serve("plain", plain)
+    with pytest.raises(InvalidInputError, match="call it with `stream`"):
+        await it.request("rows", Row(1))
+    with pytest.raises(InvalidInputError, match="call it with `request`"):
+        await read(it.stream("plain", 1))
+    with pytest.raises(InvalidInputError, match="rows takes a value of type Row"):
+        await read(it.stream("rows", "many"))
+    with pytest.raises(ReplyTypeError):
+        await read(it.stream("rows", Row(1), item=str))
+
+
+@each_kind
+async def test_a_handler_waits_for_its_reader_and_ends_with_it(it):
+    endless = Endless()
+    await it.serve("rows", endless.rows, concurrency=1)
+    async with it.stream("rows", None) as items:
+        assert await anext(items) == 0
+        await until(lambda: endless.made >= AHEAD_ITEMS - 1)
+        with pytest.raises(OverloadedError, match="1 streams are open"):
+            await read(it.stream("rows", None))
+    await until(lambda: endless.closed == 1)
+    assert endless.made <= 3 * AHEAD_ITEMS
+
+    await it.serve("more", endless.rows)
+    async for _ in it.stream("more", None):
+        break
+    await until(lambda: endless.closed == 2)
+
+
+@each_kind
+async def test_the_timeout_is_for_each_item(it):
+    got = []
+
+    async def stalls(request):
+        yield 1
+        await until(lambda: "gave up" in got)
+
+    await it.serve("stalls", stalls)
+    with pytest.raises(RequestTimeoutError, match=r"stalls sent no item in 0\.3 s"):
+        await read(it.stream("stalls", None, timeout=0.3), got)
+    got.append("gave up")
+    assert got[0] == 1
+
+
+@pytest.mark.anyio
+async def test_a_slow_reader_keeps_its_stream_and_a_silent_one_loses_it(node, short_waits):
+    kept, lost = Endless(), Endless()
+    async with (hub := node("hub", "global", "us")), Client(port_of(hub)) as client:
+        await client.serve("kept", kept.rows)
+        await client.serve("lost", lost.rows)
+        async with client.stream("kept", None) as items:
+            await client.request("lost", None, headers={STREAM: "1"})
+            await until(lambda: lost.closed)
+            assert [await anext(items) for _ in range(1000)] == [*range(1000)]
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("drain_s", [10, 0.01])
+async def test_a_stopping_server_finishes_its_streams_or_breaks_them_with_an_error(node, drain_s):
+    is_open, is_closed, got = anyio.Event(), anyio.Event(), []
+
+    async def serve(task_status):
+        async with Client(port_of(hub), drain_timeout=drain_s) as server:
+            await server.serve("rows", rows)
+            task_status.started()
+            await is_open.wait()
+        is_closed.set()
+
+    async with (hub := node("hub", "global", "us")) as running, anyio.create_task_group() as tasks:
+        await tasks.start(serve)
+        async with running.stream("rows", Row(2000)) as items:
+            is_open.set()
+            if drain_s > 1:
+                while await running.discover("rows"):
+                    await anyio.sleep(0.01)
+                assert len(await read(items)) == 2000
+            else:
+                await is_closed.wait()
+                with pytest.raises(MpregError, match=r"the stream of rows broke after \d+ items"):
+                    await read(items, got)
+
+
+@pytest.mark.anyio
+async def test_a_withdrawn_service_finishes_its_streams_and_leaves_nothing(node):
+    async with (hub := node("hub", "global", "us")), Client(port_of(hub)) as client:
+        await client.serve("rows", rows)
+        await client.serve("rows", rows)
+        async with client.stream("rows", Row(2000)) as items:
+            await client.stop_serving("rows")
+            await until(lambda: len(client._serving.offers) == 1)
+            assert len(await read(items)) == 2000
+        await until(lambda: not client._serving.offers)
+
+
+@pytest.mark.anyio
+async def test_a_repeated_poll_gets_the_same_batch():
+    buffer = ItemBuffer()
+    await buffer.put(1)
+    first = await buffer.take(0, 0)
+    await buffer.put(2)
+    buffer.end()
+    assert await buffer.take(0, 0) == first
+    assert (first.items, first.is_last) == ([b"1"], False)
+    with pytest.raises(InvalidInputError):
+        await buffer.take(2, 0)
+    last = await buffer.take(1, 0)
+    assert await buffer.take(1, 0) == last
+    assert (last.items, last.is_last) == ([b"2"], True)
