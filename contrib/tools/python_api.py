@@ -49,10 +49,10 @@ SECTIONS = {
     "Keys": "Client.state state.* Client.propose Watch StateEntry StateChange Decision",
     "Locks, elections, barriers and counters": "Client.lock Client.lead Client.semaphore Lease.* Client.barrier "
     "Barrier.* Client.counter Counter.*",
-    "Queues": "Client.queue Queue.* Job.*",
+    "Queues": "Client.queue Queue.* Job.* JobFailure",
     "Embedded node": "Node.* NodeApi.* OperationsApi.* StateApi.*",
     "Blocking client": "sync.Client.* sync.Keys.* sync.Watch.* sync.Lease.* sync.Barrier.* sync.Counter.* "
-    "sync.Queue.* sync.Job.*",
+    "sync.Queue.* sync.Job.* sync.until_stopped",
     "Errors": "MpregError",
 }
 """Heading -> its entries. `Name.*` is a class and its methods."""

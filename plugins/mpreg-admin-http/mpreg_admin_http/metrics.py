@@ -80,6 +80,8 @@ _HELP = {
     "mpreg_request_retries_total": "Retries at another instance: those sent, and those that the retry budget refused.",
     "mpreg_service_records_cut_total": "Service reports to the parent hub that were truncated.",
     "mpreg_table_snapshots_total": "Full table snapshots sent to a member that was new or missed a delta.",
+    "mpreg_dead_letters": "Jobs in the dead-letter queues of a pool.",
+    "mpreg_jobs_without_worker": "Waiting jobs in those queues of a pool that have had no worker for 15 s.",
     "mpreg_jobs_total": "Jobs at this hub: enqueued, delivered, acknowledged, dead-lettered or deduplicated.",
     "mpreg_joins_refused_total": "Join requests that this hub refused, by reason.",
     "mpreg_leader_changes_total": "Changes of a pool's consensus leader.",

@@ -17,6 +17,7 @@ from mpreg_client.signals import until_stopped as until_stopped
 from mpreg_client.streams.caller import Stream as Stream
 from mpreg_client.tls import tls_context as tls_context
 from mpreg_client.watch import Watch as Watch
+from mpreg_client.wire.jobs import JobFailure as JobFailure
 from mpreg_core.api.catalog import Catalog as Catalog
 from mpreg_core.api.catalog import Concurrency as Concurrency
 from mpreg_core.api.catalog import Instance as Instance

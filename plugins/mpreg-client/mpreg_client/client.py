@@ -29,6 +29,7 @@ from mpreg_client.arguments import (
     request_payload,
 )
 from mpreg_client.compat import lacks_service, return_unread_jobs
+from mpreg_client.consumers import receiving
 from mpreg_client.environment import default_hubs, default_name, default_tls, default_token
 from mpreg_client.federation import Federation
 from mpreg_client.handlers import Producer, adapt
@@ -508,12 +509,11 @@ class Client(Federation):
         feed = self._subscriptions.add(pattern, queue)
         try:
             await self._done(lambda number: Subscribe(number, pattern, queue=queue), timeout, again=True)
-            if queue:
-                reading = GroupReader(feed, partial(attached.took, queue))
-                yield reading
+            reading = GroupReader(feed, partial(attached.took, queue)) if queue else None
+            with receiving(reading or feed, self._middleware.layers()) as messages:
+                yield messages
+            if reading is not None:
                 reading.done()
-            else:
-                yield feed
         finally:
             if self._subscriptions.remove(pattern, queue, feed):
                 attached.put(Subscribe(0, pattern, False, queue))

@@ -5,22 +5,40 @@ iterator nothing about an exception in the body, but it tells the `with` block a
 last operation ends with the block.
 """
 
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import Token
 from threading import get_ident
-from typing import Any, Self
+from typing import Any, Self, TypeVar, cast
 
 from mpreg_client.middleware import Middleware, OpenOperation, Operation, wrapped
 from mpreg_client.runtime.awaiters import current_task
 from mpreg_core.api.messages import Message
 
+T = TypeVar("T")
+
 _UNSET = object()
 
 
-def receiving(message: Message) -> Operation:
-    """Return the operation for a message."""
-    return Operation("receive", message.topic, message.payload, dict(message.headers), message)
+def receiving(
+    messages: AsyncIterator[Message], layers: Sequence[Middleware]
+) -> AbstractContextManager[AsyncIterator[Message]]:
+    """Wrap the iterator of a subscription, if there is any middleware."""
+    if not layers:
+        return nullcontext(messages)
+    return Consumer(messages, layers, lambda it: Operation("receive", it.topic, it.payload, dict(it.headers), it))
+
+
+def working(jobs: T, layers: Sequence[Middleware], queue: str) -> T:
+    """Wrap the iterator of a worker, if there is any middleware."""
+    if not layers:
+        return jobs
+    return cast("T", Consumer(jobs, layers, lambda it: Operation("work", queue, it.payload, dict(it.headers), it)))
+
+
+def as_blocking(items: Any, wrap: Callable[[Any], T]) -> T:
+    """Make a blocking iterator of an async one. Its middleware moves along, to run in the thread of the loop."""
+    return cast("T", items.over(wrap(items.items))) if isinstance(items, Consumer) else wrap(items)
 
 
 class Consumer:

@@ -516,7 +516,7 @@ class Federation(MessagesApi, ABC):
     def _queue_channel(self) -> "QueueChannel":
         from mpreg_client.queues import QueueChannel
 
-        return QueueChannel(self.request, self._loops)
+        return QueueChannel(self.request, self._loops, self._middleware)
 
     @cached_property
     def _loops(self) -> Loops:

@@ -15,7 +15,9 @@ from msgspec.structs import replace
 from mpreg_client.arguments import check_choice, check_texts, explains_wrong_calls
 from mpreg_client.batcher import Batcher
 from mpreg_client.compat import explain_refusal, lacks_withdraw
+from mpreg_client.consumers import working
 from mpreg_client.loops import Loops, Source
+from mpreg_client.middleware import MiddlewareChain
 from mpreg_client.runtime.background import spawn_detached
 from mpreg_client.typed import typed_value
 from mpreg_client.unsettled_jobs import UnsettledJobs
@@ -116,7 +118,13 @@ def check_kept(kept: Kept, end: End, queue: str) -> None:
 class QueueChannel:
     """Sends the queue calls of one client or node to its hub, in batches. `request` is that of the client or node."""
 
-    def __init__(self, request: Callable[..., Awaitable[Any]], loops: Loops | None = None) -> None:
+    def __init__(
+        self,
+        request: Callable[..., Awaitable[Any]],
+        loops: Loops | None = None,
+        middleware: MiddlewareChain | None = None,
+    ) -> None:
+        self.middleware = middleware or MiddlewareChain()
         self._request = request
         self._returns_in_flight = 0
         self._lost_until: dict[tuple[str, Scope], float] = {}
@@ -313,13 +321,14 @@ class Queue(Generic[T]):
         check_texts(key=key)
         if id is not None:
             _check_id(id, len(payloads))
-        delay_ms, block = _delay_ms(delay), encode_headers(headers)
-        jobs = [new_job(self._name, each, key=key, id=id, delay_ms=delay_ms, headers=block) for each in payloads]
-        if self._kind is not ANYTHING:
-            for job in jobs:
-                typed_value(decode_payload(job.payload), self._kind, self._name)
-        if jobs:
-            await self._channel.put(self._name, self._scope, jobs)
+        with self._channel.middleware.sending("put", self._name, payloads, headers) as operation:
+            delay_ms, block = _delay_ms(delay), encode_headers(operation.headers if operation else headers)
+            jobs = [new_job(self._name, each, key=key, id=id, delay_ms=delay_ms, headers=block) for each in payloads]
+            if self._kind is not ANYTHING:
+                for job in jobs:
+                    typed_value(decode_payload(job.payload), self._kind, self._name)
+            if jobs:
+                await self._channel.put(self._name, self._scope, jobs)
 
     def work(self, *, within: float = 30.0, attempts: int = 5, ahead: int = 1, until_empty: bool = False) -> "Jobs[T]":
         """Consume jobs as a worker. Several tasks may share the iterator.
@@ -355,7 +364,7 @@ class Queue(Generic[T]):
         take = Take(
             self._name, self._scope, ahead, round(within * 1000), attempts, wait_ms, tells_begun=True, has_headers=True
         )
-        return Jobs(self._channel, take, self._kind)
+        return working(Jobs(self._channel, take, self._kind), self._channel.middleware.layers(), self._name)
 
 
 @explains_wrong_calls

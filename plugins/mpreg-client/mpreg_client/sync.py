@@ -4,7 +4,7 @@ import signal
 import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, nullcontext
 from functools import partial, update_wrapper, wraps
 from inspect import getdoc, unwrap
 from operator import attrgetter
@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, Ty
 
 from mpreg_client.arguments import check_concurrency, explains_wrong_calls
 from mpreg_client.client import Client as AsyncClient
+from mpreg_client.consumers import Consumer, as_blocking
 from mpreg_client.federation import LEADERS, LOCKS, once
 from mpreg_client.hub_keys import HubKeys
 from mpreg_client.leases import Lease as AsyncLease
@@ -253,7 +254,9 @@ class Client(_Blocking):
         self, opened: Callable[[AsyncClient], AbstractAsyncContextManager[AsyncIterator[V]]]
     ) -> Iterator[Iterator[V]]:
         with self._thread.entered(opened) as items:
-            yield Each(self._thread, items)
+            each: Iterator[V] = as_blocking(items, partial(Each, self._thread))
+            with each if isinstance(each, Consumer) else nullcontext():
+                yield each
 
     def lock(
         self, name: str, *, ttl: float = 15.0, scope: Scope = "federation", timeout: float | None = None
@@ -392,7 +395,7 @@ class Queue(_Blocking, Generic[T]):
             queue = client.queue(self._name, self._kind, scope=self._scope)
             return queue.work(within=within, attempts=attempts, ahead=ahead, until_empty=until_empty)
 
-        return Jobs(self._thread, self._thread.run(work))
+        return as_blocking(self._thread.run(work), partial(Jobs, self._thread))
 
 
 class Job(_Blocking, Generic[T]):

@@ -10,6 +10,7 @@ import anyio
 import msgspec
 
 from mpreg_client.arguments import check_concurrency, check_texts, check_timeout, explains_wrong_calls
+from mpreg_client.consumers import receiving
 from mpreg_client.federation import Federation
 from mpreg_client.handlers import adapt
 from mpreg_client.runtime.nesting import parent_of
@@ -149,7 +150,7 @@ class RunningNode(Federation, NodeApi):
         self.fetcher = InstanceFetcher(self._core, self.commands)
         self.registrations = Registrations(driver, self.commands, self.fetcher)
         self._events = events
-        self.subscriptions = Subscriptions()
+        self.subscriptions = Subscriptions(self._loops)
         self._queues: dict[int, str] = {}  # the queue group of a subscriber, by its token
         self.keys = Keys(driver, self.commands, self.feature)
         self.recent = EventRing(f"{self.name}/{self._state.settings.started_ms:x}", self.registrations.services_of)
@@ -439,11 +440,16 @@ class RunningNode(Federation, NodeApi):
             feed = self.subscriptions.add(pattern, queue)  # before the step ends: a message may wait for it
             if queue:
                 self._queues[token] = queue
+                feed.leave_group = partial(self._unsubscribe, token, queue)
         try:
-            yield feed
+            with receiving(feed, self._middleware.layers()) as messages:
+                yield messages
         finally:
             self.subscriptions.remove(pattern, queue, feed)
-            self._queues.pop(token, None)
+            self._unsubscribe(token, queue)
+
+    def _unsubscribe(self, token: int, queue: str) -> None:
+        if not queue or self._queues.pop(token, None):  # else it has left its group at a signal
             with self._driver.step() as core:
                 core.messages.unsubscribe(token)
 
