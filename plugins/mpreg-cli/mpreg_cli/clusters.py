@@ -7,7 +7,7 @@ import typer
 
 from mpreg_cli import completion
 from mpreg_cli.http import Answer, NodeHttp, segment
-from mpreg_cli.options import API_URL, ApiOption, ClusterStatus, TokenOption, place
+from mpreg_cli.options import API_URL, ApiOption, ClusterStatus, TokenOption, pairs, place
 from mpreg_cli.output import Asked
 from mpreg_cli.poll import show
 from mpreg_cli.program.exits import say
@@ -115,7 +115,7 @@ def register(
         "load": load,
         "status": status,
         "node": node,
-        "tags": dict(_tag(text) for text in tags or ()),
+        "tags": pairs(tags, "--tag"),
         "ttl": ttl,
         "check": check,
         "check_interval": check_interval,
@@ -224,10 +224,3 @@ def _path(instance: str) -> str:
 def _listed(texts: Sequence[str]) -> list[str]:
     """Flatten the values of a repeated or comma-separated option."""
     return [part.strip() for text in texts for part in text.split(",") if part.strip()]
-
-
-def _tag(text: str) -> tuple[str, str]:
-    name, equals, value = text.partition("=")
-    if not (name and equals):
-        raise typer.BadParameter(f"expected NAME=VALUE, got {text!r}", param_hint="--tag")
-    return name, value

@@ -59,6 +59,18 @@ TargetOption = Annotated[
         autocompletion=completion.instances,
     ),
 ]
+TagsOption = Annotated[
+    list[str] | None,
+    typer.Option("--tag", metavar="NAME=VALUE", help="Only instances with this tag. Repeatable.", show_default=False),
+]
+KeyOption = Annotated[
+    str | None,
+    typer.Option("--key", metavar="KEY", help="Requests with one key reach the same instance.", show_default=False),
+]
+HeadersOption = Annotated[
+    list[str] | None,
+    typer.Option("--header", "-H", metavar="NAME=VALUE", help="A header to send. Repeatable.", show_default=False),
+]
 ValueArgument = Annotated[
     str,
     typer.Argument(metavar="VALUE", help="JSON or text. Write -- before it if it begins with -.", show_default=False),
@@ -90,3 +102,20 @@ def place(text: str, option: str) -> tuple[float, float]:
         message = f"expected LAT,LON within -90..90 and -180..180 degrees, got {text!r}"
         raise typer.BadParameter(message, param_hint=option)
     return latitude, longitude
+
+
+def pairs(texts: list[str] | None, option: str) -> dict[str, str]:
+    """Parse the values of a repeated `NAME=VALUE` option. Raises `typer.BadParameter`."""
+    found = {}
+    for text in texts or ():
+        name, equals, value = text.partition("=")
+        if not (name and equals):
+            raise typer.BadParameter(f"expected NAME=VALUE, got {text!r}", param_hint=option)
+        found[name] = value
+    return found
+
+
+def metadata(headers: list[str] | None, tags: list[str] | None = None, key: str | None = None) -> dict[str, object]:
+    """Return the API's fields for these options, without the unused ones: an older node refuses those."""
+    fields = {"headers": pairs(headers, "--header") or None, "tags": pairs(tags, "--tag") or None, "key": key}
+    return {name: value for name, value in fields.items() if value is not None}

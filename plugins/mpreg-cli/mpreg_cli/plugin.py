@@ -19,7 +19,7 @@ COMMANDS = (
     CommandSpec("propose", "Propose a value, and wait for the outcome.", "mpreg_cli.propose:command", STATE),
     CommandSpec("proposals", "List the latest proposals.", "mpreg_cli.proposals:command", STATE),
     CommandSpec("locks", "List locks and leader elections.", "mpreg_cli.locks:command", STATE),
-    CommandSpec("queues", "List job queues and their depths.", "mpreg_cli.queues:command", STATE),
+    CommandSpec("queues", "List job queues; show, requeue and purge jobs.", "mpreg_cli.queues:command", STATE),
     CommandSpec("vote", "Vote on a proposal.", "mpreg_cli.vote:command", STATE),
     CommandSpec(
         "clusters", "Register, list and deregister clusters (service instances).", "mpreg_cli.clusters:app", SERVE
@@ -28,7 +28,7 @@ COMMANDS = (
     CommandSpec("discover", "List the instances of a service, best first.", "mpreg_cli.discover:command", SERVE),
     CommandSpec("request", "Send a request to a service.", "mpreg_cli.request:command", SERVE),
     CommandSpec("trace", "Show a request's latency at each hop.", "mpreg_cli.trace:command", SERVE),
-    CommandSpec("serve", "Serve a service with a command.", "mpreg_cli.serve:command", SERVE),
+    CommandSpec("serve", "Serve a service with a command or an HTTP server.", "mpreg_cli.serve:command", SERVE),
     CommandSpec("publish", "Publish a message.", "mpreg_cli.publish:command", SERVE),
     CommandSpec(
         "subscribe", "Subscribe to a topic pattern, and print its messages.", "mpreg_cli.subscribe:command", SERVE

@@ -1,9 +1,10 @@
-"""`mpreg serve`: a service that a command of this machine answers."""
+"""`mpreg serve`: a service that a command of this machine answers, once for each request or as an HTTP server."""
 
 import os
-import platform
+import re
 import shutil
 import subprocess
+from collections.abc import Awaitable, Callable
 from functools import partial
 from tempfile import TemporaryFile
 from typing import TYPE_CHECKING, Annotated
@@ -11,8 +12,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from mpreg_cli.http import reaching
-from mpreg_cli.options import API_URL, ApiOption, ServiceArgument, TokenOption
-from mpreg_cli.program.exits import NO, UNREACHABLE, fail, say
+from mpreg_cli.options import API_URL, ApiOption, ServiceArgument, TokenOption, pairs
+from mpreg_cli.program.exits import DONE, NO, UNREACHABLE, fail, say
 from mpreg_cli.program.options import json_or_text
 from mpreg_cli.program.text import clean
 
@@ -32,14 +33,43 @@ LOOK_S = 10.0
 
 
 def command(
+    ctx: typer.Context,
     service: ServiceArgument,
     program: Annotated[
         list[str],
-        typer.Argument(metavar="-- COMMAND", help="The command that handles each request."),
+        typer.Argument(metavar="-- COMMAND", help="The command that handles each request, or with --port the server."),
     ],
+    port: Annotated[
+        int | None,
+        typer.Option("--port", min=1, max=65535, metavar="PORT", help="The command is an HTTP server on this port."),
+    ] = None,
+    host: Annotated[
+        str,
+        typer.Option(
+            metavar="ADDRESS",
+            help="With --port: the address to register. Default: that of the route to the hub.",
+            show_default=False,
+        ),
+    ] = "",
+    check: Annotated[
+        str,
+        typer.Option(metavar="PATH", help="With --port: a path that responds with 2xx if healthy.", show_default=False),
+    ] = "",
+    tags: Annotated[
+        list[str] | None,
+        typer.Option("--tag", metavar="NAME=VALUE", help="A tag of the instance. Repeatable.", show_default=False),
+    ] = None,
+    name: Annotated[
+        str,
+        typer.Option(metavar="ID", help="The instance's name. Default: from host and process id.", show_default=False),
+    ] = "",
     hub: Annotated[
         list[str] | None,
-        typer.Option(metavar="HOST:PORT", show_default=False, help="A node's routing port. Default: the API's node."),
+        typer.Option(
+            metavar="HOST:PORT",
+            show_default=False,
+            help="A node's routing port. Default: MPREG_HUBS, or the API's node.",
+        ),
     ] = None,
     answers_bytes: Annotated[
         bool, typer.Option("--bytes", help="The command's output is bytes, not JSON or text.")
@@ -62,13 +92,17 @@ def command(
 ) -> None:
     """Serve a service with a command, until Ctrl-C or SIGTERM.
 
-    The command runs once for each request. It gets the payload on its standard input, as JSON or as bytes. Its output
-    is the response: JSON, text, or bytes with --bytes. If its exit code is not 0, the request fails, and the caller
-    gets its last error line.
+    With --port, the command is an HTTP server, and gets the variable PORT. It is registered once it answers, and
+    deregistered before it gets SIGTERM. If it exits, so does this command, with the same code.
+
+    Otherwise the command runs once for each request. It gets the payload on its standard input, as JSON or as bytes.
+    Its output is the response: JSON, text, or bytes with --bytes. If its exit code is not 0, the request fails, and the
+    caller gets its last error line.
 
     These variables identify the caller: MPREG_SERVICE, MPREG_CALLER (a node), MPREG_CLIENT (its client, or empty) and
     MPREG_REQUEST. MPREG_CONTENT_TYPE is application/json or application/octet-stream. MPREG_SUBJECT and MPREG_ROLES
-    have the verified caller, percent-encoded and with commas between roles, or are empty.
+    have the verified caller, percent-encoded and with commas between roles, or are empty. MPREG_HEADERS has the
+    request's headers as a JSON object. TRACEPARENT, TRACESTATE and BAGGAGE have its trace context.
 
     On shutdown, it accepts no new requests, and waits for those in flight. A second signal stops it immediately. Exit
     code 1: its token has expired, so no hub accepts it.
@@ -76,15 +110,47 @@ def command(
     Example: mpreg serve billing.total -- python3 total.py
     """
     import anyio
+    from mpreg_client.environment import default_hubs
 
+    from mpreg_client import Client
+
+    _check_options(port, host, check, answers_bytes)
+    own_tags = pairs(tags, "--tag")
     if shutil.which(program[0]) is None:
         fail(f"command not found: {clean(program[0])}")
     tls = _tls(ca_file, cert_file, key_file) if ca_file else None
-    hubs = hub or [_routing_of(api, token)]
+    source = ctx.get_parameter_source("api")
+    names_api = source is not None and source.name == "COMMANDLINE"
+    hubs = hub or (() if names_api else default_hubs()) or [_routing_of(api, token)]
+
+    async def serve(client: Client) -> int:
+        if port is None:
+            await _serve_requests(client, service, program, answers_bytes, own_tags)
+            return DONE
+        from mpreg_cli.http_server import HttpServer
+
+        return await HttpServer(
+            client=client, hubs=hubs, service=service, program=program, host=host, port=port, check=check, tags=own_tags
+        ).run()
+
     try:
-        anyio.run(partial(_serve, service, program, answers_bytes, hubs, token, tls))
+        code = anyio.run(_connected, partial(Client, *hubs, name=name, token=token, tls=tls), serve)
     except KeyboardInterrupt:
-        say("stopped")
+        code = DONE
+    if code != DONE:
+        raise SystemExit(code)
+    say("stopped")
+
+
+def _check_options(port: int | None, host: str, check: str, answers_bytes: bool) -> None:
+    if port is None and (host or check):
+        raise typer.BadParameter("it describes an HTTP server: add --port", param_hint="--host" if host else "--check")
+    if port is not None and answers_bytes:
+        raise typer.BadParameter("with --port, the server's Content-Type decides: remove it", param_hint="--bytes")
+    if check and not re.fullmatch(r"/[!-~]*", check):
+        raise typer.BadParameter(f"expected a path such as /health, got {check!r}", param_hint="--check")
+    if host and not re.fullmatch(r"([\w-]{1,63}\.)*[\w-]{1,63}|([\da-fA-F]*:){2,}[\da-fA-F.]*", host, re.ASCII):
+        raise typer.BadParameter(f"expected a host name or an IP address, got {host!r}", param_hint="--host")
 
 
 def _routing_of(api: str, token: str) -> str:
@@ -103,41 +169,38 @@ def _tls(ca_file: str, cert_file: str, key_file: str) -> "SSLContext":
         fail(clean(str(error)))
 
 
-async def _serve(
-    service: str,
-    program: list[str],
-    answers_bytes: bool,
-    hubs: list[str],
-    token: str,
-    tls: "SSLContext | None",
+async def _connected(connect: Callable[[], "Client"], serve: Callable[["Client"], Awaitable[int]]) -> int:
+    from mpreg_core import MpregError, UnavailableError
+
+    try:
+        async with connect() as client:
+            return await serve(client)
+    except MpregError as error:
+        fail(clean(str(error)), UNREACHABLE if isinstance(error, UnavailableError) else NO)
+
+
+async def _serve_requests(
+    client: "Client", service: str, program: list[str], answers_bytes: bool, tags: dict[str, str]
 ) -> None:
     import anyio
 
-    from mpreg_client import Client, until_stopped
-    from mpreg_core import MpregError, UnavailableError
+    from mpreg_client import until_stopped
 
-    places = anyio.CapacityLimiter(RUNNING_MAX)
-    try:
-        async with Client(*hubs, name=f"serve-{platform.node()[:40]}-{os.getpid()}", token=token, tls=tls) as client:
-            await client.serve(service, partial(_run, program, answers_bytes, places), concurrency=RUNNING_MAX)
-            say(f"serving {service} at {client.hub}; Ctrl-C to stop")
-            refusals: list[MpregError] = []
-            async with anyio.create_task_group() as tasks:
+    handler = partial(_run, program, answers_bytes, anyio.CapacityLimiter(RUNNING_MAX))
+    await client.serve(service, handler, concurrency=RUNNING_MAX, tags=tags)
+    say(f"serving {service} at {client.hub}; Ctrl-C to stop")
+    refusals: list[MpregError] = []
+    async with anyio.create_task_group() as tasks:
 
-                async def watch() -> None:
-                    refusals.append(await _refusal(client))
-                    tasks.cancel_scope.cancel()
+        async def watch() -> None:
+            refusals.append(await _refusal(client))
+            tasks.cancel_scope.cancel()
 
-                tasks.start_soon(watch)
-                await until_stopped()
-                tasks.cancel_scope.cancel()
-            if refusals:
-                raise refusals[0]
-        say("stopped")
-    except UnavailableError as error:
-        fail(clean(str(error)), UNREACHABLE)
-    except MpregError as error:
-        fail(clean(str(error)), NO)
+        tasks.start_soon(watch)
+        await until_stopped()
+        tasks.cancel_scope.cancel()
+    if refusals:
+        raise refusals[0]
 
 
 async def _refusal(client: "Client") -> "MpregError":
@@ -175,6 +238,10 @@ async def _run(program: list[str], answers_bytes: bool, places: "anyio.CapacityL
         "MPREG_CLIENT": request.client,
         "MPREG_REQUEST": request.id,
         "MPREG_CONTENT_TYPE": media_type,
+        "MPREG_HEADERS": msgspec.json.encode(dict(request.headers)).decode(),
+        "TRACEPARENT": request.trace if request.trace.isprintable() else "",
+        "TRACESTATE": request.headers.get("tracestate", ""),
+        "BAGGAGE": request.headers.get("baggage", ""),
     }
     async with places:
         try:

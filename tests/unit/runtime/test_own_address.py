@@ -27,7 +27,7 @@ BOTH = (4, 6)
     ],
 )
 def test_the_address_is_one_that_others_can_use(monkeypatch, contacts, routes, interfaces, versions, host, doubt):
-    monkeypatch.setattr(addresses, "_source_towards", lambda target: routes.get(target, ""))
+    monkeypatch.setattr(addresses, "source_towards", lambda target: routes.get(target, ""))
     monkeypatch.setattr(addresses, "interface_addresses", lambda: interfaces)
     guess = guess_address(contacts, versions)
     assert (guess.host, guess.doubt.rpartition(": ")[2]) == (host, doubt)

@@ -31,7 +31,7 @@ def guess_address(contacts: Iterable[str], versions: Sequence[int]) -> AddressGu
     contacts = tuple(contacts)
     is_near = any(ip_address(contact).is_link_local for contact in contacts)
     for targets, link_local in ((contacts, is_near), (OUTSIDE, False)):
-        if routed := _usable(map(_source_towards, targets), versions, link_local=link_local):
+        if routed := _usable(map(source_towards, targets), versions, link_local=link_local):
             return AddressGuess(routed[0])
     assigned = list(interface_addresses())
     own = _usable(assigned, versions) or _usable(assigned, versions, link_local=True)
@@ -57,7 +57,7 @@ def _usable(hosts: Iterable[str], versions: Sequence[int], *, link_local: bool =
     return [*dict.fromkeys(str(each) for version in versions for each in usable if each.version == version)]
 
 
-def _source_towards(host: str) -> str:
+def source_towards(host: str) -> str:
     """Empty if there is no route. Connecting a datagram socket selects the route, and sends nothing."""
     with suppress(OSError), _socket_for(host) as probe:
         probe.connect((host, 9))

@@ -1,0 +1,34 @@
+"""A supervised child process, which gets only the signals that its parent passes on, and does not outlive it."""
+
+import os
+import signal
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from subprocess import DEVNULL
+
+import anyio
+from anyio.abc import Process
+
+from mpreg_core import InvalidInputError
+
+WATCHDOG = 'read -r _; kill -s TERM -- "-$0"'
+"""Terminates a process group when its input closes. The kernel closes that pipe even if the parent gets SIGKILL."""
+
+
+@asynccontextmanager
+async def supervised(program: Sequence[str], env: Mapping[str, str]) -> AsyncIterator[Process]:
+    """Run a program in its own session, out of the reach of Ctrl-C. At the end, terminate what is left of its group."""
+    try:
+        child = await anyio.open_process(program, stdin=None, stdout=None, stderr=None, env=env, start_new_session=True)
+    except OSError as error:
+        raise InvalidInputError(f"{program[0]} cannot be run: {error.strerror}") from None
+    watchdog = "/bin/sh", "-c", WATCHDOG, str(child.pid)
+    async with child, await anyio.open_process(watchdog, stdout=DEVNULL, stderr=DEVNULL, start_new_session=True):
+        yield child
+
+
+def send(child: Process, number: signal.Signals) -> None:
+    """Signal a child that still runs. SIGKILL goes to its whole group, because it cannot pass that on."""
+    if child.returncode is None:
+        with suppress(ProcessLookupError):
+            (os.killpg if number == signal.SIGKILL else os.kill)(child.pid, number)
