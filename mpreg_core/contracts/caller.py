@@ -1,10 +1,11 @@
 """Callers: how a hub speaks to registered applications, which are no members of the federation."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from math import inf
 from typing import Protocol
 
+from mpreg_core.api.headers import NO_HEADERS
 from mpreg_core.api.identity import Principal
 
 
@@ -19,6 +20,7 @@ class Call:
     - `idempotent`: the application may get the request twice.
     - `deadline`: when the caller stops waiting, by `anyio.current_time()`. Send nothing after it.
     - `identity`: the verified caller, or None.
+    - `headers`: the caller's, already validated. `to_http` gives their names in HTTP.
     """
 
     address: str
@@ -30,6 +32,7 @@ class Call:
     idempotent: bool = False
     deadline: float = inf
     identity: Principal | None = None
+    headers: Mapping[str, str] = NO_HEADERS
 
 
 class Caller(Protocol):
@@ -42,8 +45,8 @@ class Caller(Protocol):
     `Cluster.checks`. Without it, `check` gets only their address.
     """
 
-    async def post(self, call: Call) -> tuple[str, bytes]:
-        """Post a request, and return the response's media type and content.
+    async def post(self, call: Call) -> tuple[str, bytes] | tuple[str, bytes, Mapping[str, str]]:
+        """Post a request, and return the response's media type, its content, and optionally the reply's headers.
 
         Raises `UnavailableError` if the application certainly did not get the request: the hub then retries at another
         instance. The same holds for `OverloadedError`, which does not count against the application's health. After any
@@ -70,9 +73,11 @@ class CallerSpec:
       addresses only. A check may have any scheme.
     - `create`: builds the caller for a hub that allows these networks, as `hubs.application_networks` has them. A node
       does this when it needs the caller for the first time.
+    - `has_headers`: it delivers `Call.headers`. Otherwise the hub refuses a request that has some.
     """
 
     name: str
     summary: str
     schemes: tuple[str, ...]
     create: Callable[[Sequence[str]], Caller]
+    has_headers: bool = False

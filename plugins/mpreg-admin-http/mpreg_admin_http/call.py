@@ -17,7 +17,7 @@ from starlette.types import Receive, Scope
 from mpreg_admin_http.backend import Backend
 from mpreg_admin_http.errors import HttpError
 from mpreg_admin_http.sse import EventStream, Source
-from mpreg_core import Identity, InvalidInputError, NodeApi, UnavailableError, did_you_mean
+from mpreg_core import Identity, InvalidInputError, NodeApi, UnavailableError, did_you_mean, from_http, to_http
 from mpreg_node import Access
 from mpreg_node.api.visibility import Visible
 
@@ -106,12 +106,13 @@ class Call(Generic[QueryT, BodyT]):
 
 
 def headers_of(scope: Scope) -> Mapping[str, str]:
-    """Return the headers by lower-case name. The first one of a name counts."""
-    found: Mapping[str, str] | None = scope.get(HEADERS_BY_NAME)
+    """Return the headers by lower-case name. Repeats are joined if a call passes them on, and else ignored."""
+    found: dict[str, str] | None = scope.get(HEADERS_BY_NAME)
     if found is None:
-        found = scope[HEADERS_BY_NAME] = {
-            name.decode("latin-1"): value.rstrip(b" \t").decode("latin-1") for name, value in reversed(scope["headers"])
-        }
+        fields = [(name.decode("latin-1"), value.rstrip(b" \t").decode("latin-1")) for name, value in scope["headers"]]
+        found = scope[HEADERS_BY_NAME] = dict(reversed(fields))
+        if len(found) < len(fields):
+            found.update(to_http(from_http(field for field in fields if field[0] != "traceparent")))
     return found
 
 

@@ -7,7 +7,9 @@ from typing import Annotated, Any, Protocol
 from msgspec import UNSET, Meta, Struct, UnsetType, structs
 
 from mpreg_admin_http.messages import Input, Name, Timeout
-from mpreg_core import Body, InvalidInputError, Json, Message, Principal, Reply, TraceView
+from mpreg_core import Body, InvalidInputError, Json, Message, Principal, Reply, TraceView, from_http
+from mpreg_core.api.headers import check_headers
+from mpreg_node.runtime.trace_headers import without_unfit_context
 
 _TRACEPARENT = re.compile("[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
 
@@ -15,7 +17,8 @@ _TRACEPARENT = re.compile("[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
 class RequestBody(Input, frozen=True):
     """A request to a service. `target` is a node or instance; an `idempotent` one may be tried again elsewhere.
 
-    After `hedge` seconds without an answer an idempotent one is asked elsewhere as well.
+    After `hedge` seconds without an answer an idempotent one is asked elsewhere as well. Only instances with all
+    `tags` serve it, and requests with one `key` reach the same instance.
     """
 
     service: Name
@@ -25,6 +28,9 @@ class RequestBody(Input, frozen=True):
     timeout: Timeout = 5.0
     idempotent: bool = False
     hedge: Annotated[float, Meta(gt=0, le=300)] | None = None
+    headers: dict[str, str] | None = None
+    tags: dict[str, str] | None = None
+    key: str | None = None
 
 
 class PublishBody(Input, frozen=True):
@@ -38,6 +44,7 @@ class PublishBody(Input, frozen=True):
     payload_base64: bytes | None = None
     at_least_once: bool = False
     allow_no_receivers: bool = False
+    headers: dict[str, str] | None = None
 
 
 class SubscribeQuery(Input, frozen=True):
@@ -59,6 +66,7 @@ class ReplyAnswer(Struct, frozen=True, kw_only=True):
     path: tuple[str, ...]
     seconds: float
     instance: str = ""
+    headers: dict[str, str] | UnsetType = UNSET
 
 
 class TracesQuery(Input, frozen=True):
@@ -98,6 +106,7 @@ class MessageAnswer(Struct, frozen=True, kw_only=True):
     id: str
     receivers: int | UnsetType = UNSET
     identity: IdentityAnswer | UnsetType = UNSET
+    headers: dict[str, str] | UnsetType = UNSET
 
 
 class HasPayload(Protocol):
@@ -121,10 +130,19 @@ def payload_in(body: HasPayload) -> Body:
     return body.payload_base64
 
 
-def traceparent(headers: Mapping[str, str]) -> str:
-    """Return the caller's trace context. A malformed one is ignored (W3C Trace Context, 4.3)."""
-    told = headers.get("traceparent", "")
-    return told if _TRACEPARENT.fullmatch(told) else ""
+def headers_in(fields: Mapping[str, str], of_body: Mapping[str, str] | None) -> dict[str, str]:
+    """Return the headers to pass on: those among the `fields` of the HTTP request, and over them those of its body.
+
+    A malformed `traceparent` is ignored (W3C Trace Context, 4.3).
+    """
+    headers = from_http(fields.items())
+    if not (headers or of_body):
+        return headers
+    headers = {name: value.encode("latin-1").decode(errors="surrogateescape") for name, value in headers.items()}
+    headers |= check_headers(of_body)
+    if not _TRACEPARENT.fullmatch(headers.get("traceparent", "")):
+        headers.pop("traceparent", None)
+    return without_unfit_context(headers)
 
 
 def reply_response(reply: Reply) -> ReplyAnswer:
@@ -139,6 +157,7 @@ def message_response(message: Message) -> MessageAnswer:
 
 def _fields(carrier: Reply | Message) -> dict[str, Any]:
     fields = {name: value for name, value in structs.asdict(carrier).items() if name == "payload" or value is not None}
+    fields["headers"] = carrier.headers or UNSET
     if isinstance(carrier.payload, bytes):
         fields["payload_base64"] = fields.pop("payload")
     return fields

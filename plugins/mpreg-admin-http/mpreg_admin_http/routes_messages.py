@@ -16,10 +16,10 @@ from mpreg_admin_http.payloads import (
     SubscribeQuery,
     TracesAnswer,
     TracesQuery,
+    headers_in,
     message_response,
     payload_in,
     reply_response,
-    traceparent,
 )
 from mpreg_admin_http.route import AnyRoute, Route
 from mpreg_admin_http.rules import BUILT_IN_ONLY, AnyCall, Rule, needs, shows
@@ -32,32 +32,30 @@ from mpreg_node.api.granted_subscription import GrantedSubscription
 
 async def request(call: Call[Nothing, RequestBody]) -> ReplyAnswer:
     call.begin_work()
-    body = call.body
-    reply = await call.node.request(
-        body.service,
-        payload_in(body),
-        target=body.target,
-        timeout=body.timeout,
-        idempotent=body.idempotent,
-        hedge=body.hedge,
-        trace=traceparent(call.headers),
-        identity=call.access.principal,
-    )
-    return reply_response(reply)
+    return reply_response(await call.node.request(call.body.service, payload_in(call.body), **_options(call)))
 
 
 async def trace(call: Call[Nothing, RequestBody]) -> TraceView:
     call.begin_work()
+    options = _options(call)
+    del options["trace"]  # it begins a trace of its own
+    return await call.node.trace(call.body.service, payload_in(call.body), **options)
+
+
+def _options(call: Call[Nothing, RequestBody]) -> dict[str, Any]:
     body = call.body
-    return await call.node.trace(
-        body.service,
-        payload_in(body),
-        target=body.target,
-        timeout=body.timeout,
-        idempotent=body.idempotent,
-        hedge=body.hedge,
-        identity=call.access.principal,
-    )
+    headers = headers_in(call.headers, body.headers)
+    return {
+        "target": body.target,
+        "timeout": body.timeout,
+        "idempotent": body.idempotent,
+        "hedge": body.hedge,
+        "trace": headers.pop("traceparent", ""),
+        "headers": headers or None,
+        "tags": body.tags,
+        "key": body.key,
+        "identity": call.access.principal,
+    }
 
 
 async def traces(call: Call[TracesQuery, Nothing]) -> TracesAnswer:
@@ -78,6 +76,7 @@ async def publish(call: Call[Nothing, PublishBody]) -> MessageAnswer:
         payload_in(body),
         at_least_once=body.at_least_once,
         allow_no_receivers=body.allow_no_receivers,
+        headers=headers_in(call.headers, body.headers) or None,
         identity=call.access.principal,
     )
     return message_response(message)

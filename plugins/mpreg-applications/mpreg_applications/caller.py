@@ -25,7 +25,9 @@ from mpreg_core import (
     RequestError,
     RequestTimeoutError,
     UnavailableError,
+    from_http,
     identity_headers,
+    to_http,
 )
 from mpreg_core.sockets import connections_max
 
@@ -90,7 +92,7 @@ class ApplicationCaller:
         self._pools: dict[str, Pool] = {}
         self._unused: dict[str, float] = {}  # since when a pool has had no request, the oldest first
 
-    async def post(self, call: Call) -> tuple[str, bytes]:
+    async def post(self, call: Call) -> tuple[str, bytes, dict[str, str]]:
         """See `Caller`."""
         await self._close_unused()
         pool = self._pools.get(call.address) or self._pools.setdefault(call.address, Pool(Url(call.address)))
@@ -109,7 +111,7 @@ class ApplicationCaller:
             if not pool.active:
                 self._unused[call.address] = anyio.current_time()
 
-    async def _send(self, pool: Pool, call: Call) -> tuple[str, bytes]:
+    async def _send(self, pool: Pool, call: Call) -> tuple[str, bytes, dict[str, str]]:
         """If a reused connection breaks before the response, retry an idempotent request once."""
         if (reused := await pool.take()) is not None:
             try:
@@ -150,14 +152,15 @@ class ApplicationCaller:
             await pool.expire()
 
 
-async def _exchange(pool: Pool, connection: Connection, call: Call) -> tuple[str, bytes]:
+async def _exchange(pool: Pool, connection: Connection, call: Call) -> tuple[str, bytes, dict[str, str]]:
     """Post a request on a connection, and then release that."""
     try:
         left_s = call.deadline - anyio.current_time()
         if left_s <= 0:
             raise RequestTimeoutError(f"the deadline passed while connecting to {call.address}", definite=True)
         await connection.request("POST", _headers(call, left_s), call.content)
-        status, headers, body = connection.status, connection.headers, await connection.read(REQUEST_BYTES_MAX)
+        status, headers, fields = connection.status, connection.headers, connection.fields
+        body = await connection.read(REQUEST_BYTES_MAX)
     finally:
         await pool.release(connection)
     is_whole = len(body) <= REQUEST_BYTES_MAX
@@ -165,7 +168,7 @@ async def _exchange(pool: Pool, connection: Connection, call: Call) -> tuple[str
         raise status_error(call.address, status, headers, body if is_whole else body[:OUTPUT_BYTES_MAX])
     if not is_whole:
         raise PayloadTooLargeError(f"expected a response of at most {REQUEST_BYTES_MAX} bytes")
-    return headers.get("content-type", ""), body
+    return headers.get("content-type", ""), body, from_http(fields)
 
 
 def _headers(call: Call, left_s: float) -> dict[str, str]:
@@ -175,6 +178,7 @@ def _headers(call: Call, left_s: float) -> dict[str, str]:
         "x-mpreg-service": quote(call.service, safe=_PLAIN),  # any text may come, and a header holds ASCII alone
         "x-mpreg-request": quote(call.id, safe=_PLAIN),
         **identity_headers(call.identity),
+        **to_http(call.headers),
     }
     if left_s < inf:
         headers["x-mpreg-timeout-ms"] = str(ceil(left_s * 1000))

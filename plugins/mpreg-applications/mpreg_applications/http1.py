@@ -3,7 +3,7 @@
 import selectors
 import zlib
 from base64 import b64encode
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from string import punctuation
 from urllib.parse import quote, unquote_to_bytes, urlsplit
@@ -47,18 +47,22 @@ class Url:
 
 
 class Connection:
-    """A connection for requests to one URL. `status` and `headers` are those of its last response."""
+    """A connection for requests to one URL. `status` and `headers` are those of its last response.
+
+    `fields` are the same headers with their repetitions, decoded as UTF-8. Other bytes become lone surrogates.
+    """
 
     def __init__(self, url: Url, stream: ByteStream) -> None:
         self._url, self._stream = url, stream
         self._http = h11.Connection(h11.CLIENT, HEAD_BYTES_MAX)
         self.status = 0
         self.headers: dict[str, str] = {}
+        self.fields: list[tuple[str, str]] = []
         self._codings: list[str] = []
 
     async def request(self, method: str, headers: dict[str, str], content: bytes = b"") -> None:
         """Send a request, and read the head of its response."""
-        await self._exchange(method, [*(self._url.headers | headers).items()], content)
+        await self._exchange(method, (self._url.headers | headers).items(), content)
 
     async def request_with(self, method: str, headers: Sequence[tuple[str, str]], content: bytes) -> None:
         """As `request`, with a user's headers. They may repeat, and replace the usual ones in any case."""
@@ -67,15 +71,12 @@ class Connection:
             given.append(("Content-Length", str(len(content))))
         names = {name.lower() for name, _ in given}
         usual = [it for it in self._url.headers.items() if it[0].lower() not in names]
-        await self._exchange(
-            method, [(name.encode(), value.strip().encode()) for name, value in usual + given], content
-        )
+        await self._exchange(method, [(name, value.strip()) for name, value in usual + given], content)
 
-    async def _exchange(
-        self, method: str, headers: list[tuple[str, str]] | list[tuple[bytes, bytes]], content: bytes
-    ) -> None:
+    async def _exchange(self, method: str, headers: Iterable[tuple[str, str]], content: bytes) -> None:
         self.status = 0
-        head = h11.Request(method=method, target=self._url.target, headers=headers)
+        encoded = [(name.encode(), value.encode()) for name, value in headers]
+        head = h11.Request(method=method, target=self._url.target, headers=encoded)
         events = head, h11.Data(data=content), h11.EndOfMessage()
         with suppress(*BROKEN):  # a server may respond and close before it has read the body
             await self._stream.send(b"".join(self._http.send(it) or b"" for it in events))
@@ -83,6 +84,7 @@ class Connection:
             pass
         self.status = event.status_code
         self.headers = {name.decode(): value.decode("latin-1") for name, value in event.headers}
+        self.fields = [(name.decode(), value.decode(errors="surrogateescape")) for name, value in event.headers]
         codings = b",".join(value for name, value in event.headers if name == b"content-encoding").lower()
         self._codings = [it.decode() for it in map(bytes.strip, codings.split(b",")) if it in (b"gzip", b"deflate")]
 

@@ -35,7 +35,7 @@ class LazyCaller:
         """See `Caller`."""
         await self._built()
 
-    async def post(self, call: Call) -> tuple[str, bytes]:
+    async def post(self, call: Call) -> tuple[str, bytes, dict[str, str]]:
         """See `Caller`."""
         return await (await self._built()).post(call)
 

@@ -21,5 +21,6 @@ def mpreg_callers() -> Sequence[CallerSpec]:
             summary="Forwards requests to applications over HTTP, and runs their health checks.",
             schemes=("http", "https", "tcp", "grpc", "grpcs", "command"),
             create=create,
+            has_headers=True,
         ),
     )

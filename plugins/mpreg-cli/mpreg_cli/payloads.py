@@ -40,6 +40,11 @@ def for_people(answer: Answer) -> object:
     return f"{len(b64decode(answer['payload_base64']))} bytes"
 
 
+def header_rows(answer: Answer) -> dict[str, str]:
+    """The headers of a reply or a message, as rows for `facts`."""
+    return {f"header {name}": value for name, value in answer.get("headers", {}).items()}
+
+
 def write_raw(answer: Answer) -> None:
     """An answer's payload alone, on stdout: bytes as they are, a text with a line's end, else JSON."""
     if "payload" in answer:

@@ -5,9 +5,16 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from mpreg_cli.http import Answer
-from mpreg_cli.options import API_URL, ApiOption, DataArgument, TokenOption
+from mpreg_cli.options import (
+    API_URL,
+    ApiOption,
+    DataArgument,
+    HeadersOption,
+    TokenOption,
+    metadata,
+)
 from mpreg_cli.output import Asked
-from mpreg_cli.payloads import FileOption, fields, for_people
+from mpreg_cli.payloads import FileOption, fields, for_people, header_rows
 from mpreg_cli.poll import show
 from mpreg_cli.program.options import OutputOption
 from mpreg_cli.render import facts
@@ -23,6 +30,7 @@ def command(
     ],
     data: DataArgument,
     file: FileOption = False,
+    headers: HeadersOption = None,
     at_least_once: Annotated[
         bool,
         typer.Option("--at-least-once", help="Store the message until it is delivered. It may be delivered twice."),
@@ -38,7 +46,7 @@ def command(
 
     Example: mpreg publish orders.eu.created '{"id": 7}'
     """
-    body = {"topic": topic, **fields(data, is_file=file, bytes_max=MESSAGE_BYTES_MAX)}
+    body = {"topic": topic, **fields(data, is_file=file, bytes_max=MESSAGE_BYTES_MAX), **metadata(headers)}
     body |= {"at_least_once": True} if at_least_once else {}
     body |= {"allow_no_receivers": True} if allow_no_receivers else {}
     show(lambda node: node.call("POST", "/api/messages", body=body), draw, Asked(api, token, output))
@@ -46,5 +54,5 @@ def command(
 
 def draw(answer: Answer) -> "Table":
     """The message as it was published."""
-    rest = {name: value for name, value in answer.items() if not name.startswith("payload")}
-    return facts({"topic": rest.pop("topic"), "payload": for_people(answer), **rest})
+    rest = {name: value for name, value in answer.items() if not name.startswith(("payload", "headers"))}
+    return facts({"topic": rest.pop("topic"), "payload": for_people(answer), **header_rows(answer), **rest})

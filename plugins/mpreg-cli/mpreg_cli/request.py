@@ -9,13 +9,17 @@ from mpreg_cli.options import (
     API_URL,
     ApiOption,
     DataArgument,
+    HeadersOption,
+    KeyOption,
     ServiceArgument,
+    TagsOption,
     TargetOption,
     TimeoutOption,
     TokenOption,
+    metadata,
 )
 from mpreg_cli.output import Asked
-from mpreg_cli.payloads import FileOption, fields, for_people, write_raw
+from mpreg_cli.payloads import FileOption, fields, for_people, header_rows, write_raw
 from mpreg_cli.poll import show
 from mpreg_cli.program.options import OutputOption
 from mpreg_cli.program.progress_bar import waiting
@@ -30,6 +34,9 @@ def command(
     data: DataArgument,
     file: FileOption = False,
     target: TargetOption = None,
+    tags: TagsOption = None,
+    key: KeyOption = None,
+    headers: HeadersOption = None,
     timeout: TimeoutOption = 5.0,
     idempotent: Annotated[
         bool,
@@ -59,6 +66,7 @@ def command(
         "timeout": timeout,
         "idempotent": idempotent,
         "hedge": hedge,
+        **metadata(headers, tags, key),
     }
 
     def ask(node: NodeHttp) -> Answer:
@@ -78,6 +86,7 @@ def draw(answer: Answer) -> "Table":
     return facts(
         {
             "payload": for_people(answer),
+            **header_rows(answer),
             "served by": " at ".join(filter(None, (answer.get("instance"), answer["served_by"]))),
             "path": " -> ".join(answer["path"]),
             "took": f"{answer['seconds'] * 1000:.1f} ms",

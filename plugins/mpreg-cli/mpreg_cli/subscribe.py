@@ -37,4 +37,5 @@ def command(
 
 def line(message: Answer) -> str:
     """One message."""
-    return clean(f"{message['topic']}  {shown(for_people(message))}  from {message['origin']}")
+    headers = "".join(f"  {name}={value}" for name, value in message.get("headers", {}).items())
+    return clean(f"{message['topic']}  {shown(for_people(message))}  from {message['origin']}{headers}")

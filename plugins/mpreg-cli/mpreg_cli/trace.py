@@ -7,7 +7,17 @@ import typer
 
 from mpreg_cli.completion import services
 from mpreg_cli.http import ANSWER_S, Answer, NodeHttp
-from mpreg_cli.options import API_URL, ApiOption, TargetOption, TimeoutOption, TokenOption
+from mpreg_cli.options import (
+    API_URL,
+    ApiOption,
+    HeadersOption,
+    KeyOption,
+    TagsOption,
+    TargetOption,
+    TimeoutOption,
+    TokenOption,
+    metadata,
+)
 from mpreg_cli.output import Asked
 from mpreg_cli.payloads import FileOption, fields
 from mpreg_cli.poll import show
@@ -37,6 +47,9 @@ def command(
         bool, typer.Option("--past", help="Send no request. Show recent slow and failed requests.")
     ] = False,
     target: TargetOption = None,
+    tags: TagsOption = None,
+    key: KeyOption = None,
+    headers: HeadersOption = None,
     timeout: TimeoutOption = 5.0,
     api: ApiOption = API_URL,
     token: TokenOption = "",
@@ -53,6 +66,7 @@ def command(
     if service is None:
         raise typer.BadParameter("name a service, or use --past", param_hint="SERVICE")
     body = {"service": service, **fields(data, is_file=file), "target": target, "timeout": timeout}
+    body |= metadata(headers, tags, key)
 
     def ask(node: NodeHttp) -> Answer:
         return node.call("POST", "/api/traces", body=body, timeout_s=timeout + ANSWER_S)

@@ -5,11 +5,12 @@ from collections.abc import Iterable, Sequence
 import anyio
 
 from mpreg_client.runtime.calls import Ran
-from mpreg_client.runtime.handler_call import sendable
+from mpreg_client.runtime.handler_call import sendable, with_headers
 from mpreg_client.wire.error_details import RETRY_AFTER_MS_MAX, ErrorDetails
-from mpreg_client.wire.outcomes import TIME_SPENT, effective_code
+from mpreg_client.wire.outcomes import TIME_SPENT, TOO_OLD, effective_code
 from mpreg_client.wire.payload import BYTES_TYPE, encode_payload, from_content, to_content
 from mpreg_core.api.clusters import ClusterStatus, HealthCheck
+from mpreg_core.api.headers import decode_headers, needs_support
 from mpreg_core.contracts.caller import Call, Caller, CallerSpec
 from mpreg_core.errors import (
     HandlerError,
@@ -24,6 +25,7 @@ from mpreg_core.limits import ERROR_CHARACTERS_MAX, REQUEST_BYTES_MAX
 from mpreg_core.units import MS_PER_S, seconds
 from mpreg_node.kernel.actions import Invoke
 from mpreg_node.runtime import clock
+from mpreg_node.runtime.trace_headers import without_unfit_context
 
 CHECKS_MAX = 100
 """Limit of concurrent health checks. Others wait. Checks that timed out last time have as many slots of their own."""
@@ -60,6 +62,14 @@ class Callers:
         """Post a request to its endpoint. Every failure is returned as an error code and a message."""
         media_type, content = to_content(invoke.payload)
         left_s = seconds(invoke.deadline_ns - clock.now_ns())
+        envelope = invoke.envelope()
+        try:
+            headers = decode_headers(envelope.headers)
+        except InvalidInputError as error:
+            return error.code, b"", sendable(error.message), False
+        spec = self._specs.get(invoke.endpoint.partition(":")[0]) if headers else None
+        if spec is not None and not spec.has_headers and needs_support(envelope.headers):
+            return TOO_OLD.code, b"", f"the hub's plugin {spec.name} cannot pass headers on: upgrade it", False
         call = Call(
             invoke.endpoint,
             invoke.service,
@@ -69,23 +79,28 @@ class Callers:
             invoke.trace,
             invoke.idempotent,
             anyio.current_time() + left_s,
-            invoke.envelope().identity,
+            envelope.identity,
+            headers,
         )
         try:
             caller = self._caller(invoke.endpoint)
             if left_s <= 0:
                 return TIME_SPENT.code, b"", "the deadline passed before the request was posted", TIME_SPENT.delivered
-            answered, content = await caller.post(call)
+            response = await caller.post(call)
+            answered, content = response[:2]
         except MpregError as error:
             is_refused = error.definite and isinstance(error, UnavailableError | OverloadedError | RequestTimeoutError)
             return error.code, _details(error).encode(), sendable(error.message), not is_refused
         except Exception as error:
             return "handler_failed", b"", sendable(f"{invoke.endpoint}: {in_words(error)}"), True
         try:
-            return "", from_content(answered, content), "", True
+            answer = from_content(answered, content)
         except HandlerError:
             why = f"{invoke.endpoint} answered {answered or 'without a type'}: expected JSON, or bytes as {BYTES_TYPE}"
             return "handler_failed", b"", sendable(why), True
+        if len(response) == 3 and response[2]:
+            return with_headers(answer, without_unfit_context(response[2]), envelope)
+        return "", answer, "", True
 
     async def check(self, address: str, timeout_s: float) -> str:
         """Run a `Cluster.check`. Return the error, or an empty string."""

@@ -129,7 +129,7 @@ async def test_a_connection_that_an_endpoint_keeps_ends_when_the_node_stops():
         tasks.start_soon(listener.serve, handle)
         port = listener.extra(anyio.abc.SocketAttribute.local_port)
         call = Call(service="orders", id="id-1", media_type="", content=b"{}", address=f"http://127.0.0.1:{port}/")
-        assert await caller.post(call) == ("", b"")
+        assert await caller.post(call) == ("", b"", {})
         await caller.close()
         with anyio.fail_after(10):
             await ended.wait()
