@@ -13,6 +13,7 @@ from mpreg_cli.program.exits import NO, say
 from mpreg_cli.program.options import OutputOption
 from mpreg_cli.program.text import clean
 from mpreg_cli.render import Rows, cell, millis, stack
+from mpreg_cli.service_versions import read_split, versions_of
 from mpreg_cli.watch_option import WatchOption, watchable
 
 if TYPE_CHECKING:
@@ -90,7 +91,7 @@ class Reader:
         self._was_found = False
 
     def __call__(self, node: NodeHttp) -> Answer:
-        """The answer of `/api/services/{name}`."""
+        """The answer of `/api/services/{name}`, with `versions` if there are any to compare."""
         try:
             answer = self._read(node)
         except Refused as error:
@@ -98,7 +99,9 @@ class Reader:
                 raise
             return {"name": self._name, "status": "unknown", "available": 0, "total": 0, "instances": []}
         self._was_found = True
-        return answer
+        instances = [it for it in answer["instances"] if it["service"] == self._name]
+        versions = versions_of(instances, read_split(node, self._name)) if any(it["tags"] for it in instances) else []
+        return answer | {"versions": versions} if versions else answer
 
     def _read(self, node: NodeHttp) -> Answer:
         if self._name.rpartition("/")[2] != "watch":
@@ -176,7 +179,34 @@ def draw_instances(answer: Answer) -> "RenderableType":
     ]
     columns = ("SERVICE" if is_id else "INSTANCE", *LIMITS, "DECLINED/S")
     limits = [Rows(columns, limited, right=columns[2:])] if limited else []
-    return stack(head, rows, *limits, *([Text("\n".join(notes))] if notes else []))
+    versions = [_draw_versions(answer["versions"])] if "versions" in answer else []
+    return stack(head, *versions, rows, *limits, *([Text("\n".join(notes))] if notes else []))
+
+
+def _draw_versions(versions: list[Answer]) -> Rows:
+    """`SPLIT` is the share that the policy asks for, and `SHARE` the one that a version has had."""
+    rate, has_split = sum(it["traffic"]["rate"] for it in versions), any(it["percent"] is not None for it in versions)
+    columns = ("VERSION", "AVAILABLE", "SPLIT", "SHARE", "REQ/S", "ERRORS", "P50", "P99")
+
+    def row(version: Answer) -> tuple[str, ...]:
+        traffic, percent = version["traffic"], version["percent"]
+        requests, _, p50, p99 = _traffic(traffic)
+        return (
+            _tags(version["tags"]) or "untagged",
+            f"{version['available']}/{version['total']}",
+            f"{percent:g} %" if percent is not None else "rest" if has_split else "-",
+            _percent(traffic["rate"], rate),
+            requests,
+            _percent(traffic["error_rate"], traffic["rate"]),
+            p50,
+            p99,
+        )
+
+    return Rows(columns, map(row, versions), right=columns[1:], fold=("VERSION",), drop=("REQ/S", "AVAILABLE"))
+
+
+def _percent(part: float, whole: float) -> str:
+    return f"{100 * part / whole:.1f} %" if whole else "-"
 
 
 def state_of(instance: Answer) -> str:

@@ -4,11 +4,14 @@ import json
 import time
 
 import httpx2
+import msgspec
 import pytest
 from rich.console import Console
 
 from mpreg_cli import services
 from mpreg_cli.http import Refused
+from mpreg_cli.service_versions import versions_of
+from mpreg_core.api.catalog import Instance, traffic_of
 
 JSON = ("--output", "json")
 
@@ -105,6 +108,35 @@ def test_all_pages_are_read_and_silent_nodes_are_named(cli, canned):
     assert (asked[1].path, "r-us did not respond" in result.stderr) == ("/api/services?after=a", True)
 
 
+def test_versions_are_compared_by_their_errors_and_latency():
+    def instance(tags, rate, errors, bucket):
+        where = dict.fromkeys(("service", "id", "node", "hub", "region"), "x")
+        traffic = traffic_of(rate, errors, [(bucket, rate)])
+        return msgspec.to_builtins(Instance(**where, kind="client", status="healthy", tags=tags, traffic=traffic))
+
+    instances = [instance({}, 50, 0, 40), instance({"host": "b"}, 45, 0, 44), instance({"version": "2"}, 5, 1, 60)]
+    split = [{"tags": {"version": "2"}, "percent": 5}, {"tags": {"version": "3"}, "percent": 1}]
+    answer = {"name": "x", "status": "healthy", "available": 3, "total": 3, "instances": instances}
+    console = Console(width=80, color_system=None)
+    with console.capture() as capture:
+        console.print(services.draw_instances(answer | {"versions": versions_of(instances, split)}))
+    assert [" ".join(line.split()) for line in capture.get().splitlines() if "%" in line] == [
+        "untagged 2/2 rest 95.0 % 95.0 0.0 % 1.12 ms 2.23 ms",
+        "version=2 1/1 5 % 5.0 % 5.0 20.0 % 35.7 ms 35.7 ms",
+        "version=3 0/0 1 % 0.0 % - - - -",
+    ]
+    assert (len(versions_of(instances, [])), versions_of(instances[:2], [])) == (2, [])
+
+
+def test_the_tags_of_a_split_decide_what_is_compared(elsewhere):
+    key = ("mpreg.policy/cat.pay", "--scope", "federation")
+    assert elsewhere("state", "put", *key, '{"split": [{"tags": {"v": "2"}, "percent": 5}]}').exit_code == 0
+    versions = json.loads(elsewhere("services", "cat.pay", *JSON).stdout)["versions"]
+    elsewhere("state", "delete", *key)
+    found = [(it["tags"], it["percent"], it["available"]) for it in versions]
+    assert found == [({"v": "1"}, None, 1), ({"v": "2"}, 5, 0)]
+
+
 def test_a_watch_outlives_its_service():
     class Node:
         def get(self, path):
@@ -112,8 +144,8 @@ def test_a_watch_outlives_its_service():
                 raise Refused("not_found: there is no service")
             return answers.pop()
 
-    answers, read = [{"instances": [1]}], services.Reader("pay", {})
-    assert [read(Node())["instances"] for _ in range(2)] == [[1], []]
+    answers, read = [{"instances": [{"service": "pay", "tags": {}}]}], services.Reader("pay", {})
+    assert [len(read(Node())["instances"]) for _ in range(2)] == [1, 0]
 
 
 def test_an_instance_that_fails_all_its_requests_is_not_shown_as_healthy():
