@@ -6,6 +6,7 @@ from swarm.workloads.messages import Messages
 from swarm.workloads.queues import Queues
 from swarm.workloads.services import OwnedServices, Registrations, Requests
 from swarm.workloads.teams import Teams
+from swarm.workloads.versions import Versions
 
 WORKLOADS = {
     "registers": Registers,
@@ -21,4 +22,5 @@ WORKLOADS = {
     "registrations": Registrations,
     "owned_services": OwnedServices,
     "teams": Teams,
+    "versions": Versions,
 }
