@@ -61,7 +61,7 @@ SPLIT_SHARES_MAX = 8  # of one service
 SELECTED_TAGS_MAX = 32  # names of tags that one hub's requests for a service have used lately
 """Harmless: the next request with the oldest name waits for a round trip between the hubs."""
 BREAKDOWN_BYTES_MAX = 512 * 1024  # the instances of one service behind a hub, told apart for tags and keys
-"""Counted: `mpreg_limit_exceeded_total`. Keys then hash by hub, and requests with tags search hub by hub."""
+"""Finding `limit_exceeded`. Keys then hash by hub, and requests with tags search hub by hub."""
 REGISTRATION_BYTES_MAX = 128 * 1024  # the tags and the definitions of checks of one registration, as JSON
 """Refused: at the registration."""
 CHECKS_MAX = 256  # of one registration

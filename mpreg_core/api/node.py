@@ -239,6 +239,9 @@ class OperationsApi(Protocol):
         timeout: float = 5.0,
         idempotent: bool = False,
         hedge: float | None = None,
+        tags: Mapping[str, str] | None = None,
+        key: str | None = None,
+        headers: Mapping[str, str] | None = None,
         identity: Principal | None = None,
     ) -> TraceView:
         """Send a request, and report the time spent at each hop. A failed request is an outcome, and raises nothing.
@@ -251,6 +254,7 @@ class OperationsApi(Protocol):
         :param hedge: seconds after which a second instance gets the request.
         :param tags: the tags that the instance must have.
         :param key: requests with the same key reach the same instance.
+        :param headers: text for the handler, beside the payload.
         :param identity: the caller that the handler sees.
         :returns: the `TraceView`.
         :raises PayloadTooLargeError: the payload is too large.
@@ -341,6 +345,8 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
         :param hedge: seconds after which a second instance gets the request.
         :param trace: a W3C `traceparent`.
         :param inherit_deadline: a handler's request ends by the handler's deadline.
+        :param tags: the tags that the instance must have.
+        :param key: requests with the same key reach the same instance.
         :param headers: text for the handler, beside the payload.
         :param identity: the caller that the handler sees.
         :returns: the `Reply`, or with `reply` its payload.

@@ -8,6 +8,7 @@ from mpreg_core import InvalidInputError
 from mpreg_core.limits import SELECTED_TAGS_MAX
 from mpreg_node.features.registry import dimensions, directory
 from mpreg_node.features.registry.policies import check_policy
+from mpreg_node.features.requests.frames import FlowKey
 
 V1, V2, V3 = ({"version": it} for it in "123")
 
@@ -128,6 +129,14 @@ def test_a_split_has_its_share_from_every_caller_and_over_shortcuts(pay):
     assert pay.stream("c-1", 0.2) == {canary: 1}
     pay.split()
     assert pay.stream("l-eu-1", 0.5)[canary] == pytest.approx(0.5, abs=0.05)
+
+
+def test_the_routes_of_a_service_are_those_of_its_largest_share(pay):
+    pay.place("l-us-2", tags=V2)
+    pay.place("l-us-3", tags=V1)
+    pay.split((V2, 10))
+    routes = pay.core("l-us-1").requests.dispatcher.routes(FlowKey("pay"))
+    assert [it.key for it, _ in routes if it.is_known] == ["l-us-3"]
 
 
 def test_a_split_applies_among_the_instances_with_other_tags(pay):

@@ -40,6 +40,23 @@ async def test_weights_hold_and_an_outlier_is_ejected_in_the_catalog(site, path)
 
 
 @PATHS
+async def test_the_gateway_follows_a_split_and_outlives_its_canary(site, path):
+    async def served(count):
+        return Counter([(await client.ask()).body for _ in range(count)])
+
+    async with site(path) as it:
+        canary, client = await it.application("web-2", it.hub, tags={"version": "2"}), await it.client()
+        policy = {"split": [{"tags": {"version": "2"}, "percent": 10}]}
+        await it.hub.api.state.put("mpreg.policy/web", policy, scope="federation")
+        while not 1 <= (await served(20))[b"web-2"] <= 3:
+            pass
+        assert 8 <= (await served(100))[b"web-2"] <= 12
+        canary.scope.cancel()
+        await until(lambda: not canary.url)
+        assert await served(40) == {b"web-1": 40}
+
+
+@PATHS
 async def test_a_request_goes_to_another_instance_if_it_was_not_delivered(site, path):
     async with site(path) as it:
         dead = await it.application("web-2", it.hub)

@@ -220,9 +220,14 @@ class Dispatcher:
             state.send((address,), REQUEST_CHANNEL, "routing", CancelFrame(attempt.id))
 
     def routes(self, flow: FlowKey) -> Iterator[tuple[Candidate, NextHop | str | None]]:
-        """Yield each candidate, best first, with its next hop, the reason why it has none, or None if it is local."""
-        avoid = frozenset((self._state.id,))
-        for candidate in self._locator.candidates(flow, None):
+        """Yield each candidate, best first, with its next hop, the reason why it has none, or None if it is local.
+
+        Of a service with a split, these are the routes of the largest share, if that has an instance.
+        """
+        avoid, largest = frozenset((self._state.id,)), self._locator.splits.assign(flow, is_largest=True)
+        if largest != flow and any(it.is_known for it in self._locator.candidates(largest, None, is_exact=True)):
+            flow = largest
+        for candidate in self._locator.candidates(flow, None, is_exact=True):
             if candidate.key not in avoid:
                 yield candidate, None if candidate.target is None else next_hop(self._state, flow, candidate, avoid)
 

@@ -241,7 +241,7 @@ class Picker(Feature):
         self, flow: FlowKey, client: str, path: tuple[NodeId, ...], hops_left: int, tried: tuple[str, ...]
     ) -> tuple[Pick, Backend | None] | str:
         if flow.service in self._locator.splits.services:
-            flow = self._locator.splits.assign(flow)
+            flow = self._locator.splits.assign(flow, is_largest=bool(tried))  # else retries would add to a canary
         service, avoid, reason, has_others = flow.service, path + tried, "", False
         for candidate in self._locator.candidates(flow, (path[0], client)):
             if candidate.key in avoid:

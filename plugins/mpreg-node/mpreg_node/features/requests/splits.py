@@ -33,7 +33,7 @@ class TrafficSplit:
         self.names = rest.names
         self._subsets = (*map(Subset, named), rest)
         self._bounds = [percent / 100 for percent in accumulate(it.percent for it in shares)]
-        percents = (*(it.percent for it in shares), 100 - sum(it.percent for it in shares))
+        percents = (*(it.percent for it in shares), round(100 - sum(it.percent for it in shares), 9))
         by_size = sorted(zip(percents, self._subsets, strict=True), key=lambda it: -it[0])
         self.fallbacks = [subset for percent, subset in by_size if percent > 0]
         self._seed = stable_hash(f"split of {service}")
@@ -67,15 +67,19 @@ class Splits(Feature):
         for key in self._keys():
             self._read(key)
 
-    def assign(self, flow: FlowKey) -> FlowKey:
-        """Return the flow with its share, unless it has one, or its caller has chosen by a tag of the split."""
+    def assign(self, flow: FlowKey, *, is_largest: bool = False) -> FlowKey:
+        """Return the flow with its share, unless it has one, or its caller has chosen by a tag of the split.
+
+        With `is_largest`, it gets the largest share, and takes no turn.
+        """
         split = self.services.get(flow.service)
         if split is None or not flow.is_open:
             return flow
         it = flow.selection or Selection()
         if it.subset is not None or any(name in split.names for name, _ in it.tags):
             return flow
-        return structs.replace(flow, selection=structs.replace(it, subset=split.draw(it.key)))
+        subset = split.fallbacks[0] if is_largest else split.draw(it.key)
+        return structs.replace(flow, selection=structs.replace(it, subset=subset))
 
     def preferences(self, service: str, subset: Subset) -> Iterable[Subset]:
         """Return a share and those that stand in for it, best first."""
