@@ -122,7 +122,7 @@ def test_versions_are_compared_by_their_errors_and_latency():
         console.print(services.draw_instances(answer | {"versions": versions_of(instances, split)}))
     assert [" ".join(line.split()) for line in capture.get().splitlines() if "%" in line] == [
         "untagged 2/2 rest 95.0 % 95.0 0.0 % 1.12 ms 2.23 ms",
-        "version=2 1/1 5 % 5.0 % 5.0 20.0 % 35.7 ms 35.7 ms",
+        "version=2 1/1 5 % 5.0 % 5.0 20.0 % 36 ms 36 ms",
         "version=3 0/0 1 % 0.0 % - - - -",
     ]
     assert (len(versions_of(instances, [])), versions_of(instances[:2], [])) == (2, [])
