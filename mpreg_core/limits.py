@@ -13,7 +13,7 @@ from mpreg_core.units import MIB, NS_PER_S
 # --- bounds that clients and nodes share ---
 
 WIRE_VERSION = 1
-"""No bound: a version."""
+"""Finding `limit_exceeded`, if a message loses its headers at a peer whose frames have none."""
 
 # frames
 FRAME_BYTES_MAX = 1024 * 1024  # one frame on a stream, envelope included

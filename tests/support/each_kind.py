@@ -44,6 +44,8 @@ class Awaited:
 
     def __getattr__(self, name):
         found = getattr(self.plain, name)
+        if isinstance(found, sync.Keys):
+            return Awaited(found)
         return (lambda *args, **options: Awaited(found(*args, **options))) if callable(found) else found
 
     def __await__(self):

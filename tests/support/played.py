@@ -84,7 +84,7 @@ class Desk:
 
 
 ME, OTHER = Endpoint("127.0.0.1", 50_001), Endpoint("127.0.0.1", 50_002)
-HELLO = ClientHello("test", 1)
+HELLO = ClientHello("test", 1, has_metadata=True)
 TO_NODE, FROM_NODE = FrameEncoder(CLIENT_CHANNEL, "a client"), MessageDecoder(TO_CLIENT)
 
 

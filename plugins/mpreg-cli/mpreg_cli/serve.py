@@ -110,9 +110,9 @@ def command(
     Example: mpreg serve billing.total -- python3 total.py
     """
     import anyio
-    from mpreg_client.environment import default_hubs
 
     from mpreg_client import Client
+    from mpreg_client.environment import default_hubs
 
     _check_options(port, host, check, answers_bytes)
     own_tags = pairs(tags, "--tag")

@@ -449,7 +449,7 @@ class RunningNode(Federation, NodeApi):
             self._unsubscribe(token, queue)
 
     def _unsubscribe(self, token: int, queue: str) -> None:
-        if not queue or self._queues.pop(token, None):  # else it has left its group at a signal
+        if not queue or self._queues.pop(token, ""):  # else it has left its group at a signal
             with self._driver.step() as core:
                 core.messages.unsubscribe(token)
 

@@ -5,6 +5,7 @@ from swarm.workloads.locks import Locks, Semaphores
 from swarm.workloads.messages import Messages
 from swarm.workloads.queues import Queues
 from swarm.workloads.services import OwnedServices, Registrations, Requests
+from swarm.workloads.streams import Streams
 from swarm.workloads.teams import Teams
 from swarm.workloads.versions import Versions
 
@@ -23,4 +24,5 @@ WORKLOADS = {
     "owned_services": OwnedServices,
     "teams": Teams,
     "versions": Versions,
+    "streams": Streams,
 }

@@ -15,6 +15,10 @@ KNOWN_S = 5.0
 """Time after which a subscription is known everywhere, if nothing is disturbed."""
 
 
+def _headers(number: int) -> dict[str, str]:
+    return {"number": str(number)} if number % 2 else {}
+
+
 class Messages(Workload):
     """A plain message arrives at most once. One with `at_least_once` reaches each subscriber that was known and stayed.
 
@@ -41,6 +45,7 @@ class Messages(Workload):
                 async for message in messages:
                     got[message.payload] += 1
                     self.require(message.identity == self.senders[message.payload], f"{host.name} got {message}")
+                    self.require(message.headers == _headers(message.payload), f"{host.name} got {message}")
                     is_once = got[message.payload] == 1 or message.topic == "news.kept"
                     self.require(is_once, f"{host.name} got message {message.payload} twice")
         except MpregError:
@@ -51,7 +56,13 @@ class Messages(Workload):
         self.senders[number] = self.identity_of(host)
         is_calm = self.trouble.is_calm_since(begun_s)
         known = [each for each, since_s in self.since_s.items() if since_s + KNOWN_S < begun_s and is_calm]
-        publish = partial(host.api.publish, f"news.{'kept' if is_kept else 'plain'}", number, at_least_once=is_kept)
+        publish = partial(
+            host.api.publish,
+            f"news.{'kept' if is_kept else 'plain'}",
+            number,
+            at_least_once=is_kept,
+            headers=_headers(number),
+        )
         if (await self.attempt(rng, publish)).is_done and is_kept:
             self.owed += [(number, each) for each in known]
 

@@ -112,8 +112,8 @@ PLAYS = {
     endings.NO_ANSWER: no_answer,
     endings.HANDLER_FAILED: handler_failed,
 }
-ELSEWHERE = {endings.NOT_SENT, endings.HUB_LOST, endings.NODE_STOPPED}
-"""Real nodes play these, in `tests/unit/client/test_definite.py` and `tests/unit/api/test_departure.py`."""
+ELSEWHERE = {endings.NOT_SENT, endings.HUB_LOST, endings.NODE_STOPPED, endings.TOO_OLD}
+"""Real nodes play these: `unit/client/test_definite.py`, `unit/api/test_departure.py` and `compat/test_headers.py`."""
 
 
 def test_each_row_has_its_test():

@@ -12,12 +12,13 @@ from collections.abc import Iterable
 
 from msgspec import structs
 
+from mpreg_client.wire.outcomes import too_old
 from mpreg_client.wire.payload import is_payload
 from mpreg_core.api.headers import decode_headers
 from mpreg_core.api.identity import Principal
 from mpreg_core.contracts.events import MemberChanged, Published
 from mpreg_core.contracts.gossip import Item
-from mpreg_core.errors import InvalidInputError, OverloadedError, PayloadTooLargeError
+from mpreg_core.errors import InvalidInputError, OverloadedError, PayloadTooLargeError, WrongVersionError
 from mpreg_core.ids import NodeId
 from mpreg_core.limits import MESSAGE_BYTES_MAX, UNCLAIMED_S_MAX
 from mpreg_core.names import is_topic
@@ -93,7 +94,7 @@ class Messages(Feature):
     def publish(self, topic: str, payload: bytes, identity: Principal | None = None, headers: bytes = b"") -> str:
         """Publish a message at most once to all subscribers in the federation, and return its id.
 
-        Raises `InvalidInputError`, `PayloadTooLargeError`.
+        Raises `InvalidInputError`, `PayloadTooLargeError`, `WrongVersionError`.
         """
         record = self._record(topic, payload, identity, headers, at_least_once=False)
         self._forward(record, message_item(record, self._state.wall_ms), None)
@@ -131,9 +132,10 @@ class Messages(Feature):
             raise PayloadTooLargeError(f"expected a message of at most {MESSAGE_BYTES_MAX} bytes, got {len(payload)}")
         if not is_payload(payload):
             raise InvalidInputError(f"expected a message of JSON text or of marked bytes, got {payload[:40]!r}")
-        if headers:
-            decode_headers(headers)
-        return MessageRecord(self._state.new_id(), topic, payload, self._state.id, at_least_once, identity, headers)
+        record = MessageRecord(self._state.new_id(), topic, payload, self._state.id, at_least_once, identity, headers)
+        if decode_headers(headers) and (node := self.fanout.too_old(record, self._state.lowest_first())):
+            raise WrongVersionError(too_old(f"the node {node}", "headers"), where=self._state.id)
+        return record
 
     def _refuse_if_full(self, held: HeldMessage) -> bool:
         if self.custody.has_room(held.record.size, held.publisher):
@@ -165,6 +167,8 @@ class Messages(Feature):
         """A message came by a pool's gossip. It goes on into the other pools."""
         record = read_message(item.payload)
         stack.items.mark_seen(item.stamp)
+        if record.headers:
+            self._report_lost_headers(record, stack)
         self._forward(record, item, stack)
 
     def on_deliver(self, source: NodeId, deliver: Deliver) -> None:
@@ -179,10 +183,17 @@ class Messages(Feature):
         except UNREADABLE:
             self._state.count("mpreg_items_rejected_total", pool=deliver.pool if stack is not None else "")
             return
+        if record.headers:
+            self._report_lost_headers(record, None if deliver.relay else stack)
         if record.at_least_once:
             self._take_custody(source, stack, record, item, deliver)
         elif stack.items.mark_seen(item.stamp):
             self._forward(record, item, stack, deliver.served, leaf=source if deliver.relay else "")
+
+    def _report_lost_headers(self, record: MessageRecord, source_pool: PoolStack | None) -> None:
+        """Report an old next hop. The message goes on: its publisher's call has ended."""
+        if self.fanout.too_old(record, [it for it in self._state.lowest_first() if it is not source_pool]):
+            self._state.exceeded("WIRE_VERSION")
 
     def _take_custody(
         self, source: NodeId, stack: PoolStack, record: MessageRecord, item: Item, deliver: Deliver
