@@ -3,7 +3,6 @@
 `MPREG_HUBS=hub-1:8084,hub-2:8084 uvicorn shop:app` runs it. `test_shop.py` has its tests.
 """
 
-import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -31,7 +30,7 @@ class Taken:
 @asynccontextmanager
 async def connected(app: FastAPI) -> AsyncIterator[dict[str, Client]]:
     """One client for all requests, as long as the service runs."""
-    async with Client(*os.environ["MPREG_HUBS"].split(",")) as client:
+    async with Client() as client:
         yield {"client": client}
 
 
