@@ -46,9 +46,10 @@ const KINDS = {
       ["Pool", ({ pool }) => pool],
       ["Ready", ({ waiting }) => waiting.toLocaleString("en"), "number"],
       ["In flight", ({ working }) => working.toLocaleString("en"), "number"],
+      ["Delayed", ({ delayed = 0 }) => delayed.toLocaleString("en"), "number"],
       ["Idle workers", ({ workers }) => workers.toLocaleString("en"), "number"],
       ["Size", ({ bytes }) => size(bytes), "number"],
-      ["Oldest job", ({ waiting, working, oldest_s: s }) => (waiting + working ? duration(s) : "none"), "number"],
+      ["Oldest job", ({ waiting, working, delayed = 0, oldest_s: s }) => (waiting + working + delayed ? duration(s) : "none"), "number"],
     ],
   },
 };

@@ -489,7 +489,7 @@ def test_locks_and_queues_are_browsed_and_a_missing_plugin_is_reported(node, ser
         assert words(page, "#store tbody").endswith(" 9 till-2")
         click(page, "#store [value=queues]")
         page.wait(f"{ROWS}.join() === 'mail'")
-        assert words(page, "#store tbody") == "mail local:a 2 0 0 9 B 1 s"
+        assert words(page, "#store tbody") == "mail local:a 2 0 0 0 9 B 1 s"
 
         async def missing():
             raise NotFoundError("this node has no feature 'locks'")
