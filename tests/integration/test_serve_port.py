@@ -18,9 +18,8 @@ APPLICATION = """
 import json, os, time
 
 def application(environ, start_response):
-    environ["wsgi.input"].read()
-    if environ["PATH_INFO"] == "/slow":
-        open(f"began-{environ['QUERY_STRING']}", "w").close()
+    if environ["wsgi.input"].read() == b'"slow"':
+        open(f"began-{time.time()}", "w").close()
         time.sleep(1.5)
     time.sleep(0.01)
     is_sick = environ["PATH_INFO"] == "/health" and os.path.exists("sick")
@@ -31,6 +30,10 @@ def application(environ, start_response):
 """
 
 
+def with_gateway(port):
+    return {"network": {"listen_host": "127.0.0.1"}, "plugins": {"options": {"gateway": {"port": port}}}}
+
+
 class Site:
     """A hub with a gateway, and the wrappers that serve `shop` at it."""
 
@@ -38,12 +41,22 @@ class Site:
         self.folder, self.until, self.wrappers = folder, tools.until, []
         (folder / "app.py").write_text(APPLICATION)
         (gateway,) = free_ports(1)
-        sections = {"network": {"listen_host": "127.0.0.1"}, "plugins": {"options": {"gateway": {"port": gateway}}}}
+        sections = with_gateway(gateway)
         self.hub = tools.node(folder, tools.guide_config("hub", "global", "eu", **sections), ports=tools.free_ports())
         self.until(self.hub.start().answers, 40, "the hub serves")
+        self.entry = self.hub
         self.gateway = httpx2.Client(
             base_url=f"http://127.0.0.1:{gateway}", headers={"Host": "shop.service.mpreg"}, trust_env=False, timeout=30
         )
+
+    def call_from_another_region(self, tools):
+        (gateway,) = free_ports(1)
+        peers = {"peers": {"hub": tools.peer_of(self.hub.ports)}}
+        config = tools.guide_config("far", "regional", "us", "hub", federation=peers, **with_gateway(gateway))
+        self.entry = tools.node(self.folder, config, ports=tools.free_ports())
+        self.until(self.entry.start().answers, 40, "the other hub serves")
+        self.gateway.base_url = f"http://127.0.0.1:{gateway}"
+        self.until(lambda: is_open(gateway) and self.gateway.get("/").is_success, 30, "its gateway finds the service")
 
     def start(self, *options, program=(), port=0):
         port = port or free_ports(1)[0]
@@ -70,14 +83,14 @@ class Site:
     def instances(self):
         return self.hub.get("/api/registry/clusters")["clusters"]
 
-    def request(self):
-        status, answer = self.hub.ask("POST", "/api/requests", {"service": "shop", "payload": 1})
+    def request(self, payload=1):
+        status, answer = self.entry.ask("POST", "/api/requests", {"service": "shop", "payload": payload, "timeout": 14})
         assert status == 200, answer
         return answer["payload"]
 
-    def post(self, path="/"):
+    def post(self, payload=1):
         """The gateway does not repeat a POST."""
-        response = self.gateway.post(path, content="1")
+        response = self.gateway.post("/", json=payload)
         assert response.status_code == 200, response.text
         return response.json()
 
@@ -112,8 +125,9 @@ http.server.HTTPServer(("127.0.0.1", int(os.environ["PORT"])), http.server.Simpl
 
 
 @pytest.mark.slow
-def test_servers_are_replaced_under_load_and_no_request_fails(site):
+def test_servers_are_replaced_under_load_and_no_request_fails(site, tools):
     first, done, ports = site.serve(), Event(), set()
+    site.call_from_another_region(tools)
 
     def load(call):
         while not done.is_set():
@@ -137,10 +151,11 @@ def test_servers_are_replaced_under_load_and_no_request_fails(site):
 
 
 @pytest.mark.slow
-def test_requests_in_the_backlog_of_a_busy_server_are_answered(site):
+@pytest.mark.parametrize("call", [Site.request, Site.post])
+def test_requests_in_the_backlog_of_a_busy_server_are_answered(site, call):
     wrapper = site.serve()
     with ThreadPoolExecutor(4) as threads:
-        calls = [threads.submit(site.post, f"/slow?{number}") for number in range(4)]
+        calls = [threads.submit(call, site, "slow") for _ in range(4)]
         site.until(lambda: len(list(site.folder.glob("began-*"))) > 1, 20, "the second request runs")
         wrapper.terminate()
     assert [call.result()["port"] for call in calls] == [wrapper.port] * 4
@@ -215,3 +230,13 @@ def test_a_second_signal_kills_a_server_that_never_listened_and_ignores_sigterm(
     site.says(wrapper, "draining")
     wrapper.terminate()
     assert wrapper.wait(20) == 137
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "options", ["--check /up", "--port 1 --check up", "--port 1 --host a:1", "--port 1 --bytes", "--tag version"]
+)
+def test_a_wrong_option_is_named(tools, options):
+    code, _, err = tools.mpreg("serve", "shop", "--hub", "no-port", *options.split(), "--", "true")
+    assert code == 2
+    assert options.removeprefix("--port 1 ").split()[0] in err

@@ -3,6 +3,8 @@
 import anyio
 import pytest
 
+from mpreg_client.wire.frames import RequestEnvelope
+from mpreg_client.wire.outcomes import TOO_OLD
 from mpreg_core import CallerSpec
 from mpreg_core.errors import HandlerError, InvalidInputError, UnavailableError
 from mpreg_core.units import NEVER_NS
@@ -78,6 +80,15 @@ async def test_a_request_to_an_application_ends_in_words(callers, says, code, an
     ended = await callers.post(Invoke("id-1", "pay", b"1", ("a",), NEVER_NS, f"shop:{says}"))
     assert (ended[0], ended[1], ended[3]) == (code, answer, delivered)
     assert ended[2].startswith(message)
+
+
+@pytest.mark.parametrize(
+    ("headers", "code"), [(b'{"tenant":"a"}', TOO_OLD.code), (b'{"baggage":"a=1"}', ""), (b'{"a":"\\r\\n"}', "invalid")]
+)
+async def test_a_plugin_gets_no_headers_that_it_would_drop_or_that_are_invalid(callers, shops, headers, code):
+    envelope = RequestEnvelope(b"1", 1000, headers=headers)
+    ended = await callers.post(Invoke.of("id-1", "pay", envelope, ("a",), NEVER_NS, "shop:json", idempotent=False))
+    assert (ended[0], ended[3], bool(shops)) == (code, not code, not code)
 
 
 async def test_one_caller_is_made_when_it_is_needed_and_closed_at_the_end(callers, shops):
