@@ -96,10 +96,6 @@ class Dispatcher:
             pending.tried = spillover.begin_second_pass(pending.tried)
             return self.dispatch(pending)
         self._set_timer(pending)
-        if pending.too_old:
-            return pending.refusal(
-                self._state.id, outcomes.TOO_OLD, outcomes.too_old(pending.too_old, pending.metadata)
-            )
         return pending.refusal(self._state.id, outcomes.NO_WAY, self._locator.why_not(flow, reason))
 
     def _await_breakdowns(self, pending: PendingRequest) -> bool:
@@ -130,7 +126,7 @@ class Dispatcher:
         headers = pending.envelope.headers
         if candidate.target is None:
             if headers and (client := self._old_client(candidate)) and needs_support(headers):
-                return _pass_over(pending, candidate, f"the instance {client}")
+                return _pass_over(pending, candidate, f"the instance {client}", "headers")
             attempt = self._run(pending, candidate)
         else:
             hop = next_hop(self._state, pending.flow, candidate, frozenset(pending.path + pending.tried))
@@ -138,7 +134,7 @@ class Dispatcher:
                 pending.is_known = pending.is_known or candidate.is_known
                 return hop or outcomes.NO_WAY.when
             if (headers or pending.flow.selection) and not has_metadata(hop.member) and pending.metadata:
-                return _pass_over(pending, candidate, f"the node {hop.member.id}")
+                return _pass_over(pending, candidate, f"the node {hop.member.id}", pending.metadata)
             attempt = self._take_shortcut(pending, candidate, hop) or self._forward(pending, candidate, hop)
         attempt.begin(len(pending.envelope.payload))
         pending.attempts += (attempt,)
@@ -325,9 +321,9 @@ class Dispatcher:
         return pending.refusal(self._state.id, outcomes.DRAINING, Reason.DRAINING.value)
 
 
-def _pass_over(pending: PendingRequest, candidate: Candidate, peer: str) -> str:
+def _pass_over(pending: PendingRequest, candidate: Candidate, peer: str, feature: str) -> str:
     """Note that a candidate is too old for a request, or lies behind a node that is."""
-    pending.too_old = peer
+    pending.too_old = outcomes.too_old(peer, feature)
     pending.tried += (candidate.key,)
     return outcomes.TOO_OLD.when
 

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from msgspec import Struct
 
 from mpreg_client.wire.frames import RequestEnvelope
-from mpreg_client.wire.outcomes import Ending
+from mpreg_client.wire.outcomes import TOO_OLD, Ending
 from mpreg_client.wire.retries import Failure, is_refusal
 from mpreg_core.api.headers import needs_support
 from mpreg_core.ids import NodeId
@@ -95,7 +95,7 @@ class PendingRequest(Struct):
     is_transient: bool = False
     """True if a refusal since the last hold said that the route has only just disappeared."""
     too_old: str = ""
-    """The last node or client that was passed over because of `metadata`."""
+    """The error about the last peer that was too old for `metadata`. It explains a lack of other routes."""
 
     @property
     def metadata(self) -> str:
@@ -158,6 +158,8 @@ class PendingRequest(Struct):
     def close(self, attempt: Attempt, reply: ReplyFrame) -> bool:
         """Remove an attempt that has failed. Return True if no attempt remains open."""
         self.is_transient = self.is_transient or reply.is_transient
+        if reply.code == TOO_OLD.code and not reply.delivered:
+            self.too_old = reply.message
         if reply.delivered and not self.doubt:
             self.doubt = reply.message or reply.code
         self.attempts, self.failed = tuple([each for each in self.attempts if each is not attempt]), attempt

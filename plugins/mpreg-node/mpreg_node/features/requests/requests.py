@@ -515,7 +515,7 @@ class Requests(Feature):
         is_final = is_final or refusal.reason is Reason.RETURNED
         is_final = is_final or bool(pending.route) or pending.is_from_shortcut  # its sender decides
         is_final = is_final or pending.spillover is not None or pending.error is not None or bool(pending.failed_at)
-        wait_ns = None if is_final or refusal.code == outcomes.TOO_OLD.code else self._hold_policy.wait_ns(pending)
+        wait_ns = None if is_final or pending.too_old else self._hold_policy.wait_ns(pending)
         if wait_ns is None:
             return False
         pending.why, pending.holds, pending.tried, pending.failed = refusal.message, pending.holds + 1, (), None
@@ -571,6 +571,8 @@ class Requests(Feature):
         """Add to an error what earlier hops need for their own decisions."""
         if was_retried:
             error = structs.replace(error, was_retried=True)
+        if pending.too_old and error.code == outcomes.NO_WAY.code and not (error.delivered or error.reason):
+            error = pending.refusal(self._state.id, outcomes.TOO_OLD, pending.too_old)
         if error.code == outcomes.NO_WAY.code and pending.previous and self._hold_policy.is_transient(pending):
             error = structs.replace(error, is_transient=True)
         is_unknown = error.code == outcomes.NO_WAY.code and not (error.delivered or error.is_transient)
