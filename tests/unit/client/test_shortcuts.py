@@ -15,7 +15,7 @@ from real_nodes import port_of, until
 from sessions import become
 
 from mpreg_cli.routes import draw
-from mpreg_client import Client, tls_context
+from mpreg_client import Client, NoRouteError, tls_context
 from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_core import Identity
 from mpreg_core.errors import MpregError, OverloadedError, UnavailableError
@@ -307,3 +307,19 @@ def test_routes_shows_the_paths_in_use():
         "100% l1 -> l2, instead of l1 -> r1 -> r2 -> l2",
         "2 direct; 1 through this hub: probing l2",
     ]
+
+
+async def test_tags_and_a_new_split_overrule_a_shortcut(node):
+    async def canary(request):
+        return "canary"
+
+    async with region(node, "a") as made:
+        await direct(made)
+        tags = {"version": "2"}
+        with pytest.raises(NoRouteError, match="has version='2'"):
+            await made.client.request("pay", 1, tags=tags)
+        await made.client.state.put("mpreg.policy/pay", {"split": [{"tags": tags, "percent": 20}]}, scope="federation")
+        await made.client.serve("pay", canary, tags=tags)
+        await ask_until(made, lambda reply: reply.payload == "canary")
+        served = [(await made.client.request("pay", 1)).payload for _ in range(100)]
+        assert 18 <= served.count("canary") <= 22
