@@ -43,7 +43,7 @@ from mpreg_client.wire.frames import (
     Subscribe,
     Took,
 )
-from mpreg_client.wire.outcomes import HUB_LOST, TIME_SPENT, error_at, error_of
+from mpreg_client.wire.outcomes import HUB_LOST, TIME_SPENT, error_at, error_of, too_old
 from mpreg_client.write_order import HubClock
 from mpreg_core.api.messages import Message
 from mpreg_core.api.state import Scope
@@ -196,7 +196,11 @@ class HubConnection:
     def _begin(self, link: Link) -> None:
         """Make a connection the current one: restore services and subscriptions, and send the calls that wait."""
         for offer in self._serving.offers.values():
-            link.put(offer)
+            if offer.tags and not link.has_metadata:  # it would get the requests of other versions
+                why = too_old(f"the hub {link.hub}", "tags")
+                logger.error("the service %r is suspended: %s", offer.service, why, extra={"event": "Suspended"})
+            else:
+                link.put(offer)
         for pattern, queue in self._subscriptions.wanted:
             link.put(Subscribe(0, pattern, queue=queue, again=self._had_hub))
         for waiting in self.pending.of(None):

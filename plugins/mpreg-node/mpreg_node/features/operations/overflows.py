@@ -21,6 +21,7 @@ LATELY_NS = 300 * NS_PER_S
 NAMED_MAX = 5
 
 LOST = {
+    "BREAKDOWN_BYTES_MAX": "a service has too many instances to tell apart, so a key may reach several of them",
     "CLOCK_AHEAD_MS_MAX": "records that are dated over a day ahead were ignored",
     "CUSTODY_BYTES_MAX": "at-least-once messages for failed hubs or absent workers were dropped to make room",
     "CUSTODY_MESSAGES_MAX": "at-least-once messages for failed hubs or absent workers were dropped to make room",
