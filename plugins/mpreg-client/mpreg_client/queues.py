@@ -2,7 +2,8 @@
 
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from copy import copy
 from functools import partial
 from math import ceil
 from random import getrandbits, uniform
@@ -13,7 +14,7 @@ import anyio
 from msgspec.structs import replace
 
 from mpreg_client.arguments import check_choice, check_texts, explains_wrong_calls
-from mpreg_client.batcher import Batcher
+from mpreg_client.batcher import BATCH_BYTES_MAX, Batcher
 from mpreg_client.compat import explain_refusal, lacks_withdraw
 from mpreg_client.consumers import working
 from mpreg_client.loops import Loops, Source
@@ -48,7 +49,7 @@ from mpreg_core.api.identity import Principal
 from mpreg_core.api.messages import T
 from mpreg_core.api.state import ANYTHING, Scope
 from mpreg_core.errors import ConflictError, HandlerError, InvalidInputError, MpregError, PayloadTooLargeError
-from mpreg_core.limits import MESSAGE_BYTES_MAX, NAME_CHARACTERS_MAX
+from mpreg_core.limits import MESSAGE_BYTES_MAX
 
 logger = logging.getLogger("mpreg.queues")
 
@@ -69,6 +70,9 @@ REPORT_S, REPORT_BURST = 0.05, 32
 
 REPORT_WAIT_S, REPORT_WAIT_SHARE = 0.25, 0.1
 """Bounds of the wait for the response to such a report: for one job, and as a share of the worker's time."""
+
+JOB_OVERHEAD_BYTES = 24
+"""The id and the framing of a job on the wire."""
 
 RETRY_S = 0.5
 FINISH_S, FINISH_POLL_S = 1.0, 0.01
@@ -91,6 +95,21 @@ def new_job(queue: str, payload: Any, *, key: str, id: str | None, delay_ms: int
     return NewJob(number, encode_job(payload), key, headers, id or "", delay_ms)
 
 
+def _size(job: NewJob) -> int:
+    return len(job.payload) + len(job.key) + len(job.headers) + len(job.name) + JOB_OVERHEAD_BYTES
+
+
+def _parts(jobs: Sequence[NewJob]) -> Iterator[Sequence[NewJob]]:
+    """Split jobs into calls. Each job has a copy of the headers, so a trace alone could make one call too large."""
+    first = size = 0
+    for at, job in enumerate(jobs):
+        size += _size(job)
+        if size > BATCH_BYTES_MAX:
+            yield jobs[first:at]
+            first, size = at, _size(job)
+    yield jobs[first:]
+
+
 def _delay_ms(delay: float) -> int:
     if not (isinstance(delay, int | float) and 0 <= delay <= TIME_S_MAX):
         raise InvalidInputError(f"expected a delay of 0 to {TIME_S_MAX:g} s, got {delay!r:.80}", where="delay")
@@ -99,8 +118,8 @@ def _delay_ms(delay: float) -> int:
 
 def _check_id(id: str, jobs: int) -> None:
     check_texts(id=id)
-    if not 1 <= len(id) <= NAME_CHARACTERS_MAX:
-        raise InvalidInputError(f"expected 1 to {NAME_CHARACTERS_MAX} characters, got {len(id)}", where="id")
+    if not id or id != id.encode(errors="replace").decode():
+        raise InvalidInputError(f"expected Unicode text that is not empty, got {id!a:.80}", where="id")
     if jobs > 1:
         raise InvalidInputError(f"expected one job with an id, got {jobs}: put each with its own id", where="id")
 
@@ -152,8 +171,15 @@ class QueueChannel:
 
     async def put(self, queue: str, scope: Scope, jobs: Sequence[NewJob], identity: Principal | None = None) -> None:
         """Enqueue jobs, in one call with those of concurrent tasks."""
-        size = sum(len(job.payload) + len(job.headers) + len(job.name) for job in jobs)
-        await self.together.add((wire.put_for(jobs), queue, scope, identity), jobs, size)
+        for number, part in enumerate(_parts(jobs)):
+            try:
+                await self.together.add((wire.put_for(part), queue, scope, identity), part, sum(map(_size, part)))
+            except MpregError as error:
+                if not number:
+                    raise
+                partly = copy(error)  # other tasks of the batch share the error
+                partly.definite = False
+                raise partly from None
 
     async def remove(self, call: Remove) -> Removed:
         """Purge or requeue all selected jobs, page by page. After an error, the call can be repeated."""
@@ -299,7 +325,8 @@ class Queue(Generic[T]):
     ) -> None:
         """Enqueue jobs, and return when a quorum of hubs has stored them.
 
-        If a hub fails during the call, the client retries at another one, and the jobs are deduplicated.
+        If a hub fails during the call, the client retries at another one, and the jobs are deduplicated. Over 384 KiB
+        of jobs are sent in parts: after an error that is not `definite`, the first ones may be stored.
 
         :param payloads: one job or several, each up to 128 KiB: bytes, JSON values or objects of the queue's type.
         :param key: an ordering key. Jobs with the same key are delivered one at a time, in the order in which they were

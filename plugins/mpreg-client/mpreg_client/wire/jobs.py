@@ -61,7 +61,7 @@ class JobFailure(Struct, frozen=True, gc=False):
     attempts: Natural
 
 
-class NewJob(Struct, frozen=True, array_like=True, gc=False, omit_defaults=True):
+class NewJob(Struct, frozen=True, array_like=True, gc=False):
     """A job to enqueue: see `Queue.put`. `id` is for deduplication: random, or made of `name`, the producer's id."""
 
     id: int
@@ -151,7 +151,8 @@ class StrictPut(Put, frozen=True, array_like=True, tag=6):
 
 def put_for(jobs: Iterable[NewJob]) -> type[Put]:
     """Return the call that these jobs need."""
-    return StrictPut if any(job.delay_ms or (job.headers and needs_support(job.headers)) for job in jobs) else Put
+    distinct = {(job.delay_ms, job.headers) for job in jobs if job.delay_ms or job.headers}
+    return StrictPut if any(delay_ms or needs_support(headers) for delay_ms, headers in distinct) else Put
 
 
 class Take(Struct, frozen=True, array_like=True, tag=2):
