@@ -260,7 +260,7 @@ class Run:
             found = []
             running = {hub.name for hub in hubs if hub not in federation.deciders or hub.stack() is not None}
             for hub in hubs:
-                findings = hub.look(lambda node: node.findings())
+                findings = hub.look(_faults)
                 for each in findings:
                     is_alive = each.kind in ("dead_hub", "dead_node") and each.where in running
                     if is_alive or (decides and (each.kind, each.where) == ("no_quorum", federation.pool)):
@@ -363,5 +363,10 @@ class Run:
         shorten(hub.folder, self._rng)
         hub.start()
         federation.world.run(10)
-        if not hub.refusal and self._keys_at(hub).keys() != keys.keys() and not hub.look(lambda node: node.findings()):
+        if not hub.refusal and self._keys_at(hub).keys() != keys.keys() and not hub.look(_faults):
             raise Violation("disk", f"{hub.name} lost keys with the end of its journals, and `doctor` finds nothing")
+
+
+def _faults(node: Any) -> list[Any]:
+    """Return the findings without those about jobs, which workloads cause all the time."""
+    return [each for each in node.findings() if each.kind not in ("dead_letters", "queue_without_worker")]

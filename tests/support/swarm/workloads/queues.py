@@ -6,12 +6,11 @@ from typing import Any
 
 import anyio
 
+from mpreg_client.wire.jobs import Remove, Show
 from mpreg_core import InvalidInputError, MpregError
 from swarm.chance import log_uniform
 from swarm.federation import Host
 from swarm.workloads.workload import Outcome, Workload
-
-NAME, DEAD = "mail", "mail.dead"
 
 
 class Queues(Workload):
@@ -19,6 +18,8 @@ class Queues(Workload):
 
     Jobs with one key run in the order of their puts.
     """
+
+    queue = "mail"
 
     def prepare(self) -> None:
         self.puts: dict[int, Outcome] = {}
@@ -33,11 +34,14 @@ class Queues(Workload):
         self.working = self.rng.choice((0.2, 0.5))
 
     async def act(self, host: Host, rng: Random) -> None:
-        queue = host.api.queue(NAME, scope=self.scope)
+        queue = host.api.queue(self.queue, scope=self.scope)
         if rng.random() < self.working:
             with anyio.move_on_after(log_uniform(rng, 0.01, 5)):
                 await self._work(host, queue, rng)
-            return
+        else:
+            await self._put(host, queue, rng)
+
+    async def _put(self, host: Host, queue: Any, rng: Random) -> None:
         jobs, outcome = [next(self.numbers) for _ in range(rng.choice((1, 1, 3)))], Outcome()
         self.puts |= dict.fromkeys(jobs, outcome)
         self.producers |= dict.fromkeys(jobs, self.identity_of(host))
@@ -59,7 +63,7 @@ class Queues(Workload):
 
     async def _do(self, host: Host, job: Any, rng: Random) -> None:
         number = job.payload
-        self._require_producer(job)
+        self._require_intact(job)
         if job.left_s > 0:
             self._require_open(number, host.name)
             self.require(
@@ -84,7 +88,7 @@ class Queues(Workload):
         elif choice < 0.9:
             await self.attempt(rng, partial(job.nak, rng.choice((0, 1))))
 
-    def _require_producer(self, job: Any) -> None:
+    def _require_intact(self, job: Any) -> None:
         self.require(job.identity == self.producers[job.payload], f"job {job.payload} claims {job.identity}")
 
     def _require_open(self, number: int, where: str) -> None:
@@ -95,17 +99,61 @@ class Queues(Workload):
 
     async def check(self, client: Any) -> None:
         left: list[int] = []
-        for name in (NAME, DEAD):
+        for name in (self.queue, f"{self.queue}.dead"):
             with anyio.CancelScope() as idle:
                 async with client.queue(name, scope=self.scope).work(attempts=100) as jobs:
                     idle.deadline = anyio.current_time() + 20
                     async for job in jobs:
                         self._require_open(job.payload, name)
                         self.require(job.payload not in left, f"job {job.payload} is stored twice")
-                        self._require_producer(job)
+                        self._require_intact(job)
                         left.append(job.payload)
                         await job.ack()
                         idle.deadline = anyio.current_time() + 20
         lost = [n for n, put in self.puts.items() if put.is_done and n not in left and n not in self.acks]
         expire = "plugins.options.queues.max_age" in self.federation.plan.settings  # dead letters, too
         self.require(not lost or expire, f"the jobs {lost} are lost")
+
+
+class OperatedQueues(Queues):
+    """The same for jobs with ids, delays and headers, while operators show, requeue and purge them, and workers stop.
+
+    A job keeps its headers, only a dead letter has a failure, and a purge deletes no other job than the one it names.
+    """
+
+    queue = "orders"
+
+    async def act(self, host: Host, rng: Random) -> None:
+        if not self.puts or self.identity_of(host) is not None or rng.random() < 0.7:
+            await super().act(host, rng)
+            return
+        channel, dead, number = host.api._queue_channel, f"{self.queue}.dead", rng.choice(list(self.puts))
+        if (choice := rng.random()) < 0.5:
+            await self.attempt(rng, partial(channel.remove, Remove(dead, self.scope, requeues=True)))
+        elif choice < 0.7:
+            self.acks.setdefault(number, [])  # it may be gone
+            purge = Remove(rng.choice((self.queue, dead)), self.scope, id=str(number))
+            await self.attempt(rng, partial(channel.remove, purge))
+        elif (shown := await self.attempt(rng, partial(channel.ask, Show(dead, self.scope, 20)))).is_done:
+            for job in shown.result.jobs:
+                self.require(job.reason and job.id.encode() == job.payload, f"a dead letter is shown as {job}")
+
+    async def _put(self, host: Host, queue: Any, rng: Random) -> None:
+        number = next(self.numbers)
+        self.puts[number], self.producers[number] = Outcome(), self.identity_of(host)
+        put = partial(queue.put, number, id=str(number), delay=rng.choice((0, 0, 3)), headers={"number": str(number)})
+        if not (await self.attempt(rng, put, self.puts[number])).is_void and rng.random() < 0.3:
+            await self.attempt(rng, put)
+
+    async def _do(self, host: Host, job: Any, rng: Random) -> None:
+        if rng.random() < 0.1:
+            for jobs in list(host.api._queue_channel._sources):
+                if jobs._take is job._take:
+                    jobs.stop()
+        await super()._do(host, job, rng)
+
+    def _require_intact(self, job: Any) -> None:
+        super()._require_intact(job)
+        self.require(job.headers == {"number": str(job.payload)}, f"job {job.payload} has the headers {job.headers}")
+        is_dead = job._take.queue != self.queue
+        self.require(is_dead == (job.failure is not None), f"job {job.payload} in {job._take.queue}: {job.failure}")
