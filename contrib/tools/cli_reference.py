@@ -84,6 +84,8 @@ def leaves(context: "Context") -> "Iterator[Context]":
     if not isinstance(context.command, Group):
         yield context
         return
+    if context.parent is not None and context.command.invoke_without_command:
+        yield context
     for name in context.command.list_commands(context):
         yield from leaves(below(context, name))
 

@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
-from mpreg_client.wire.jobs import End, Given, Kept, Look, NewJob, Put, Settle, Take
+from mpreg_client.wire.jobs import End, Given, Kept, Look, NewJob, Put, Remove, Settle, StrictPut, Take
 from mpreg_consensus_quorum.messages import Commit
 from mpreg_core import Decided, OverloadedError
 from mpreg_core.units import NS_PER_S
@@ -257,7 +257,7 @@ def test_a_job_whose_hub_fails_during_the_move_is_only_a_dead_letter(fleet):
         assert ask(fed, "l-us-1", take(attempts=1)) == Given()
     broker = fed.world.nodes["r-us"].core.plugin_features["queues"].brokers["regional:us"]
     assert sorted(broker.job_index.queues) == ["mail", "mail.dead"]
-    assert [job.queue for job in QueueBackup(broker).held()] == ["mail.dead"]
+    assert [job.queue for job in QueueBackup(broker._state, broker).held()] == ["mail.dead"]
     fed.world.run(MOVE_TIMEOUT_MS / 1000)
     assert ask(fed, "r-us", take(attempts=100)) == Given()
     assert backlog(fed) == {"mail.dead": 1}
@@ -341,7 +341,7 @@ def test_a_job_that_stays_does_not_keep_the_finished_ones_of_its_page(fleet, are
         ask(fed, "l-us-1", done(ask(fed, "l-us-1", take(most=9))))
         fed.world.run(10)
     assert [job.payload for slot in index.slots.values() for job in slot.page.jobs if job.payload] == payloads[9:]
-    assert [job.payload for job in QueueBackup(broker).held()] == payloads[9:]
+    assert [job.payload for job in QueueBackup(broker._state, broker).held()] == payloads[9:]
     assert [job.payload for job in ask(fed, "l-us-2", take()).jobs] == payloads[9:]
     fed.world.run(1)
     assert index.bytes == 1_000
@@ -362,3 +362,31 @@ def test_a_cleanup_frees_finished_jobs_whose_hub_died_before_it_did(fleet):
     fed.world.command("r-us", lambda _: broker.clean())
     fed.world.run(5)
     assert kept() == payloads[9:]
+
+
+def test_a_requeue_whose_ack_is_lost_is_repeated_at_another_hub_and_makes_one_job(fleet):
+    fed, requeue = region(fleet, clusters=1), Remove("mail.dead", "region", requeues=True)
+    ask(fed, "l-us-1", put(b"a"))
+    assert ask(fed, "l-us-1", take(attempts=0)) == Given()
+    with patch.object(QueueBroker, "settle"):
+        assert ask(fed, "l-us-1", requeue, 2) is None
+    assert ask(fed, "l-us-2", requeue).skipped == 1
+    fed.world.run(MOVE_TIMEOUT_MS / 1000)
+    assert ask(fed, "l-us-2", requeue).count == 1
+    assert [(it.name, it.waiting) for it in ask(fed, "l-us-2", Look("region")).queues] == [("mail", 1)]
+
+
+def test_all_hubs_keep_a_delay_and_know_whether_a_queue_has_a_worker(fleet):
+    def problems():
+        return [it.kind for hub in HUBS for it in fed.world.nodes[hub].core.plugin_features["queues"].problems()]
+
+    fed = region(fleet, clusters=1)
+    ask(fed, "l-us-1", StrictPut("mail", "region", tuple(NewJob(id, b"a", delay_ms=20_000) for id in (1, 2))))
+    assert ask(fed, "l-us-2", take(wait_ms=19_000), 20) == Given()
+    fed.world.run(10)
+    assert problems() == []
+    fed.world.run(10)
+    assert problems() == ["queue_without_worker"] * 3
+    ask(fed, "l-us-2", done(ask(fed, "l-us-2", take(most=1))))
+    fed.world.run(5)
+    assert problems() == []

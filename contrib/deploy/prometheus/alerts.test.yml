@@ -26,6 +26,26 @@ tests:
       - {eval_time: 30m, alertname: MpregRequestsFail}
       - {eval_time: 30m, alertname: MpregBug}
 
+  - name: all hubs of a pool report its queues, and each alert fires once
+    interval: 1m
+    input_series:
+      - {series: 'mpreg_dead_letters{instance="a", pool="global"}', values: 2x10 0x10}
+      - {series: 'mpreg_dead_letters{instance="b", pool="global"}', values: 2x10 0x10}
+      - {series: 'mpreg_jobs_without_worker{instance="a", pool="global"}', values: 7x10 0x10}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: MpregQueueWithoutWorker}
+      - eval_time: 10m
+        alertname: MpregDeadLetters
+        exp_alerts:
+          - exp_labels: {severity: warning, pool: global}
+            exp_annotations: {summary: "pool global has 2 dead letters: `mpreg doctor` names the queues"}
+      - eval_time: 10m
+        alertname: MpregQueueWithoutWorker
+        exp_alerts:
+          - exp_labels: {severity: warning, pool: global}
+            exp_annotations: {summary: "7 jobs in pool global have no worker: see `mpreg doctor`"}
+      - {eval_time: 20m, alertname: MpregDeadLetters}
+
   - name: a node dies, and the others miss it
     interval: 1m
     input_series:

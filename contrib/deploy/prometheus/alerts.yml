@@ -88,6 +88,16 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "p99 request latency is {{ $value | humanizeDuration }}"}
+      - alert: MpregDeadLetters
+        expr: max by (pool) (mpreg_dead_letters) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "pool {{ $labels.pool }} has {{ $value }} dead letters: `mpreg doctor` names the queues"}
+      - alert: MpregQueueWithoutWorker
+        expr: max by (pool) (mpreg_jobs_without_worker) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $value }} jobs in pool {{ $labels.pool }} have no worker: see `mpreg doctor`"}
       - alert: MpregBusy
         expr: mpreg_event_loop_lag_seconds > 0.2
         for: 5m

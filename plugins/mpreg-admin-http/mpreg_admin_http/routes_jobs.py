@@ -14,7 +14,7 @@ from msgspec import UNSET, Meta, MsgspecError, Struct, UnsetType, convert, msgpa
 
 from mpreg_admin_http.call import Call
 from mpreg_admin_http.messages import Input, Name, Nothing, Wait
-from mpreg_admin_http.payloads import IdentityAnswer, identity_response, payload_in
+from mpreg_admin_http.payloads import IdentityAnswer, headers_in, identity_response, payload_in
 from mpreg_admin_http.route import AnyRoute, Route
 from mpreg_admin_http.rules import Rule, needs
 from mpreg_client.arguments import check_texts
@@ -193,13 +193,13 @@ def _queue(name: str) -> str:
 async def put(call: Call[Nothing, JobsBody]) -> Nothing:
     call.begin_work()
     queue = _queue(call.path["name"])
-    jobs = [_new_job(queue, it) for it in call.body.jobs]
+    jobs = [_new_job(queue, it, encode_headers(headers_in(call.headers, it.headers))) for it in call.body.jobs]
     await call.backend.queues.put(queue, call.body.scope, jobs, call.access.principal)
     return Nothing()
 
 
-def _new_job(queue: str, body: NewJobBody) -> NewJob:
-    delay_ms, headers = round(body.delay * 1000), encode_headers(body.headers)
+def _new_job(queue: str, body: NewJobBody, headers: bytes) -> NewJob:
+    delay_ms = round(body.delay * 1000)
     return new_job(queue, payload_in(body), key=body.key, id=body.id, delay_ms=delay_ms, headers=headers)
 
 

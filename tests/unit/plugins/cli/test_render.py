@@ -388,8 +388,8 @@ NAME             KIND  HOLDER     TOKEN  SINCE  WAITING         POOL
 reports/2026-12  lock  billing-1  1766   4s     billing-2 (2s)  global
 """,
     "queues": """\
-NAME  WAITING  WORKING  BYTES  WORKERS  OLDEST  POOL
-mail       12        3   4096        0   1m 4s  global
+NAME  WAITING  WORKING  DELAYED  BYTES  WORKERS  OLDEST  POOL
+mail       12        3        0   4096        0   1m 4s  global
 """,
     "proposals": """\
 ID       KEY       VALUE  STATUS   POOL         VOTES              PROPOSER  AGE
