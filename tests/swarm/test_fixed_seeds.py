@@ -62,7 +62,7 @@ FAILED_ONCE = (
 )
 """Each seed that ever failed on code that was committed, with its engine, and the parts that its plan lacked then."""
 
-LATER_PARTS = ("owned_services", "teams", "streams", "versions")
+LATER_PARTS = ("operated_queues", "owned_services", "teams", "streams", "versions")
 """No plan of those seeds had these."""
 
 

@@ -3,7 +3,7 @@
 from swarm.workloads.keys import Counters, ExpiringKeys, OwnWrites, Registers, Watches
 from swarm.workloads.locks import Locks, Semaphores
 from swarm.workloads.messages import Messages
-from swarm.workloads.queues import Queues
+from swarm.workloads.queues import OperatedQueues, Queues
 from swarm.workloads.services import OwnedServices, Registrations, Requests
 from swarm.workloads.streams import Streams
 from swarm.workloads.teams import Teams
@@ -25,4 +25,5 @@ WORKLOADS = {
     "teams": Teams,
     "versions": Versions,
     "streams": Streams,
+    "operated_queues": OperatedQueues,
 }
