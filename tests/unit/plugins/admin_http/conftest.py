@@ -308,6 +308,7 @@ class FakeNode:
         hedge: float | None = None,
         trace: str = "",
         identity: object = None,
+        **metadata: object,
     ) -> Reply:
         self.traced = trace
         self.asked.append((service, payload, target, timeout, idempotent))
@@ -326,6 +327,7 @@ class FakeNode:
         idempotent: bool = False,
         hedge: float | None = None,
         identity: object = None,
+        **metadata: object,
     ) -> TraceView:
         await self.request(service, payload, target=target, timeout=timeout, idempotent=idempotent, hedge=hedge)
         return TraceView(service, 9.0, "ok", "", "a", "", 0.001, [HopView("a", None, 0.001, 2, 0.0)])
@@ -401,6 +403,7 @@ class FakeNode:
         at_least_once: bool = False,
         allow_no_receivers: bool = False,
         identity: object = None,
+        **metadata: object,
     ) -> Message:
         message = Message(topic, payload, "a", "m1")
         for queue in self._queues["messages"]:
