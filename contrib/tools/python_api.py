@@ -135,6 +135,7 @@ def _resolve(name: str) -> Any:
 
 def _entries(name: str) -> Iterator[Entry]:
     owner, _, member = name.rpartition(".")
+    owner = "" if owner == "sync" else owner  # a function of that module
     kind = _resolve(owner or name)
     if member == "*" or not owner:
         yield Entry(owner or name, kind, parse((KeysApi if kind is HubKeys else kind).__doc__))

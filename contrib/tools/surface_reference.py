@@ -54,7 +54,13 @@ SAME_GROUP = {
 VARIABLES_IN_WORDS = {
     "MPREG_CONFIG_PATH": "the configuration file, if `--config` is not given",
     "MPREG_API": "the node that commands connect to, as `http://host:8080`, if `--api` is not given",
-    "MPREG_TOKEN": "the token that commands send, if `--token` is not given",
+    "MPREG_TOKEN": "the token that commands send, if `--token` is not given, and that of `Client()`",
+    "MPREG_HUBS": "the hubs of `Client()` and `mpreg serve`, separated by commas",
+    "MPREG_TOKEN_FILE": "a file with the token of `Client()`, which it reads at each connect",
+    "MPREG_CA_FILE": "the federation's CA, for `Client()`",
+    "MPREG_CERT_FILE": "the certificate of `Client()`",
+    "MPREG_KEY_FILE": "the private key of that certificate",
+    "MPREG_CRL_FILE": "the CA's revocation list, for `Client()`",
     "MPREG_PLUGINS": "`none` loads no plugin at all: for finding out whether a plugin is at fault",
     "MPREG_PLUGINS_BLOCK": "plugins or distributions that are not loaded, separated by commas",
 }

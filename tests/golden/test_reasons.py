@@ -7,6 +7,7 @@ RELEASED = {
     "the program that ran the handler ended or lost its connection": Reason.INSTANCE_LOST,
     "the client's connection to its hub broke before the answer came": Reason.HUB_LOST,
     "a send buffer on the return path was full, so the reply was dropped": Reason.REPLY_DROPPED,
+    "the instance for this request is at the node that sent it": Reason.RETURNED,
 }
 
 

@@ -10,6 +10,8 @@ def value(kind, name, number):
     match kind:
         case inspect.StrType():
             return f"{name}-{number}"
+        case inspect.BytesType() if name == "headers":
+            return b'{"number":"%d"}' % number
         case inspect.BytesType():
             return f"{name}-{number}".encode()
         case inspect.IntType() | inspect.FloatType():

@@ -5,9 +5,8 @@ from collections.abc import Callable
 from functools import partial, wraps
 from typing import Any, TypeVar
 
-from mpreg_client.typed import takes_request_second
 from mpreg_client.wire.payload import await_hint, encode_payload
-from mpreg_core.api.messages import Payload
+from mpreg_core.api.messages import Payload, Request
 from mpreg_core.errors import InvalidInputError, PayloadTooLargeError, did_you_mean
 from mpreg_core.limits import HEDGE_S_MIN, NAME_CHARACTERS_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
 from mpreg_core.names import is_pattern
@@ -132,6 +131,20 @@ def _innermost(handler: object) -> object:
     while isinstance(handler, partial):
         handler = handler.func
     return inspect.unwrap(handler) if callable(handler) else None
+
+
+def takes_request_second(handler: Any) -> bool:
+    """True if a handler requires a second argument that is annotated as `Request`, or else is named `request`."""
+    try:
+        inspect.signature(handler, follow_wrapped=False).bind(None, None)
+        _, second, *_ = inspect.signature(handler).parameters.values()
+    except (TypeError, ValueError):
+        return False
+    if second.default is not second.empty or second.kind not in (second.POSITIONAL_ONLY, second.POSITIONAL_OR_KEYWORD):
+        return False
+    if second.annotation is second.empty:
+        return second.name == "request"
+    return second.annotation is Request or str(second.annotation).strip("'").rpartition(".")[2] == "Request"
 
 
 def check_takes_request(handler: Any) -> None:

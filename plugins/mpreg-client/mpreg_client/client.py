@@ -32,7 +32,7 @@ from mpreg_client.compat import lacks_service, return_unread_jobs
 from mpreg_client.consumers import receiving
 from mpreg_client.environment import default_hubs, default_name, default_tls, default_token
 from mpreg_client.federation import Federation
-from mpreg_client.handlers import Producer, adapt
+from mpreg_client.handlers import adapt
 from mpreg_client.hub_connection import HubConnection
 from mpreg_client.hub_keys import ANSWER_S, HubKeys
 from mpreg_client.hub_selection import HubSelector
@@ -45,6 +45,7 @@ from mpreg_client.runtime.teardown import Teardown
 from mpreg_client.services import ServiceTable
 from mpreg_client.shortcuts.links import ClientFlow, ClientUpstream
 from mpreg_client.slow_consumer import report_drops
+from mpreg_client.streams.producer import Producer
 from mpreg_client.subscriptions import GroupReader, Subscriptions
 from mpreg_client.traces import current_trace
 from mpreg_client.typed import read_reply

@@ -1,28 +1,21 @@
 """From a program's function to the handler that a client or a node runs: types, middleware and streams."""
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing, asynccontextmanager
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from mpreg_client.arguments import check_handler, is_streaming
 from mpreg_client.middleware import MiddlewareChain
 from mpreg_client.runtime.background import spawn_detached
+from mpreg_client.streams.producer import Emit, Producer
 from mpreg_client.typed import taking_requests
-from mpreg_core.api.messages import Handler, MessagesApi, Payload, Request
+from mpreg_core.api.messages import Handler, MessagesApi, Request
 
 if TYPE_CHECKING:
     from mpreg_client.streams.server import StreamServer
 
-Emit: TypeAlias = Callable[[Payload], Awaitable[bool]]
-
 CALLS_PER_STREAM = 4
 """Most requests in flight for one open stream: one of each kind."""
-
-
-class Producer(NamedTuple):
-    """A handler with `yield`. `run` passes each item to `Emit`, until that returns False."""
-
-    run: Callable[[Request, Emit], Awaitable[None]]
 
 
 def adapt(function: Callable[..., Any]) -> Handler | Producer:

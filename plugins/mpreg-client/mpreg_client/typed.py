@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from mpreg_client.arguments import takes_request_second
 from mpreg_core.api.messages import Request
 from mpreg_core.api.state import ANYTHING, StateEntry
 from mpreg_core.errors import InvalidInputError, ReplyTypeError, in_words
@@ -97,20 +98,6 @@ def taking_requests(handler: Callable[..., T]) -> Callable[[Request], T]:
         return handler(payload, request) if has_second else handler(payload)
 
     return typed
-
-
-def takes_request_second(handler: Any) -> bool:
-    """True if a handler requires a second argument that is annotated as `Request`, or else is named `request`."""
-    try:
-        inspect.signature(handler, follow_wrapped=False).bind(None, None)
-        _, second, *_ = inspect.signature(handler).parameters.values()
-    except (TypeError, ValueError):
-        return False
-    if second.default is not second.empty or second.kind not in (second.POSITIONAL_ONLY, second.POSITIONAL_OR_KEYWORD):
-        return False
-    if second.annotation is second.empty:
-        return second.name == "request"
-    return second.annotation is Request or str(second.annotation).strip("'").rpartition(".")[2] == "Request"
 
 
 def taken_by(handler: Any) -> Any:

@@ -2,8 +2,9 @@
 
 import ast
 import inspect
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 from runpy import run_path
 from types import SimpleNamespace
@@ -20,8 +21,8 @@ from mpreg_node import Node, load_config
 api = SimpleNamespace(**run_path(str(Path(__file__).resolve().parents[3] / "contrib/tools/python_api.py")))
 ENTRIES = {entry.name: entry for entries in api.sections().values() for entry in entries}
 
-NOT_RUN = {"until_stopped"}
-"""It waits for a signal."""
+NOT_RUN = {"until_stopped", "sync.until_stopped"}
+"""They wait for a signal."""
 
 HUB = """
 node: {id: example, region: here, hub_tier: global}
@@ -81,7 +82,10 @@ async def test_the_examples_run(node, files, tmp_path, monkeypatch, is_blocking)
     Path("hub.yaml").write_text(HUB)
     Path("ca.pem").write_bytes(Path(files.ca).read_bytes())
     names = {name: getattr(mpreg_client, name) for name in mpreg_client._HOME}
-    names |= {each.__name__: each for each in (AsyncIterator, Check, Node, StateChanged, ThreadPoolExecutor)}
+    names |= {
+        each.__name__: each
+        for each in (AsyncIterator, Iterator, contextmanager, Check, Node, StateChanged, ThreadPoolExecutor)
+    }
     names |= {"anyio": anyio, "load_config": load_config, "sync": sync}
 
     async def total(request):

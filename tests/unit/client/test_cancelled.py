@@ -1,7 +1,7 @@
 """Each operation of a client is cancelled at each of its waits, in each way. Nothing stays held."""
 
 import inspect
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import anyio
 import pytest
@@ -129,6 +129,19 @@ async def served_bodies(client, other):
         await anyio.lowlevel.checkpoint()
 
 
+async def streams(client, other):
+    async def rows(request):
+        while True:
+            yield bytes(100_000)
+
+    other.add_middleware(nullcontext)
+    async with other as server:
+        await server.serve("rows", rows)
+        async with client.stream("rows", None) as items:
+            for _ in range(3):
+                await anext(items)
+
+
 async def whole_life(client, other):
     """The client closes with jobs that its loop got ahead."""
     async with other as closing, closing.lock("l", ttl=LONG_S):
@@ -149,6 +162,7 @@ PROGRAMS = [
     looks,
     bodies,
     served_bodies,
+    streams,
     whole_life,
 ]
 

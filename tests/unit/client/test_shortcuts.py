@@ -17,7 +17,7 @@ from sessions import become
 from mpreg_cli.routes import draw
 from mpreg_client import Client, NoRouteError, tls_context
 from mpreg_client.wire.frames import RequestEnvelope
-from mpreg_core import Identity
+from mpreg_core import Identity, decode_headers
 from mpreg_core.errors import MpregError, OverloadedError, UnavailableError
 from mpreg_node.features.clients import offers
 
@@ -103,6 +103,7 @@ async def test_each_field_of_the_envelope_goes_from_the_arguments_of_request_to_
 
     async def path_of(caller, service, number):
         fields = {name: getattr(envelope(number), name) for name in names}
+        fields["headers"] = decode_headers(fields["headers"])
         if caller is made.client:  # only a node may name the caller
             del fields["identity"]
         reply = await caller.request(service, None, **fields)

@@ -22,10 +22,10 @@ from anyio import to_thread
 
 from mpreg_client.arguments import check_plain_handler, is_streaming
 from mpreg_client.client import Client
-from mpreg_client.handlers import Emit, Producer
 from mpreg_client.runtime.green import Outcome, greenlet_starter, join_threads, start_thread, unpatched
 from mpreg_client.runtime.nesting import enter_thread
 from mpreg_client.runtime.portal import ClosedError, Portal, Task, elsewhere
+from mpreg_client.streams.producer import Emit, Producer
 from mpreg_client.typed import taking_requests
 from mpreg_core.api.messages import Handler, Request
 from mpreg_core.errors import InvalidInputError, MpregError

@@ -10,12 +10,12 @@ from msgspec import msgpack
 
 from mpreg_client.bodies.caller import request_part
 from mpreg_client.bodies.parts import IDLE_S, STOP_S, parts_of
-from mpreg_client.handlers import Producer
 from mpreg_client.middleware import MiddlewareChain, handling
 from mpreg_client.runtime.background import DelayedTask, spawn_detached
 from mpreg_client.runtime.handler_call import failure_of, stops_task
 from mpreg_client.runtime.nesting import running_call
 from mpreg_client.streams.buffer import ItemBuffer
+from mpreg_client.streams.producer import Producer
 from mpreg_client.streams.protocol import POLL_S, STREAM, Cancel, Hold, KeepAlive, Poll
 from mpreg_client.typed import RefusedPayloadError
 from mpreg_client.wire.error_details import details_of
