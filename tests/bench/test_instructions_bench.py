@@ -26,14 +26,16 @@ BASELINE = "b37f0c74"
 RATIO_MAX = 1.10
 """A count above this multiple of the baseline's fails."""
 
-GRANTS_RATIO_MAX = 1.05
+FEATURE_RATIO_MAX = 1.05
+
+BEFORE_HEADERS = "d36cccc5"
 
 
-def counted(hub, name):
+def counted(process, folder, name):
     """Return the instructions since the last call."""
-    before = set(hub.folder.glob("callgrind.*"))
-    subprocess.run(["callgrind_control", f"--dump={name}", str(hub.process.pid)], check=True, capture_output=True)
-    (profile,) = set(hub.folder.glob("callgrind.*")) - before
+    before = set(folder.glob("callgrind.*"))
+    subprocess.run(["callgrind_control", f"--dump={name}", str(process.pid)], check=True, capture_output=True)
+    (profile,) = set(folder.glob("callgrind.*")) - before
     return int(until(lambda: re.search(r"^totals: (\d+)", profile.read_text(), re.MULTILINE), "the profile")[1])
 
 
@@ -52,7 +54,7 @@ def instructions(installation, folder, load, operations=OPERATIONS, roles=None):
             hub.stop(signal.SIGKILL)
             hub.start(installation, env, under)
             hub.wait(patience_s=600)
-        found = {"start": counted(hub, "start")}
+        found = {"start": counted(hub.process, folder, "start")}
         issue = ("token", "issue", "--role", next(iter(roles or ["operator"])), "--config", folder / "hub.yaml")
         token = "" if roles is None else installation.run(installation.mpreg, *issue).strip()
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
@@ -61,11 +63,26 @@ def instructions(installation, folder, load, operations=OPERATIONS, roles=None):
             def work(name, count):
                 print(name, count, file=clients.stdin, flush=True)
                 assert clients.stdout.readline() == "done\n", hub.log()
-                return counted(hub, name) / count
+                return counted(hub.process, folder, name) / count
 
             for name, count in operations.items():
                 work(name, count // 5)
                 found[name] = work(name, count)
+    return found
+
+
+def client_instructions(installation, folder, load):
+    """Return the instructions of one request in the process that sends and serves it. Its hub is not counted."""
+    folder.mkdir()
+    how = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "cwd": folder, "env": {"PYTHONHASHSEED": "0"}}
+    with Hub(folder, "hub") as hub:
+        hub.start(installation)
+        hub.wait()
+        with installation.start(*CALLGRIND, installation.python, load, hub.routing, **how) as clients:
+            for count in (OPERATIONS["request"] // 5, OPERATIONS["request"]):
+                print("request", count, file=clients.stdin, flush=True)
+                assert clients.stdout.readline() == "done\n", hub.log()
+                found = counted(clients, folder, "request") / count
     return found
 
 
@@ -97,5 +114,24 @@ def test_a_thousand_grants_add_at_most_5_percent_to_a_request(report, scripts, t
     ratios = {name: granted[name] / without[name] for name in operations}
     for name, ratio in ratios.items():
         what = f"instructions with 1,000 grants, {name}: {granted[name]:,.0f}, and {without[name]:,.0f} with none"
-        report(what, "times", GRANTS_RATIO_MAX, [ratio])
-    assert max(ratios.values()) <= GRANTS_RATIO_MAX
+        report(what, "times", FEATURE_RATIO_MAX, [ratio])
+    assert max(ratios.values()) <= FEATURE_RATIO_MAX
+
+
+@pytest.mark.bench
+@pytest.mark.timeout(600)
+@pytest.mark.skipif(not shutil.which("callgrind_control"), reason="needs valgrind")
+def test_unused_headers_middleware_and_tags_add_at_most_5_percent_to_a_request(report, scripts, tmp_path):
+    load, older = scripts / "instruction_load.py", releases.install(BEFORE_HEADERS, tmp_path / "installed")
+
+    def hub_instructions(*where):
+        return instructions(*where, {"request": OPERATIONS["request"]})["request"]
+
+    ratios = []
+    for name, count in (("hub", hub_instructions), ("client", client_instructions)):
+        before, now = count(older, tmp_path / f"{name}-before", load), count(releases.HEAD, tmp_path / name, load)
+        ratios.append(now / before)
+        report(
+            f"instructions of a {name}: {now:,.0f}, and {before:,.0f} before", "times", FEATURE_RATIO_MAX, ratios[-1:]
+        )
+    assert max(ratios) <= FEATURE_RATIO_MAX
