@@ -98,7 +98,7 @@ async def test_a_time_out_names_the_hub_that_did_not_answer():
             await say(ClientWelcome("two"))
 
     async with hub(one) as first, hub(two) as second, Client(first, second) as client:
-        with pytest.raises(RequestTimeoutError, match="no answer in") as caught:
+        with pytest.raises(RequestTimeoutError, match=r"no reply from 'pay' in 0\.5 s") as caught:
             await client.request("pay", 1, timeout=0.5)
         assert (caught.value.where, client.hub) == ("one", "two")
 

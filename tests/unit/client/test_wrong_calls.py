@@ -24,7 +24,7 @@ WRONG = [
     (lambda it: it.state.watch("k", start=1), "no option 'start'"),
     (lambda it: it.counter("c").add(1, by=1), "add(amount): there is no option 'by'"),
     (lambda it: it.barrier("b", 2).wait(time=1), "did you mean 'timeout'?"),
-    (lambda it: it.queue("q").put(1, delay=5), "put(*payloads, key=...): there is no option 'delay'"),
+    (lambda it: it.queue("q").put(1, priority=5), "delay=..., headers=...): there is no option 'priority'"),
     (lambda it: it.register({"id": "x"}), "expected a `mpreg_client.Cluster("),
     (lambda it: it.lock("").__enter__() if isinstance(it, sync.Client) else it.lock("").__aenter__(), "a name"),
 ]

@@ -159,7 +159,7 @@ async def test_a_handler_that_is_no_async_function_is_refused_by_clients_and_nod
     def plain(request):
         return 1
 
-    async def two(more, request):
+    async def two(more, asked):
         return 2
 
     async def none():
