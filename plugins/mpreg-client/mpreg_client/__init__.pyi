@@ -9,8 +9,8 @@ from mpreg_client.client import Client as Client
 from mpreg_client.federation import Counter as Counter
 from mpreg_client.federation import Federation as Federation
 from mpreg_client.leases import Lease as Lease
-from mpreg_client.middleware import Middleware as Middleware
-from mpreg_client.middleware import Operation as Operation
+from mpreg_client.operation import Middleware as Middleware
+from mpreg_client.operation import Operation as Operation
 from mpreg_client.queues import Job as Job
 from mpreg_client.queues import Queue as Queue
 from mpreg_client.signals import until_stopped as until_stopped

@@ -11,7 +11,8 @@ from contextvars import Token
 from threading import get_ident
 from typing import Any, Self, TypeVar, cast
 
-from mpreg_client.middleware import Middleware, OpenOperation, Operation, wrapped
+from mpreg_client.middleware import OpenOperation, wrapped
+from mpreg_client.operation import Middleware, Operation
 from mpreg_client.runtime.awaiters import current_task
 from mpreg_core.api.messages import Message
 

@@ -13,7 +13,8 @@ from mpreg_client.arguments import check_texts, explains_wrong_calls
 from mpreg_client.handlers import HandlerFactory
 from mpreg_client.leases import Lease, held
 from mpreg_client.loops import Loops
-from mpreg_client.middleware import Middleware, MiddlewareChain
+from mpreg_client.middleware import MiddlewareChain
+from mpreg_client.operation import Middleware
 from mpreg_client.releases import Releases
 from mpreg_client.semaphores import SEMAPHORES, place
 from mpreg_client.service_watch import ServiceWatch

@@ -2,59 +2,23 @@
 
 import inspect
 import sys
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from contextvars import ContextVar, copy_context
-from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Literal, TypeAlias
+from typing import Any
 
+from mpreg_client.operation import Kind, Middleware, Operation
 from mpreg_core.api.headers import check_headers
 from mpreg_core.api.messages import Handler, Payload, Request
 from mpreg_core.errors import InvalidInputError
 from mpreg_core.names import BODY, INTERNAL, PARTS
-
-Kind: TypeAlias = Literal["request", "publish", "put", "handle", "receive", "work"]
 
 SDK = "opentelemetry.sdk.trace"
 
 bypass = ContextVar("bypass", default=False)
 """True in tasks whose calls are not the program's own, such as those of an embedded node's HTTP API."""
 
-
-@dataclass(slots=True, eq=False)
-class Operation:
-    """The argument of a middleware: one outgoing call, or the handling of one request, message or job.
-
-    :ivar kind: `request`, `publish` or `put` at the sender, and `handle`, `receive` or `work` at the receiver.
-    :ivar name: the service, the topic or the queue.
-    :ivar payload: the payload. For `put`, it is a tuple of all the payloads.
-    :ivar headers: the headers, by lower-case names. At the sender, changes before the `yield` are sent.
-    :ivar received: at the receiver, the `Request`, the `Message` or the `Job`.
-    :ivar result: after the `yield`: the `Reply` of a request, the published `Message`, or what the handler returned.
-    :ivar trace: the W3C `traceparent` of a request, if its caller has given one.
-
-    Example::
-
-        @contextmanager
-        def log(operation: Operation) -> Iterator[None]:
-            yield
-            print(operation.kind, operation.name, operation.result)
-
-        client.add_middleware(log)
-    """
-
-    kind: Kind
-    name: str
-    payload: Any = field(repr=False)
-    headers: dict[str, str] = field(repr=False)
-    received: Any = field(default=None, repr=False)
-    result: Any = field(default=None, repr=False)
-    trace: str = ""
-
-
-Middleware: TypeAlias = Callable[[Operation], AbstractContextManager[object]]
-"""A function that returns a context manager for an `Operation`. Write one with `contextlib.contextmanager`."""
 
 _NOTHING = nullcontext()
 _ADVICE = "write a plain `def` with one `yield`, and decorate it with `contextlib.contextmanager`"

@@ -12,7 +12,7 @@ from opentelemetry.trace import Span, SpanKind, StatusCode, Tracer, TracerProvid
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from mpreg_client import __version__
-from mpreg_client.middleware import Middleware, Operation
+from mpreg_client.operation import Middleware, Operation
 from mpreg_core.api.headers import encode_headers
 from mpreg_core.api.messages import Message, Reply
 from mpreg_core.errors import InvalidInputError, MpregError

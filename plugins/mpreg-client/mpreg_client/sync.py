@@ -19,7 +19,8 @@ from mpreg_client.federation import LEADERS, LOCKS, once
 from mpreg_client.hub_keys import HubKeys
 from mpreg_client.leases import Lease as AsyncLease
 from mpreg_client.loops import stop_loops
-from mpreg_client.middleware import Middleware, MiddlewareChain
+from mpreg_client.middleware import MiddlewareChain
+from mpreg_client.operation import Middleware
 from mpreg_client.prefix_watch import PrefixWatch as AsyncPrefixWatch
 from mpreg_client.queues import Job as AsyncJob
 from mpreg_client.queues import Jobs as AsyncJobs
