@@ -9,6 +9,7 @@ from mpreg_node.features.operations.advice import ADVICE, advise, findings_of
 from mpreg_node.features.operations.causes import LINK_KINDS
 from mpreg_node.features.operations.findings import shortened
 from mpreg_node.features.probes.health import _CHECKS, Observed, assess
+from mpreg_queues import monitoring
 
 FOLDER = Path(mpreg_node.features.operations.__file__).parent
 
@@ -70,6 +71,7 @@ def test_each_kind_of_finding_has_advice():
     )
     kinds = set(re.findall(r'"([a-z]+(?:_[a-z]+)+)"', rules))
     assert len(kinds) > 8
+    kinds.update(re.findall(r'^ +\("(\w+)", "', Path(monitoring.__file__).read_text(), re.MULTILINE))
     for name in (
         "capacity.py",
         "feature.py",
