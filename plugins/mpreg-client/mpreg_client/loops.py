@@ -5,6 +5,7 @@ which loops to wait for, however they end, and in whichever task or thread they 
 """
 
 import asyncio
+import logging
 import os
 import sys
 from abc import ABC, abstractmethod
@@ -17,6 +18,8 @@ import anyio
 
 from mpreg_client.runtime.nesting import RunningCall, running_call
 from mpreg_core.sockets import running_asyncio_loop
+
+logger = logging.getLogger("mpreg.client")
 
 T = TypeVar("T")
 
@@ -65,14 +68,22 @@ class Loops:
 
     def __init__(self) -> None:
         self._sources: WeakKeyDictionary[Source[Any], RunningCall | None] = WeakKeyDictionary()
+        self._warns = False  # once after each stop
 
     def add(self, source: Source[Any]) -> None:
         """Register a new source, in the thread of its event loop."""
-        self._sources[source] = running_call.get()
+        self._sources[source] = call = running_call.get()
+        if self._warns and call is None:
+            self._warns = False
+            text = (
+                "a loop over jobs or messages began after the signal to stop, and goes on: remove any `while` around it"
+            )
+            logger.warning(text, extra={"event": "LoopAfterStop"})
         _event_loops[self] = current_event_loop()
 
     def stop(self) -> None:
         """Stop all sources, except those of running handlers, which may need them to respond."""
+        self._warns = True
         for source, call in list(self._sources.items()):
             if call is None or call.is_over:
                 source.stop()

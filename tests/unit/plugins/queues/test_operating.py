@@ -184,7 +184,7 @@ async def test_doctor_reports_dead_letters_and_only_the_backlog_that_lacks_a_wor
     await until(lambda: not findings(hub))
 
 
-async def test_a_stop_ends_idle_loops_but_not_that_of_a_handler_or_a_later_one(hub):
+async def test_a_stop_ends_idle_loops_but_not_that_of_a_handler_or_a_later_one(hub, caplog):
     is_listening = anyio.Event()
 
     async def read(items):
@@ -207,6 +207,7 @@ async def test_a_stop_ends_idle_loops_but_not_that_of_a_handler_or_a_later_one(h
                 await hub.publish("reply", 1)
             await hub.queue("mail").put(1)
             assert (await anext(client.queue("mail").work())).attempt == 1
+            assert caplog.text.count("began after the signal to stop") == 1
 
 
 async def test_the_recipe_for_results(hub):
