@@ -31,6 +31,9 @@ AGAIN_NS = NS_PER_S
 CLOSE_TIMEOUT_NS = 5 * NS_PER_S
 """Time for which a member that missed a swap tries to close its old engine."""
 
+COORDINATOR_NS = 2 * NS_PER_S
+"""After this time, any member takes step 3. The coordinator may have missed the close, and needs that record itself."""
+
 
 class EngineSwap:
     """`at` has the engine of each pool, if it was ever swapped.
@@ -76,6 +79,10 @@ class EngineSwap:
     def has(self, pool: PoolId, change: str) -> bool:
         """True if a swap is done here."""
         return pool in self.at and self.at[pool].change == change
+
+    def is_overdue(self, pool: PoolId) -> bool:
+        """True if the new engine has run here for `COORDINATOR_NS`, or since before a restart."""
+        return pool not in self._since_ns or self._state.now_ns - self._since_ns[pool] >= COORDINATOR_NS
 
     def follow(self, stack: PoolStack, strategies: Strategies) -> None:
         """Take the next step towards the pool's decision."""

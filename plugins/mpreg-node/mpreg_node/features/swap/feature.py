@@ -325,7 +325,7 @@ class Swaps(Feature):
         if is_engine and not self.engines.has(stack.pool, swap.id):
             return  # the old engine ends, and nothing can be decided here
         missing = [] if is_engine else self._missing(stack, swap)
-        if is_engine and (is_mine or late_ms >= LATE_MS):
+        if is_engine and (is_mine or late_ms >= LATE_MS or self.engines.is_overdue(stack.pool)):
             value = known.committed(self.engines.at[stack.pool])
         elif is_engine:
             return
