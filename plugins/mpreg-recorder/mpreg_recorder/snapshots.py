@@ -1,7 +1,8 @@
 """Snapshots of a node, from which a replay can start. A forked child writes them, while the node keeps running.
 
-A forked process has the memory as it was at that moment, and no other thread. So the node stops only for the fork. The
-child first closes all files that it has inherited: otherwise it would hold the connections of the node open.
+A forked process has the memory as it was at that moment, and no other thread. So the node stops only for the fork, and
+until the child has closed the files that it has inherited. Otherwise a port or a data directory that the node releases
+next would still be in use.
 
 No process copies its own node: `pickle` reads the `__dict__` of each object, and from then on Python finds the
 attributes of these objects more slowly. This would cost a tenth of the time of each request.
@@ -10,6 +11,7 @@ attributes of these objects more slowly. This would cost a tenth of the time of 
 import gc
 import os
 import signal
+import socket
 import sys
 import warnings
 from collections.abc import Mapping
@@ -23,6 +25,9 @@ from mpreg_recorder.serialization import Freezer
 
 CHILD_S = 120
 """A child that takes longer is killed."""
+
+CLOSE_S = 0.5
+"""The longest wait for a child to close its files. A fork handler of the program may hang in it."""
 
 DEPTH_MAX = 50_000
 """Maximum nesting depth of a node's objects."""
@@ -47,12 +52,16 @@ class Snapshot:
         self.took_s = 0.0
         self._failure = ""
         self._poll_lock = Lock()  # a thread may write a recording
-        with warnings.catch_warnings():
-            warnings.simplefilter("ignore", DeprecationWarning)  # the child needs no lock of another thread
-            child = os.fork()
-        if not child:
-            _write(node, more, self._file)
-        self._child = child
+        ours, theirs = socket.socketpair()
+        with ours:
+            with theirs, warnings.catch_warnings():
+                warnings.simplefilter("ignore", DeprecationWarning)  # the child needs no lock of another thread
+                if not (child := os.fork()):
+                    _write(node, more, self._file, theirs.fileno())
+            self._child = child
+            ours.settimeout(CLOSE_S)
+            with suppress(TimeoutError):
+                ours.recv(1)
 
     def poll(self) -> bool:
         """True once the file is complete. Raises `OSError` if the child has failed."""
@@ -87,15 +96,23 @@ class Snapshot:
                 os.waitpid(self._child, 0)
 
 
-def _write(node: object, more: Mapping[str, Any], file: int) -> None:
-    """In the child: write the node, and end."""
+def _close_all_but(*kept: int) -> None:
+    begin = FIRST_FILE
+    for end in (*sorted(kept), os.sysconf("SC_OPEN_MAX")):
+        if end >= begin:
+            os.closerange(begin, end)
+            begin = end + 1
+
+
+def _write(node: object, more: Mapping[str, Any], file: int, to_parent: int) -> None:
+    """In the child: write the node, and end. The parent waits until `to_parent` is closed."""
     code = 1
     try:
         gc.disable()
         signal.signal(signal.SIGALRM, signal.SIG_DFL)
         signal.alarm(CHILD_S)
-        os.closerange(FIRST_FILE, file)
-        os.closerange(file + 1, os.sysconf("SC_OPEN_MAX"))
+        _close_all_but(file, to_parent)
+        os.close(to_parent)
         sys.setrecursionlimit(DEPTH_MAX)
         for name, value in more.items():
             setattr(node, name, value)

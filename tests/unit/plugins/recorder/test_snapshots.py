@@ -3,12 +3,15 @@
 import errno
 import os
 import signal
+import socket
 import subprocess
 import sys
+import time
 from contextlib import suppress
 from threading import Lock
 
 import pytest
+from free_ports import free_ports
 
 from mpreg_recorder import snapshots
 from mpreg_recorder.snapshots import Snapshot
@@ -63,3 +66,36 @@ def test_a_program_that_ends_before_its_first_poll_says_nothing():
     program = "import time, mpreg_recorder.snapshots as s; kept = s.Snapshot('a node'); time.sleep(0.3)"
     ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     assert (ended.stdout, ended.stderr) == ("", "")
+
+
+def delay_children(monkeypatch, delay):
+    """Make the child of a fork call `delay` first, as if a busy machine did not schedule it."""
+    fork = os.fork
+
+    def delayed():
+        if not (child := fork()):
+            delay()
+        return child
+
+    monkeypatch.setattr(os, "fork", delayed)
+
+
+def test_a_port_that_is_closed_after_a_snapshot_is_free_although_the_child_starts_late(monkeypatch):
+    delay_children(monkeypatch, lambda: time.sleep(0.2))
+    monkeypatch.setattr(snapshots, "CLOSE_S", 60)
+    address = ("127.0.0.1", *free_ports(1))
+    with socket.create_server(address):
+        snapshot = Snapshot("a node")
+    socket.create_server(address).close()
+    wait_for(snapshot)
+
+
+def test_a_child_that_does_not_start_holds_up_no_node_and_may_still_finish(monkeypatch):
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        delay_children(monkeypatch, lambda: theirs.recv(1))
+        snapshot = Snapshot("a node")
+        assert not snapshot.poll()
+        ours.send(b".")
+        wait_for(snapshot)
+    assert b"a node" in snapshot.read(0, 100)
