@@ -1,23 +1,28 @@
-"""Sockets that the child of a fork does not keep.
+"""Sockets and locked files that the child of a fork does not keep.
 
 A connection stays open as long as any process has it. So if a child kept one, a hub would not notice that the parent
-has died.
+has died. The same holds for a lock of `flock`.
 """
 
 import os
 import socket
+from io import FileIO
 from typing import TypeVar
 from weakref import WeakSet
 
-SocketT = TypeVar("SocketT", bound=socket.socket)
+MarkedT = TypeVar("MarkedT", bound=socket.socket | FileIO)
 
-_sockets: WeakSet[socket.socket] = WeakSet()
+_marked: WeakSet[socket.socket | FileIO] = WeakSet()
 
 
-def not_inherited(made: SocketT) -> SocketT:
-    """Mark a socket to be closed in the child of a fork, and return it. The parent is not affected."""
-    _sockets.add(made)
+def not_inherited(made: MarkedT) -> MarkedT:
+    """Mark a socket or file to be closed in the child of a fork, and return it. The parent is not affected."""
+    _marked.add(made)
     return made
+
+
+def _is_open(marked: socket.socket | FileIO) -> bool:
+    return not marked.closed if isinstance(marked, FileIO) else marked.fileno() >= 0
 
 
 def _detach_in_child() -> None:
@@ -25,8 +30,8 @@ def _detach_in_child() -> None:
 
     Closing them would free their numbers. Inherited objects could then close, or write to, the child's new files.
     """
-    numbers = [number for each in _sockets if (number := each.fileno()) >= 0]
-    _sockets.clear()
+    numbers = [each.fileno() for each in _marked if _is_open(each)]
+    _marked.clear()
     if numbers:
         null = os.open(os.devnull, os.O_RDWR)
         for number in numbers:

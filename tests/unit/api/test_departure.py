@@ -7,7 +7,8 @@ import anyio
 import httpx2
 import pytest
 from cancelling import each_run, ways_to_cancel
-from real_nodes import port_of, until
+from free_ports import free_ports
+from real_nodes import lasting_ports, port_of, until
 
 from mpreg_admin_http.routes import ROUTES
 from mpreg_client import Client
@@ -201,9 +202,11 @@ async def test_a_node_that_is_cancelled_while_it_starts_works_or_departs_is_gone
     node, cancelled
 ):
     runners = []
+    http_port, metrics_port = free_ports(2)
+    ports = {"network": lasting_ports() | {"listen_port": http_port}, "monitoring": {"metrics_port": metrics_port}}
 
     async def program():
-        runners.append(node("g", "global", "us", **WITH_HTTP))
+        runners.append(node("g", "global", "us", services=True, durable=True, **ports))
         async with anyio.create_task_group() as tasks, runners[-1] as api:
             begun = anyio.Event()
 

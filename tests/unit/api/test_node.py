@@ -448,6 +448,21 @@ async def test_a_killed_hub_is_failed_and_a_leaving_node_left(node):
         await until(lambda: {v.member.id: v.member.status for v in above.members()}["r2"] == "failed")
 
 
+async def test_a_node_that_cannot_read_its_data_directory_does_not_keep_it(node, monkeypatch):
+    def refuse(log):
+        raise PermissionError(13, "Permission denied")
+
+    async with node("g", "global", "us", durable=True):
+        pass
+    failed = node("g", "global", "us", durable=True)
+    with monkeypatch.context() as patched:
+        patched.setattr("mpreg_node.storage.wal.WriteAheadLog.open", refuse)
+        with pytest.raises(StorageError):
+            await failed.__aenter__()
+    async with node("g", "global", "us", durable=True) as again:
+        assert again.name == "g"
+
+
 async def test_a_node_with_a_data_directory_comes_back_with_what_it_decided(node):
     async with node("g", "global", "us", durable=True) as first:
         assert (await first.propose("k", 7, scope="federation")).status == "committed"

@@ -443,7 +443,9 @@ async def test_a_node_that_is_cancelled_still_writes_what_waits_for_the_disk(tmp
     journal.load()
     async with running([], journal) as driver:
         driver.carry_out([WriteRecord("state", 1, b"record", False)])
-    assert JournalWriter(tmp_path).load() == {"state": (b"record",)}
+    again = JournalWriter(tmp_path)
+    assert again.load() == {"state": (b"record",)}
+    await again.close()
 
 
 @pytest.mark.parametrize(("step_s", "lag_s"), [(5, 5 - 0.01), (0, 0)])

@@ -3,6 +3,7 @@
 import errno
 import os
 import shutil
+import socket
 import tempfile
 import threading
 from pathlib import Path
@@ -375,6 +376,26 @@ async def test_no_write_begins_while_a_node_stops_and_closing_writes_what_came_t
     again = JournalWriter(tmp_path / "n")
     assert again.load() == {"a": (b"one",)}
     await again.close()
+
+
+async def test_a_forked_child_neither_frees_nor_keeps_the_data_directory(tmp_path):
+    first = JournalWriter(tmp_path / "n")
+    first.load()
+    ours, theirs = socket.socketpair()
+    if not (child := os.fork()):
+        ours.close()
+        theirs.send(b".")
+        theirs.recv(1)
+        os._exit(0)
+    with ours, theirs:
+        ours.recv(1)
+        with pytest.raises(StorageError, match="another running node uses this data directory"):
+            JournalWriter(tmp_path / "n").load()
+        await first.close()
+        second = JournalWriter(tmp_path / "n")
+        second.load()
+        await second.close()
+    os.waitpid(child, 0)
 
 
 async def test_a_data_directory_in_use_is_refused(tmp_path):

@@ -141,6 +141,7 @@ class Node:
     async def _start(self) -> RunningNode:
         self._backend = "trio" if running_asyncio_loop() is None else "asyncio"
         plan = self._plan = self._planned(self._config)
+        self._exit.callback(plan.journal.release)  # the start may fail before the driver runs
         driver, listen = assemble(plan, self._plugins, self._on_occurrences, seed=self._seed)
         for warning in plan.warnings:
             logger.warning("%s", warning, extra={"event": "ConfigDoubted"})

@@ -18,6 +18,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial
+from io import FileIO
 from pathlib import Path
 from urllib.parse import quote, unquote
 
@@ -26,7 +27,7 @@ from anyio.abc import TaskStatus
 
 from mpreg_core.errors import StorageError, in_words
 from mpreg_core.limits import JOURNAL_WAITING_BYTES_MAX
-from mpreg_core.sockets import end_of_turn
+from mpreg_core.sockets import end_of_turn, not_inherited
 from mpreg_node.kernel.actions import WriteRecord
 from mpreg_node.storage.threads import DiskThreads
 from mpreg_node.storage.wal import DamagedLogError, WriteAheadLog, make_folder
@@ -71,7 +72,7 @@ class JournalWriter:
         self._persisted: Persisted  # `run` sets these three
         self._failed: Failed
         self._refused: Refused
-        self._lock: int = -1
+        self._lock: FileIO | None = None
         self.disk_space: tuple[int, int] | None = None  # free and total bytes of the disk
         self.losses: dict[str, str] = {}  # by journal: how `load` found that it has lost records
         self._errors: dict[str, str] = {}  # by journal: why its records have to be tried again
@@ -200,11 +201,15 @@ class JournalWriter:
         for name in sorted(self._waiting.keys() - self._errors.keys()):
             with suppress(Exception):
                 await anyio.to_thread.run_sync(self._write, name, self._waiting.pop(name))
+        self.release()
+
+    def release(self) -> None:
+        """Close the logs, and unlock the data directory, without writing. Idempotent."""
         for log in self._logs.values():
             log.close()
-        if self._lock >= 0:
-            os.close(self._lock)
-            self._lock = -1
+        if self._lock is not None:
+            self._lock.close()
+            self._lock = None
 
     def _write_waiting(self, name: str) -> None:
         """Commit the next batch of a journal. If there is none, report a refused record."""
@@ -270,21 +275,21 @@ class JournalWriter:
             self._logs.pop(name).remove()
 
 
-def _disk_space(folder: Path, lock: int) -> tuple[int, int]:
+def _disk_space(folder: Path, lock: FileIO | None) -> tuple[int, int]:
     """Return the free and total bytes. Raises `FileNotFoundError` if the folder is not the one that was locked."""
-    if lock >= 0 and not os.path.samestat(os.fstat(lock), (folder / "lock").stat()):
+    if lock is not None and not os.path.samestat(os.fstat(lock.fileno()), (folder / "lock").stat()):
         raise FileNotFoundError(folder)
     usage = shutil.disk_usage(folder)
     return usage.free, usage.total
 
 
-def _lock(folder: Path) -> int:
+def _lock(folder: Path) -> FileIO:
     """Hold the folder for this process alone."""
-    file = os.open(folder / "lock", os.O_RDWR | os.O_CREAT, 0o600)
+    file = not_inherited(FileIO(os.open(folder / "lock", os.O_RDWR | os.O_CREAT, 0o600)))
     try:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError as error:
-        os.close(file)
+        file.close()
         message = "another running node uses this data directory; give each node its own node.data_dir"
         raise StorageError(message, where=str(folder)) from error
     return file
