@@ -284,11 +284,11 @@ class Node:
         """
         assert self.driver is not None, "the node does not run"
         self.grace_s = 0.0  # leaving the context must not wait for the requests again
-        end_s = anyio.current_time() + within_s
+        begun_s = anyio.current_time()
         if self._node is not None:
             await self._node.subscriptions.loops.wait(within_s)  # a draining node would refuse their requests
-        await finish(self.driver, max(0.0, end_s - anyio.current_time()))
-        self._unused_s = max(self._unused_s, end_s - anyio.current_time())
+        await finish(self.driver, within_s, anyio.current_time() - begun_s)
+        self._unused_s = max(self._unused_s, begun_s + within_s - anyio.current_time())
 
     async def leave(self) -> None:
         """Leave the pools gracefully. The node then takes no part in the federation: end the context next.

@@ -79,14 +79,14 @@ def _could_hand_over(stack: PoolStack) -> bool:
     return any(member.id in stack.counted() and not member.draining for member in stack.table.present())
 
 
-async def finish(driver: Driver, within_s: float) -> None:
-    """Drain the node, and wait for its successor, running requests and handoffs, for `within_s` at most."""
+async def finish(driver: Driver, within_s: float, spent_s: float = 0.0) -> None:
+    """Drain the node, and wait for its successor, running requests and handoffs, for the rest of `within_s`."""
     core = driver.core
     driver.carry_out(core.drain(clock.now_ns()))
     if driver.under_way:
         text = "requests in flight: %d; the node waits for %g s at most"
         logger.info(text, driver.under_way, within_s, extra={"event": "DrainWaits"})
-    with anyio.move_on_after(within_s):
+    with anyio.move_on_after(within_s - spent_s):
         with anyio.move_on_after(STAY_S):
             while _awaits_successor(core):
                 await anyio.sleep(LOOK_S)
