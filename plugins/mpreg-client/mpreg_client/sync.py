@@ -26,7 +26,7 @@ from mpreg_client.queues import Job as AsyncJob
 from mpreg_client.queues import Jobs as AsyncJobs
 from mpreg_client.runtime.thread import ClientThread, default_threads, is_exiting
 from mpreg_client.semaphores import SEMAPHORES
-from mpreg_client.signals import STOP_SIGNALS
+from mpreg_client.signals import STOP_SIGNALS, defaults_in_children
 from mpreg_client.streams.caller import Stream as AsyncStream
 from mpreg_client.watch import Watch as AsyncWatch
 from mpreg_client.wire.frames import Offer
@@ -62,16 +62,17 @@ def until_stopped() -> None:
             sync.until_stopped()
     """
     received: list[int] = []
-    try:
-        before = {each: signal.signal(each, lambda number, _: received.append(number)) for each in STOP_SIGNALS}
-    except ValueError:
-        raise InvalidInputError("only the main thread gets signals: call `until_stopped` there") from None
-    try:
-        while not received:
-            time.sleep(_SIGNAL_POLL_S)
-    finally:
-        for each, handler in before.items():
-            signal.signal(each, handler or signal.SIG_DFL)
+    with defaults_in_children():
+        try:
+            before = {each: signal.signal(each, lambda number, _: received.append(number)) for each in STOP_SIGNALS}
+        except ValueError:
+            raise InvalidInputError("only the main thread gets signals: call `until_stopped` there") from None
+        try:
+            while not received:
+                time.sleep(_SIGNAL_POLL_S)
+        finally:
+            for each, handler in before.items():
+                signal.signal(each, handler or signal.SIG_DFL)
     stop_loops()
 
 
