@@ -163,6 +163,24 @@ def test_requests_in_the_backlog_of_a_busy_server_are_answered(site, call):
 
 
 @pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+def test_a_server_behind_a_shell_is_waited_for_until_a_second_signal(site):
+    program = """
+import http.server, os, signal
+signal.signal(signal.SIGTERM, lambda *_: open("draining", "w").close())
+server = http.server.HTTPServer(("127.0.0.1", int(os.environ["PORT"])), http.server.SimpleHTTPRequestHandler)
+signal.alarm(60)
+server.serve_forever()
+"""
+    wrapper = site.serve(program=("/bin/sh", "-c", '"$@"; true', "sh", sys.executable, "-c", program))
+    wrapper.terminate()
+    site.until((site.folder / "draining").exists, 30, wrapper.log)
+    wrapper.terminate()
+    assert wrapper.wait(20) == 137
+    assert not is_open(wrapper.port)
+
+
+@pytest.mark.slow
 def test_sighup_reloads_the_server_and_a_crash_leaves_no_worker(site):
     wrapper = site.serve()
     before = site.request()

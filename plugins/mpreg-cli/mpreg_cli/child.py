@@ -4,6 +4,7 @@ import os
 import signal
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
+from pathlib import Path
 from subprocess import DEVNULL
 
 import anyio
@@ -13,6 +14,8 @@ from mpreg_core import InvalidInputError
 
 WATCHDOG = 'read -r _; kill -s TERM -- "-$0"'
 """Terminates a process group when its input closes. The kernel closes that pipe even if the parent gets SIGKILL."""
+
+POLL_S = 0.1
 
 
 @asynccontextmanager
@@ -29,6 +32,28 @@ async def supervised(program: Sequence[str], env: Mapping[str, str]) -> AsyncIte
 
 def send(child: Process, number: signal.Signals) -> None:
     """Signal a child that still runs. SIGKILL goes to its whole group, because it cannot pass that on."""
-    if child.returncode is None:
+    if child.returncode is None or number == signal.SIGKILL:
         with suppress(ProcessLookupError):
             (os.killpg if number == signal.SIGKILL else os.kill)(child.pid, number)
+
+
+async def end_group(child: Process) -> None:
+    """Terminate what an ended child has left in its group, and wait for it. Without `/proc`, do nothing.
+
+    A shell dies at SIGTERM before its command does. If this process then ended, so would its container.
+    """
+    if _has_members(child.pid):
+        with suppress(ProcessLookupError, PermissionError):
+            os.killpg(child.pid, signal.SIGTERM)
+            while _has_members(child.pid):
+                await anyio.sleep(POLL_S)
+
+
+def _has_members(group: int) -> bool:
+    """Signal 0 would count zombies, which may stay for ever in a container."""
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError, ValueError):  # it has just ended
+            state, _parent, its_group, *_ = (process / "stat").read_bytes().rpartition(b")")[2].split()
+            if int(its_group) == group and state != b"Z":
+                return True
+    return False

@@ -15,7 +15,7 @@ from ipaddress import ip_address
 import anyio
 from anyio.abc import Process
 
-from mpreg_cli.child import send, supervised
+from mpreg_cli.child import end_group, send, supervised
 from mpreg_cli.program.exits import DONE, say
 from mpreg_cli.program.text import clean
 from mpreg_client import Client
@@ -65,6 +65,7 @@ class HttpServer:
         self._address: Endpoint | None = None  # set while a hub may have the registration
         self._refusal: MpregError | None = None
         self._serving = anyio.CancelScope()
+        self._is_killed = False
 
     async def run(self) -> int:
         """Run the server until it exits, and return its exit code. If the hubs refuse it, stop it and raise that."""
@@ -80,6 +81,10 @@ class HttpServer:
                     tasks.start_soon(self._handle_signals, signals, child)
                     tasks.start_soon(self._serve, child, addresses)
                     code = await child.wait()
+                    if self._serving.cancel_called:
+                        await end_group(child)
+                    if self._is_killed:
+                        code = -signal.SIGKILL
                     tasks.cancel_scope.cancel()
                 await self._deregister()
         if self._refusal is not None:
@@ -94,6 +99,7 @@ class HttpServer:
             if number in FORWARDED:
                 send(child, number)
             elif self._serving.cancel_called:
+                self._is_killed = True
                 send(child, signal.SIGKILL)
             else:
                 say("draining; a second signal kills the server")
