@@ -164,7 +164,7 @@ class EpidemicMachine:
             return NOTHING
         carried = Carried(item, 1)
         self._remember(now_ns, id_, carried)
-        self._pusher.add(carried, None, self._selection.crosses)
+        self._pusher.add(id_, carried, None, self._selection.crosses)
         self._reset_backoff(now_ns)
         return self._pusher.push(now_ns)
 
@@ -209,9 +209,11 @@ class EpidemicMachine:
 
     def next_deadline(self) -> int | None:
         """The earliest of the three."""
-        fill_ns = self._fill and self._fill[0]
-        due = [due_ns for due_ns in (self._pusher.due_ns, fill_ns, self._exchange_ns) if due_ns is not None]
-        return min(due, default=None)
+        due_ns = self._exchange_ns
+        for other_ns in (self._pusher.due_ns, self._fill and self._fill[0]):
+            if other_ns is not None and (due_ns is None or other_ns < due_ns):
+                due_ns = other_ns
+        return due_ns
 
     def on_leave(self, now_ns: int) -> Effects:
         """Flush the push queue."""
@@ -260,7 +262,7 @@ class EpidemicMachine:
                 onward = Carried(item, min(carried.hops + 1, CARRIED_HOPS_MAX))
                 self._remember(now_ns, id_, onward)
                 if push and not seen and carried.hops < HOPS_MAX:
-                    self._pusher.add(onward, sender, self._must_cross(sender, news, carried))
+                    self._pusher.add(id_, onward, sender, self._must_cross(sender, news, carried))
         if stale:
             effects += self._anti_entropy.on_stale(now_ns, sender, stale)
         if taken:

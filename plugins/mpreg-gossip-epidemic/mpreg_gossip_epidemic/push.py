@@ -33,17 +33,16 @@ class Pusher:
         self.copies = 0
         """Items sent so far, times their targets."""
 
-    def add(self, carried: Carried, source: NodeId | None, crosses: bool) -> None:
+    def add(self, id_: int, carried: Carried, source: NodeId | None, crosses: bool) -> None:
         """Queue an item for all targets except `source`. With `crosses`, it goes to other regions too."""
-        id_ = version_id(carried.item.key, carried.item.stamp)
         self.outgoing.add(id_, QueuedItem(carried, source, crosses))
 
     def push(self, now_ns: int) -> list[Send]:
         """Flush now, or when the time since the last push is up."""
-        if not self.outgoing:
+        if not (waiting := len(self.outgoing)):
             return []
         due_ns = self._pushed_ns + BATCH_DELAY_NS
-        if due_ns <= now_ns or len(self.outgoing) >= self._options.batch_size:
+        if due_ns <= now_ns or waiting >= self._options.batch_size:
             return self.flush(now_ns)
         self.due_ns = due_ns
         return []

@@ -1,6 +1,6 @@
 """Bounded priority queue of items to push. Urgent items go first, but do not starve the others."""
 
-from typing import NamedTuple
+from msgspec import Struct
 
 from mpreg_core import BULK, NORMAL, URGENT, NodeId
 from mpreg_gossip_epidemic.codec import carried_bytes
@@ -12,7 +12,7 @@ RESERVED_SHARE = 4
 """The reciprocal of the share of each batch that is reserved for items that are not urgent."""
 
 
-class QueuedItem(NamedTuple):
+class QueuedItem(Struct, frozen=True, gc=False):
     """An item to push; `source` sent it here (None: it is this node's own); `crosses`: other regions get it too."""
 
     carried: Carried
@@ -24,13 +24,12 @@ class PushQueue:
     """One queue for each priority. A newer version of a kept item takes the place of the older one."""
 
     def __init__(self) -> None:
-        self._queues: tuple[dict[str | int, QueuedItem], ...] = ({}, {}, {})
-        self._bytes = 0
+        self._queues: tuple[dict[str | int, tuple[QueuedItem, int]], ...] = ({}, {}, {})  # each with its size
+        self._count = self._bytes = 0
         self.dropped = 0
 
     def __len__(self) -> int:
-        urgent, normal, bulk = self._queues
-        return len(urgent) + len(normal) + len(bulk)
+        return self._count
 
     def add(self, id_: int, waiting: QueuedItem) -> None:
         """Queue an item. If the queue is full, drop the newest of the lowest priority; anti-entropy repairs it."""
@@ -38,14 +37,16 @@ class PushQueue:
         queue = self._queues[item.priority]
         key: str | int = item.key if item.kept else id_
         held = queue.get(key)
-        if held is not None:
-            self._bytes -= carried_bytes(held.carried)
-        queue[key] = waiting
-        self._bytes += carried_bytes(waiting.carried)
-        while len(self) > ITEMS_MAX or self._bytes > BYTES_MAX:
+        size = carried_bytes(waiting.carried)
+        queue[key] = waiting, size
+        if held is None:
+            self._count += 1
+        self._bytes += size if held is None else size - held[1]
+        while self._count > ITEMS_MAX or self._bytes > BYTES_MAX:
             lowest = next(queue for queue in reversed(self._queues) if queue)
-            _, dropped = lowest.popitem()
-            self._bytes -= carried_bytes(dropped.carried)
+            _, (_, dropped_bytes) = lowest.popitem()
+            self._count -= 1
+            self._bytes -= dropped_bytes
             self.dropped += 1
 
     def take(self, bytes_max: int) -> list[QueuedItem]:
@@ -65,10 +66,12 @@ class PushQueue:
         moved = 0
         while queue:
             key = next(iter(queue))
-            size = carried_bytes(queue[key].carried)
+            waiting, size = queue[key]
             if moved + size > bytes_max and taken:
                 break
-            taken.append(queue.pop(key))
+            del queue[key]
+            taken.append(waiting)
+            self._count -= 1
             moved += size
         self._bytes -= moved
         return moved
