@@ -68,12 +68,14 @@ class Slot:
     A decision resets all fields of the open instance.
     """
 
-    __slots__ = ("accepted", "base", "decided", "held", "promised", "refusals", "round")
+    __slots__ = ("accepted", "base", "decided", "digest", "held", "promised", "refusals", "round")
 
     def __init__(self, base: int = 0) -> None:
         self.base = base
         """The key's first instance is `base + 1`."""
         self.decided: Decision | None = None
+        self.digest = 0
+        """The share of `decided` in `Ledger.digest`."""
         self.promised: Ballot = NO_BALLOT
         """The highest ballot promised or accepted. Durable. It never decreases within the instance."""
         self.accepted: Accepted | None = None
@@ -171,8 +173,8 @@ class Ledger:
         """`digest`, as if these keys had no decision."""
         digest = self.digest
         for key in dict.fromkeys(keys):
-            if (slot := self.slots.get(key)) is not None and slot.decided is not None and not is_internal(key):
-                digest ^= _digest(slot.decided)
+            if (slot := self.slots.get(key)) is not None:
+                digest ^= slot.digest
         return digest
 
     def decisions_after(self, key: str, after: int) -> list[Decision]:
@@ -242,25 +244,18 @@ class Ledger:
     def apply(self, record: Record) -> None:
         """Apply a record. One about an instance that is no longer open changes nothing."""
         match record:
+            case Decision():
+                self._decide(record)
+            case Voted():
+                self._vote(record)
             case Promised(key, instance, ballot):
                 slot = self.slot(key)
                 if instance == slot.known + 1:
                     slot.promised = max(slot.promised, ballot)
-            case Voted(instance, ballot, proposal, epoch):
-                slot = self.slot(proposal.key)
-                if instance == slot.known + 1:
-                    before = slot.value_bytes()
-                    slot.promised = max(slot.promised, ballot)
-                    slot.accepted = Accepted(ballot, proposal, epoch)
-                    # a state transfer overrides a refusal
-                    slot.refusals = [each for each in slot.refusals if each != proposal.id]
-                    self._touch(proposal.key, slot.value_bytes() - before)
             case Refused(key, instance, proposal_id):
                 slot = self.slot(key)
                 if instance == slot.known + 1 and proposal_id not in slot.refusals:
                     slot.refusals.append(proposal_id)
-            case Decision():
-                self._decide(record)
             case ManualVote(proposal_id, yes):
                 self.manual_votes[proposal_id] = yes
                 if len(self.manual_votes) > self._recent_max:
@@ -290,6 +285,18 @@ class Ledger:
         recent = tuple(self.recent.values())
         return Checkpoint(self.config, tuple(slots), recent, tuple(manual_votes), self.generation, self.horizon)
 
+    def _vote(self, vote: Voted) -> None:
+        proposal = vote.proposal
+        slot = self.slot(proposal.key)
+        if vote.instance != slot.known + 1:
+            return
+        before = len(slot.accepted.proposal.value) if slot.accepted else 0
+        slot.promised = max(slot.promised, vote.ballot)
+        slot.accepted = Accepted(vote.ballot, proposal, vote.epoch)
+        if proposal.id in slot.refusals:  # a state transfer overrides a refusal
+            slot.refusals.remove(proposal.id)
+        self._touch(proposal.key, len(proposal.value) - before)
+
     def _decide(self, decision: Decision) -> None:
         key = decision.proposal.key
         slot = self.slot(key)
@@ -301,11 +308,12 @@ class Ledger:
         slot.refusals, slot.held, slot.round = [], None, 0
         if key not in (VOTERS_KEY, COMPACTION_KEY):  # only their last decision matters
             self._remember(decision)
-        self._touch(key, slot.value_bytes() - before)
+        self._touch(key, len(decision.proposal.value) - before)
 
     def _set_last(self, key: str, slot: Slot, decision: Decision | None) -> None:
         if not is_internal(key):
-            self.digest ^= _digest(slot.decided) ^ _digest(decision)
+            before, slot.digest = slot.digest, _digest(decision)
+            self.digest ^= before ^ slot.digest
             if decision is not None and decision.proposal.gone:
                 self.tombstones[key] = decision.index
             else:

@@ -46,6 +46,7 @@ from mpreg_consensus_quorum.messages import (
     FETCH_MAX,
     VOTERS_KEY,
     Accept,
+    Batch,
     Commit,
     ConfigId,
     Decision,
@@ -75,6 +76,7 @@ from mpreg_consensus_quorum.snapshot import QuorumSnapshot, snapshot_of
 from mpreg_consensus_quorum.state import AHEAD_MS_MAX, PaxosState
 from mpreg_core import (
     MEMBERS_PER_POOL_MAX,
+    NOTHING,
     NS_PER_MS,
     Compacted,
     ConsensusContext,
@@ -132,6 +134,7 @@ class Quorum:
         else:
             self._replay.extend(each for each in ledger.all_decisions() if not is_internal(each.proposal.key))
         self._conflicts = 0
+        self._batch_ns: int | None = None  # when the effects of the last proposals are due
         self._handlers: dict[type[Struct], Callable[[int, NodeId, Any], None]] = {
             Prepare: self._on_prepare,
             Promise: self._proposer.on_promise,
@@ -178,14 +181,19 @@ class Quorum:
         return self._finish(now_ns)
 
     def on_proposal(self, now_ns: int, proposal: Proposal) -> Effects:
-        """Propose for this node."""
+        """Propose for this node. Beside others, it waits for the next step, to share their messages and records."""
         if is_internal(proposal.key):
             self._state.drop("refused_proposal")
             self._state.end(now_ns, proposal, "rejected", {})
         else:
             self._proposer.propose(now_ns, proposal)
             self._reconfiguration.bootstrap.hurry(now_ns)
-        return self._finish(now_ns)
+        if len(self._proposer.open) < 2 or proposal.id not in self._proposer.open:
+            return self._finish(now_ns)
+        self._handle_own(now_ns)
+        if self._batch_ns is None:
+            self._batch_ns = now_ns + 1
+        return NOTHING
 
     def on_vote(self, now_ns: int, proposal: str, yes: bool) -> Effects:
         """Record the operator's manual vote. It may arrive before the proposal."""
@@ -205,7 +213,7 @@ class Quorum:
         return self._finish(now_ns)
 
     def on_message(self, now_ns: int, sender: NodeId, message: QuorumMessage) -> Effects:
-        """Validate and dispatch a message of another member."""
+        """Validate and dispatch a message of another member, or each one of a batch."""
         state = self._state
         state.number_max = self._wall_ms + now_ns // NS_PER_MS + AHEAD_MS_MAX
         if not (sender in state.voter_set.ids or sender in self._members or sender in state.ledger.config.before):
@@ -214,16 +222,23 @@ class Quorum:
             state.drop("own_name")
         elif state.out.is_stalled:
             state.drop("disk_stalled")
-        elif not self._has_begun or not (state.voter_set.ready or not isinstance(message, RESPONSES)):
-            state.drop("not_ready")
         else:
-            self._reconfiguration.reports.observe(sender, message)
-            if isinstance(message, CLUSTER_SCOPED) and message.cluster != state.voter_set.config_id.cluster:
-                state.drop("other_cluster")
-                self._reconfiguration.reconcile(sender, ConfigId(0, message.cluster))
-            else:
-                self._handlers[type(message)](now_ns, sender, message)
+            for each in message.messages if isinstance(message, Batch) else (message,):
+                self._dispatch(now_ns, sender, each)
+                self._handle_own(now_ns)
         return self._finish(now_ns)
+
+    def _dispatch(self, now_ns: int, sender: NodeId, message: QuorumMessage) -> None:
+        state = self._state
+        if not self._has_begun or not (state.voter_set.ready or not isinstance(message, RESPONSES)):
+            state.drop("not_ready")
+            return
+        self._reconfiguration.reports.observe(sender, message)
+        if isinstance(message, CLUSTER_SCOPED) and message.cluster != state.voter_set.config_id.cluster:
+            state.drop("other_cluster")
+            self._reconfiguration.reconcile(sender, ConfigId(0, message.cluster))
+        else:
+            self._handlers[type(message)](now_ns, sender, message)
 
     def on_deadline(self, now_ns: int) -> Effects:
         """Fire the timers that are due."""
@@ -266,7 +281,7 @@ class Quorum:
 
     def next_deadline(self) -> int | None:
         """The earliest timer."""
-        return self._state.timers.next()
+        return self._batch_ns or self._state.timers.next()
 
     def on_leave(self, now_ns: int) -> Effects:
         """Write pending decisions. The others then get a quorum without this voter (`may_leave`)."""
@@ -361,7 +376,9 @@ class Quorum:
     def _report(self, now_ns: int, decision: Decision) -> None:
         if is_internal(decision.proposal.key):
             return
-        votes = {**dict.fromkeys(decision.no, False), **dict.fromkeys(decision.yes, True)}
+        votes = dict.fromkeys(decision.yes, True)
+        if decision.no:
+            votes = dict.fromkeys(decision.no, False) | votes
         self._state.end(now_ns, decision.proposal, "committed", votes, decision.index)
 
     def _on_prepare(self, now_ns: int, sender: NodeId, message: Prepare) -> None:
@@ -449,16 +466,19 @@ class Quorum:
         state.out.send(sorted(state.early), VoterStatus(state.voter_set.config_id, state.boot, votes=state.is_voter))
         state.early.clear()
 
-    def _finish(self, now_ns: int) -> Effects:
-        """Handle the messages that this node sent to itself, then return the step's effects."""
-        inbox = self._state.out.inbox
+    def _handle_own(self, now_ns: int) -> None:
+        """Handle the messages that this node sent to itself."""
+        state, inbox = self._state, self._state.out.inbox
         while inbox:
             message = inbox.popleft()
-            if not self._state.voter_set.ready and isinstance(
-                message, RESPONSES
-            ):  # of the last epoch, durable only now
-                self._state.drop("not_ready")
-                continue
-            self._handlers[type(message)](now_ns, self._me, message)
+            if not state.voter_set.ready and isinstance(message, RESPONSES):  # of the last epoch, durable only now
+                state.drop("not_ready")
+            else:
+                self._handlers[type(message)](now_ns, self._me, message)
+
+    def _finish(self, now_ns: int) -> Effects:
+        """End a step, and return its effects with those of the proposals that waited for it."""
+        self._handle_own(now_ns)
         self._reader.set_fetch(now_ns)
+        self._batch_ns = None
         return self._state.out.take_effects()

@@ -4,17 +4,17 @@ Every message about an undecided instance names its ballot. Requests name the se
 differs from the receiver's, the receiver only helps the lagging side to catch up.
 """
 
-from typing import TypeAlias
+from typing import Annotated, TypeAlias
 
 import msgspec
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from mpreg_core import ITEM_BYTES_MAX, KEY_BYTES_MAX, Horizon, NodeId, Proposal
 from mpreg_core.toolbox import COMPACTION_KEY
 
-WIRE = 5
+WIRE = 6
 """Version 1 refuses ballots of round 0. Up to version 2, the refusal of a configuration is final. Up to version 3,
-members do not compact. Up to version 4, they refuse to remove a dead voter.
+members do not compact. Up to version 4, they refuse to remove a dead voter. Up to version 5, they know no `Batch`.
 """
 
 NUMBER_MAX = 1 << 53
@@ -28,6 +28,9 @@ INVENTORY_MAX = 1_000
 
 TRANSFER_BYTES_MAX = 384 * 1024
 """Limit on the values in one `StateTransferPage`. The first value may exceed it."""
+
+BATCH_MAX, BATCHED_BYTES_MAX = 64, 4_096
+"""Messages in one `Batch`, and the size of the value in each. With the longest ids and lists, that fits a frame."""
 
 _ID_CHARACTERS_MAX = 256
 
@@ -72,7 +75,7 @@ END_KEY = "\0end"
 
 def is_internal(key: str) -> bool:
     """True if a key belongs to the engine itself."""
-    return key in (VOTERS_KEY, COMPACTION_KEY) or key.startswith(END_KEY)
+    return key[:1] == "\0" and (key in (VOTERS_KEY, COMPACTION_KEY) or key.startswith(END_KEY))
 
 
 NOOP = "nothing"
@@ -304,9 +307,18 @@ class ScanPage(Struct, frozen=True, array_like=True, tag=15):
     entries: tuple[ScanEntry, ...]
 
 
+Batched: TypeAlias = Prepare | Promise | Accept | Vote | Commit
+
+
+class Batch(Struct, frozen=True, array_like=True, tag=16):
+    """Messages of concurrent proposals, in order. The receiver handles them in one step, and so writes one record."""
+
+    messages: Annotated[tuple[Batched, ...], Meta(max_length=BATCH_MAX)]
+
+
 QuorumMessage: TypeAlias = (
     Prepare | Promise | Accept | Vote | Nack | Commit | Reject | Fetch | InventoryRequest | Inventory | VoterStatus
-    | StateTransferRequest | StateTransferPage | Scan | ScanPage
+    | StateTransferRequest | StateTransferPage | Scan | ScanPage | Batch
 )  # fmt: skip
 
 

@@ -9,6 +9,7 @@ from collections.abc import Iterable
 
 from msgspec import structs
 
+from mpreg_consensus_quorum.batches import batched
 from mpreg_consensus_quorum.ledger import Ledger, checkpoint_due
 from mpreg_consensus_quorum.messages import Decision, QuorumMessage
 from mpreg_consensus_quorum.records import RecordBatch, SingleRecord, encode
@@ -32,7 +33,9 @@ class Outbox:
         self._me = me
         self._ledger = ledger
         self._checkpoint_bytes = 0
-        self._effects: list[Effect] = []
+        self.takes_batches: set[NodeId] = set()  # members with a wire version from 6
+        self._sends: list[Send] = []
+        self._emits: list[Emit] = []
         self._records: list[SingleRecord] = []  # applied to the ledger, and not written yet
         self._is_awaited = False  # they must be written in this step
         self._is_reset = False
@@ -49,9 +52,9 @@ class Outbox:
 
     def send(self, to: Iterable[NodeId], message: QuorumMessage) -> None:
         """Send a message to each of these nodes except this one."""
-        others = tuple(node for node in to if node != self._me)
+        others = tuple([node for node in to if node != self._me])
         if others:
-            self._effects.append(Send(others, message, "stream"))
+            self._sends.append(Send(others, message, "stream"))
 
     def to_self(self, message: QuorumMessage) -> None:
         """Let this node handle a message of its own in this step."""
@@ -62,11 +65,11 @@ class Outbox:
         if to == self._me:
             self.inbox.append(message)
         else:
-            self._effects.append(Send((to,), message, lane))
+            self._sends.append(Send((to,), message, lane))
 
     def emit(self, event: Event) -> None:
         """Emit an event."""
-        self._effects.append(Emit(event))
+        self._emits.append(Emit(event))
 
     def persist(self, record: SingleRecord, to: NodeId = "", response: QuorumMessage | None = None) -> int:
         """Write a record that was applied to the ledger, then send the response. Return the record's token."""
@@ -100,11 +103,11 @@ class Outbox:
 
     def take_effects(self) -> Effects:
         """End the step and return its effects."""
-        effects = self._effects
+        effects: list[Effect] = [*batched(self._sends, self.takes_batches), *self._emits]
+        self._sends, self._emits = [], []
         if self._is_awaited:
-            effects += [self._record(), *self._responses]
-            self._responses.clear()
-        self._effects = []
+            effects += [self._record(), *batched(self._responses, self.takes_batches)]
+            self._responses = []
         return effects
 
     def _record(self) -> Persist:

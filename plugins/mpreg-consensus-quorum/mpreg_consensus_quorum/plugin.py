@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from mpreg_consensus_quorum.messages import (
     WIRE,
     Accept,
+    Batch,
     Commit,
     Fetch,
     Inventory,
@@ -52,6 +53,7 @@ SPEC: ConsensusSpec[QuorumOptions, QuorumMessage] = ConsensusSpec(
         StateTransferPage,
         Scan,
         ScanPage,
+        Batch,
     ),
     create=create,
     wire=(1, WIRE),

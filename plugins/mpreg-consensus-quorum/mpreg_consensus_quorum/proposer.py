@@ -303,13 +303,12 @@ class Proposer:
 
     def _start_next(self, now_ns: int, key: str) -> None:
         """Start the key's next queued proposal, unless one is under way. It replaces a recovery."""
-        voter_set = self._state.voter_set
-        if not voter_set.ready or self._state.is_closing or self._state.is_frozen(key):
+        voter_set, queue = self._state.voter_set, self._queues.get(key)
+        if queue is None or not voter_set.ready or self._state.is_closing or self._state.is_frozen(key):
             return
         campaign = self._campaigns.get(key)
         if campaign is not None and campaign.proposal is not None and not campaign.parked:
             return
-        queue = self._queues.get(key)
         known, newest = self._state.ledger.known(key), self._state.ledger.newest(key)
         while queue:
             proposal = queue.popleft()
@@ -357,7 +356,8 @@ class Proposer:
         state.timers.set(("campaign", campaign.key), now_ns + delay_ns)
         responders = campaign.responders()
         request = self._request(campaign)
-        state.out.send((node for node in state.voter_set.others if node not in responders), request)
+        others = state.voter_set.others
+        state.out.send([node for node in others if node not in responders] if responders else others, request)
         if state.is_voter and state.me not in responders and campaign.sent_to_self != (campaign.ballot, campaign.phase):
             campaign.sent_to_self = (campaign.ballot, campaign.phase)
             state.out.to_self(request)

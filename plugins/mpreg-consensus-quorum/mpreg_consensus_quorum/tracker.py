@@ -57,12 +57,14 @@ class Tracker:
 
     def end(self, now_ns: int, proposal: Proposal, status: Status, votes: Mapping[NodeId, bool]) -> Tracked:
         """Record the outcome of a proposal, even of one that was not tracked."""
-        tracked = self._open.pop(proposal.id, None) or self._ended.pop(proposal.id, None) or Tracked(proposal, 0, 0)
+        known = self._open.pop(proposal.id, None) or self._ended.pop(proposal.id, None)
+        tracked = known or Tracked(proposal, 0, 0)
         tracked.status = status
         tracked.votes.update(votes)
         tracked.ended_ns = now_ns
         self._ended[proposal.id] = tracked
-        self._trim()
+        if known is None:
+            self._trim()
         return tracked
 
     def keep(self, proposals: Iterable[Proposal], needed: int, voters: int) -> None:

@@ -38,7 +38,7 @@ from mpreg_core import (
 
 sys.path.insert(0, str(Path(__file__).parent))
 
-from quorum_story import Story, member, seated
+from quorum_story import Story, member, parts_of, seated
 
 encode = msgspec.msgpack.Encoder().encode
 decode_message = msgspec.msgpack.Decoder(reduce(or_, SPEC.messages)).decode
@@ -316,7 +316,8 @@ class Pool:
             if to not in self.nodes:
                 continue
             self.messages += 1
-            if self.rng.random() < self.loss or (process.id, to) in self.cut or isinstance(send.message, self.lost):
+            is_lost = any(isinstance(part, self.lost) for part in parts_of(send.message))
+            if self.rng.random() < self.loss or (process.id, to) in self.cut or is_lost:
                 continue
             for _ in range(2 if self.rng.random() < self.doubled else 1):
                 at_ns = self.now_ns + ns(self.rng.uniform(*self.delay))

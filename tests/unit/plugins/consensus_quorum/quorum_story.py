@@ -9,6 +9,7 @@ from mpreg_consensus_quorum.messages import (
     VOTERS_KEY,
     Accepted,
     Ballot,
+    Batch,
     ClusterId,
     Decision,
     Promise,
@@ -97,7 +98,7 @@ class Story:
         return (self.solo.now_ns - begun_ns) / S, found[0][1]
 
     def sent(self, *kinds: type) -> list[tuple[tuple[str, ...], Any]]:
-        found = [(each.to, each.message) for each in self.effects if isinstance(each, Send)]
+        found = [(each.to, part) for each in self.effects if isinstance(each, Send) for part in parts_of(each.message)]
         self.effects = [each for each in self.effects if not isinstance(each, Send)]
         return [(to, message) for to, message in found if isinstance(message, kinds or object)]
 
@@ -108,6 +109,10 @@ class Story:
 
     def ends(self) -> list[tuple[str, str]]:
         return [(each.proposal, each.status) for each in self.events(Decided)]
+
+
+def parts_of(message: Any) -> tuple[Any, ...]:
+    return message.messages if isinstance(message, Batch) else (message,)
 
 
 def is_about(seconds: float, expected: float) -> bool:

@@ -1,0 +1,45 @@
+"""Batching: consecutive messages of one step to the same members become one `Batch`."""
+
+from mpreg_consensus_quorum.messages import (
+    BATCH_MAX,
+    BATCHED_BYTES_MAX,
+    Accept,
+    Batch,
+    Batched,
+    Commit,
+    Prepare,
+    Promise,
+    Vote,
+)
+from mpreg_core import NodeId, Send
+
+
+def batched(sends: list[Send], able: set[NodeId]) -> list[Send]:
+    """Return the same messages in the same order, in fewer frames. Only the members that are `able` get a `Batch`."""
+    if len(sends) < 2:
+        return sends
+    runs: list[tuple[Send, list[Batched]]] = []
+    to: tuple[NodeId, ...] = ()
+    run: list[Batched] = []
+    for send in sends:
+        message = _if_small(send.message)
+        if message is not None and send.to == to and 0 < len(run) < BATCH_MAX:
+            run.append(message)
+        else:
+            to, run = send.to, [message] if message is not None and able.issuperset(send.to) else []
+            runs.append((send, run))
+    return [Send(first.to, Batch(tuple(run)), "stream") if len(run) > 1 else first for first, run in runs]
+
+
+def _if_small(message: object) -> Batched | None:
+    if type(message) is Vote or type(message) is Prepare:
+        return message
+    if type(message) is Accept:
+        value = message.proposal.value
+    elif type(message) is Commit:
+        value = message.decision.proposal.value
+    elif type(message) is Promise:
+        value = message.accepted.proposal.value if message.accepted else b""
+    else:
+        return None
+    return message if len(value) <= BATCHED_BYTES_MAX else None
