@@ -62,7 +62,16 @@ FAILED_ONCE = (
 )
 """Each seed that ever failed on code that was committed, with its engine, and the parts that its plan lacked then."""
 
-LATER_PARTS = ("operated_queues", "owned_services", "teams", "streams", "versions")
+LATER_PARTS = (
+    "operated_queues",
+    "owned_services",
+    "teams",
+    "streams",
+    "versions",
+    "write_bursts",
+    "quorum.max_proposals",
+    "raft.max_proposals",
+)
 """No plan of those seeds had these."""
 
 

@@ -39,6 +39,8 @@ SETTINGS: dict[str, tuple[Any, ...]] = {
     "quorum.proposal_timeout": (3, 30),
     "quorum.voters_max": (3,),
     "quorum.retry_interval": (0.1, 1),
+    "quorum.max_proposals": (8, 24),
+    "raft.max_proposals": (8, 24),
     "raft.election_timeout": (1, 2),
     "raft.lease_reads": (True,),
     "raft.voters_max": (3,),

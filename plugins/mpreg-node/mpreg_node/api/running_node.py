@@ -502,7 +502,7 @@ class RunningNode(Federation, NodeApi):
             return ended(decision)
         if not wait:
             with self._driver.step() as core:
-                name = core.decisions.propose(lambda outcome: None, scope, key, value, ns(timeout_s))
+                name = core.decisions.propose(lambda outcome: None, scope, key, value, ns(timeout_s), may_wait=False)
             return self._views.proposal(name)
         created_ms = clock.wall_ms()
         made = await self.commands.decide(key, value, scope, timeout_s)

@@ -131,7 +131,8 @@ class StateStore:
         check_free(full)
         held = self._held(full, wall_ms)
         alive = held is not None and held.state.alive()
-        self._check_version(full, alive, if_version)
+        if if_version is not None:
+            self._check_version(full, alive, if_version)
         # A removed key forgets its policy. What is decided once stays decided.
         governing = held.state if held is not None and (alive or isinstance(held.state, Decision)) else None
         begun = self.policies.begun(full.key, governing, policy)
@@ -142,7 +143,7 @@ class StateStore:
         stamp = self.clock.now(wall_ms, after=max(after, held.stamp()) if held else after)
         if held is None:
             base = Version(self._epochs.since(full), begun)
-        elif policy_of(held.state) == policy_of(begun):
+        elif governing is not None or policy_of(held.state) == policy_of(begun):
             base = held
         else:
             base = Version(stamp, begun)
@@ -164,7 +165,8 @@ class StateStore:
         held = self._held(full, wall_ms)
         if held is None or not held.state.alive():
             raise _missing(full)
-        self._check_version(full, True, if_version)
+        if if_version is not None:
+            self._check_version(full, True, if_version)
         stamp = self.clock.now(wall_ms, after=max(after, held.stamp()))
         return self._keep(full, held.erase(Write(stamp, self._node, self._actor)))
 
@@ -178,9 +180,9 @@ class StateStore:
 
     def decide(self, full: FullKey, decision: Decision, epoch: Stamp = 0, *, wall_ms: int) -> Change | None:
         """Apply a committed decision: the highest index holds. Raises `PayloadTooLargeError`, `UnavailableError`."""
-        version, held = Version(epoch, decision), self.state(full)
+        version = Version(epoch, decision)
         payload = encode(version)
-        if epoch or self._epochs.are_used or (type(held) is Decision and decision.newest <= held.newest):
+        if epoch or self._epochs.are_used or decision.newest <= self.newest(full):
             change = self._take(full, version, payload, wall_ms, spare=2, is_committed=True)
         else:  # nearly always: it replaces what is held, and a merge would only take time
             if decision.alive():
@@ -233,6 +235,18 @@ class StateStore:
         """The encoded version of a key, removed ones included, for other replicas; empty if nothing is known of it."""
         slot = self._slots.get(full)
         return slot.payload if slot is not None else b""
+
+    def newest(self, full: FullKey) -> int:
+        """The index of the last decision about a key; 0 if it has none."""
+        if newest := self.decided.get(full):
+            return newest
+        held = self.state(full)
+        return held.newest if isinstance(held, Decision) else 0
+
+    def stamp(self, full: FullKey) -> Stamp:
+        """The newest stamp in the version of a key; 0 if nothing is known of it."""
+        slot = self._slots.get(full)
+        return decode(slot.payload).stamp() if slot is not None else 0
 
     def revision_of(self, full: FullKey) -> int:
         """The revision that last changed a stored key; 0 if the key was never visible here."""
@@ -352,9 +366,7 @@ class StateStore:
         version = decode(slot.payload)
         return None if not slot.alive and _forgettable(version, wall_ms) else version
 
-    def _check_version(self, full: FullKey, alive: bool, expected: str | None) -> None:
-        if expected is None:
-            return
+    def _check_version(self, full: FullKey, alive: bool, expected: str) -> None:
         found = version_of(self._slots[full].payload) if alive else ABSENT
         if found != expected:
             message = f"expected version {expected!r}, got {found!r}; read the key again, then retry"
@@ -428,8 +440,7 @@ class StateStore:
         if more > 0 and self.bytes + more > limits.STATE_BYTES_MAX * (8 + spare) // 8:
             message = f"the store is full: its keys take {self.bytes} of {limits.STATE_BYTES_MAX} bytes; {MAKE_ROOM}"
             raise UnavailableError(message, where=full.key)
-        most = limits.STATE_KEYS_MAX * (8 + spare) // 8
-        if (slot is None or not slot.alive) and self.keys_used >= most:
+        if (slot is None or not slot.alive) and self.keys_used >= limits.STATE_KEYS_MAX * (8 + spare) // 8:
             message = f"the store is full: expected at most {limits.STATE_KEYS_MAX} keys; {MAKE_ROOM}"
             raise UnavailableError(message, where=full.key)
 
@@ -464,14 +475,18 @@ class StateStore:
             self._add_tombstone(full, version, payload, slot, rounds)
         if alive and type(state) is Decision:
             self.decided[full] = state.newest
-        self.bytes += _size(full, payload) * alive - _size(full, slot.payload) * slot.alive
+        if alive and slot.alive:
+            self.bytes += len(payload) - len(slot.payload)
+        else:
+            self.bytes += _size(full, payload) * alive - _size(full, slot.payload) * slot.alive
+            self._removed.pop(full, None)
         seen = payload != slot.payload and (alive or slot.alive)
         if type(state) is Decision and state.renewed and slot.alive:
             seen = version_of(payload) != version_of(slot.payload)
         slot.payload, slot.alive = payload, alive
         self.unsaved[full] = None
-        self._removed.pop(full, None)
-        self.leased.pop(full, None)
+        if self.leased:
+            self.leased.pop(full, None)
         if (type(state) is Decision or type(state) is LWWRegister) and state.lease is not None:
             self.leased[full] = state
         if not alive and not isinstance(state, Decision):

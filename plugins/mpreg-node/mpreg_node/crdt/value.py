@@ -1,7 +1,7 @@
 """Interface of the state-based CRDTs, and the canonical JSON encoding of the values in them."""
 
 from collections.abc import Iterable
-from typing import ClassVar, NamedTuple, Self
+from typing import ClassVar, Self
 
 import msgspec
 from msgspec import Struct
@@ -26,7 +26,7 @@ _canonical = msgspec.json.Encoder(order="deterministic").encode
 _FLAT = frozenset((str, int, bool, type(None)))
 
 
-class Write(NamedTuple):
+class Write(Struct, frozen=True, gc=False):
     """One write: its stamp, above all stamps the state holds, and who makes it."""
 
     stamp: int

@@ -96,6 +96,37 @@ class OwnWrites(Workload):
                 self.require(value is not None and value >= least, f"{consistency} {key} is {value}, after {least}")
 
 
+class WriteBursts(Workload):
+    """Many writes at once, which share messages and may wait for room in the engine.
+
+    An acknowledged one is not lost, and one with a `definite` error never takes effect.
+    """
+
+    def prepare(self) -> None:
+        self.outcomes: dict[str, Outcome] = {}
+
+    async def act(self, host: Host, rng: Random) -> None:
+        async with anyio.create_task_group() as tasks:
+            for _ in range(rng.choice((2, 6, 30))):
+                key, timeout_s = f"burst/{next(self.numbers)}", log_uniform(rng, 0.05, 10)
+                how = {"scope": self.scope, "consistency": "linearizable", "timeout": timeout_s}
+                self.outcomes[key] = Outcome()
+                tasks.start_soon(self.attempt, rng, partial(host.api.state.put, key, key, **how), self.outcomes[key])
+        await anyio.sleep(rng.uniform(5, 15))
+
+    async def check(self, client: Any) -> None:
+        async def check_key(key: str, outcome: Outcome) -> None:
+            value = value_of(await read(client, key, self.scope))
+            self.require(value == key or not outcome.is_done, f"{key} was acknowledged, and is {value}")
+            self.require(value is None or not outcome.is_void, f"{key} exists after: {outcome.error}")
+
+        outcomes = [*self.outcomes.items()]
+        for begin in range(0, len(outcomes), 20):
+            async with anyio.create_task_group() as tasks:
+                for key, outcome in outcomes[begin : begin + 20]:
+                    tasks.start_soon(check_key, key, outcome)
+
+
 class Counters(Workload):
     """No addition counts twice. None is lost, unless the only disk that had it was."""
 

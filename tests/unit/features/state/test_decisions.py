@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from mpreg_core import limits
-from mpreg_core.contracts.consensus import ProposalView
+from mpreg_core.contracts.consensus import Proposal, ProposalView
 from mpreg_core.contracts.effects import Emit
 from mpreg_core.contracts.events import Decided, ReadDone, SnapshotInstalled, StateChanged
 from mpreg_core.errors import (
@@ -172,6 +172,50 @@ def test_too_many_or_too_large_proposals_are_refused_and_an_answer_makes_room(hu
     with pytest.raises(PayloadTooLargeError, match=f"at most {ITEM_BYTES_MAX} bytes"):
         propose(hub, value="x" * ITEM_BYTES_MAX)
     propose(hub)
+
+
+def crowd(hub, keys, max_proposals=4, **more):
+    """Propose these keys to an engine with so much room. Return the tokens of the answers, and what the engine got."""
+    consensus = hub.state.stack_of("global").consensus
+    consensus.part = replace(consensus.part, options=SimpleNamespace(max_proposals=max_proposals))
+    return [propose(hub, key, **more)[0] for key in keys], hub.engines["global"].asked
+
+
+def test_writes_beyond_three_quarters_of_the_engines_room_wait_and_keep_their_order(hub):
+    tokens, asked = crowd(hub, "abcd", timeout_ns=9 * NS_PER_S)
+    tokens += crowd(hub, "e")[0]
+    assert [it.key for it in asked] == ["/a", "/b", "/c"]
+    for number in range(5):
+        decide(hub, asked[number], 5)
+    assert [it.key for it in asked] == ["/a", "/b", "/c", "/d", "/e"]
+    assert [hub.node.results[token].entry.key for token in tokens] == [*"abcde"]
+
+
+def test_a_write_that_gets_no_room_by_its_deadline_has_certainly_done_nothing(hub):
+    crowd(hub, "abcd", timeout_ns=9 * NS_PER_S)
+    (late,), asked = crowd(hub, "e")
+    hub.fed.world.run(1.2)
+    assert (type(error := hub.node.results[late]), error.definite) == (UnavailableError, True)
+    for number in range(4):
+        decide(hub, asked[number], 5)
+    assert [it.key for it in asked if isinstance(it, Proposal)] == ["/a", "/b", "/c", "/d"]
+
+
+def test_a_write_that_a_busy_engine_refuses_is_proposed_again_under_a_new_id(hub):
+    (_, token), asked = crowd(hub, "ab")
+    decide(hub, asked[1], 0, "rejected")
+    assert token not in hub.node.results
+    decide(hub, asked[0], 5)
+    assert (asked[2].key, asked[2].id == asked[1].id) == ("/b", False)
+    decide(hub, asked[2], 6)
+    assert hub.node.results[token].applied
+
+
+def test_a_proposal_that_may_not_wait_goes_to_the_engine_at_once(hub):
+    crowd(hub, "abcd")
+    (token,), asked = crowd(hub, "e", may_wait=False)
+    decide(hub, asked[-1], 0, "rejected")
+    assert (asked[-1].key, hub.node.results[token].decided.status) == ("/e", "rejected")
 
 
 @pytest.mark.slow

@@ -218,6 +218,8 @@ class WaitQueues:
         grant = self._deciding.pop(full)
         waiter = self._queues.get(full, {}).get(text)
         made = outcome if isinstance(outcome, DecisionMade) else None
+        if made is not None:  # if it has waited for room, it has another id
+            grant = grant._replace(proposal=made.decided.proposal)
         if made is None or made.decided.status == "timeout":
             self._on_unclaimed(full, grant, KEEP_NS)
         if made is not None and made.overtaken:

@@ -5,14 +5,15 @@ it to the domain's other pools. A compare-and-swap names the decision that it mu
 The engine commits it there or never, so `Decided.index` only has to be ordered. That order survives an engine's loss of
 state, because each proposal gives a lower bound for its index (`Proposal.above`).
 
-An engine refuses proposals beyond its limit. Those that renew or end a lease wait here instead, and get the next room.
-While a renewal waits, the pool takes no other write from this node.
+An engine refuses proposals beyond its limit, so they wait here until their deadline. The next room goes to renewals,
+then to the ends of leases, and then to other writes in the order in which they came.
 """
 
+from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from heapq import heappop, heappush
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, TypeAlias
 
 import msgspec
 from msgspec import Struct, structs
@@ -56,6 +57,8 @@ GRACE_NS = NS_PER_S
 """An engine that does not end a proposal this long after its time-out has failed."""
 
 INDEXES_MAX = 100_000
+
+NO_ROOM = "the consensus engine has too many pending proposals"
 
 RESUBMIT, RESUBMIT_NS = "resubmit", 100 * NS_PER_MS
 """The timer that retries deferred proposals, in case that no proposal ends and makes room."""
@@ -115,7 +118,7 @@ class DecisionMade(Struct, frozen=True):
             raise NoQuorumError("timed out without a quorum: the outcome of the write is unknown", where=node)
         if not all(self.decided.votes.values()):
             raise ConflictError("the voters rejected the write", where=key)
-        raise UnavailableError("the consensus engine has too many pending proposals", where=node)
+        raise UnavailableError(NO_ROOM, where=node)
 
     def written(self, key: str) -> StateEntry:
         """The key that the decision wrote. Raises `UnavailableError` if it is gone already."""
@@ -129,12 +132,17 @@ class ReadReady(Struct, frozen=True):
     """Result of a read barrier: the store now has all earlier commits."""
 
 
-class Deferrable(NamedTuple):
-    """A proposal that waits if the engine is full. The shortest `term_ns` goes first: only a renewal has one."""
+WRITE = NEVER_NS + 1
+"""The `term_ns` of a proposal that is not about a lease. The end of a lease has `NEVER_NS`."""
+
+
+class Deferrable(Struct, order=True, gc=False):
+    """A proposal that waits if the engine is full. The shortest `term_ns` goes first, and of equal ones the oldest."""
 
     term_ns: int
+    number: int
     end_ns: int
-    id: str
+    pool: PoolId
     proposal: Proposal
 
 
@@ -157,6 +165,8 @@ class Decisions(Feature):
         self._waiting: dict[str, Answer] = {}
         self._overdue: TimerQueue[str] = TimerQueue(self.on_deadline)
         self._deferrable: dict[str, Deferrable] = {}  # by proposal id, while the engine has them
+        self._in_engine: Counter[PoolId] = Counter()  # of those
+        self._submitted = 0
         self._deferred: dict[PoolId, list[Deferrable]] = {}  # heaps, never empty
         self._indexes: dict[FullKey, int] = {}
         self._deciders: dict[FullKey, NodeId] = {}
@@ -185,12 +195,14 @@ class Decisions(Feature):
         own: bool = False,
         above: int = 0,
         until: int | None = None,
+        may_wait: bool = True,
     ) -> str:
         """Propose in this node's pool of the scope; gives the proposal's id. `answer` gets `DecisionMade` or an error.
 
         `pool` names a pool of this node for a key of scope `pool`, if it is not the one that the scope means.
         `own`: the node itself writes, so it may write keys that users may not. The decision gets an index over `above`.
         With `until`, the proposal is overtaken if the key has a decision with a higher index.
+        Unless it `may_wait`, a full engine rejects it. One that has waited is decided under another id.
 
         Raises `InvalidInputError`, `UnavailableError`, `OverloadedError`, `PayloadTooLargeError`.
         """
@@ -204,7 +216,8 @@ class Decisions(Feature):
         if not gone and not own:  # check first: no replica may refuse a committed value
             self._replication.store.check_bytes(full, len(text), spare=1 if key.startswith(OWN_KEYS) else 0)
         decree = Decree(scope, text, gone, until, lease)
-        return self._submit(answer, full, decree, timeout_ns, exactly_next=exactly_next, above=above)
+        term_ns = WRITE if may_wait else None
+        return self._submit(answer, full, decree, timeout_ns, exactly_next=exactly_next, term_ns=term_ns, above=above)
 
     def remove(self, answer: Answer, scope: Scope, key: str, timeout_ns: int, above: int = 0) -> None:
         """Propose that a key is gone, as it is known here. Raises as `propose`."""
@@ -248,9 +261,7 @@ class Decisions(Feature):
     def newest(self, full: FullKey) -> int:
         """The index of the last decision about a key, as far as is known here."""
         store = self._replication.store
-        held = store.state(full)
-        decided = held.newest if isinstance(held, Decision) else 0
-        return max(self._indexes.get(full, 0), decided, stamp_ms(store.epoch(full)))
+        return max(self._indexes.get(full, 0), store.newest(full), stamp_ms(store.epoch(full)))
 
     def _is_engines(self, full: FullKey, horizon: Horizon | None) -> bool:
         """True if a key lives here by a decision of the present engine: if that lacks the key, it was removed."""
@@ -276,17 +287,6 @@ class Decisions(Feature):
         stack, most = self._state.deciding.get(pool), self._state.settings.proposals_max
         return min(most, getattr(stack.consensus.part.options, "max_proposals", most)) if stack is not None else most
 
-    def _admit(self, pool: PoolId, term_ns: int | None) -> None:
-        """Raise `OverloadedError` if a proposal has no room. Renewals have `PROPOSALS_MAX` more."""
-        most = self._state.settings.proposals_max
-        if term_ns is not None and term_ns < NEVER_NS:
-            most += PROPOSALS_MAX
-        elif pool in self._deferred and self._deferred[pool][0].term_ns < NEVER_NS:
-            message = "the consensus engine has too many pending proposals, and lease renewals go first; retry"
-            raise OverloadedError(message, where=self._state.id)
-        if len(self._waiting) >= most:
-            raise OverloadedError(f"{most} proposals are in flight at this node already", where=self._state.id)
-
     def _submit(
         self,
         answer: Answer,
@@ -298,9 +298,11 @@ class Decisions(Feature):
         term_ns: int | None = None,
         above: int = 0,
     ) -> str:
-        """Pass a proposal to the engine. With a `term_ns`, it is `Deferrable`."""
+        """Pass a proposal to the engine. With a `term_ns`, it is `Deferrable`. Renewals have more room."""
         stack = self._engine(full)
-        self._admit(stack.pool, term_ns)
+        most = self._state.settings.proposals_max + (PROPOSALS_MAX if term_ns is not None and term_ns < NEVER_NS else 0)
+        if len(self._waiting) >= most:
+            raise OverloadedError(f"{most} proposals are in flight at this node already", where=self._state.id)
         newest, epoch = self.newest(full), self._replication.store.epoch(full)
         decree.after, decree.above, decree.epoch = newest if exactly_next else decree.after, newest, epoch
         encoded = msgspec.msgpack.encode(decree)
@@ -320,13 +322,45 @@ class Decisions(Feature):
             or_absent=exactly_next and not self._is_engines(full, horizon),
         )
         self._wait(proposal.id, answer, timeout_ns)
-        if term_ns is not None:
-            self._deferrable[proposal.id] = Deferrable(term_ns, state.now_ns + timeout_ns, proposal.id, proposal)
-        stack.consensus.call("on_proposal", proposal)
+        if term_ns is None:
+            stack.consensus.call("on_proposal", proposal)
+            return proposal.id
+        self._submitted += 1
+        it = Deferrable(term_ns, self._submitted, state.now_ns + timeout_ns, stack.pool, proposal)
+        if not self._has_room(it) or (term_ns == WRITE and stack.pool in self._deferred):
+            self._defer(it)
+        else:
+            self._enter_engine(stack, it)
         return proposal.id
 
+    def _has_room(self, it: Deferrable) -> bool:
+        """True if the engine should have room. Writes leave a quarter of it to leases and other features."""
+        most = self.proposals_max(it.pool)
+        return self._in_engine[it.pool] < (max(1, 3 * most // 4) if it.term_ns == WRITE else most)
+
+    def _enter_engine(self, stack: PoolStack, it: Deferrable) -> None:
+        self._deferrable[it.proposal.id] = it
+        self._in_engine[it.pool] += 1
+        stack.consensus.call("on_proposal", it.proposal)
+
+    def _leave_engine(self, proposal: str) -> None:
+        if (it := self._deferrable.pop(proposal, None)) is not None:
+            self._in_engine[it.pool] -= 1
+
+    def _defer(self, it: Deferrable) -> None:
+        heappush(self._deferred.setdefault(it.pool, []), it)
+        if RESUBMIT not in self._overdue:
+            self._overdue.set(RESUBMIT, self._state.now_ns + RESUBMIT_NS)
+
+    def _may_get_room(self, stack: PoolStack, refused: Deferrable) -> bool:
+        """False for a write that an idle engine has refused: its store is full, so that waiting does not help."""
+        if refused.term_ns != WRITE or self._in_engine[stack.pool] > 1:
+            return True
+        pending = (view.proposal for view in self.views(stack) if view.status == "pending")
+        return any(it.proposer == self._state.id and it.id != refused.proposal.id for it in pending)
+
     def _resubmit(self, pool: PoolId) -> None:
-        """Pass the first deferred proposal of a pool to the engine again, under a new id."""
+        """Pass the first deferred proposal of a pool to the engine, under a new id: it may have refused the old one."""
         state, deferred, stack = self._state, self._deferred.get(pool, []), self._state.deciding.get(pool)
         while deferred:
             first = heappop(deferred)
@@ -334,17 +368,25 @@ class Decisions(Feature):
                 del self._deferred[pool]
             left_ns = first.end_ns - state.now_ns
             if left_ns <= 0 or stack is None or stack.consensus.stopped:
-                message = "the consensus engine has too many pending proposals"
-                self._answer(first.id, UnavailableError(message, where=state.id))
-            elif (answer := self._waiting.pop(first.id, None)) is not None:
-                self._overdue.cancel(first.id)
-                proposal = structs.replace(
-                    first.proposal, id=marked(state.new_id(), horizon_of(stack)), timeout_ns=left_ns
-                )
-                self._wait(proposal.id, answer, left_ns)
-                self._deferrable[proposal.id] = first._replace(id=proposal.id, proposal=proposal)
-                stack.consensus.call("on_proposal", proposal)
+                self._answer(first.proposal.id, UnavailableError(NO_ROOM, where=state.id))
+            elif (answer := self._waiting.pop(first.proposal.id, None)) is not None:
+                self._overdue.cancel(first.proposal.id)
+                name = marked(state.new_id(), horizon_of(stack))
+                first.proposal = structs.replace(first.proposal, id=name, timeout_ns=left_ns)
+                self._wait(name, answer, left_ns)
+                self._enter_engine(stack, first)
                 return
+
+    def _review_deferred(self, pool: PoolId) -> None:
+        """Fail the deferred proposals whose time is up, and fill the room with the others."""
+        now_ns, deferred = self._state.now_ns, self._deferred.pop(pool, [])
+        if left := sorted(it for it in deferred if it.end_ns > now_ns):
+            self._deferred[pool] = left
+        for it in deferred:
+            if it.end_ns <= now_ns:
+                self._answer(it.proposal.id, UnavailableError(NO_ROOM, where=self._state.id))
+        while pool in self._deferred and self._has_room(self._deferred[pool][0]):
+            self._resubmit(pool)
 
     def read(self, answer: Answer, scope: Scope, timeout_ns: int, pool: PoolId = "") -> None:
         """Wait until all that was committed before now is here. Then `answer` gets `ReadReady`.
@@ -392,18 +434,27 @@ class Decisions(Feature):
     def on_decided(self, stack: PoolStack, event: Decided) -> None:
         """A proposal ended, here or at another member. A key without a `/` belongs to another feature."""
         is_refused = event.status == "rejected" and not event.index and not event.votes
-        if is_refused and event.proposal in self._deferrable:
-            heappush(self._deferred.setdefault(stack.pool, []), self._deferrable.pop(event.proposal))
-            if RESUBMIT not in self._overdue:
-                self._overdue.set(RESUBMIT, self._state.now_ns + RESUBMIT_NS)
+        if is_refused and (it := self._deferrable.get(event.proposal)) and self._may_get_room(stack, it):
+            self._leave_engine(event.proposal)
+            self._defer(it)
             return
         applied = self._apply(stack, event) if event.status == "committed" and "/" in event.key else None
         self._state.count("mpreg_proposals_total", pool=stack.pool, outcome=event.status)
-        if self._deferred and not is_refused and event.proposer == self._state.id:
-            self._resubmit(stack.pool)
+        if self._deferred and event.proposer == self._state.id:
+            self._on_room(stack.pool, event, is_refused=is_refused)
         if event.proposal in self._waiting:
             entry = self._replication.store.entry(applied) if applied is not None else None
             self._answer(event.proposal, DecisionMade(event, applied is not None, entry))
+
+    def _on_room(self, pool: PoolId, ended: Decided, *, is_refused: bool) -> None:
+        """Give the room of an ended proposal to the next one. After a rejection, the next may end at once, too."""
+        if ended.status == "rejected":
+            if not is_refused or ended.proposal in self._deferrable:
+                self._overdue.set(RESUBMIT, self._state.now_ns + 1)
+            return
+        self._leave_engine(ended.proposal)
+        if pool in self._deferred and self._has_room(self._deferred[pool][0]):
+            self._resubmit(pool)
 
     def _apply(self, stack: PoolStack, event: Decided) -> FullKey | None:
         """The key that a decision changed here; None if it cannot be read, or the store did not take it."""
@@ -466,7 +517,7 @@ class Decisions(Feature):
     def _answer(self, name: str, result: Struct | MpregError) -> None:
         answer = self._waiting.pop(name, None)
         self._overdue.cancel(name)
-        self._deferrable.pop(name, None)
+        self._leave_engine(name)
         if answer is not None:
             answer(result)
 
@@ -475,7 +526,7 @@ class Decisions(Feature):
         for name in self._overdue.pop_due(self._state.now_ns):
             if name == RESUBMIT:
                 for pool in list(self._deferred):
-                    self._resubmit(pool)
+                    self._review_deferred(pool)
                 if self._deferred:
                     self._overdue.set(RESUBMIT, self._state.now_ns + RESUBMIT_NS)
                 continue
