@@ -70,11 +70,13 @@ class Feed(Source[T]):
 
     def put_all(self, values: Sequence[T]) -> None:
         """Append several values, as `put` does."""
-        if self._waiting or len(self._queue) + len(values) > EVENT_QUEUE_MAX:
+        if len(self._queue) + len(values) > EVENT_QUEUE_MAX:
             for value in values:
                 self.put(value)
-        else:
+        elif values:
             self._queue.extend(values)
+            if self._waiting:
+                self._wake()
 
     def _drop(self) -> None:
         """Drop the oldest value. Log the first drop, and then one in `EVENT_QUEUE_MAX`."""

@@ -47,7 +47,7 @@ class Core:
         self.itself, self.state = self, SimpleNamespace(phase="ready", id="a", system_offset_ns=0, lag_ns=0)
         self.state.core_errors = CoreErrors(self.state)
         self.deadline = clock.now_ns() + 3600 * NS_PER_S
-        self.woken = anyio.Event()
+        self.woken, self.puts = anyio.Event(), SimpleNamespace(disk_failure="")
 
     def start(self, now_ns, wall_offset_ns):
         return []
@@ -131,7 +131,7 @@ async def test_a_journal_that_refused_a_record_is_written_anew_and_the_node_says
     core.on_refused = lambda now_ns, name: [WriteRecord(name, 4, b"all that there is", True)]
 
     def on_persisted(now_ns, name, token):
-        done.append(token)
+        done.append((token, core.puts.disk_failure))
         if token == 4:
             core.woken.set()
         return []
@@ -139,14 +139,14 @@ async def test_a_journal_that_refused_a_record_is_written_anew_and_the_node_says
     core.on_persisted = on_persisted
     journal = JournalWriter(tmp_path)
     journal.load()
-    driver = Driver(lambda bound: core, Quiet(), journal, lambda shown: done.append(shown[0].event))
+    driver = Driver(lambda bound: core, Quiet(), journal, lambda shown: done.extend(it.event for it in shown))
     async with anyio.create_task_group() as tasks:
         await tasks.start(driver.run, {})
         with anyio.fail_after(5):
             await core.woken.wait()
         tasks.cancel_scope.cancel()
     why = f"the disk is too slow, so a record was refused; journals to be rewritten: state ({tmp_path})"
-    assert done == [1, StorageFailed(why), "shown", 4]
+    assert done == [(1, why), StorageFailed(why), "shown", (4, "")]
 
 
 class Told(Core):
@@ -203,7 +203,7 @@ async def running(events, journal=None):
         lambda bound: Told(),
         Line(events),
         journal or JournalWriter(None),
-        lambda shown: events.append(shown[0].event),
+        lambda shown: events.extend(it.event for it in shown),
         callers=Callers(mpreg_callers()),
     )
     async with anyio.create_task_group() as tasks:
@@ -322,9 +322,8 @@ async def test_an_action_or_an_observer_that_raises_keeps_neither_the_node_nor_t
     shown, bugs = [], []
 
     def show(occurrences):
-        (occurrence,) = occurrences
-        shown.append(occurrence)
-        return 1 // occurrence.event
+        shown.extend(occurrences)
+        return 1 // occurrences[0].event
 
     core, line = Told(), Line([])
     core.state.core_errors.add = lambda work, error: bugs.append((work, type(error)))
@@ -333,14 +332,15 @@ async def test_an_action_or_an_observer_that_raises_keeps_neither_the_node_nor_t
     occurrences = [occurrence(number) for number in (0, 1)]
     async with anyio.create_task_group() as tasks:
         await tasks.start(driver.run, {})
-        driver.carry_out([Transmit((PEER,), "gossip", "datagram", b"b"), *occurrences])
+        driver.carry_out([Transmit((PEER,), "gossip", "datagram", b"b"), occurrences[0]])
+        driver.carry_out(occurrences[1:])
         core.deadline = clock.now_ns()
         driver.carry_out([])
         with anyio.fail_after(5):
             await core.woken.wait()
         tasks.cancel_scope.cancel()
     assert shown[:2] == occurrences
-    assert bugs[:2] == [("the action Transmit", ValueError), ("showing int", ZeroDivisionError)]
+    assert bugs[:2] == [("the action Transmit", ValueError), ("showing events", ZeroDivisionError)]
 
 
 async def test_handlers_and_health_checks_tell_the_node_their_outcome():

@@ -96,11 +96,16 @@ class EventRing:
     def add(self, occurrence: Occurrence, at: float) -> None:
         """Append an event, and wake the waiting readers."""
         event = occurrence.event
-        if type(event) in MEASUREMENTS or (type(event) is Decided and "/" not in event.key):
+        services: tuple[str, ...] = ()
+        if type(event) is Decided:
+            if "/" not in event.key:
+                return
+        elif type(event) in MEASUREMENTS:
             return
-        self._last += 1
-        services = self._services(event.cluster) if isinstance(event, INSTANCE_EVENTS) else ()
-        self._entries.append(Entry(self._last, at, _slim(occurrence), services))
+        elif isinstance(event, INSTANCE_EVENTS):
+            services = self._services(event.cluster)
+        self._last = last = self._last + 1
+        self._entries.append(Entry(last, at, _slim(occurrence) if _bytes_fields(type(event)) else occurrence, services))
         if self._awaited:
             self._more.set()
             self._more, self._awaited = anyio.Event(), False

@@ -2,40 +2,42 @@
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from itertools import compress
+from operator import attrgetter
 
 from mpreg_client.feeds import Drops, Feed
 from mpreg_core.contracts.events import Event, Occurrence
+
+_EVENT = attrgetter("event")
 
 
 class Broadcast:
     """The listeners, each with the event types that it wants. No types means all."""
 
     def __init__(self) -> None:
-        self._feeds: dict[Feed[Occurrence], tuple[type[Event], ...]] = {}
-        self._by_kind: dict[type[Event], list[Feed[Occurrence]]] = {}
+        self._feeds: dict[Feed[Occurrence], frozenset[type[Event]]] = {}
         self.drops = Drops()
 
     def __len__(self) -> int:
         return len(self._feeds)
 
     def put(self, *occurrences: Occurrence) -> None:
-        """Pass events of one type to each listener of that type."""
-        kind = type(occurrences[0].event)
-        feeds = self._by_kind.get(kind)
-        if feeds is None:
-            feeds = self._by_kind[kind] = [feed for feed, kinds in self._feeds.items() if not kinds or kind in kinds]
-        for feed in feeds:
-            feed.put_all(occurrences)
+        """Pass events to the listeners of their types, in order."""
+        found = [*map(type, map(_EVENT, occurrences))]
+        kinds = {*found}
+        for feed, wanted in self._feeds.items():
+            if not wanted or kinds <= wanted:
+                feed.put_all(occurrences)
+            elif not kinds.isdisjoint(wanted):
+                feed.put_all([*compress(occurrences, map(wanted.__contains__, found))])
 
     @asynccontextmanager
     async def listen(self, *kinds: type[Event]) -> AsyncIterator[Feed[Occurrence]]:
         """Listen while the context is open."""
         feed: Feed[Occurrence] = Feed("events", self.drops)
-        self._feeds[feed] = kinds
-        self._by_kind.clear()
+        self._feeds[feed] = frozenset(kinds)
         try:
             yield feed
         finally:
             del self._feeds[feed]
-            self._by_kind.clear()
             feed.end()

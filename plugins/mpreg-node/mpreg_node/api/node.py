@@ -383,10 +383,14 @@ class Node:
             event = occurrence.event
             if type(event) is RequestDone and event.outcome == "ok":  # only subscribers want these
                 continue
-            if self.driver is not None and type(event) in LINES:
-                self._event_log.tell(occurrence, self.driver.core.itself.state.core_errors.last)
-            if self._node is not None:
-                self._node.on_occurrence(occurrence)
+            assert self.driver is not None
+            try:
+                if type(event) in LINES:
+                    self._event_log.tell(occurrence, self.driver.core.itself.state.core_errors.last)
+                if self._node is not None:
+                    self._node.on_occurrence(occurrence)
+            except Exception as error:  # the other events must still be shown
+                self.driver.core.state.core_errors.add(f"showing {type(event).__name__}", error)
 
     async def _watch_health(self, node: RunningNode, tls: Certificates | None) -> None:
         """Run the health checks, and drop expired responses, periodically until the node leaves.

@@ -18,7 +18,7 @@ from anyio.abc import TaskGroup, TaskStatus
 from mpreg_client.runtime.timers import Alarm, OneShot, one_shots
 from mpreg_client.wire.outcomes import NODE_STOPPED, error_at
 from mpreg_core.api.identity import Identity
-from mpreg_core.contracts.events import Occurrence, RequestDone, StorageFailed
+from mpreg_core.contracts.events import Occurrence, StorageFailed
 from mpreg_core.contracts.failure_detector import Trouble
 from mpreg_core.contracts.transport import Datagram, Transport
 from mpreg_core.errors import MpregError, UnavailableError
@@ -87,8 +87,8 @@ class Step:
 class Driver:
     """One node in this process.
 
-    `make_core` is called once the endpoints are bound. `on_occurrences` gets every event, and must be quick. It gets
-    consecutive `RequestDone` events in one call, and each other event alone.
+    `make_core` is called once the endpoints are bound. `on_occurrences` gets the events of each turn of the event
+    loop, in order, and must be quick.
     """
 
     def __init__(
@@ -115,8 +115,8 @@ class Driver:
         self._work: list[Action] = []
         self._routed: defaultdict[Endpoint, list[bytes]] = defaultdict(list)  # frames of the work that is under way
         self._deferred: deque[Transmit] = deque()  # consensus frames of this turn of the event loop
-        self._occurrences: deque[Occurrence] = deque()
-        self._carrying = self._in_turn = self._is_check_scheduled = self._is_over = False
+        self._occurrences: list[Occurrence] = []
+        self._carrying = self._is_showing = self._in_turn = self._is_check_scheduled = self._is_over = False
         self._is_answered = False  # a command has its result, and its task is to run first
         self._sleeping_until = 0
         self._one_shot: Callable[[], Waiter]
@@ -382,16 +382,15 @@ class Driver:
                 "sending an engine's messages", self._transmit, self._deferred.popleft()
             )
         self.outbox.write()
-        waiting = self._occurrences
-        while waiting:
-            shown = [waiting.popleft()]
-            if type(shown[0].event) is RequestDone:
-                while waiting and type(waiting[0].event) is RequestDone:
-                    shown.append(waiting.popleft())
-            try:  # there are many, and `attempt` takes longer
+        while self._occurrences and not self._is_showing:  # an observer may cause a step, and so further events
+            shown, self._is_showing = self._occurrences.copy(), True
+            self._occurrences.clear()
+            try:
                 self._on_occurrences(shown)
             except Exception as error:
-                self.core.state.core_errors.add(f"showing {type(shown[0].event).__name__}", error)
+                self.core.state.core_errors.add("showing events", error)
+            finally:
+                self._is_showing = False
         if self._sleeping_until and not (self._is_check_scheduled or self._is_over):
             self._is_check_scheduled = True
             self._later(self._check_deadline)
