@@ -16,13 +16,13 @@ import anyio
 
 from mpreg_client.compat import lacks_field
 from mpreg_client.wire.services import Window
+from mpreg_client.wire.windows import STAMPS_PER_MS, LateWriteError
 from mpreg_core.api.state import Scope
 from mpreg_core.backoff import Backoff
 from mpreg_core.errors import MpregError, RequestTimeoutError
 
 T = TypeVar("T")
 
-STAMPS_PER_MS = 1 << 16
 WINDOW_MS = 2_000
 """Width of a write's first window. The write after an unknown outcome is stamped at most so far ahead."""
 
@@ -31,13 +31,6 @@ MARGIN_MS = 2
 
 WRITTEN_MS, IN_DOUBT_MS = 5_000, 300_000
 """Time for which a stamp is remembered after it has passed, for hubs whose clocks are behind."""
-
-
-class LateWriteError(Exception):
-    """A write missed its window, and did nothing. `stamp` is what it had to follow. No program sees this."""
-
-    def __init__(self, stamp: int) -> None:
-        self.stamp = stamp
 
 
 def raise_if_late(answer: Any) -> None:

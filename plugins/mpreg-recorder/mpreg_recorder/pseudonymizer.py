@@ -18,6 +18,7 @@ import msgspec
 from msgspec import Struct, json, msgpack, structs
 
 from mpreg_client.wire import opaque
+from mpreg_client.wire.services import PutCall
 from mpreg_node.config.redact import redact, secrets_in
 from mpreg_node.kernel.item_store import make_item
 from mpreg_recorder.serialization import Freezer, thaw
@@ -136,6 +137,16 @@ class Pseudonymizer:
         if data[0] >= ASCII:
             return self._packed(data, own=own)
         return _without_passwords(data) if own else self.text(data)
+
+    def put(self, payload: bytes) -> bytes:
+        """Pseudonymize a client's put. A node executes it in the step that reads it, so it stays a `PutCall`."""
+        try:
+            call = json.decode(payload, type=PutCall)
+            call.if_version = call.if_version and self.word(call.if_version)
+            call.value = redact(call.value) if is_own(f"/{call.key}") else self.value(call.value)
+            return json.encode(call)
+        except (msgspec.MsgspecError, RecursionError, UnicodeError):
+            return self.content(payload)
 
     def _packed(self, data: bytes, *, own: bool) -> bytes:
         try:

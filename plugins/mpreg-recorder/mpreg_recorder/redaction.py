@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec import msgpack, structs
 
+from mpreg_client.wire import services
 from mpreg_core import Occurrence
 from mpreg_node.wire.seal import Sealer
 from mpreg_recorder.input_log import FROZEN, PLAIN, RESULT, SET, STEP, Segment, checksum, noted
@@ -142,6 +143,9 @@ class _Run:
                 MARKED + pseudonymizer.content(each[1:]) if type(each) is bytes and each[:1] == MARKED else other
                 for each, other in zip(original, body, strict=True)
             ]
+        match channel, original:
+            case 2, [2, int(), services.PUT, bytes(call), *_]:
+                body[3] = pseudonymizer.put(call)
         if plane == "gossip":
             body = pseudonymizer.hashes(body)
         sealer = self._sealer(plane, frame, source)

@@ -21,13 +21,12 @@ from mpreg_core.errors import (
     InvalidInputError,
     NotFoundError,
     PayloadTooLargeError,
-    UnavailableError,
 )
 from mpreg_core.ids import NodeId, PoolTier
 from mpreg_core.units import ns, seconds
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.requests.request_state import Outcome
-from mpreg_node.features.shared.journaled_store import STATE_JOURNAL
+from mpreg_node.features.shared.journaled_store import STATE_JOURNAL, not_synced, not_writable
 from mpreg_node.features.state.decisions import DecisionMade
 from mpreg_node.runtime.driver import Answer, Driver
 
@@ -132,8 +131,7 @@ class Commands:
 
         def write(core: NodeCore, answer: Answer) -> None:
             if failure := self._driver.journal.failure_of(journal):
-                message = f"the disk is not writable: {failure}; retry when it is"
-                raise UnavailableError(message, where=core.state.id)
+                raise not_writable(core.state.id, failure)
             result = change(core)
             journaled = (core.replication if journal == STATE_JOURNAL else core.registrations).journaled
             journaled.when_durable(partial(answer, result))
@@ -142,12 +140,9 @@ class Commands:
 
     async def durable(self, written: Awaitable[ResultT], timeout_s: float = DURABLE_TIMEOUT_S) -> ResultT:
         """Wait for the disk. Raises `UnavailableError` if that takes too long."""
-        try:
-            with anyio.fail_after(timeout_s):
-                return await written
-        except TimeoutError:
-            message = "the write was not synced to disk in time; it is applied, but this node may lose it in a crash"
-            raise UnavailableError(message, where=self._driver.core.state.id, definite=False) from None
+        with anyio.CancelScope(deadline=anyio.current_time() + timeout_s):  # `fail_after` costs twice as much
+            return await written
+        raise not_synced(self._driver.core.state.id)
 
     async def decide(
         self, key: str, value: Json, scope: Scope, timeout_s: float, *, gone: bool = False, **how: Any

@@ -9,7 +9,7 @@ from msgspec import structs
 from mpreg_client.wire import services as calls
 from mpreg_client.wire.catalog import CatalogCall, PartCall
 from mpreg_client.wire.services import ClustersCall, DiscoverCall, ProposeCall, to_json
-from mpreg_client.write_order import LateWriteError
+from mpreg_client.wire.windows import LateWriteError
 from mpreg_core.api.messages import Handler, Json, Request
 from mpreg_core.errors import InvalidInputError, NoQuorumError
 from mpreg_core.limits import NAME_CHARACTERS_MAX

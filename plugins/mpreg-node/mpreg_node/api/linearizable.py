@@ -18,7 +18,8 @@ from msgspec import structs
 
 from mpreg_client.compat import lacks_field
 from mpreg_client.wire.services import Late, Window, to_json
-from mpreg_client.write_order import STAMPS_PER_MS, LateWriteError, raise_if_late
+from mpreg_client.wire.windows import STAMPS_PER_MS, LateWriteError, place_in
+from mpreg_client.write_order import raise_if_late
 from mpreg_core.api.state import Scope
 from mpreg_core.errors import (
     ConflictError,
@@ -41,9 +42,6 @@ from mpreg_node.features.state.decisions import DecisionMade
 from mpreg_node.features.state.scopes import STATE_SERVICE
 from mpreg_node.runtime import clock
 from mpreg_node.runtime.driver import Driver
-
-LEAD_MS_MAX = 3_600_000
-"""A writer's floor that is further ahead of this node's time came from a wrong clock, and is ignored."""
 
 
 class StateCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
@@ -68,15 +66,6 @@ class StateCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     undecided: bool = False
     to_keeper: bool = False
     window: Window | None = None
-
-
-def place_in(window: Window | None, newest: int, wall_ms: int) -> int:
-    """Return the stamp that a write must follow. Raises `LateWriteError` if the key's `newest` or the time is later."""
-    if window is None:
-        return 0
-    if (reached := max(newest, wall_ms * STAMPS_PER_MS)) >= window.until:
-        raise LateWriteError(reached)
-    return window.after if window.after <= (wall_ms + LEAD_MS_MAX) * STAMPS_PER_MS else 0
 
 
 async def forward(call: StateCall, ask: Callable[[StateCall], Awaitable[Any]]) -> Any:

@@ -157,6 +157,9 @@ class Node:
         self._internal = ServiceAccess(node, driver.core.itself)
         for service, handler in handlers(node, driver.core).items():
             self._internal.serve(service, handler)
+        if traces is None:  # else each call needs the span that is around its handler
+            with driver.step() as core:
+                core.puts.serve()
         open_features(node, driver, self._plugins.of(FeatureSpec), self._internal.serve)
         self._watch_token_files()
         tasks.start_soon(self._watch_health, node, plan.tls)

@@ -11,7 +11,7 @@ from msgspec import UNSET, Struct, structs
 from mpreg_client.instance_checks import check_instance, place, polled
 from mpreg_client.runtime.background import spawn_detached
 from mpreg_client.wire.services import CLUSTERS, ClustersCall, Window
-from mpreg_client.write_order import STAMPS_PER_MS, LateWriteError
+from mpreg_client.wire.windows import LEAD_MS_MAX, STAMPS_PER_MS, LateWriteError
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.errors import (
     ConflictError,
@@ -27,7 +27,6 @@ from mpreg_core.ids import ClusterId, NodeId
 from mpreg_node.api.commands import Commands
 from mpreg_node.api.discovery import lost_elsewhere
 from mpreg_node.api.instance_fetch import GatherCall, InstanceFetcher
-from mpreg_node.api.linearizable import LEAD_MS_MAX
 from mpreg_node.api.registration_access import RegistrationAccess
 from mpreg_node.compat.peers import has_tables
 from mpreg_node.features.node_core import NodeCore

@@ -25,7 +25,8 @@ from mpreg_client.wire.services import (
     Written,
     to_json,
 )
-from mpreg_client.write_order import LateWriteError, WriteOrder
+from mpreg_client.wire.windows import LateWriteError
+from mpreg_client.write_order import WriteOrder
 from mpreg_core.api.messages import Json, T, TypeForm, Value
 from mpreg_core.api.state import (
     ANYTHING,
@@ -41,12 +42,11 @@ from mpreg_core.errors import InvalidInputError, NotFoundError
 from mpreg_core.ids import PoolId
 from mpreg_core.units import NS_PER_S
 from mpreg_node.api.commands import Commands
-from mpreg_node.api.linearizable import LinearizableAccess, StateCall, place_in
+from mpreg_node.api.linearizable import LinearizableAccess, StateCall
 from mpreg_node.api.watch_catchup import CatchUp, Span
 from mpreg_node.api.watches import Watchers
 from mpreg_node.crdt.clock import Stamp
 from mpreg_node.crdt.store import ABSENT
-from mpreg_node.crdt.version import decode
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.shared.journaled_store import STATE_JOURNAL
 from mpreg_node.features.spec import LOCKS
@@ -55,6 +55,7 @@ from mpreg_node.runtime import clock
 from mpreg_node.runtime.driver import Driver
 
 _NUMBERS = (int, float)
+_CONSISTENCIES = get_args(Consistency)
 
 DELETE_S = 5.0
 """Timeout of a delete."""
@@ -109,16 +110,11 @@ class Keys(KeyValueBase, StateApi):
             check_timeout(call.timeout)
 
         def put(core: NodeCore) -> tuple[StateEntry, Stamp]:
-            lease = core.leases.lease(call.ttl, ephemeral=call.ephemeral)
-            after = place_in(call.window, self._stamp(call, scope), self._core.state.wall_ms)
-            entry = core.replication.put(key, call.value, scope, policy, None, lease, after)
-            core.leases.hold(scope, key, call.value, lease)
-            return entry, self._stamp(call, scope)
+            return core.writes.put(key, call.value, scope, policy, call.ttl, call.ephemeral, call.window)
 
         is_conditional = call.if_absent or call.if_version is not None
         if not (is_conditional or call.consistency == "linearizable" or policy == "consensus"):
-            entry, stamp = await self._commands.write(STATE_JOURNAL, put, call.timeout)
-            return msgspec.structs.replace(entry, note=self._core.replication.scopes.cut_off(scope)), stamp
+            return await self._commands.write(STATE_JOURNAL, put, call.timeout)
         if policy not in (None, "consensus"):
             what = "a write with a condition" if is_conditional else "a linearizable write"
             raise InvalidInputError(f"{what} needs the policy consensus, got {policy}: leave out the policy", where=key)
@@ -185,18 +181,12 @@ class Keys(KeyValueBase, StateApi):
     def _scope(self, scope: Scope) -> Scope:
         return self._core.state.default_scope if scope is DEFAULT_SCOPE else scope
 
-    def _stamp(self, call: PutCall | DeleteCall, scope: Scope) -> Stamp:
-        """Return the stamp of the key of a call that has a window; 0 for any other."""
-        replication = self._core.replication
-        payload = replication.store.payload(replication.scopes.full(scope, call.key)) if call.window else b""
-        return decode(payload).stamp() if payload else 0
-
     async def find(self, key: str, scope: Scope, consistency: Consistency, timeout: float) -> StateEntry:
         if scope is DEFAULT_SCOPE:
             scope = self._core.state.default_scope
         if consistency == "eventual":
             return self._here(key, scope)
-        check_choice("consistency", consistency, get_args(Consistency))
+        check_choice("consistency", consistency, _CONSISTENCIES)
         return msgspec.convert(await self.decided.act(StateCall("get", key, scope, timeout)), StateEntry)
 
     def _here(self, key: str, scope: Scope) -> StateEntry:
@@ -221,14 +211,11 @@ class Keys(KeyValueBase, StateApi):
     async def _delete(self, call: DeleteCall) -> tuple[int, Stamp]:
         key, scope = call.key, self._scope(call.scope)
         _check_condition(call.if_version, call.consistency)
-
-        def delete(core: NodeCore) -> tuple[int, Stamp]:
-            after = place_in(call.window, self._stamp(call, scope), self._core.state.wall_ms)
-            return core.replication.delete(key, scope, None, after), self._stamp(call, scope)
-
         is_eventual = call.consistency == "eventual" and call.if_version is None
         if is_eventual and self._here(key, scope).policy != "consensus":
-            return await self._commands.write(STATE_JOURNAL, delete, DELETE_S)
+            return await self._commands.write(
+                STATE_JOURNAL, lambda core: core.writes.delete(key, scope, call.window), DELETE_S
+            )
         write = StateCall("delete", key, scope, DELETE_S, if_version=call.if_version, window=call.window)
         return msgspec.convert(await self._decide(write), int), 0
 
@@ -291,8 +278,7 @@ class Keys(KeyValueBase, StateApi):
 
 
 def _check_condition(if_version: str | None, consistency: Consistency, *, if_absent: bool = False) -> None:
-    if consistency != "eventual":
-        check_choice("consistency", consistency, get_args(Consistency))
+    check_choice("consistency", consistency, _CONSISTENCIES)
     if if_version == "":
         message = "expected the version of an entry, got an empty one; to create a key if there is none: if_absent"
         raise InvalidInputError(message, where="if_version")

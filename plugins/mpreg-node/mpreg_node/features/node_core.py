@@ -8,6 +8,7 @@ from mpreg_core.deprecation import renamed
 from mpreg_core.ids import ClusterId
 from mpreg_node.compat.service_summaries import LegacySummaries
 from mpreg_node.features.clients.clients import Clients
+from mpreg_node.features.clients.puts import ClientPuts
 from mpreg_node.features.clients.services import ClientServices
 from mpreg_node.features.failover.failback import Failback
 from mpreg_node.features.failover.registration_handoff import RegistrationHandoff
@@ -38,6 +39,7 @@ from mpreg_node.features.state.future_writes import FutureWrites
 from mpreg_node.features.state.leases import EventualLeases
 from mpreg_node.features.state.replication import Replication
 from mpreg_node.features.state.rollback import Rollback
+from mpreg_node.features.state.writes import EventualWrites
 from mpreg_node.features.topology.hierarchy import Hierarchy
 from mpreg_node.features.topology.vivaldi import RoundTrips
 from mpreg_node.kernel.actions import Action
@@ -90,6 +92,8 @@ class NodeCore(Kernel):
         self.rollback = Rollback(state, self.replication, self.decisions)
         self.compaction = Compaction(state, self.replication, self.decisions, self.rollback)
         self.leases = EventualLeases(state, self.replication)
+        self.writes = EventualWrites(self.replication, self.leases)
+        self.puts = ClientPuts(state, self.requests, self.replication, self.writes, self.decisions)
         self.messages = Messages(state, self.tables)
         self.clients = Clients(state, self.requests, self.registry, services, self.messages)
         self.succession = Succession(state, self.joining, self.pools, self.decisions)
@@ -105,7 +109,7 @@ class NodeCore(Kernel):
             self.registrations, self.directory, self.registry, self.takeover, self.owners, stranded,
             self.messages.fanout.propagation, self.messages, self.requests,
             self.clients, self.succession, self.round_trips, self.failback, self.id_conflicts,
-            self.handoff, self.tables, self.probes, self.picker, splits,
+            self.handoff, self.tables, self.probes, self.picker, splits, self.puts,
         ):  # fmt: skip
             self.add(feature)
         self.plugin_features: dict[str, Feature] = {}

@@ -27,6 +27,7 @@ from mpreg_core.names import Endpoint
 from mpreg_core.sockets import end_of_turn
 from mpreg_core.units import NS_PER_MS, ns, seconds
 from mpreg_node.features.node_core import NodeCore
+from mpreg_node.features.shared.journaled_store import STATE_JOURNAL
 from mpreg_node.kernel.actions import (
     Abandon,
     Action,
@@ -109,6 +110,7 @@ class Driver:
         self.opened_ns = self.refused_ns = clock.now_ns()  # when the last sealed datagram was opened, or none could be
         self._callers = callers
         self.lag_s = 0.0
+        self._disk_failure = ""  # as the node knows it
         self.cut_off: dict[PoolTier, str] = {}  # why the transport reaches nobody in the pool of a tier
         self._on_occurrences = on_occurrences
         self._waiters: set[Waiter] = set()
@@ -139,7 +141,7 @@ class Driver:
             self.core, self._has_core = self._make_core(bound), True
             self.core.state.cut_off, self.core.state.troubles = self.cut_off, self.outbox.troubles
             self.outbox.is_optional = lambda to: self.core.itself.requests.shortcuts.paths.is_unproven(to)
-            await tasks.start(self.journal.run, self._input("on_persisted"), self._on_storage_failed, self._on_refused)
+            await tasks.start(self.journal.run, self._on_persisted, self._on_storage_failed, self._on_refused)
             self.carry_out(self.core.start(clock.now_ns(), clock.wall_offset_ns()))
             tasks.start_soon(self._keep_time)
             tasks.start_soon(self._measure_lag)
@@ -163,7 +165,7 @@ class Driver:
             Invoke: self.handlers.start,
             Abandon: lambda action: self.handlers.abandon(action.call),
             CheckHealth: self.handlers.check,
-            WriteRecord: self.journal.append,
+            WriteRecord: self._append,
             AskOutside: lambda action: companions.ask(self.core, action),
         }
         tasks.start_soon(self.handlers.run)
@@ -275,7 +277,21 @@ class Driver:
             logger.info("this node advertises %s instead of %s", host, before, extra={"event": "AddressChanged"})
         self.carry_out(self.core.on_address(clock.now_ns(), host, doubt))
 
+    def _append(self, record: WriteRecord) -> None:
+        self.journal.append(record)
+        self._note_disk()
+
+    def _on_persisted(self, journal: str, token: int) -> None:
+        self._note_disk()
+        self.carry_out(self.core.on_persisted(clock.now_ns(), journal, token))
+
+    def _note_disk(self) -> None:
+        """Tell the node when the journal of its keys begins or ceases to fail."""
+        if (failure := self.journal.failure_of(STATE_JOURNAL)) != self._disk_failure:
+            self.core.puts.disk_failure = self._disk_failure = failure
+
     def _on_storage_failed(self, error: str) -> None:
+        self._note_disk()
         self.core.step(clock.now_ns()).emit(None, StorageFailed(error))
         self.carry_out(self.core.finish())
 

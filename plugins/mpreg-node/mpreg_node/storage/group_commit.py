@@ -86,6 +86,8 @@ class JournalWriter:
 
     def failure_of(self, name: str) -> str:
         """Return why the records of one journal are not written now, or an empty string."""
+        if not (self._errors or self._lost or self._refusing):
+            return ""
         full = next(iter(self._errors.values()), "")  # for one journal as for all
         return full or self._lost.get(name, "") or self._too_slow(self._refusing.keys() & {name})
 

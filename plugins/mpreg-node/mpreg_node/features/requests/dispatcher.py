@@ -14,6 +14,7 @@ from mpreg_core.frames.codec import CLIENT_CHANNEL
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_MS
 from mpreg_node.compat.peers import has_metadata
+from mpreg_node.features.registry.instances import HANDLER
 from mpreg_node.features.requests.admission import AdmissionControl
 from mpreg_node.features.requests.attempt import HERE, Attempt, ConnectedClient
 from mpreg_node.features.requests.breakers import Backend, Caller
@@ -37,7 +38,8 @@ BREAKDOWN_POLL_NS = Backoff(10 * NS_PER_MS, 50 * NS_PER_MS)
 class Dispatcher:
     """Starts and cancels the attempts of requests. `clients` are those that serve, by the key of their instances.
 
-    `dispatch_again` gets a request that has left a queue without an attempt.
+    `dispatch_again` gets a request that has left a queue without an attempt. `intercepted` maps internal services
+    to the feature that gets the calls of this node's clients first. It answers each, or passes it to `invoke`.
     """
 
     def __init__(
@@ -56,12 +58,17 @@ class Dispatcher:
         self._clients = clients
         self._shortcuts = shortcuts
         self._admission = admission
+        self.intercepted: dict[str, Callable[[PendingRequest], None]] = {}
 
     def dispatch(self, pending: PendingRequest) -> ReplyFrame | None:
         """Start an attempt at the best remaining candidate, or wait for it. Return the refusal if there is none."""
         if pending.route:
             return self._relay(pending)
         flow, caller = pending.flow, (pending.path[0], pending.envelope.client)
+        if flow.service in self.intercepted and pending.client and flow.node == self._state.id and not pending.tried:
+            pending.tried, pending.attempts = (HANDLER,), (Attempt(pending.id, self._state.now_ns),)
+            self.intercepted[flow.service](pending)
+            return None
         if flow.selection is not None or flow.service in self._split_services:
             flow = pending.flow = self._locator.splits.assign(flow)
             if self._locator.lacks_breakdowns(flow) and self._await_breakdowns(pending):
@@ -237,11 +244,14 @@ class Dispatcher:
             state.send_to((client.source,), CLIENT_CHANNEL, "routing", call)
             return Attempt(pending.id, state.now_ns, candidate.backend, local.id, client, pending.envelope.budget_ms)
         instance, url = (local.id, local.endpoint) if local is not None and local.endpoint else ("", "")
-        invoke = Invoke.of(
-            pending.id, service, pending.envelope, pending.path, pending.deadline_ns, url, idempotent=pending.idempotent
-        )
-        state.actions.append(invoke)
+        self.invoke(pending, url)
         return Attempt(pending.id, state.now_ns, candidate.backend, instance, budget_ms=pending.envelope.budget_ms)
+
+    def invoke(self, it: PendingRequest, url: str = "") -> None:
+        """Have the driver run this node's handler, or post the request to an application."""
+        self._state.actions.append(
+            Invoke.of(it.id, it.flow.service, it.envelope, it.path, it.deadline_ns, url, idempotent=it.idempotent)
+        )
 
     def _forward(self, pending: PendingRequest, candidate: Candidate, hop: NextHop) -> Attempt:
         now_ns, member = self._state.now_ns, hop.member

@@ -7,7 +7,8 @@ engine of this node decides are not among them: its own journal has them.
 from collections.abc import Callable, Collection, Iterable
 from typing import Protocol, TypeVar
 
-from mpreg_core.errors import MpregError, StorageError
+from mpreg_core.errors import MpregError, StorageError, UnavailableError
+from mpreg_core.ids import NodeId
 from mpreg_node.kernel.state import NodeState
 
 STATE_JOURNAL = "state"
@@ -18,6 +19,17 @@ KeyT = TypeVar("KeyT")
 
 CHECKPOINT_BYTES_MIN = 4 * 1024 * 1024
 """A journal is compacted when the records after its checkpoint exceed both this and twice the checkpoint."""
+
+
+def not_writable(node: NodeId, failure: str) -> UnavailableError:
+    """Return the refusal of a write whose journal is not written now."""
+    return UnavailableError(f"the disk is not writable: {failure}; retry when it is", where=node)
+
+
+def not_synced(node: NodeId) -> UnavailableError:
+    """Return the error of a write that is not durable at its deadline."""
+    message = "the write was not synced to disk in time; it is applied, but this node may lose it in a crash"
+    return UnavailableError(message, where=node, definite=False)
 
 
 class Journalable(Protocol[KeyT]):

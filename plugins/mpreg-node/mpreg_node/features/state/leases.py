@@ -77,11 +77,10 @@ class EventualLeases(Feature):
 
     def hold(self, scope: Scope, key: str, value: Json, lease: Lease | None) -> None:
         """Record the lease of a local write, or that it has none."""
-        full = self._replication.scopes.full(scope, key)
         if lease is not None and lease.pool:
-            self._mine[full] = EphemeralKey(value, lease)
-        else:
-            self._mine.pop(full, None)
+            self._mine[self._replication.scopes.full(scope, key)] = EphemeralKey(value, lease)
+        elif self._mine:
+            self._mine.pop(self._replication.scopes.full(scope, key), None)
 
     @property
     def due_ns(self) -> int:

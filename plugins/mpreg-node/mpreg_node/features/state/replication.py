@@ -9,6 +9,8 @@ from functools import partial
 from itertools import islice
 from zlib import crc32
 
+from mpreg_client.wire.services import Window
+from mpreg_client.wire.windows import place_in
 from mpreg_core import limits
 from mpreg_core.api.messages import Json
 from mpreg_core.api.state import PolicyName, Scope, StateChange, StateEntry
@@ -116,19 +118,24 @@ class Replication(Feature):
         policy: PolicyName | None,
         if_version: str | None,
         lease: Lease | None = None,
-        after: Stamp = 0,
+        window: Window | None = None,
     ) -> StateEntry:
-        """Write locally and gossip the change. Raises as `StateStore.put`; `InvalidInputError` for a bad policy."""
+        """Write locally and gossip the change.
+
+        Raises as `StateStore.put`, `InvalidInputError` for a bad policy, and `LateWriteError` outside its window.
+        """
         check_key(key)
         check_policy(key, value, scope)
-        full = self.scopes.full(scope, key)
-        change = self.store.put(full, value, policy, if_version, lease, wall_ms=self._state.wall_ms, after=after)
+        full, wall_ms = self.scopes.full(scope, key), self._state.wall_ms
+        after = 0 if window is None else place_in(window, self.store.stamp(full), wall_ms)
+        change = self.store.put(full, value, policy, if_version, lease, wall_ms=wall_ms, after=after)
         self.tell(full, change, self._state.own_pool())
         return self.store.get(full)
 
-    def delete(self, key: str, scope: Scope, if_version: str | None, after: Stamp = 0) -> int:
-        """Remove locally, gossip the tombstone and return the revision. Raises as `StateStore.delete`."""
+    def delete(self, key: str, scope: Scope, if_version: str | None, window: Window | None = None) -> int:
+        """Remove locally, gossip the tombstone and return the revision. Raises as `StateStore.delete`, `put`."""
         full = self.scopes.full(scope, key)
+        after = place_in(window, self.store.stamp(full), self._state.wall_ms)
         self.get(key, scope)  # if there is no such key, its error says more
         change = self.store.delete(full, if_version, wall_ms=self._state.wall_ms, after=after)
         self.tell(full, change, self._state.own_pool())
@@ -279,17 +286,20 @@ class Replication(Feature):
 
     def tell(self, full: FullKey, change: Change | None, pool: PoolStack | None, item: Item | None = None) -> None:
         """Notify watchers of a changed key, and gossip it to the pools that lack it. `pool` already has `item`."""
-        dropped, self.store.dropped = self.store.dropped, []
-        for each in dropped if change is None else (*dropped, change):
-            self._state.emit(pool, StateChanged(each.full.key, each.full.scope, each.revision, each.deleted))
-        if dropped:
+        state, store = self._state, self.store
+        if store.dropped:
+            dropped, store.dropped = store.dropped, []
+            for each in dropped:
+                state.emit(pool, StateChanged(each.full.key, each.full.scope, each.revision, each.deleted))
             self.forget(each.full for each in dropped)
+        if change is not None:
+            state.emit(pool, StateChanged(change.full.key, full.scope, change.revision, change.deleted))
         has_it = pool if item is not None else None
-        for stack in self._state.lowest_first():
+        for stack in state.lowest_first():
             if stack is not has_it and self.scopes.belongs(stack, full):
                 held = stack.items.get(item_key(full))
-                if held is None or held.payload != self.store.payload(full):
+                if held is None or held.payload != store.payload(full):
                     stack.publish(item := item or self._item(full))
 
     def _item(self, full: FullKey) -> Item:
-        return state_item(full, self.store.payload(full), self._state.id, self._state.wall_ms)
+        return make_item(item_key(full), self.store.payload(full), self._state.id, self._state.wall_ms, NORMAL)

@@ -83,10 +83,11 @@ class Scopes:
 
     def cut_off(self, scope: Scope) -> str:
         """Return a warning if the scope's pool is known to be unreachable, else an empty string."""
-        full, settings = self.full(scope), self._state.settings
+        settings = self._state.settings
         top: Tier = "regional" if scope == "region" else "global"
-        if scope == "pool" or TIERS.index(settings.tier) <= TIERS.index(top):
+        if scope == "pool" or settings.tier in ("global", top):
             return ""
+        full = self.full(scope)
         why = f"{full.pool} is unreachable: this node resumes replication when it is back"
         name, hubs = self._state.parent, self._state.summaries()
         if name is None:
