@@ -20,7 +20,7 @@ class EtcdOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
     - `cert_file`, `key_file`: this node's client certificate, if etcd requires one. If etcd has authentication
       enabled, the certificate must have no common name.
     - `timeout`: seconds without a response before the next endpoint is tried. `mpreg health` reports it, too.
-    - `max_proposals`: proposals of this node that may be in flight. Further ones are refused.
+    - `max_proposals`: proposals of this node that may be in flight. Further writes wait for room.
     """
 
     endpoints: Annotated[tuple[str, ...], Meta(min_length=1, max_length=99)] = ("http://127.0.0.1:2379",)

@@ -21,7 +21,7 @@ Simple", 2001, section 2):
   finds it and finishes it; a `committed` then follows the `timeout`, on this member as on all.
 
 A proposal that loses an instance to another goes on to the next one until its time is up: rivals are ordered, not
-lost. A proposal's id is decided at most once.
+lost. A proposal's id is decided at most once. Messages about several keys travel together: see `batches`.
 
 Each configuration (epoch) is decided by the voters of the one before, towards the desired voters (`on_voters`);
 messages name the epoch, and no vote is cast across two of them. See `reconfiguration`. Tombstones are dropped by

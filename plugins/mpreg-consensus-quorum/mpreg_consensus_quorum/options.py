@@ -15,8 +15,8 @@ class QuorumOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
       of 5 and 5 of 7. With 1, a single failed voter blocks all commits.
     - `proposal_timeout`: how long the engine tries to complete a round that a failed proposer left unfinished. A
       proposal has its own timeout.
-    - `max_proposals`: proposals of this node that may be in flight. Further ones are refused. The node also retains
-      this many finished ones.
+    - `max_proposals`: proposals of this node that may be in flight. Further writes wait for room. The node also
+      retains this many finished ones.
     - `retry_interval`: the first retransmission timeout. It doubles with each retry, up to eight times this. Set it
       above the pool's slowest round trip plus the disk sync time.
     - `voters_max`: how many members of a pool vote: the first to join, as far as their failure domains allow. More

@@ -23,8 +23,8 @@ class RaftOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True)
       early. Set it for all voters of a pool, or for none.
     - `voters_max`: how many members vote. The others are learners, and replace voters that leave or that have been dead
       for a minute. Odd numbers are best: 7 voters tolerate 3 failures.
-    - `max_proposals`: proposals of this node that may be in flight. Further ones are refused. The node also retains
-      this many finished ones.
+    - `max_proposals`: proposals of this node that may be in flight. Further writes wait for room. The node also
+      retains this many finished ones.
     - `snapshot_after`: the number of entries after which the log is compacted into a snapshot.
     """
 
