@@ -152,18 +152,21 @@ def test_a_node_has_room_for_so_many_programs(programs, monkeypatch):
 
 
 def test_while_the_pool_does_not_decide_nobody_is_said_to_have_the_key(programs, monkeypatch):
-    monkeypatch.setattr(programs.node.core.decisions, "propose", lambda *arguments, **how: None)
+    monkeypatch.setattr(programs.node.core.decisions, "propose", lambda *arguments, **how: "g-0-1")
     programs.take("a", seconds=0.5)
     programs.fed.world.run(1)
     assert isinstance(programs.outcome("a"), NoQuorumError)
 
 
+@pytest.mark.parametrize("waits_for_room", [False, True])
 @pytest.mark.parametrize(("asks_again", "holder"), [(False, None), (True, "a")])
 def test_a_grant_that_is_committed_after_its_time_out_stays_only_if_its_waiter_asks_again(
-    programs, monkeypatch, asks_again, holder
+    programs, monkeypatch, asks_again, holder, waits_for_room
 ):
     engine, late = programs.node.core.state.stacks["global"].consensus, []
     with monkeypatch.context() as patch:
+        room = iter([False] if waits_for_room else [])
+        patch.setattr(programs.node.core.decisions, "_has_room", lambda proposal: next(room, True))
         patch.setattr(engine.machine, "on_proposal", lambda now_ns, proposal: late.append(proposal) or ())
         programs.take("a").fed.world.run(3.1)
     assert isinstance(programs.outcome("a"), NoQuorumError)

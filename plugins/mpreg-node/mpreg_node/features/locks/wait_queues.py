@@ -34,6 +34,7 @@ from mpreg_node.crdt.value import encode_value
 from mpreg_node.features.locks.leases import LockLeases
 from mpreg_node.features.spec import Answer, FeatureContext
 from mpreg_node.features.state.decisions import DecisionMade
+from mpreg_node.features.state.origins import stem_of
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.timers import TimerQueue
 
@@ -57,7 +58,7 @@ UNCLAIMED_MAX = 32
 
 
 class Grant(NamedTuple):
-    """A proposal that gives a key to a waiter: its id, and the index that it is to follow."""
+    """A proposal that gives a key to a waiter: the stem of its id, and the index that it is to follow."""
 
     proposal: str
     after: int
@@ -209,7 +210,7 @@ class WaitQueues:
                 proposal = self._decisions.propose(
                     granted, full.scope, full.key, waiter.value, timeout_ns, exactly_next=True, lease=lease
                 )
-                self._deciding[full] = Grant(proposal, self._decisions.newest(full))
+                self._deciding[full] = Grant(stem_of(proposal), self._decisions.newest(full))
                 return True
         return False
 
@@ -218,8 +219,6 @@ class WaitQueues:
         grant = self._deciding.pop(full)
         waiter = self._queues.get(full, {}).get(text)
         made = outcome if isinstance(outcome, DecisionMade) else None
-        if made is not None:  # if it has waited for room, it has another id
-            grant = grant._replace(proposal=made.decided.proposal)
         if made is None or made.decided.status == "timeout":
             self._on_unclaimed(full, grant, KEEP_NS)
         if made is not None and made.overtaken:
@@ -247,7 +246,7 @@ class WaitQueues:
     def _revoke(self, full: FullKey) -> None:
         """Remove a key that has an unclaimed grant. For a free key, a removal takes the place of undecided grants."""
         held, newest = self._replication.store.state(full), self._decisions.newest(full)
-        holder = held.proposal if isinstance(held, Decision) and held.index == newest else ""
+        holder = stem_of(held.proposal) if isinstance(held, Decision) and held.index == newest else ""
         grants = [it for it in self._unclaimed.pop(full, ()) if it.proposal == holder or it.after >= newest]
         if not grants or full.pool not in self._state.deciding:
             self.overdue.cancel((full, REVOKE))

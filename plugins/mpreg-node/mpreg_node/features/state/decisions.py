@@ -46,7 +46,7 @@ from mpreg_node.crdt.version import decode
 from mpreg_node.features.registry.policies import (
     check_policy,
 )
-from mpreg_node.features.state.origins import horizon_of, is_decided_by, marked
+from mpreg_node.features.state.origins import horizon_of, is_decided_by, marked, stem_of
 from mpreg_node.features.state.replication import Replication, state_item
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
@@ -202,7 +202,7 @@ class Decisions(Feature):
         `pool` names a pool of this node for a key of scope `pool`, if it is not the one that the scope means.
         `own`: the node itself writes, so it may write keys that users may not. The decision gets an index over `above`.
         With `until`, the proposal is overtaken if the key has a decision with a higher index.
-        Unless it `may_wait`, a full engine rejects it. One that has waited is decided under another id.
+        Unless it `may_wait`, a full engine rejects it. One that has waited keeps only the `stem_of` its id.
 
         Raises `InvalidInputError`, `UnavailableError`, `OverloadedError`, `PayloadTooLargeError`.
         """
@@ -371,7 +371,8 @@ class Decisions(Feature):
                 self._answer(first.proposal.id, UnavailableError(NO_ROOM, where=state.id))
             elif (answer := self._waiting.pop(first.proposal.id, None)) is not None:
                 self._overdue.cancel(first.proposal.id)
-                name = marked(state.new_id(), horizon_of(stack))
+                self._submitted += 1
+                name = marked(f"{stem_of(first.proposal.id)}+{self._submitted}", horizon_of(stack))
                 first.proposal = structs.replace(first.proposal, id=name, timeout_ns=left_ns)
                 self._wait(name, answer, left_ns)
                 self._enter_engine(stack, first)

@@ -24,6 +24,12 @@ def marked(proposal: str, horizon: Horizon | None) -> str:
     return f"{proposal}.{horizon.origin:x}" if horizon is not None and horizon.origin else proposal
 
 
+def stem_of(proposal: str) -> str:
+    """The part of an id that stays if the proposal waits for room: without `+` and its number, and without the mark."""
+    head, dash, tail = proposal.rpartition("-")
+    return head + dash + tail.partition(".")[0].partition("+")[0]
+
+
 def is_decided_by(version: Version, horizon: Horizon) -> bool:
     """True if the engine with this horizon decided a version. A restore bypasses the engine."""
     decision = version.state
