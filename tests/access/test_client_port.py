@@ -261,13 +261,15 @@ async def test_lists_watches_and_events_name_nothing_of_another_team(running):
 
 
 async def test_count_and_write_do_not_stand_for_each_other(running):
-    async with running({"counts": {"count": [""]}, "writes": {"write": [""]}}) as hub:
-        counts, writes = await hub.client("counts"), await hub.client("writes")
+    roles = {"counts": {"count": [""]}, "writes": {"write": [""]}, "reads_too": {"write": [""], "read": [""]}}
+    async with running(roles) as hub:
+        counts, writes, reads_too = [await hub.client(role) for role in roles]
         await hub.node.state.put("plain", "hidden", policy="first_write_wins")
         assert [await counts.counter("hits").get(), await counts.counter("hits").add()] == [0, 1]
         for call in (
             counts.state.get("plain"), counts.state.delete("plain"), counts.counter("plain").add(),
             writes.state.put("hits", 5), writes.state.delete("hits"), writes.propose("hits", 5),
+            reads_too.state.put("hits", 5), reads_too.counter("new").add(),
         ):  # fmt: skip
             assert await is_allowed(call) is False
         with suppress(mp.ConflictError):

@@ -77,3 +77,12 @@ async def test_an_interrupt_passes_through():
     plugin = Loaded(Found("bad", "mpreg.v1", "dist-bad", "0.1.0", object), observe=interrupted)
     with pytest.raises(KeyboardInterrupt):
         await observe(plugin, events, task_status=SimpleNamespace(started=lambda: events.put(event(0))))
+
+
+async def test_a_fault_in_showing_one_event_hides_no_other_of_its_turn(node, monkeypatch):
+    async with (hub := node("g", "global", "us")) as g:
+        seen = []
+        monkeypatch.setattr(g, "on_occurrence", lambda it: seen.append(1 // it.at_ns))
+        monkeypatch.setattr(hub.driver.core.state.core_errors, "add", lambda work, error: seen.append(work))
+        hub._on_occurrences([event(0), event(1)])
+        assert seen == ["showing PoolLeft", 1]

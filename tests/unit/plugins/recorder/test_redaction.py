@@ -9,6 +9,7 @@ from real_nodes import until
 
 from mpreg_client import Client
 from mpreg_core import DeclinedError, InvalidInputError, MpregError
+from mpreg_node.crdt.keys import full_key
 from mpreg_recorder import ring
 from mpreg_recorder.recording import read
 from mpreg_recorder.redaction import redact
@@ -120,6 +121,7 @@ async def test_a_copy_has_no_secret_and_no_payload_and_replays(recordings):
         replay.run(copy.segments)
         print(steps, others)
         assert (replay.differs_ns, others < steps / 20) == (None, True)
+    assert replay.core.replication.store.entry(full_key("federation", "", "by-client")) is not None
 
 
 @pytest.mark.slow_except_first
