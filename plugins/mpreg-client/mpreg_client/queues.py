@@ -233,10 +233,13 @@ class QueueChannel:
         """Report that a prefetched job begins, and wait for the response, because the job may kill the worker.
 
         A fast worker does not wait, and reports a moment later, when most jobs are done. If that report is lost, the
-        attempt is not counted.
+        attempt is not counted. Such jobs count towards the rate limit, too, up to a second burst. So a worker waits
+        again only after it has slowed down: each wait would split its batch of acks.
         """
-        queue, now = (take.queue, take.scope), anyio.current_time()
-        if self._throttled_until >= now + REPORT_BURST * REPORT_S:
+        queue, now, burst_s = (take.queue, take.scope), anyio.current_time(), REPORT_BURST * REPORT_S
+        if self._throttled_until >= now + burst_s:
+            if self._throttled_until < now + 2 * burst_s:
+                self._throttled_until += REPORT_S
             if queue not in self._begun:
                 spawn_detached(partial(self._report_later, queue))
             self._begun.setdefault(queue, []).append(job)

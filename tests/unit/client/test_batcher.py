@@ -1,9 +1,14 @@
 """The calls of concurrent producers and workers share requests."""
 
+from types import SimpleNamespace
+
 import anyio
 import pytest
 
 from mpreg_client.batcher import BATCH_ITEMS_MAX, Batcher
+from mpreg_client.queues import REPORT_BURST, REPORT_S, Queue, QueueChannel
+from mpreg_client.wire.jobs import JOBS_MAX, Given, GivenJob, JobId, Kept, Take, calls, encode
+from mpreg_client.wire.payload import encode_payload
 
 pytestmark = pytest.mark.anyio
 
@@ -86,3 +91,29 @@ async def test_if_the_sender_is_cancelled_another_task_sends_the_batch_again_bef
         await anyio.wait_all_tasks_blocked()
         hub.is_up.set()
     assert hub.batches == [[0, 1], [0, 1], [2]]
+
+
+async def test_a_fast_worker_waits_for_no_report_of_a_begun_job_until_it_slows_down(monkeypatch):
+    reported, clock = [], SimpleNamespace(now=0.0)
+    monkeypatch.setattr(anyio, "current_time", lambda: clock.now)
+    jobs = tuple(GivenJob(JobId(0, 1, at), encode_payload(at), 1, "", 0, is_ahead=at > 0) for at in range(JOBS_MAX))
+
+    async def request(service, payload, **_):
+        call = calls.decode(payload)
+        if isinstance(call, Take):
+            return SimpleNamespace(payload=encode(Given(jobs)))
+        reported.extend(end.id.position for end in call.ends if end.is_begun)
+        return SimpleNamespace(payload=encode(Kept()))
+
+    async def work(count, pause_s):
+        reported.clear()
+        for _ in range(count):
+            await (await anext(worker)).ack()
+            clock.now += pause_s
+        return len(reported)
+
+    async with Queue(QueueChannel(request), "mail", "pool").work(ahead=JOBS_MAX) as worker:
+        assert REPORT_BURST <= await work(3 * REPORT_BURST, 0) <= REPORT_BURST + 1
+        assert await work(10, REPORT_S / 2) == 0
+        clock.now += 2 * REPORT_BURST * REPORT_S
+        assert await work(10, 2 * REPORT_S) == 10
