@@ -18,7 +18,7 @@ from mpreg_core import Decided, MpregError, NoQuorumError
 from mpreg_node.kernel.state import NodeState
 from mpreg_queues.broker import QueueBroker
 from mpreg_queues.options import QueueOptions
-from mpreg_queues.records import HISTORY_ID_KEY, Origin, Origins, Page, encode, size_of
+from mpreg_queues.records import HISTORY_ID_KEY, Origin, Origins, Page, encode, total_size
 from mpreg_queues.waiters import Reply
 
 PART_BYTES = 256 * 1024
@@ -70,7 +70,7 @@ class QueueBackup:
 
         def measure(missing: Sequence[CopiedJob]) -> None:
             index, options = self._broker.job_index, self._limits()
-            size = sum(size_of(job) for job in missing)
+            size = total_size(missing)
             found = {f"bytes of jobs ({OVERCOMMIT} times `max_bytes`)": (size, options.max_bytes - index.bytes)}
             for queue, count in Counter(job.queue for job in missing).items():
                 limit = f"jobs in the queue {queue} ({OVERCOMMIT} times `max_jobs`)"

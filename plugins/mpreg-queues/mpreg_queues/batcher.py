@@ -1,7 +1,7 @@
 """Batches enqueued jobs into pages, and proposes these."""
 
 from collections import deque
-from itertools import islice
+from itertools import islice, repeat
 
 from mpreg_client.wire.jobs import DEAD_LETTER_SUFFIX, JOBS_MAX, PLACES_MAX, NewJob
 from mpreg_core import InvalidInputError, MpregError, NoQuorumError, OverloadedError
@@ -9,7 +9,7 @@ from mpreg_node.kernel.state import NodeState
 from mpreg_queues.consensus import ConsensusClient
 from mpreg_queues.job_index import JobIndex, QueueIndex
 from mpreg_queues.options import QueueOptions
-from mpreg_queues.records import PAGE_PREFIX, UNDELIVERED, DeliveryState, Job, Page, encode, size_of
+from mpreg_queues.records import PAGE_PREFIX, UNDELIVERED, DeliveryState, Job, Page, encode, size_of, total_size
 from mpreg_queues.slot import PageSlot
 from mpreg_queues.waiters import Consumer, OpenProposal, PendingReply, SlotChange
 
@@ -47,14 +47,14 @@ class EnqueueBatcher:
         count, held = queue.count + len(self._jobs.get(queue.name, ())), self._job_index.bytes + self.bytes
         if count + len(jobs) > options.max_jobs:
             raise OverloadedError(f"the queue {queue.name} is full: it has {count} jobs of at most {options.max_jobs}")
-        if held + sum(size_of(job) for job in jobs) > options.max_bytes:
+        if held + total_size(jobs) > options.max_bytes:
             most = f"{held} bytes of at most {options.max_bytes}"
             raise OverloadedError(f"the queues of {self._consensus.pool} are full: their jobs have {most}")
 
     def add(self, queue: str, jobs: list[Job], pending: PendingReply) -> None:
         """Add jobs to the next page of a queue."""
-        self._jobs.setdefault(queue, deque()).extend((job, pending) for job in jobs)
-        self.bytes += sum(size_of(job) for job in jobs)
+        self._jobs.setdefault(queue, deque()).extend(zip(jobs, repeat(pending)))
+        self.bytes += total_size(jobs)
 
     def advance(self, consumers: dict[str, deque[Consumer]]) -> None:
         """Propose pages. The same decision delivers jobs to waiting workers."""
@@ -109,7 +109,7 @@ class EnqueueBatcher:
                 break
             proposed.jobs.append(waiting.popleft())
         jobs = [job for job, _ in proposed.jobs]
-        self.bytes -= sum(size_of(job) for job in jobs)
+        self.bytes -= total_size(jobs)
         deliveries = before.deliveries
         if consumers and not queue.ready and not queue.unconfirmed and _suit_all(jobs, consumers):
             deliveries = deliveries | self._deliver_with_page(consumers, before, len(jobs), proposed.change)
@@ -159,7 +159,7 @@ class EnqueueBatcher:
         """Handle an uncommitted page: retry in another slot if another hub took this one, else fail its jobs."""
         if is_taken:
             self._jobs.setdefault(proposed.queue, deque()).extendleft(reversed(proposed.jobs))
-            self.bytes += sum(size_of(job) for job, _ in proposed.jobs)
+            self.bytes += total_size(job for job, _ in proposed.jobs)
             return
         self._job_index.update_vacancy(proposed.slot)
         pool = self._consensus.pool

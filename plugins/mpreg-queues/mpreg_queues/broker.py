@@ -426,7 +426,7 @@ class QueueBroker:
         if not is_taken:
             self._retry(slot, change)
             return
-        done = sum(end.free_ms == FOREVER for end, _ in change.ends)
+        done = sum([end.free_ms == FOREVER for end, _ in change.ends])
         self._state.count("mpreg_jobs_total", done, step="done")
         if change.discards:
             self._state.count("mpreg_jobs_total", len(change.discards), step="duplicate")
@@ -449,7 +449,8 @@ class QueueBroker:
             slot, positions = picked
             is_dead = self.job_index.dead_lettered(slot, positions)
             if not queue.name.endswith(DEAD_LETTER_SUFFIX):
-                is_dead |= {each for each in positions if slot.delivery(each).charged >= take.attempts}
+                found = slot.all_deliveries()
+                is_dead |= {each for each in positions if found.get(each, UNDELIVERED).charged >= take.attempts}
             claims = self._changes.setdefault(slot.number, SlotChange()).claims
             if is_dead:
                 mover = dead_letter_consumer(self, queue.name, self._state.now_ns)
@@ -476,7 +477,7 @@ class QueueBroker:
                 proposed.discards.add(position)
         has_missed = False
         for consumer, page, positions in change.claims:
-            free = [each for each in positions if self._is_still_free(slot, page, each, found)]
+            free = _still_free(slot, page, positions, found)
             if consumer.is_gone or not free:
                 self._requeue_consumer(slot, consumer, page, positions)
                 has_missed = True
@@ -499,6 +500,7 @@ class QueueBroker:
     ) -> None:
         """Add a worker's ack, nack or new timeout to `found`, unless it is stale or must wait."""
         page, delivery = slot.page.number, found.get(end.id.position, UNDELIVERED)
+        is_late_ack = end.free_ms == FOREVER and (end.id.page < page or end.attempt < delivery.attempts)
         if pending.end_ns <= self._state.now_ns:
             pending.fail(NoQuorumError("the pool did not commit in time", where=self.consensus.pool))
         elif end.id.page == page and delivery != slot.delivery(
@@ -516,10 +518,10 @@ class QueueBroker:
                     delivery.change, delivery.attempts, -(-left_ns // NS_PER_MS), delivery.spared
                 )
                 proposed.ends.append((end, pending))
-        elif self._is_dead(end, page, delivery):
+        elif is_late_ack and dead_letter_id(end.id) in self.job_index.ids:  # it has moved to the dead-letter queue
             pending.dead += (end.id,)
             pending.done()
-        elif end.id.page == page and _would_overtake(end, delivery, slot):
+        elif is_late_ack and end.id.page == page and _would_overtake(end, slot):
             pending.taken += (end,)
             pending.done()
         elif end.id.page == page and end.free_ms == FOREVER and not delivery.is_acknowledged:
@@ -537,16 +539,6 @@ class QueueBroker:
             reason = "" if end.must or end.unseen else shortened_reason(end.reason) or REJECTED
             found[end.id.position] = delivery.next(end.free_ms, delivery.attempts - bool(end.unseen), reason)
             proposed.ends.append((end, pending))
-
-    def _is_dead(self, end: End, page: int, delivery: DeliveryState) -> bool:
-        """True for an ack that comes after the job has moved to the dead-letter queue."""
-        is_late = end.id.page < page or end.attempt < delivery.attempts
-        return is_late and end.free_ms == FOREVER and dead_letter_id(end.id) in self.job_index.ids
-
-    def _is_still_free(self, slot: PageSlot, page: int, position: int, found: dict[int, DeliveryState]) -> bool:
-        """False if another hub has delivered the job since the claim, or a late ack has finished it."""
-        is_here = page == slot.page.number >= slot.deliveries_page
-        return is_here and position not in slot.invisible and not found.get(position, UNDELIVERED).is_done
 
     def _requeue_consumer(self, slot: PageSlot, consumer: Consumer, page: int, positions: list[int]) -> None:
         """Drop a consumer's claim, and put the consumer first in line for other jobs."""
@@ -585,9 +577,9 @@ class QueueBroker:
 
 def _given(slot: PageSlot, page: int, positions: list[int]) -> tuple[GivenJob, ...]:
     """Return jobs in their wire form. One that was acknowledged at another hub meanwhile is left out."""
-    given = []
+    given, found = [], slot.all_deliveries()
     for position in positions if page == slot.page.number else ():
-        job, delivery = slot.page.jobs[position], slot.delivery(position)
+        job, delivery = slot.page.jobs[position], found.get(position, UNDELIVERED)
         if not delivery.is_done:
             at = JobId(slot.number, page, position)
             given.append(
@@ -617,10 +609,16 @@ def _waits_for_read(queue: QueueIndex) -> bool:
     )
 
 
-def _would_overtake(end: End, delivery: DeliveryState, slot: PageSlot) -> bool:
-    """True for a late acknowledgement that would free the next job of a key while another worker has this one."""
-    is_late = end.may_fail and end.free_ms == FOREVER and end.attempt < delivery.attempts
-    return is_late and end.id.position in slot.invisible and bool(slot.page.jobs[end.id.position].key)
+def _still_free(slot: PageSlot, page: int, positions: list[int], found: dict[int, DeliveryState]) -> list[int]:
+    """Return the claimed jobs that no other hub has delivered since, and that no late ack has finished."""
+    if page != slot.page.number or slot.is_outdated:
+        return []
+    return [each for each in positions if each not in slot.invisible and not (each in found and found[each].is_done)]
+
+
+def _would_overtake(end: End, slot: PageSlot) -> bool:
+    """True if a late acknowledgement would free the next job of a key while another worker has this one."""
+    return end.may_fail and end.id.position in slot.invisible and bool(slot.page.jobs[end.id.position].key)
 
 
 def _is_held_by(end: End, delivery: DeliveryState) -> bool:

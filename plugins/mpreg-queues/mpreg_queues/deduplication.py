@@ -35,12 +35,13 @@ class DeduplicationIndex:
 
     def add(self, job: int, slot: PageSlot) -> None:
         """Record a new job of a page."""
-        if job in self:
-            self.contested[job] = None
         if job in self._slots:
+            self.contested[job] = None
             self._more.setdefault(job, []).append(slot)
         else:
             self._slots[job] = slot
+            if job in self._former:
+                self.contested[job] = None
 
     def replace(self, slot: PageSlot, page: Page) -> None:
         """Update the index before `page` replaces the page of a slot."""
@@ -86,7 +87,8 @@ def former_of(slot: PageSlot) -> tuple[int, ...]:
     page = slot.page
     if not page.jobs:
         return page.former
-    done = [job.id for position, job in enumerate(page.jobs) if slot.delivery(position).is_acknowledged]
+    found = slot.all_deliveries()
+    done = [job.id for position, job in enumerate(page.jobs) if found.get(position, UNDELIVERED).is_acknowledged]
     return (*reversed(done), *page.former)[: max(FORMER_MIN, len(done))]
 
 

@@ -11,10 +11,10 @@ from heapq import heappop, heappush
 from itertools import islice
 from typing import TypeAlias
 
-from mpreg_client.wire.jobs import JOBS_MAX, PLACES_MAX, JobId, NewJob
+from mpreg_client.wire.jobs import FOREVER, JOBS_MAX, PLACES_MAX, JobId, NewJob
 from mpreg_core import NS_PER_MS
 from mpreg_queues.deduplication import FORMER_MIN, DeduplicationIndex, former_of
-from mpreg_queues.records import DeliveryState, DeliveryStates, Page, dead_letter_id, size_of
+from mpreg_queues.records import DeliveryState, DeliveryStates, Page, dead_letter_id, size_of, total_size
 from mpreg_queues.slot import PageSlot
 
 JobRef: TypeAlias = tuple[int, int, int]
@@ -75,7 +75,8 @@ class JobIndex:
 
     def dead_lettered(self, slot: PageSlot, positions: Iterable[int]) -> set[int]:
         """Return those of the jobs whose dead letter is stored. An unfinished one only lacks the hub's ack."""
-        delivered = (each for each in positions if slot.delivery(each).attempts)
+        found = slot.all_deliveries()
+        delivered = [each for each in positions if each in found and found[each].attempts]
         return {each for each in delivered if dead_letter_id(JobId(slot.number, slot.page.number, each)) in self.ids}
 
     def slot(self, number: int) -> PageSlot:
@@ -135,26 +136,29 @@ class JobIndex:
             self._add_bytes(queue, sum(size_of(page.jobs[each]) - size_of(slot.page.jobs[each]) for each in shrunk))
         slot.page = page
         if learned < len(page.jobs):
-            self.queues[page.queue] = queue
-            queue.unconfirmed[slot.number] = slot
-            queue.tail = max(queue.tail, (page.number, slot.number))
-            self.turnover += (len(page.jobs) - learned) / (VACANT_MIN * FORMER_MIN)
-        for position in range(learned, len(page.jobs)):
-            job = page.jobs[position]
+            self._add_jobs(slot, queue, learned, visible_ns, wall_ms)
+            self._apply(slot, queue, [it for it in slot.all_deliveries().items() if it[0] >= learned], visible_ns)
+        self.update_vacancy(slot)
+
+    def _add_jobs(self, slot: PageSlot, queue: QueueIndex, first: int, visible_ns: int, wall_ms: int) -> None:
+        """Index the jobs of a slot's page from the position `first` on."""
+        page = slot.page
+        jobs, positions = page.jobs[first:], range(first, len(page.jobs))
+        self.queues[page.queue] = queue
+        self.turnover += len(jobs) / (VACANT_MIN * FORMER_MIN)
+        queue.unconfirmed[slot.number] = slot
+        queue.tail = max(queue.tail, (page.number, slot.number))
+        queue.count += len(jobs)
+        self._add_bytes(queue, total_size(jobs))
+        slot.unfinished.update(positions)
+        slot.unconfirmed.update(positions)
+        for position, job in enumerate(jobs, first):
             self.ids.add(job.id, slot)
-            slot.unfinished.add(position)
-            slot.unconfirmed.add(position)
             due_ns = visible_ns + job.delay_left_ms(wall_ms) * NS_PER_MS if job.delay_ms else visible_ns
             slot.invisible[position] = due_ns
             slot.learned_ns.append(due_ns)
-            queue.count += 1
-            self._add_bytes(queue, size_of(job))
             if job.key:
                 self._insert(queue.by_key.setdefault(job.key, deque()), (page.number, slot.number, position))
-        for position, delivery in slot.all_deliveries().items():
-            if learned <= position < len(page.jobs):
-                self._apply(slot, queue, position, delivery, visible_ns)
-        self.update_vacancy(slot)
 
     def _insert(self, fifo: deque[JobRef], ref: JobRef) -> None:
         """Add a job to those of its key. One whose put was slow does not overtake a job that a worker has."""
@@ -180,44 +184,47 @@ class JobIndex:
         before = slot.all_deliveries()
         slot.deliveries, slot.deliveries_page = deliveries.deliveries, deliveries.page
         if deliveries.page == slot.page.number:  # else they are of an old page, or the new one has not come here yet
-            queue = self.queue(slot.page.queue)
-            for position, delivery in deliveries.deliveries.items():
-                if before.get(position) != delivery and position < len(slot.page.jobs):
-                    self._apply(slot, queue, position, delivery, visible_ns)
+            changed = [it for it in deliveries.deliveries.items() if before.get(it[0]) != it[1]]
+            self._apply(slot, self.queue(slot.page.queue), changed, visible_ns)
             self.update_vacancy(slot)
 
     def _apply(
-        self, slot: PageSlot, queue: QueueIndex, position: int, delivery: DeliveryState, visible_ns: int
+        self, slot: PageSlot, queue: QueueIndex, changed: Iterable[tuple[int, DeliveryState]], visible_ns: int
     ) -> None:
-        if position not in slot.unfinished:
-            return
-        queue.active_ns = visible_ns
-        if not delivery.is_done:
-            slot.invisible[position] = visible_ns + delivery.visibility_timeout_ms * NS_PER_MS
-            return
-        slot.invisible.pop(position, None)
-        self._finish(slot, queue, position)
+        """Apply new delivery states, each with its position, to the jobs that are unfinished."""
+        done = []
+        for position, delivery in changed:
+            if position in slot.unfinished:
+                queue.active_ns = visible_ns
+                if delivery.visibility_timeout_ms == FOREVER:
+                    done.append(position)
+                else:
+                    slot.invisible[position] = visible_ns + delivery.visibility_timeout_ms * NS_PER_MS
+        if done:
+            self._finish(slot, queue, done)
 
-    def _finish(self, slot: PageSlot, queue: QueueIndex, position: int) -> None:
-        """Remove a finished job, and make the next job of its key a candidate."""
-        job = slot.page.jobs[position]
-        slot.unfinished.remove(position)
-        slot.unconfirmed.discard(position)
+    def _finish(self, slot: PageSlot, queue: QueueIndex, positions: list[int]) -> None:
+        """Remove finished jobs, and make the next job of each of their keys a candidate."""
+        jobs = [slot.page.jobs[position] for position in positions]
+        slot.unfinished.difference_update(positions)
+        slot.unconfirmed.difference_update(positions)
         if not slot.unconfirmed:
             queue.unconfirmed.pop(slot.number, None)
-        queue.count -= 1
+        queue.count -= len(jobs)
         if not queue.count:
             self.queues.pop(queue.name, None)
         elif len(queue.ready) > 2 * queue.count + JOBS_MAX:  # the workers are at other hubs
             queue.ready = sorted({ref for ref in queue.ready if self._is_unfinished(ref)})
-        self._add_bytes(queue, -size_of(job))
-        if job.key:
-            fifo = queue.by_key[job.key]
-            fifo.remove((slot.page.number, slot.number, position))
-            if fifo:
-                heappush(queue.ready, fifo[0])
-            else:
-                del queue.by_key[job.key]
+        self._add_bytes(queue, -total_size(jobs))
+        for position, job in zip(positions, jobs, strict=True):
+            slot.invisible.pop(position, None)
+            if job.key:
+                fifo = queue.by_key[job.key]
+                fifo.remove((slot.page.number, slot.number, position))
+                if fifo:
+                    heappush(queue.ready, fifo[0])
+                else:
+                    del queue.by_key[job.key]
 
     def _is_unfinished(self, ref: JobRef) -> bool:
         slot = self.slots[ref[1]]
@@ -229,10 +236,8 @@ class JobIndex:
 
     def _clear(self, slot: PageSlot) -> None:
         """Finish all jobs of a page that is being replaced. This hub may have missed some of their acks."""
-        queue = self.queue(slot.page.queue)
-        for position in sorted(slot.unfinished):
-            self._finish(slot, queue, position)
-        slot.invisible.clear()
+        if slot.unfinished:
+            self._finish(slot, self.queue(slot.page.queue), sorted(slot.unfinished))
         slot.claimed.clear()
         slot.learned_ns.clear()
 
@@ -249,12 +254,13 @@ class JobIndex:
         """Make jobs visible whose visibility timeout has ended. Return when the next one ends."""
         due = [position for position, visible_ns in slot.invisible.items() if visible_ns <= now_ns]
         if due:
-            queue = self.queue(slot.page.queue)
+            queue, found = self.queue(slot.page.queue), slot.all_deliveries()
             for position in due:
                 del slot.invisible[position]
-                if slot.delivery(position).visibility_timeout_ms:
+                if position in found and found[position].visibility_timeout_ms:
                     queue.active_ns = now_ns
-                heappush(queue.ready, (slot.page.number, slot.number, position))
+                if position not in slot.unconfirmed:  # else `release` makes it a candidate
+                    heappush(queue.ready, (slot.page.number, slot.number, position))
         return min(slot.invisible.values(), default=None)
 
     def claim(self, queue: QueueIndex, most: int) -> tuple[PageSlot, list[int]] | None:
@@ -276,9 +282,9 @@ class JobIndex:
         number, _, position = ref
         if number != slot.page.number or position in slot.invisible or position in slot.claimed:
             return False
-        if slot.is_outdated or position in slot.unconfirmed or slot.delivery(position).is_done:
+        if position not in slot.unfinished or position in slot.unconfirmed or slot.is_outdated:
             return False
-        if self.ids.verdict(slot, position) != "give":
+        if self.ids.contested and self.ids.verdict(slot, position) != "give":
             return False
         key = slot.page.jobs[position].key
         return not key or queue.by_key[key][0] == ref

@@ -5,7 +5,7 @@ and one for the delivery states of that page. Slots are reused, so the engine's 
 jobs that there ever were. The structs are positional: only append fields.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import NamedTuple, TypeAlias
 
 import msgspec
@@ -68,8 +68,10 @@ class Job(Struct, frozen=True, array_like=True, gc=False):
     @property
     def content_bytes(self) -> int:
         """The size of all that compaction frees."""
-        details = self.identity, self.name, self.failure
-        return size_of(self) + (len(encode(details)) if any(details) else 0)
+        size = len(self.payload) + len(self.headers)
+        if self.identity or self.name or self.failure:
+            size += len(encode((self.identity, self.name, self.failure)))
+        return size
 
     @property
     def shown_id(self) -> str:
@@ -84,6 +86,11 @@ class Job(Struct, frozen=True, array_like=True, gc=False):
 def size_of(job: Job | NewJob | CopiedJob) -> int:
     """Return the bytes of a job that count towards `max_bytes`."""
     return len(job.payload) + len(job.headers)
+
+
+def total_size(jobs: Iterable[Job | NewJob | CopiedJob]) -> int:
+    """Return the sum of `size_of`."""
+    return sum([len(job.payload) + len(job.headers) for job in jobs])
 
 
 class DeliveryState(Struct, frozen=True, array_like=True, gc=False, omit_defaults=True):
