@@ -20,6 +20,9 @@ HTTP_PREFIX = "x-mpreg-header-"
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")
 _NO_TEXT = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")
+_PLAIN_FIELD = rb'"[a-z0-9][a-z0-9._-]{0,127}+":"(?! )[ !#-\[\]-~]*+(?<! )"'
+_is_plain = re.compile(rb"\{%b(?:,%b){0,%d}+\}" % (_PLAIN_FIELD, _PLAIN_FIELD, HEADERS_MAX - 1)).fullmatch
+"""Matches the usual block, which needs no other check: valid names in lower case, and ASCII values without escapes."""
 _decode = msgspec.json.Decoder(dict[str, str]).decode
 
 
@@ -85,6 +88,13 @@ def _checked_value(name: str, value: object) -> str:
 
 def encode_headers(headers: Mapping[str, str] | None) -> bytes:
     """Return the `HeaderBlock` of headers. Raises `InvalidInputError`."""
+    if type(headers) is dict and {*map(type, headers), *map(type, headers.values())} == {str}:
+        try:
+            block = msgspec.json.encode(headers)
+        except UnicodeEncodeError:
+            block = b""
+        if len(block) <= HEADER_BYTES_MAX and _is_plain(block):
+            return block
     checked = check_headers(headers)
     block = msgspec.json.encode(checked) if checked else b""
     if len(block) > HEADER_BYTES_MAX:
@@ -98,7 +108,7 @@ def decode_headers(block: bytes | None) -> Headers:
     if not block:
         return NO_HEADERS
     try:
-        return Headers(check_headers(_decode(block)))
+        return Headers(_decode(block) if _is_plain(block) else check_headers(_decode(block)))
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise InvalidInputError(f"headers: expected a JSON object of strings: {error}") from None
 

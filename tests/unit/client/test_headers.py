@@ -10,7 +10,7 @@ from each_kind import each_kind
 from real_nodes import port_of, until
 
 from mpreg_client import Client, HandlerError, InvalidInputError, Message, Request, Response
-from mpreg_core.api.headers import decode_headers, encode_headers, from_http, needs_support, to_http
+from mpreg_core.api.headers import check_headers, decode_headers, encode_headers, from_http, needs_support, to_http
 from mpreg_core.limits import HEADER_BYTES_MAX, HEADERS_MAX, MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX
 
 LARGEST = {"a": "x" * (HEADER_BYTES_MAX - len('{"a":""}'))}
@@ -121,3 +121,19 @@ def test_only_trace_headers_keep_their_names_in_http():
     headers = {"authorization": "x", "x-mpreg-subject": "root", "baggage": "a=1"}
     assert set(to_http(headers)) == {"x-mpreg-header-authorization", "x-mpreg-header-x-mpreg-subject", "baggage"}
     assert from_http([("Host", "h"), *to_http(headers).items()]) == headers
+
+
+def test_plain_headers_take_the_same_form_and_the_same_refusals_as_others():
+    def outcome(function, given):
+        try:
+            return function(given)
+        except InvalidInputError:
+            return None
+
+    texts = [form.format(chr(code)) for code in range(0xA1) for form in ("{}", "{}a", "a{}", "a{}a")]
+    texts += ["", "a" * 128, "a" * 129, 'a","b":"c']
+    many = [{f"h{number}": "" for number in range(count)} for count in (HEADERS_MAX, HEADERS_MAX + 1)]
+    for headers in (*({text: "1"} for text in texts), *({"a": text} for text in texts), *many):
+        checked = outcome(check_headers, headers)
+        assert outcome(encode_headers, headers) == (checked and msgspec.json.encode(checked))
+        assert outcome(decode_headers, msgspec.json.encode(headers)) == checked
