@@ -2,6 +2,7 @@
 
 import socket
 import ssl
+import sys
 from contextlib import suppress
 
 import anyio
@@ -9,7 +10,12 @@ import anyio
 from mpreg_core.sockets.forks import not_inherited
 from mpreg_core.sockets.keepalive import wait_for_reply
 
+if sys.platform != "win32":
+    from fcntl import ioctl
+    from termios import FIONREAD
+
 RECORD_BYTES_MAX = 16 * 1024  # of plain text: RFC 8446, 5.1
+RECORD_OVERHEAD_BYTES = 22  # the header, the content type and the tag: RFC 8446, 5.2
 HEAR_OUT_S = 0.5
 WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
@@ -64,18 +70,27 @@ def receive(connected: socket.socket, size: int) -> bytes:
     """
     if not isinstance(connected, ssl.SSLSocket):
         return connected.recv(size)
-    chunks: list[bytes] = []
-    for _ in range(max(1, size // RECORD_BYTES_MAX)):
+    chunk = connected.recv(RECORD_BYTES_MAX)
+    if not chunk or not (unread := _unread_bytes(connected)):
+        return chunk
+    chunks = [chunk]
+    for _ in range(size // RECORD_BYTES_MAX - 1):
         try:
             chunk = connected.recv(RECORD_BYTES_MAX)
         except WOULD_BLOCK:
-            if not chunks:
-                raise
             break
-        if not chunk:
-            break  # the end of the connection below will wake the reader again
         chunks.append(chunk)
+        unread -= len(chunk) + RECORD_OVERHEAD_BYTES
+        if not chunk or unread <= 0:
+            break  # further bytes, or the end of the connection below, will wake the reader again
     return b"".join(chunks)
+
+
+def _unread_bytes(connected: socket.socket) -> int:
+    """The bytes that the kernel holds for a socket. Asking costs less than a TLS read that finds none, and raises."""
+    if sys.platform == "win32":
+        return sys.maxsize
+    return int.from_bytes(ioctl(connected.fileno(), FIONREAD, bytes(4)), sys.byteorder)
 
 
 def end_writing(connected: socket.socket) -> None:
