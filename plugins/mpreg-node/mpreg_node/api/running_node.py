@@ -150,6 +150,8 @@ class RunningNode(Federation, NodeApi):
         self.fetcher = InstanceFetcher(self._core, self.commands)
         self.registrations = Registrations(driver, self.commands, self.fetcher)
         self._events = events
+        events.on_change = self._on_listeners
+        self._on_listeners()
         self.subscriptions = Subscriptions(self._loops)
         self._queues: dict[int, str] = {}  # the queue group of a subscriber, by its token
         self.keys = Keys(driver, self.commands, self.feature)
@@ -452,6 +454,11 @@ class RunningNode(Federation, NodeApi):
         if not queue or self._queues.pop(token, ""):  # else it has left its group at a signal
             with self._driver.step() as core:
                 core.messages.unsubscribe(token)
+
+    def _on_listeners(self) -> None:
+        is_observed = self._traces is not None or self._events.wants(RequestPassed)
+        if is_observed != self._driver.core.itself.requests.log.is_observed:
+            self._driver.core.requests.log.is_observed = is_observed
 
     def on_occurrence(self, occurrence: Occurrence) -> None:
         """Pass an event from the driver to the ring buffer, the watches and the subscriptions."""

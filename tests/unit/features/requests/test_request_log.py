@@ -2,8 +2,11 @@
 
 import pytest
 from msgspec import to_builtins
+from played import ME
+from played_requests import RequestHub
 
 from mpreg_cli.trace import longest
+from mpreg_client.wire.frames import ClientRequest, Handled
 from mpreg_core.contracts.events import RequestPassed
 from mpreg_core.units import NS_PER_MS
 from mpreg_node.builtin.operations.tracing import trace_of
@@ -122,3 +125,13 @@ def test_earlier_tries_are_no_part_of_the_last_way_if_that_fails_too(desk):
     ((_, reply),) = desk.hears(other, id, "unavailable")
     (hop,) = reply.hops
     assert (hop.stay_us, hop.before_us, hop.to) == (40_000, 30_000, other)
+
+
+def test_a_slow_request_of_a_client_is_logged_with_its_hop_and_kept_for_no_previous_one(federation):
+    hub = RequestHub(federation)
+    ((server, call),) = hub.says(ME, ClientRequest(1, "own", b"1", 5000))
+    hub.now_ns += log.SLOW_NS
+    hub.says(server, Handled(call.call, "", b"2"))
+    (past,) = hub.core.requests.log.past
+    assert [(hop.node, hop.stay_us) for hop in past.reply.hops] == [("l-us-1", log.SLOW_NS // 1000)]
+    assert len(hub.core.requests.log.lost) == 0

@@ -1,7 +1,7 @@
 """Log of slow and failed requests, and the per-hop timings in replies.
 
 Only slow and sampled requests are timed, so the others cost nothing. Each node appends its `Hop` to the reply, so the
-first node gets all of them.
+first node gets all of them. A client gets none, so its hub adds its own only to a request that it logs.
 """
 
 from collections import deque
@@ -46,35 +46,40 @@ class RequestLog:
 
     `past` has those that began here, oldest first. Equal outcomes are logged once a second, so that one failing service
     cannot evict all others. `lost` has replies that may not have reached the previous hop because it timed out first.
+    `RequestPassed` is emitted while the log `is_observed`.
     """
 
     def __init__(self, state: NodeState) -> None:
         self._state = state
         self._throttle = EventThrottle()
+        self.is_observed = True
         self.past: deque[LoggedRequest] = deque(maxlen=PAST_MAX)
         self.lost: BoundedCache[str, ReplyFrame] = BoundedCache(PAST_MAX)
 
     def add(self, pending: PendingRequest, reply: ReplyFrame, others: int) -> ReplyFrame:
         """Log a finished request, and return its reply with this node's `Hop`. `others` are still in flight."""
-        state, service, trace = self._state, pending.flow.service, pending.envelope.trace
+        state, trace = self._state, pending.envelope.trace
         stay_ns = state.now_ns - pending.started_ns
         is_slow, is_sampled = stay_ns >= SLOW_NS, trace[-1:] in SAMPLED
-        if (is_slow or is_sampled) and len(reply.hops) < PATH_NODES_MAX:
-            last = pending.attempts[-1] if pending.attempts else pending.failed  # None: the request is still here
-            attempt = pending.attempt_to(reply.hops[-1].node if reply.hops else "") or last  # by which the answer came
-            before_ns = attempt.sent_ns - pending.started_ns if attempt is not None else 0
-            to = attempt.to if attempt is not None else ""
-            hop = Hop(state.id, stay_ns // 1000, before_ns // 1000, others, state.lag_ns // 1000, to)
-            reply = structs.replace(reply, hops=(*reply.hops, hop))
-            if reply.code or is_slow:
+        times = 0
+        if (is_slow or reply.code) and pending.previous is None:
+            times = self._throttle.add(state.now_ns, (pending.flow.service, reply.code, reply.where))
+        if (times or pending.client is None) and (is_slow or is_sampled) and len(reply.hops) < PATH_NODES_MAX:
+            reply = structs.replace(reply, hops=(*reply.hops, self._hop(pending, reply, stay_ns, others)))
+            if (reply.code or is_slow) and pending.previous is not None:
                 self.lost.keep(state.now_ns, reply.id, structs.replace(reply, payload=b""), state.now_ns + LOST_NS)
-        if pending.previous is None and (is_slow or reply.code):
-            times = self._throttle.add(state.now_ns, (service, reply.code, reply.where))
-            if times:
-                at_ms = state.wall_ms - stay_ns // NS_PER_MS
-                kept = structs.replace(reply, payload=b"")
-                self.past.append(LoggedRequest(service, at_ms, stay_ns, kept, times, trace))
-        is_own = reply.where == state.id and not reply.instance  # its handler has a span, or nobody served it
-        if is_sampled and not is_own and (pending.previous is not None or pending.host):
-            state.notify("", RequestPassed(service, reply.code or "ok", stay_ns, trace))
+        if times:
+            at_ms, kept = state.wall_ms - stay_ns // NS_PER_MS, structs.replace(reply, payload=b"")
+            self.past.append(LoggedRequest(pending.flow.service, at_ms, stay_ns, kept, times, trace))
+        if self.is_observed and is_sampled and (pending.previous is not None or pending.host):
+            is_own = reply.where == state.id and not reply.instance  # its handler has a span, or nobody served it
+            if not is_own:
+                state.notify("", RequestPassed(pending.flow.service, reply.code or "ok", stay_ns, trace))
         return reply
+
+    def _hop(self, pending: PendingRequest, reply: ReplyFrame, stay_ns: int, others: int) -> Hop:
+        last = pending.attempts[-1] if pending.attempts else pending.failed  # None: the request is still here
+        attempt = pending.attempt_to(reply.hops[-1].node if reply.hops else "") or last  # by which the answer came
+        before_ns = attempt.sent_ns - pending.started_ns if attempt is not None else 0
+        to = attempt.to if attempt is not None else ""
+        return Hop(self._state.id, stay_ns // 1000, before_ns // 1000, others, self._state.lag_ns // 1000, to)

@@ -94,7 +94,7 @@ class Requests(Feature):
         self._pending = self.admission.pending
         self._hold_policy = hold_policy
         self._suggestions = suggestions
-        self._id_pattern = f"{state.id.replace('%', '%%')}/{state.settings.started_ms:x}/%x"
+        self._id_prefix = f"{state.id}/{state.settings.started_ms:x}/"
         self._number = 0
         self.log = RequestLog(state)
         self.shortcuts = Shortcuts(state, locator, self._on_path_lost)
@@ -162,7 +162,7 @@ class Requests(Feature):
     def new_id(self) -> str:
         """Return the id for a request that begins at this node."""
         self._number += 1
-        return self._id_pattern % self._number
+        return self._id_prefix + hex(self._number)[2:]
 
     def client_of(self, request_id: str) -> ConnectedClient | None:
         """Return the client that waits for a request here."""
@@ -544,18 +544,21 @@ class Requests(Feature):
             for attempt in pending.attempts:
                 if attempt is not by:
                     attempt.end(self._breakers, pending.sample, "abandoned")
-        flow, trace = pending.flow, pending.envelope.trace
+        state, flow, trace = self._state, pending.flow, pending.envelope.trace
         if reply.code:
             reply = self._annotated(pending, reply, was_retried=by is not None and pending.error is not None)
             reply = self._count_shed(pending, reply)
-        elif reply.spilled or pending.spillover is not None:
-            reply = self._count_shed(pending, reply)
+            is_logged = not pending.bounces(reply)
+        else:
+            if reply.spilled or pending.spillover is not None:
+                reply = self._count_shed(pending, reply)
+            is_slow = state.now_ns - pending.started_ns >= SLOW_NS and flow.service not in WAITS
+            is_logged = is_slow or (trace != "" and trace[-1] in SAMPLED)
         if reply.code not in ROUTE_ERRORS:
             self._hold_policy.on_served(flow)
-        is_slow = self._state.now_ns - pending.started_ns >= SLOW_NS and flow.service not in WAITS
-        if (reply.code or is_slow or (trace and trace[-1] in SAMPLED)) and not pending.bounces(reply):
-            reply = self.log.add(pending, reply, len(self))
-        deliver_reply(self._state, pending, reply)
+        if is_logged:
+            reply = self.log.add(pending, reply, len(self._pending))
+        deliver_reply(state, pending, reply)
 
     def _count_shed(self, pending: PendingRequest, reply: ReplyFrame) -> ReplyFrame:
         """Mark the reply to a request that has moved on. Its first node counts that, or its refusal."""
