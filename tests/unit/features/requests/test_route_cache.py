@@ -8,6 +8,7 @@ from played_requests import RequestHub, attempts_in, random_input
 from sessions import become
 
 from mpreg_client.wire.frames import Answer, ClientRequest, Handled
+from mpreg_client.wire.selectors import Selector
 from mpreg_core.api.identity import Identity
 from mpreg_core.frames.codec import FrameEncoder
 from mpreg_core.units import NEVER_NS
@@ -109,3 +110,16 @@ def test_the_limit_of_a_host_counts_its_requests_too(federation, monkeypatch):
     hub = Hub(federation)
     done = hub.says(ME, *(ClientRequest(number, "own", b"1", 5000) for number in range(50)))
     assert answers(done) == dict.fromkeys(range(40, 50), ("overloaded", False))
+
+
+def test_all_keys_share_one_cached_route_and_go_where_they_would_without_it(federation):
+    cached, plain = Hub(federation), Hub(federation)
+    plain.core.requests.locator._routes, plain.core.requests.locator._routes_until_ns = NoCache(), NEVER_NS
+    called = set()
+    for number in range(1, 13):
+        request = ClientRequest(number, "own", b"1", 5000, selector=Selector(key=number))
+        ((server, call),) = cached.says(ME, request)
+        assert plain.says(ME, request) == [(server, call)]
+        called.add(server)
+    assert len(called) > 1
+    assert len(cached.core.requests.locator._routes) == 1

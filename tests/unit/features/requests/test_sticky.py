@@ -49,7 +49,7 @@ def test_only_the_keys_of_an_instance_that_goes_move_and_they_return_with_it(pay
     names = pay.place(*TEN)
     before = owners(pay, "l-us-1", 400)
     assert Counter(before) == pytest.approx(dict.fromkeys(names, 40), abs=18)
-    assert not pay.core("l-us-1").requests.locator._routes
+    assert len(pay.core("l-us-1").requests.locator._routes) == 1
     assert len(pay.core("l-us-1").requests.locator.planner._plans["pay"]) == 1
     pay.report(names[3], status="unhealthy")
     moved = [(old, new) for old, new in zip(before, owners(pay, "l-us-3", 400), strict=True) if old != new]

@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, structs
 
 from mpreg_client.wire.error_details import details_of
 from mpreg_client.wire.frames import Answer, ErrorText, Micros, Path, Port, RequestEnvelope, Share
@@ -63,6 +63,11 @@ class FlowKey(Struct, frozen=True, gc=False, cache_hash=True):
     def is_open(self) -> bool:
         """True if any instance of the service will do."""
         return self.node is None and self.instance is None and self.climb is None
+
+    @property
+    def kind(self) -> "FlowKey":
+        """The same for all flows that differ only in the value of a sticky request's key."""
+        return self if self.selection is None else structs.replace(self, selection=self.selection.kind)
 
     @property
     def target(self) -> "FlowKey":

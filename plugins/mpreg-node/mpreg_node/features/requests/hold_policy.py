@@ -55,15 +55,16 @@ class HoldPolicy:
         # values: when the target was last seen, and `unknown_ns`
         self._last_seen: BoundedCache[FlowKey, tuple[int, int]] = BoundedCache(REMEMBERED_MAX)
         self._gone: BoundedCache[NodeId, NodeId] = BoundedCache(REMEMBERED_MAX)
-        self._noted: set[FlowKey] = set()  # served within the last `NOTED_NS`
+        self._noted: set[object] = set()  # served within the last `NOTED_NS`; all sticky keys count as one
         self._noted_until_ns = 0
 
     def on_served(self, flow: FlowKey) -> None:
         """Record that a request's target has replied."""
         if self._state.now_ns >= self._noted_until_ns:
             self._noted, self._noted_until_ns = set(), self._state.now_ns + NOTED_NS
-        if flow not in self._noted:
-            self._noted.add(flow)
+        noted = flow if flow.selection is None else (flow.service, flow.node, flow.instance, flow.selection.tags)
+        if noted not in self._noted:
+            self._noted.add(noted)
             self.expect(flow, GONE_NS)
 
     def expect(self, flow: FlowKey, unknown_ns: int) -> None:

@@ -4,7 +4,8 @@ The load balancer (`balancer.py`) orders the candidates of a service. If it pick
 to that hub, which picks among the instances behind it. A request with an explicit target goes to that target.
 
 The route cache saves the steps from a `FlowKey` to its plan, and from a pick to its candidate. Routing sees nothing
-else of a request, so the cache holds nothing else, and each request is still balanced on its own.
+else of a request, so the cache holds nothing else, and each request is still balanced on its own. Sticky requests that
+differ only in their keys share a plan.
 """
 
 from collections.abc import Callable, Iterator
@@ -14,7 +15,7 @@ from typing import Any, NamedTuple
 
 from msgspec import Struct, structs
 
-from mpreg_client.wire.selectors import stable_hash
+from mpreg_client.wire.selectors import Tags, stable_hash
 from mpreg_core.contracts.router import Target
 from mpreg_core.ids import ZONE, NodeId, Region
 from mpreg_core.names import INTERNAL
@@ -81,6 +82,7 @@ class CachedRoute(Struct, frozen=True):
     """The plan of a flow, and the candidates of the choices that it has picked so far."""
 
     plan: BalancerPlan
+    demand: Demand
     candidate: Callable[[BackendChoice], Candidate]
     picked: dict[BackendChoice, tuple[tuple[Candidate], Fallbacks]] = {}
 
@@ -114,20 +116,24 @@ class Locator:
         self.planner = Planner(state, directory)
         self._routes: dict[FlowKey, CachedRoute] = {}
         self._routes_until_ns = 0
+        self._settled: set[tuple[str, Tags, bool]] = set()  # service, tags, has a key: their leases are old and renewed
 
     def candidates(self, flow: FlowKey, caller: Caller | None, *, is_exact: bool = False) -> Iterator[Candidate]:
         """Yield the candidates for one request, best first. Without a `caller`, it is a dry run.
 
         Unless it `is_exact`, the other shares of a split stand in for the request's own.
         """
-        if flow.selection is not None and flow.selection.subset is not None and not is_exact:
-            return self._by_subsets(flow, flow.selection, caller)
-        now_ns = self._state.now_ns
+        now_ns, selection = self._state.now_ns, flow.selection
+        if selection is not None and selection.subset is not None and not is_exact:
+            return self._by_subsets(flow, selection, caller)
         if now_ns >= self._routes_until_ns:
             self._routes, self._routes_until_ns = {}, now_ns - now_ns % CACHE_NS + CACHE_NS
-        route = self._routes.get(flow)
+            self._settled.clear()
+        route = self._routes.get(flow if selection is None else flow.kind)
         if route is None or caller is None or now_ns >= route.plan.until_ns:
             return self._to_service(flow, caller) if self._is_balanced(flow) else self._to_target(flow, caller)
+        if selection is not None and selection.key:
+            return map(partial(self._candidate, flow, route.demand), by_key(route.plan, selection.key))
         first = route.plan.pick(caller, now_ns) or route.plan.picks[0]
         order = route.picked.get(first)
         if order is None:
@@ -151,12 +157,18 @@ class Locator:
     def lacks_breakdowns(self, flow: FlowKey) -> bool:
         """Ask the other hubs for what a request's tags and key need. Return True if it should wait for that."""
         state, directory, selection = self._state, self._directory, flow.selection
-        if selection is None or not selection.feature or state.upper == "local" or flow.hub or not flow.is_open:
+        if selection is None:
+            return False
+        wanted = flow.service, selection.tags, selection.key != 0
+        if wanted in self._settled and state.now_ns < self._routes_until_ns:
+            return False
+        if not selection.feature or state.upper == "local" or flow.hub or not flow.is_open:
             return False
         if flow.service not in directory.dimensions.leased and not directory.groups(flow.service):
             return False
         asked = selection.asked
         if state.now_ns >= directory.dimensions.lease(flow.service, asked) + BREAKDOWN_NS:
+            self._settled.add(wanted)
             return False
         groups, here = directory.groups(flow.service, selection.dimensions), state.settings.region
         unknown = {it.region for it in groups if it.instances and not dict(it.labels).keys() >= set(asked)}
@@ -408,13 +420,13 @@ class Locator:
     def _planned(
         self, flow: FlowKey, caller: Caller | None, demand: Demand, *, is_whole_route: bool = False
     ) -> Iterator[Candidate]:
-        """Yield the candidates of one plan. If the flow has no others, and no key, cache it."""
+        """Yield the candidates of one plan. If the flow has no others, cache it."""
         plan = (self.planner.preview if caller is None else self.planner.plan)(flow.service, demand)
         candidate = partial(self._candidate, flow, demand)
+        if is_whole_route and caller is not None and plan.picks:
+            self._routes[flow.kind] = CachedRoute(plan, demand, candidate)
         if flow.key:
             return map(candidate, by_key(plan, flow.key))
-        if is_whole_route and caller is not None and plan.picks:
-            self._routes[flow] = CachedRoute(plan, candidate)
         return map(candidate, plan.choices(caller, self._state.now_ns))
 
     def _candidate(self, flow: FlowKey, demand: Demand, choice: BackendChoice) -> Candidate:
