@@ -207,10 +207,11 @@ def _frames(log: InputLog, on_frames: Callable[..., list[Any]]) -> Callable[...,
     ) -> list[Any]:
         actions = on_frames(now_ns, plane, source, frames, lane, identity)
         size = len(frames[0]) if len(frames) == 1 else sum(map(len, frames))
-        kept = frames if size <= LARGE else [zero_chunks(frame, FRAME_HEAD_BYTES) for frame in frames]
+        is_large = size > LARGE and (plane != "routing" or size > 4 * LARGE or max(map(len, frames)) > LARGE)
+        kept = [zero_chunks(frame, FRAME_HEAD_BYTES) for frame in frames] if is_large else frames
         note(("on_frames", now_ns, plane, source, kept, lane, identity))
         note_actions(actions)
-        if size > LARGE:
+        if is_large:
             log.flush(repeats=plane == "gossip" or any(map(is_not, kept, frames)))
         elif len(entries) >= log.entries_max:
             log.flush()

@@ -37,6 +37,13 @@ def test_small_entries_are_packed_together_and_large_ones_at_once(log, segments)
     assert (log.entries, log.actions) == ([], [])
 
 
+def test_a_burst_of_small_requests_waits_for_its_segment(log, segments):
+    on_frames = _frames(log, lambda *_: [])
+    for frames in ([b"x" * 1_000] * 16, [b"x" * 2_000] * 16, [b"x", b"x" * LARGE + b"x"]):
+        on_frames(0, "routing", "a", frames)
+    assert counts(segments) == [2, 1]
+
+
 @pytest.mark.parametrize("value", ["x" * LARGE, ["x" * LARGE]])
 def test_a_call_with_a_large_value_is_packed_at_the_end_of_its_step(log, segments, value):
     log.now_ns, log.calls = 0, []
