@@ -15,9 +15,18 @@ PAYLOAD = "x" * 126
 TIMEOUT_S = 120
 SERVICES = [f"team-{slot}.orders.echo" for slot in range(IN_FLIGHT)]
 """For the workload `services`, which needs a token."""
+TRACE = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
+HEADERS = {"tenant": "acme", "request-id": "7c9e6679-7425-40de-944b-e07fc1f90ae7", "locale": "en-GB"}
+SLOW_IN_FLIGHT = 640
+"""For the workload `slow`, so that many requests share the hub's periodic work."""
 
 
 async def echo(request):
+    return request.payload
+
+
+async def slow_echo(request):
+    await asyncio.sleep(1)
     return request.payload
 
 
@@ -42,6 +51,9 @@ async def main(address, token=""):
             workloads = {
                 "request": lambda slot: client.request("echo", PAYLOAD, timeout=TIMEOUT_S),
                 "services": lambda slot: client.request(SERVICES[slot], PAYLOAD, timeout=TIMEOUT_S),
+                "traced": lambda slot: client.request("echo", PAYLOAD, timeout=TIMEOUT_S, trace=TRACE, headers=HEADERS),
+                "keyed": lambda slot: client.request("echo", PAYLOAD, timeout=TIMEOUT_S, key=f"user-{slot}"),
+                "slow": lambda slot: client.request("slow", PAYLOAD, timeout=TIMEOUT_S),
                 "eventual": lambda slot: client.state.put(f"e{slot}", PAYLOAD, timeout=TIMEOUT_S),
                 "linearizable": lambda slot: client.state.put(
                     f"l{slot}", PAYLOAD, consistency="linearizable", timeout=TIMEOUT_S
@@ -55,8 +67,11 @@ async def main(address, token=""):
 
             while line := await asyncio.to_thread(sys.stdin.readline):
                 name, count = line.split()
-                times = int(count) // IN_FLIGHT
-                await asyncio.gather(*(repeat(workloads[name], slot, times) for slot in range(IN_FLIGHT)))
+                in_flight = SLOW_IN_FLIGHT if name == "slow" else IN_FLIGHT
+                if name == "slow":
+                    await server.serve("slow", slow_echo, concurrency=in_flight, timeout=TIMEOUT_S)
+                times = int(count) // in_flight
+                await asyncio.gather(*(repeat(workloads[name], slot, times) for slot in range(in_flight)))
                 print("done", flush=True)
 
 

@@ -28,6 +28,9 @@ RATIO_MAX = 1.10
 
 FEATURE_RATIO_MAX = 1.05
 
+OPTION_RATIOS_MAX = {"traced": 1.15, "slow": 1.15, "keyed": 1.30}
+"""Multiples of a bare request."""
+
 BEFORE_HEADERS = "d36cccc5"
 
 
@@ -116,6 +119,20 @@ def test_a_thousand_grants_add_at_most_5_percent_to_a_request(report, scripts, t
         what = f"instructions with 1,000 grants, {name}: {granted[name]:,.0f}, and {without[name]:,.0f} with none"
         report(what, "times", FEATURE_RATIO_MAX, [ratio])
     assert max(ratios.values()) <= FEATURE_RATIO_MAX
+
+
+@pytest.mark.bench
+@pytest.mark.timeout(900)
+@pytest.mark.skipif(not shutil.which("callgrind_control"), reason="needs valgrind")
+def test_a_traced_a_slow_and_a_sticky_request_cost_a_hub_little_more_than_a_bare_one(report, scripts, tmp_path):
+    """The traced one is sampled and has three headers. The hub exports no spans. The slow handler takes a second."""
+    operations = dict.fromkeys(("request", *OPTION_RATIOS_MAX), OPERATIONS["request"])
+    counts = instructions(releases.HEAD, tmp_path / "head", scripts / "instruction_load.py", operations)
+    ratios = {name: counts[name] / counts["request"] for name in OPTION_RATIOS_MAX}
+    for name, ratio in ratios.items():
+        what = f"instructions, {name} request: {counts[name]:,.0f}, and {counts['request']:,.0f} for a bare one"
+        report(what, "times", OPTION_RATIOS_MAX[name], [ratio])
+    assert {name: ratio for name, ratio in ratios.items() if ratio > OPTION_RATIOS_MAX[name]} == {}
 
 
 @pytest.mark.bench
