@@ -102,7 +102,7 @@ from mpreg_core.errors import (
     WrongVersionError,
     did_you_mean,
 )
-from mpreg_core.limits import MESSAGE_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
+from mpreg_core.limits import MESSAGE_BYTES_MAX, NAME_CHARACTERS_MAX, REQUEST_TIMEOUT_S_MAX
 from mpreg_core.names import INTERNAL, PARTS
 from mpreg_core.units import NS_PER_MS
 
@@ -331,10 +331,10 @@ class Client(Federation):
             if parent is not None and inherit_deadline:
                 timeout = parent.timeout_for(service, timeout)
             begun_ns, attached = time.monotonic_ns(), self._attached
-            if trace:
-                check_texts(trace=trace)
-            else:
+            if not trace:
                 trace = current_trace()
+            elif type(trace) is not str or len(trace) > NAME_CHARACTERS_MAX:
+                check_texts(trace=trace)
             selector = None if tags is None and key is None else selector_of(tags, key, target)
             is_open = target is None and hedge is None and selector is None
             flow = attached.shortcuts.flows.get(service) if is_open else None

@@ -216,19 +216,20 @@ class Link:
 
     def deadline_of(self, call: Call, now_s: float) -> float:
         """Return the deadline of a call that has just been read, on this program's clock."""
+        latest_s = now_s + call.budget_ms / MS_PER_S
         if not call.deadline_ns:
-            return now_s + call.budget_ms / MS_PER_S
+            return latest_s
         hub_s, budget_s = call.deadline_ns / NS_PER_S, (call.budget_ms + 1) / MS_PER_S  # the hub rounds down
         self._offset.on_timestamp(hub_s - budget_s, now_s)
         deadline_s = self._offset.to_client(hub_s, now_s)
         if deadline_s < now_s + budget_s / 2:
             self.check_clock()
-        return min(deadline_s, now_s + call.budget_ms / MS_PER_S)
+        return deadline_s if deadline_s < latest_s else latest_s
 
     def hub_time_ns(self, time_s: float, now_s: float) -> int:
         """Return a time of this program on the hub's clock, or 0 if it is unknown."""
         hub_ns = self._offset.to_hub(time_s, now_s) * NS_PER_S
-        return int(hub_ns) if 0 < hub_ns < 2**63 else 0
+        return int(hub_ns) if 0.0 < hub_ns < 2.0**63 else 0
 
     # receiving
 
@@ -275,7 +276,8 @@ class Link:
         buffer, the connection ends.
         """
         frame = self._frames.encode(message)
-        if self._out_bytes + len(frame) > OUTBOX_BYTES_MAX:
+        out_bytes = self._out_bytes + len(frame)
+        if out_bytes > OUTBOX_BYTES_MAX:
             full = f"{self._out_bytes} bytes wait to be sent to {self.hub} already"
             if isinstance(message, ClientRequest | Publish):
                 raise UnavailableError(f"{full}; retry when the send buffer has drained", where=self.hub)
@@ -284,7 +286,7 @@ class Link:
                 self._readiness.stop()
                 return
         self._out.append(frame)
-        self._out_bytes += HEADER.size + len(frame)
+        self._out_bytes = out_bytes + HEADER.size
         if self._later is None:
             self._write()
         elif not self._in_turn and not self._is_full:

@@ -74,6 +74,8 @@ def _timed(message: Struct, begun_s: float, link: Link) -> Struct:
     passed_ms = int((now_s - begun_s) * 1000)
     if isinstance(message, ClientRequest):
         deadline_ns = link.hub_time_ns(begun_s + message.budget_ms / 1000, now_s)
+        if not passed_ms:
+            return structs.replace(message, deadline_ns=deadline_ns)
         return structs.replace(message, budget_ms=max(1, message.budget_ms - passed_ms), deadline_ns=deadline_ns)
     if passed_ms and isinstance(message, Publish):
         return structs.replace(message, wait_ms=max(0, message.wait_ms - passed_ms))

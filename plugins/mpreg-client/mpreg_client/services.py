@@ -62,7 +62,9 @@ class ServiceTable:
         deadline_s = link.deadline_of(call, now_s)
 
         async def run() -> Ran:
-            outcome = await served.run(call.call, call.service, call.envelope(), call.path, deadline_s, calls.on_busy)
+            outcome = await served.run(
+                call.call, call.service, call.envelope(), call.path, deadline_s, calls.on_busy, calls.task
+            )
             if not link.is_writable:
                 await link.wait_writable()
             return outcome

@@ -8,6 +8,7 @@ from typing import TypeAlias
 import anyio
 from anyio.abc import TaskGroup
 
+from mpreg_client.runtime.awaiters import current_task
 from mpreg_client.runtime.slots import Slots
 from mpreg_client.runtime.timers import Deadlines, OneShot, one_shots
 from mpreg_client.wire.outcomes import FULL
@@ -56,6 +57,7 @@ class HandlerPool:
         self._busy_s = 0.0  # since the last pause
         self._pause: anyio.Event | None = None
         self._unlimited = self._last = Slots()  # `_last`: of the handler that started last
+        self.task: object = None  # of that handler too; asking asyncio for each call takes a system call in Python 3.11
         self._one_shot = one_shots()
         self._deadlines = Deadlines[int](self._end, self._scopes.__contains__)
         self.run = self._deadlines.run
@@ -115,7 +117,7 @@ class HandlerPool:
             self._scopes.pop(number, None)
 
     async def _work(self) -> None:
-        queued = self._queued
+        queued, task = self._queued, current_task()
         with anyio.CancelScope() as scope:
             while True:
                 self._waking -= 1
@@ -135,7 +137,7 @@ class HandlerPool:
                             if not has_slot:
                                 outcome = FULL.code, b"", f"{slots.limit} handlers of the service run already", False
                             elif time.monotonic() < deadline_s and not scope.cancel_called:
-                                self._last, outcome = slots, None
+                                self._last, self.task, outcome = slots, task, None
                                 outcome = await run()
                     finally:
                         if has_slot:

@@ -51,15 +51,21 @@ class Served:
         path: tuple[str, ...],
         deadline_s: float = inf,
         on_busy: Callable[[float], None] = lambda took_s: None,
+        task: object = None,
     ) -> Coroutine[Any, Any, Ran]:
-        """Run the handler for one call, which came along `path`. `on_busy` is that of its `HandlerPool`."""
-        return _run_in(
-            self._context.copy(), outcome_of(self._handler, call, service, envelope, path, deadline_s), on_busy
-        )
+        """Run the handler for one call, which came along `path`. `on_busy` and `task` are its `HandlerPool`'s."""
+        running = outcome_of(self._handler, call, service, envelope, path, deadline_s, task)
+        return _run_in(self._context.copy(), running, on_busy)
 
 
 async def outcome_of(
-    handler: Handler, call: str, service: str, envelope: RequestEnvelope, path: tuple[str, ...], deadline_s: float = inf
+    handler: Handler,
+    call: str,
+    service: str,
+    envelope: RequestEnvelope,
+    path: tuple[str, ...],
+    deadline_s: float = inf,
+    task: object = None,
 ) -> Ran:
     """Run a handler: an empty code and its answer, or an error's code and message.
 
@@ -67,7 +73,7 @@ async def outcome_of(
     Only the node's own services do one thing each, so their errors say whether it took effect.
     `DeclinedError` is the handler's own word that it did nothing: no request raises it.
     """
-    running_call.set(running := RunningCall(deadline_s, current_task()))
+    running_call.set(running := RunningCall(deadline_s, task or current_task()))
     try:
         payload = decode_payload(envelope.payload)
         headers = decode_headers(envelope.headers) if envelope.headers else NO_HEADERS

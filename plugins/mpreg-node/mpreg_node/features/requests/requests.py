@@ -548,14 +548,15 @@ class Requests(Feature):
         if reply.code:
             reply = self._annotated(pending, reply, was_retried=by is not None and pending.error is not None)
             reply = self._count_shed(pending, reply)
+            if reply.code not in ROUTE_ERRORS:
+                self._hold_policy.on_served(flow)
             is_logged = not pending.bounces(reply)
         else:
             if reply.spilled or pending.spillover is not None:
                 reply = self._count_shed(pending, reply)
+            self._hold_policy.on_served(flow)
             is_slow = state.now_ns - pending.started_ns >= SLOW_NS and flow.service not in WAITS
             is_logged = is_slow or (trace != "" and trace[-1] in SAMPLED)
-        if reply.code not in ROUTE_ERRORS:
-            self._hold_policy.on_served(flow)
         if is_logged:
             reply = self.log.add(pending, reply, len(self._pending))
         deliver_reply(state, pending, reply)
