@@ -49,14 +49,21 @@ class Readiness:
             self._needs_timer = is_libuv and self._socket.type == socket.SOCK_STREAM
             try:
                 await self._ended
-            finally:
+            except BaseException:
                 self.stop()
+                raise
 
     def stop(self) -> None:
         """End `run` and all waits for the socket. Call it right before the socket is closed, also if `run` has ended.
 
         A write may have begun to wait since then. If a socket is closed while libuv watches it, libuv ends the process.
         """
+        self._end()
+        if self._socket.fileno() >= 0:
+            anyio.notify_closing(self._socket)
+
+    def _end(self) -> None:
+        """End `run` alone. A write goes on waiting, because the reader may only pause."""
         if not self._stopped:
             self._stopped = True
             self._turn = bool  # gives False; the real one holds its owner, which holds this
@@ -64,8 +71,6 @@ class Readiness:
                 self._loop.remove_reader(self._socket)
                 if not self._ended.done():
                     self._ended.set_result(None)
-        if self._socket.fileno() >= 0:
-            anyio.notify_closing(self._socket)
 
     def renew(self) -> None:
         """Register the socket again after an error that leaves it in use, because libuv has stopped polling it."""
@@ -76,7 +81,7 @@ class Readiness:
     def _call(self) -> None:
         try:
             if self._turn():
-                self.stop()
+                self._end()
             elif self._needs_timer and self._loop is not None:
                 self._needs_timer = False
                 self._loop.call_later(RENEW_S, self._on_timer)

@@ -84,3 +84,20 @@ async def test_a_write_that_begins_between_the_end_of_reading_and_the_close_ends
                 ours.close()
     assert ended == ["write"]
     readiness.stop()
+
+
+async def test_a_write_that_waits_for_room_survives_a_pause_of_reading(anyio_backend):
+    ours, theirs = socket.socketpair()
+    with ours, theirs, anyio.fail_after(5):
+        ours.setblocking(False)
+        theirs.setblocking(False)
+        readiness, left = Readiness(ours, lambda: True), 2_000_000
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(send_all, ours, bytes(left))
+            await anyio.wait_all_tasks_blocked()
+            theirs.send(b"x")
+            await readiness.run()
+            while left:
+                await anyio.wait_readable(theirs)
+                left -= len(theirs.recv(left))
+        readiness.stop()
