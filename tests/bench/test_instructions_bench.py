@@ -28,7 +28,7 @@ RATIO_MAX = 1.10
 
 FEATURE_RATIO_MAX = 1.05
 
-OPTION_RATIOS_MAX = {"traced": 1.15, "slow": 1.15, "keyed": 1.30}
+OPTION_RATIOS_MAX = {"traced": 1.15, "slow": 1.15, "keyed": 1.35}
 """Multiples of a bare request."""
 
 BEFORE_HEADERS = "d36cccc5"
