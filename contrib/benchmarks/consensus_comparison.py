@@ -1,112 +1,105 @@
-"""mpreg's raft beside etcd and PySyncObj: the same work, three processes each on loopback, in one run.
+"""mpreg's linearizable keys beside etcd: the same work, three processes each on loopback, in one run.
 
-    python contrib/benchmarks/consensus_comparison.py                     # all rows, some five minutes
-    python contrib/benchmarks/consensus_comparison.py writes losses --runs 3
+    python contrib/benchmarks/consensus_comparison.py writes --security tls --engines quorum     # as deployed
+    python contrib/benchmarks/consensus_comparison.py                                            # all rows
 
-Values of 128 bytes, disks synced wherever the engine does that. etcd is asked over gRPC where mpreg and PySyncObj are
-asked inside the leader's process, as that is what a Python program would use. The rows: writes, reads, http-writes,
-http-reads, losses. etcd needs `apt-get install etcd-server` and `pip install grpcio`; PySyncObj, `pip install
-pysyncobj`. What is missing is left out.
+Values have 128 bytes, and each write is synced before its response. The 1,024 keys exist before the first run.
+
+- `writes`, `reads`: a program calls the leader, by mpreg's `Client` or by gRPC. With `quorum` it calls the first hub.
+- `http-writes`, `http-reads`: the same over HTTP.
+- `embedded-writes`, `embedded-reads`: mpreg is called inside the leader's process. So is PySyncObj, over plain TCP.
+- `losses`: the leader is killed or frozen, with new servers for each run.
+
+etcd needs `apt-get install etcd-server` and `pip install grpcio`; PySyncObj, `pip install pysyncobj`. What is missing
+is left out.
 """
 
 import argparse
-import asyncio
 import signal
-import statistics
 import sys
+from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent))
 
+import uvloop
+from three_nodes.comparison import SECURITY, Table, add_engines, parser_of, print_heading, started
 from three_nodes.etcd import Etcd
-from three_nodes.load import Load
-from three_nodes.mpreg import Mpreg
+from three_nodes.hubs import Setup
+from three_nodes.mpreg import EmbeddedMpreg, Mpreg
 from three_nodes.pysyncobj import PySyncObj
-from three_nodes.trio import Trio, Unavailable
+from three_nodes.trio import Trio
 
 SECONDS = 3.0
-IN_FLIGHT = {"writes": (1, 16, 128), "http-writes": (1, 16, 128), "reads": (1, 128), "http-reads": (1, 16, 128)}
-LOSSES = 10
-FILL_S = 2.0
-"""Of writes before reads, so that there is something to read."""
-
-MAKES: tuple[type[Trio], ...] = (Etcd, PySyncObj, Mpreg)
-ROWS = (*IN_FLIGHT, "losses")
-
-Found = dict[tuple[str, str], list[float]]
-"""Row and make, to one figure a run."""
+IN_FLIGHT = (1, 16, 128)
+REMOTE = ("writes", "reads", "http-writes", "http-reads")
+EMBEDDED = ("embedded-writes", "embedded-reads")
+ROWS = (*REMOTE, *EMBEDDED, "losses")
+LOSSES = {"kill -9": signal.SIGKILL, "SIGSTOP": signal.SIGSTOP}
 
 
-async def loads(trio: Trio, row: str, found: Found) -> None:
-    """A row of rates and latencies."""
-    work = trio.by_http if row.startswith("http") else trio.embedded
-    if row.endswith("reads"):
-        await trio.embedded("write", 128, FILL_S)
-    for in_flight in IN_FLIGHT[row]:
-        load: Load = await work(row.removeprefix("http-").removesuffix("s"), in_flight, SECONDS)
-        name = f"{row} {in_flight}"
-        found.setdefault((f"{name}: a second", trio.name), []).append(load.rate)
-        found.setdefault((f"{name}: p50 ms", trio.name), []).append(load.p50_ms)
-        found.setdefault((f"{name}: p99 ms", trio.name), []).append(load.p99_ms)
+def makes_of(security: str, options: argparse.Namespace, ours: type[Mpreg] = Mpreg) -> list[Trio]:
+    """The peers, and mpreg with each engine."""
+    is_secure = security == "tls"
+    peers = [Etcd(is_secure=is_secure), *([PySyncObj()] if ours is EmbeddedMpreg and not is_secure else [])]
+    return [*peers, *(ours(Setup(is_secure, engine)) for engine in options.engines)]
 
 
-async def losses(make: type[Trio], found: Found) -> None:
-    """The leader is killed, or stops: a new trio each time."""
-    for name, number in (("kill -9", signal.SIGKILL), ("SIGSTOP", signal.SIGSTOP)):
-        trio = make()
-        try:
-            await trio.start()
-            key = (f"leader {name}: s", trio.name)
-            found.setdefault(key, []).append(await trio.lose_leader(number))
-        finally:
-            await trio.stop()
+async def measure(row: str, in_flight: int, seconds: float, trio: Trio) -> dict[str, float]:
+    """One run of a row."""
+    kind = row.rpartition("-")[2].removesuffix("s")
+    if kind not in trio.kinds:
+        return {}
+    work = trio.by_http if row.startswith("http") else trio.by_program
+    return (await work(kind, in_flight, seconds)).figures()
 
 
-async def measure(rows: list[str], runs: int, found: Found) -> None:
-    """Makes take turns within each run."""
-    absent: set[type[Trio]] = set()
-    for _ in range(runs):
-        for make in MAKES:
-            trio = make()
-            try:
-                if make in absent or set(rows) == {"losses"}:
-                    continue
-                await trio.start()
-                for row in rows:
-                    if row in IN_FLIGHT and (trio.has_http or row == "writes"):
-                        await loads(trio, row, found)
-            except Unavailable as reason:
-                absent.add(make)
-                print(f"without {make.name}: {reason}", flush=True)
-            finally:
-                await trio.stop()
-    if "losses" in rows:
-        for _ in range(LOSSES):
-            for make in MAKES:
-                if make.has_http and make not in absent:
-                    await losses(make, found)
+async def loads(security: str, names: list[str], ours: type[Mpreg], options: argparse.Namespace) -> None:
+    """Print a table of rates and latencies."""
+    print_heading(f"linearizable keys, {SECURITY[security]}", options)
+    rows = {
+        f"{name}, {in_flight} in flight": partial(measure, name, in_flight, options.seconds)
+        for name in names
+        for in_flight in options.in_flight
+    }
+    async with AsyncExitStack() as stack:
+        table, trios = Table(), await started(stack, makes_of(security, options, ours))
+        for trio in trios:
+            await trio.fill()
+        await table.measure(trios, rows, options.runs)
+        table.print()
 
 
-def table(found: Found) -> None:
-    """One line a figure, mpreg's share of each peer's behind it."""
-    names = [make.name for make in MAKES]
-    print(f"{'':<28}" + "".join(f"{name:>12}" for name in names) + "   mpreg/etcd  mpreg/pysyncobj")
-    for figure in dict.fromkeys(row for row, _ in found):
-        values = {name: statistics.median(found[figure, name]) for name in names if (figure, name) in found}
-        shares = (f"{values['mpreg'] / values[peer]:.2f}x" if peer in values else "-" for peer in names[:-1])
-        cells = "".join(f"{values[name]:>12,.2f}" if name in values else f"{'-':>12}" for name in names)
-        print(f"{figure:<28}{cells}" + "".join(f"{share:>13}" for share in shares))
+async def losses(security: str, options: argparse.Namespace) -> None:
+    """Print the seconds from the loss of the leader to the next write."""
+    print(f"\nloss of the leader, {SECURITY[security]}: medians of {options.runs} runs", flush=True)
+    table = Table()
+    for _ in range(options.runs):
+        for name, number in LOSSES.items():
+            for make in makes_of(security, options):
+                async with AsyncExitStack() as stack:
+                    for trio in await started(stack, [make]):
+                        table.add(f"{name}: s", trio.name, await trio.lose_leader(number), is_peer=trio.is_peer)
+    table.print()
+
+
+async def compare_all(options: argparse.Namespace) -> None:
+    """The deployed rows are the first."""
+    rows = options.rows or ROWS
+    for security in options.security:
+        for group, ours in ((REMOTE, Mpreg), (EMBEDDED, EmbeddedMpreg)):
+            if names := [name for name in rows if name in group]:
+                await loads(security, names, ours, options)
+        if "losses" in rows:
+            await losses(security, options)
 
 
 def main() -> None:
     """Parse, measure, print."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("rows", nargs="*", choices=[*ROWS, []], metavar="ROW", help=", ".join(ROWS))
-    parser.add_argument("--runs", type=int, default=3)
-    arguments = parser.parse_args()
-    found: Found = {}
-    asyncio.run(measure(arguments.rows or list(ROWS), arguments.runs, found))
-    table(found)
+    parser = parser_of(__doc__, ROWS, SECONDS)
+    add_engines(parser, IN_FLIGHT)
+    uvloop.run(compare_all(parser.parse_args()))
 
 
 if __name__ == "__main__":

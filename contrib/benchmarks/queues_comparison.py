@@ -1,184 +1,163 @@
 """mpreg's queues beside NATS JetStream: jobs that three processes keep, and that a worker acknowledges, in one run.
 
-    python contrib/benchmarks/queues_comparison.py --runs 3
+    python contrib/benchmarks/queues_comparison.py --security tls --engines quorum     # as deployed
+    python contrib/benchmarks/queues_comparison.py                                     # all rows
 
 Each job of 128 bytes is put, given to a worker and acknowledged. One Python program is producer and worker, and waits
-for every answer. By then a quorum of three has the job, or its acknowledgement. With mpreg, it is on their disks;
-nats-server syncs its files every two minutes. Needs `apt-get install nats-server` and `pip install nats-py`.
+for every answer. It is connected to the leader, if there is one. By the answer, a quorum of three has the job or its
+acknowledgement. With mpreg, it is on their disks; nats-server syncs its files every two minutes. A run ends when its
+last job is done. Needs `apt-get install nats-server` and `pip install nats-py`.
 """
 
 import argparse
 import asyncio
-import statistics
+import itertools
 import sys
 import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
+from typing import Any, TypeAlias
 
 sys.path.insert(0, str(Path(__file__).parent))
 
+import uvloop
+from three_nodes.comparison import SECURITY, add_engines, compare, parser_of
+from three_nodes.hubs import Setup
+from three_nodes.load import WARM_UP_S, together
 from three_nodes.mpreg import Mpreg
-from three_nodes.trio import Trio, Unavailable, free_ports, program
-
-from mpreg_client import Client
+from three_nodes.nats_servers import NatsServers
+from three_nodes.trio import START_S, free_ports
 
 JOB = b"v" * 128
 SECONDS = 5.0
 FETCHED = 256
-IN_FLIGHT = (1, 16, 128, 1024)
+IN_FLIGHT = (1, 16, 128)
 
+Step: TypeAlias = Callable[[], Awaitable[object]]
 
-class Tally:
-    """Jobs that were put and done while it counts."""
-
-    def __init__(self) -> None:
-        self.put = self.done = 0
-        self.ends_at = time.perf_counter() + SECONDS
-
-    @property
-    def is_over(self) -> bool:
-        """True after `SECONDS`."""
-        return time.perf_counter() > self.ends_at
+_names = (f"bench-{number}" for number in itertools.count())
 
 
 class MpregQueues(Mpreg):
-    """Three nodes of one pool, and a client of one of them."""
+    """Three global hubs."""
 
-    async def work(self, in_flight: int) -> float:
-        """Jobs a second."""
-        async with Client(*(f"127.0.0.1:{ports[-1]}" for ports in self._ports)) as client:
-            queue, tally = client.queue(f"bench-{in_flight}", scope="pool"), Tally()
+    async def work(self, in_flight: int, seconds: float) -> float:
+        """Jobs a second, in a new queue."""
+        async with self.client(self.ids[await self.leader()]) as client:
+            queue = client.queue(next(_names))
             jobs = queue.work(ahead=FETCHED)
 
-            async def produce() -> None:
-                while not tally.is_over:
-                    await queue.put(JOB)
-                    tally.put += 1
+            async def finish() -> None:
+                await (await anext(jobs)).ack()
 
-            async def work() -> None:
-                while True:
-                    job = await anext(jobs)
-                    await job.ack()
-                    tally.done += 1
-
-            return await measured(tally, produce, work, in_flight)
+            return await measured(partial(queue.put, JOB), finish, in_flight, seconds)
 
 
-class Nats(Trio):
-    """Three nats-servers with a stream of three replicas."""
-
-    name = "nats"
+class JetStream(NatsServers):
+    """Three servers, and streams of three replicas."""
 
     async def start(self) -> None:
-        """Wait until there is a leader for streams."""
-        server = program("nats-server", "apt-get install nats-server")
-        try:
-            import nats  # noqa: F401 - the client
-        except ImportError:
-            raise Unavailable("nats-py is not installed: pip install nats-py") from None
-        ports, routes = free_ports(3), free_ports(3)
-        for each in range(3):
-            file = self.folder / f"n{each}.conf"
-            peers = ", ".join(f"nats://127.0.0.1:{port}" for port in routes)
-            file.write_text(
-                f"server_name: n{each}\nhost: 127.0.0.1\nport: {ports[each]}\n"
-                f'jetstream {{ store_dir: "{self.folder}/n{each}" }}\n'
-                f"cluster {{ name: bench, listen: 127.0.0.1:{routes[each]}, routes: [{peers}] }}\n"
-            )
-            await self.spawn(server, "-c", str(file))
-        self._urls = [f"nats://127.0.0.1:{port}" for port in ports]
+        """Connect to each server."""
+        ports = free_ports(3)
+        routes = [f"nats://127.0.0.1:{port}" for port in ports]
+        for each, port in enumerate(ports):
+            cluster = {"name": "bench", "routes": routes, **self.listener("127.0.0.1", port)}
+            await self.serve({"jetstream": {"store_dir": str(self.folder / f"n{each}")}, "cluster": cluster})
+        self._contexts = {f"n{each}": (await self.connect(url)).jetstream() for each, url in enumerate(self.urls)}
 
-    async def work(self, in_flight: int) -> float:
-        """Jobs a second."""
-        import nats
-        from nats.js.api import RetentionPolicy
-
-        client = await nats.connect(self._urls)
-        stream, name = client.jetstream(), f"bench-{in_flight}"
-        async with asyncio.timeout(60):
-            while True:
-                try:
-                    await stream.add_stream(
-                        name=name, subjects=[name], num_replicas=3, retention=RetentionPolicy.WORK_QUEUE
-                    )
-                    break
-                except Exception:  # there is no leader yet
-                    await asyncio.sleep(0.2)
-        pull, tally, fetched = await stream.pull_subscribe(name, "workers"), Tally(), asyncio.Queue()
-
-        async def produce() -> None:
-            while not tally.is_over:
-                await stream.publish(name, JOB)
-                tally.put += 1
+    async def work(self, in_flight: int, seconds: float) -> float:
+        """Jobs a second, in a new stream."""
+        name = next(_names)
+        stream = self._contexts[await self._add_stream(name)]
+        pull = await stream.pull_subscribe(name, "workers")
+        fetched: asyncio.Queue[Any] = asyncio.Queue(FETCHED)
 
         async def fetch() -> None:
             while True:
-                try:
+                with suppress(TimeoutError):
                     for message in await pull.fetch(FETCHED, timeout=1):
                         await fetched.put(message)
-                except TimeoutError:
-                    pass
-                while fetched.qsize() > FETCHED:
-                    await asyncio.sleep(0)
 
-        async def work() -> None:
-            while True:
-                message = await fetched.get()
-                await message.ack_sync()
-                tally.done += 1
+        async def finish() -> None:
+            await (await fetched.get()).ack_sync()
 
         fetching = asyncio.create_task(fetch())
         try:
-            return await measured(tally, produce, work, in_flight)
+            return await measured(partial(stream.publish, name, JOB), finish, in_flight, seconds)
         finally:
             fetching.cancel()
             await asyncio.gather(fetching, return_exceptions=True)
-            await client.close()
+            await stream.delete_stream(name)
+
+    async def _add_stream(self, name: str) -> str:
+        """Return the name of the stream's leader. It fails until the servers have elected one of themselves."""
+        from nats.errors import Error
+        from nats.js.api import RetentionPolicy
+
+        async with asyncio.timeout(START_S):
+            while True:
+                with suppress(Error, TimeoutError):
+                    adding = self._contexts["n0"].add_stream(
+                        name=name, subjects=[name], num_replicas=3, retention=RetentionPolicy.WORK_QUEUE
+                    )
+                    if leader := (await asyncio.wait_for(adding, 1)).cluster.leader:
+                        return str(leader)
+                await asyncio.sleep(0.1)
 
 
-async def measured(tally, produce, work, in_flight: int) -> float:  # type: ignore[no-untyped-def]
-    """The rate of jobs that were put, done and acknowledged, until the last one is."""
-    begun = time.perf_counter()
-    workers = [asyncio.create_task(work()) for _ in range(in_flight)]
-    await asyncio.gather(*(produce() for _ in range(in_flight)))
-    while tally.done < tally.put:
-        await asyncio.sleep(0.01)
-    seconds = time.perf_counter() - begun
-    for worker in workers:
-        worker.cancel()
-    await asyncio.gather(*workers, return_exceptions=True)
-    return tally.done / seconds
+async def measured(put: Step, finish: Step, in_flight: int, seconds: float) -> float:
+    """The rate of jobs that were put, done and acknowledged, after a warm-up."""
+    await _rate(put, finish, in_flight, WARM_UP_S)
+    return await _rate(put, finish, in_flight, seconds)
 
 
-async def measure(runs: int, rows: list[int]) -> dict[tuple[int, str], list[float]]:
-    """Makes take turns."""
-    found: dict[tuple[int, str], list[float]] = {}
-    for _ in range(runs):
-        for make in (Nats, MpregQueues):
-            trio = make()
-            try:
-                await trio.start()
-                for in_flight in rows:
-                    found.setdefault((in_flight, trio.name), []).append(await trio.work(in_flight))
-                    print(in_flight, trio.name, round(found[in_flight, trio.name][-1]), flush=True)
-            except Unavailable as reason:
-                print(f"without {make.name}: {reason}", flush=True)
-            finally:
-                await trio.stop()
-    return found
+async def _rate(put: Step, finish: Step, in_flight: int, seconds: float) -> float:
+    begun, counts = time.perf_counter(), {"put": 0, "done": 0}
+
+    async def produce() -> None:
+        while time.perf_counter() < begun + seconds:
+            await put()
+            counts["put"] += 1
+
+    async def work() -> None:
+        while True:
+            await finish()
+            counts["done"] += 1
+
+    workers = asyncio.gather(together(work() for _ in range(in_flight)))
+    try:
+        await together(produce() for _ in range(in_flight))
+        async with asyncio.timeout(START_S):
+            while counts["done"] < counts["put"]:
+                if (await asyncio.wait([workers], timeout=0.005))[0]:
+                    workers.result()
+        return counts["done"] / (time.perf_counter() - begun)
+    finally:
+        workers.cancel()
+        await asyncio.gather(workers, return_exceptions=True)
+
+
+async def measure(in_flight: int, seconds: float, make: MpregQueues | JetStream) -> dict[str, float]:
+    """One run."""
+    return {"jobs a second": await make.work(in_flight, seconds)}
+
+
+async def compare_all(options: argparse.Namespace) -> None:
+    """One table for each kind of security."""
+    rows = {f"{count} in flight": partial(measure, count, options.seconds) for count in options.in_flight}
+    for security in options.security:
+        is_secure = security == "tls"
+        makes = [JetStream(is_secure=is_secure), *(MpregQueues(Setup(is_secure, engine)) for engine in options.engines)]
+        await compare(f"jobs, {SECURITY[security]}", makes, rows, options)
 
 
 def main() -> None:
     """Parse, measure, print."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("in_flight", nargs="*", type=int, default=IN_FLIGHT, help="jobs at a time")
-    parser.add_argument("--runs", type=int, default=3)
-    arguments = parser.parse_args()
-    found = asyncio.run(measure(arguments.runs, list(arguments.in_flight)))
-    print(f"{'jobs a second, at a time':<28}{'nats':>10}{'mpreg':>10}")
-    for row in dict.fromkeys(row for row, _ in found):
-        rates = {name: statistics.median(found[row, name]) for name in ("nats", "mpreg") if (row, name) in found}
-        share = f"{rates['mpreg'] / rates['nats']:>8.2f}x" if len(rates) == 2 else ""
-        print(f"{row:<28}" + "".join(f"{rate:>10,.0f}" for rate in rates.values()) + share)
+    parser = parser_of(__doc__, (), SECONDS)
+    add_engines(parser, IN_FLIGHT)
+    uvloop.run(compare_all(parser.parse_args()))
 
 
 if __name__ == "__main__":

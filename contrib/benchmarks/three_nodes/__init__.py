@@ -1,1 +1,4 @@
-"""Three processes that decide together, of three makes, under the same work."""
+"""Servers of several makes under the same work.
+
+`trio.py` runs processes, `hubs.py` starts mpreg's, `load.py` offers work, and `comparison.py` has turns and tables.
+"""

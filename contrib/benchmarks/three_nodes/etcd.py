@@ -3,13 +3,12 @@
 import asyncio
 import base64
 import itertools
+import os
 from typing import Any
 
 from three_nodes.http import Client
 from three_nodes.load import Load, run
-from three_nodes.trio import KEYS, VALUE, Trio, Unavailable, free_ports, program
-
-START_S = 30
+from three_nodes.trio import KEYS, START_S, VALUE, Trio, Unavailable, free_ports, program
 
 
 def _field(number: int, content: bytes) -> bytes:
@@ -27,35 +26,57 @@ class Etcd(Trio):
     async def start(self) -> None:
         """Three servers of one cluster."""
         etcd = program("etcd", "apt-get install etcd-server")
+        os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")  # else it logs each process that starts
         try:
-            import grpc.aio
+            import grpc.aio  # noqa: F401 - the client
         except ImportError:
             raise Unavailable("grpcio is not installed: pip install grpcio") from None
         self._ports, peers = free_ports(3), free_ports(3)
-        cluster = ",".join(f"n{each}=http://127.0.0.1:{peers[each]}" for each in range(3))
+        origin = "https://127.0.0.1" if self.is_secure else "http://127.0.0.1"
+        cluster = ",".join(f"n{each}={origin}:{peers[each]}" for each in range(3))
         for each in range(3):
-            url, peer = f"http://127.0.0.1:{self._ports[each]}", f"http://127.0.0.1:{peers[each]}"
+            url, peer = f"{origin}:{self._ports[each]}", f"{origin}:{peers[each]}"
             await self.spawn(
                 etcd, "--name", f"n{each}", "--data-dir", str(self.folder / f"n{each}"), "--log-outputs", "stderr",
                 "--listen-client-urls", url, "--advertise-client-urls", url, "--listen-peer-urls", peer,
                 "--initial-advertise-peer-urls", peer, "--initial-cluster", cluster, "--logger", "zap",
+                *self._tls_options(""), *self._tls_options("peer-"),
             )  # fmt: skip
-        self._http = [Client(port) for port in self._ports]
+        self._http = [Client(port, tls=self.tls) for port in self._ports]
+        for client in self._http:
+            self.stack.callback(client.close)
         async with asyncio.timeout(START_S):
-            while not await self._try(0):
+            while not all([await self._try(each) for each in range(3)]):
                 await asyncio.sleep(0.1)
-        self._channel = grpc.aio.insecure_channel(f"127.0.0.1:{self._ports[await self.leader()]}")
-        self._put: Any = self._channel.unary_unary("/etcdserverpb.KV/Put")
-        self._range: Any = self._channel.unary_unary("/etcdserverpb.KV/Range")
+        channel = self.channel(await self.leader())
+        self._put: Any = channel.unary_unary("/etcdserverpb.KV/Put")
+        self._range: Any = channel.unary_unary("/etcdserverpb.KV/Range")
 
-    async def embedded(self, kind: str, in_flight: int, seconds: float) -> Load:
+    def _tls_options(self, side: str) -> tuple[str, ...]:
+        if not self.is_secure:
+            return ()
+        own = self.credentials
+        options = f"cert-file={own.cert}", f"key-file={own.key}", f"trusted-ca-file={own.ca}", "client-cert-auth"
+        return tuple(f"--{side}{option}" for option in options)
+
+    def channel(self, at: int) -> Any:
+        """A new gRPC connection to a server, until the servers stop."""
+        import grpc
+
+        address, unshared = f"127.0.0.1:{self._ports[at]}", [("grpc.use_local_subchannel_pool", 1)]
+        if self.is_secure:
+            own = self.credentials
+            shown = grpc.ssl_channel_credentials(own.ca.read_bytes(), own.key.read_bytes(), own.cert.read_bytes())
+            channel = grpc.aio.secure_channel(address, shown, unshared)
+        else:
+            channel = grpc.aio.insecure_channel(address, unshared)
+        self.stack.push_async_callback(channel.close)
+        return channel
+
+    async def operate(self, kind: str, number: int) -> None:
         """A Python program uses gRPC."""
-
-        async def operation(number: int) -> None:
-            key = _field(1, b"k%d" % (number % KEYS))
-            await (self._put(key + _field(2, VALUE.encode())) if kind == "write" else self._range(key))
-
-        return await run(operation, in_flight, seconds)
+        key = _field(1, b"k%d" % (number % KEYS))
+        await (self._put(key + _field(2, VALUE.encode())) if kind == "write" else self._range(key))
 
     async def by_http(self, kind: str, in_flight: int, seconds: float) -> Load:
         """The gateway's JSON, where keys and values are base64."""
@@ -84,11 +105,3 @@ class Etcd(Trio):
         body = {"key": "a2V5", "value": base64.b64encode(b"%d" % next(self._numbers)).decode()}
         status, _ = await self._http[at].ask("POST", "/v3/kv/put", body)
         return status == 200
-
-    async def stop(self) -> None:
-        """Clients first."""
-        if hasattr(self, "_channel"):
-            await self._channel.close()
-            for client in self._http:
-                client.close()
-        await super().stop()

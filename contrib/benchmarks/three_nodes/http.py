@@ -2,13 +2,15 @@
 
 import asyncio
 import json
+from ssl import SSLContext
 from typing import Any
 
 
 class Client:
     """Connections to one server; each carries one request at a time."""
 
-    def __init__(self, port: int, host: str = "127.0.0.1") -> None:
+    def __init__(self, port: int, host: str = "127.0.0.1", tls: SSLContext | None = None) -> None:
+        self._tls = tls
         self._host = host
         self._port = port
         self._idle: list[tuple[asyncio.StreamReader, asyncio.StreamWriter]] = []
@@ -18,7 +20,7 @@ class Client:
         if self._idle:
             reader, writer = self._idle.pop()
         else:
-            reader, writer = await asyncio.open_connection(self._host, self._port)
+            reader, writer = await asyncio.open_connection(self._host, self._port, ssl=self._tls)
         done = False
         try:
             content = b"" if body is None else json.dumps(body).encode()

@@ -1,74 +1,44 @@
-"""Three nodes of one mpreg pool, asked from inside the leader's process and over HTTP."""
+"""Three global hubs of mpreg, asked by a client, over HTTP, or from inside a hub's process."""
 
-import asyncio
 import itertools
 import json
 import sys
+from pathlib import Path
 
 from three_nodes.http import Client
+from three_nodes.hubs import THREE_VOTERS, Hubs, Setup
 from three_nodes.load import Load, run
-from three_nodes.trio import KEYS, VALUE, Trio, free_ports
-
-START_S = 60
-PLANES = ("listen", "gossip", "membership", "consensus", "routing")
+from three_nodes.trio import KEYS, VALUE, Trio
 
 
-class Mpreg(Trio):
-    """A local hub and two cluster nodes, all of which vote; the engine `raft` with its defaults."""
+class Mpreg(Hubs, Trio):
+    """The global pool of `mpreg init`, in which all three vote."""
 
-    name = "mpreg"
-    engine = "raft"
+    def __init__(self, setup: Setup) -> None:
+        super().__init__(THREE_VOTERS, setup)
 
     async def start(self) -> None:
-        """The hub first, so that the others find it."""
-        self._ports = [free_ports(len(PLANES)) for _ in range(3)]
-        hub = dict(zip((f"{plane}_port" for plane in PLANES), self._ports[0], strict=True))
-        for each in range(3):
-            network = dict(zip((f"{plane}_port" for plane in PLANES), self._ports[each], strict=True))
-            node = {"id": f"n{each}", "hub_tier": "cluster" if each else "local", "region": "here"}
-            node |= {"data_dir": str(self.folder / f"n{each}")}
-            config: dict[str, object] = {
-                "node": node | ({"parent_hub": "n0"} if each else {}),
-                "network": {"listen_host": "127.0.0.1", **network},
-                "monitoring": {"metrics_port": 0},
-                "consensus": {"strategy": self.engine},
-            }
-            if each:
-                config["federation"] = {"peers": {"n0": {"host": "127.0.0.1", **hub}}}
-            file = self.folder / f"n{each}.json"
-            file.write_text(json.dumps(config))
-            await self.spawn(sys.executable, "-m", "three_nodes.mpreg_node", str(file))
-        self._http = [Client(ports[0]) for ports in self._ports]
-        async with asyncio.timeout(START_S):
-            while not await self._is_ready():
-                await asyncio.sleep(0.1)
+        """Also connect a client to the leader."""
+        await super().start()
+        self.ids = list(self.hubs)
+        self._http = [Client(hub.http_port, tls=self.tls) for hub in self.hubs.values()]
+        for each in self._http:
+            self.stack.callback(each.close)
+        self.program = await self.stack.enter_async_context(self.client(self.ids[await self.leader()]))
 
-    async def _is_ready(self) -> bool:
-        try:
-            for client in self._http:
-                _, status = await client.ask("GET", "/api/consensus/status")
-                (pool,) = status["pools"]
-                if len(pool["voters"]) < 3 or not pool["stats"].get("leader"):
-                    return False
-        except (OSError, KeyError, ValueError):
-            return False
-        return await self._try(0)
-
-    async def embedded(self, kind: str, in_flight: int, seconds: float) -> Load:
-        """In the leader's process."""
-        process = self.processes[await self.leader()]
-        assert process.stdin is not None
-        assert process.stdout is not None
-        order = {"kind": kind, "in_flight": in_flight, "seconds": seconds, "keys": KEYS, "value": VALUE}
-        process.stdin.write(json.dumps(order).encode() + b"\n")
-        return Load(**json.loads(await process.stdout.readline()))
+    async def operate(self, kind: str, number: int) -> None:
+        """Through the client library."""
+        if kind == "write":
+            await self.program.state.put(f"k{number % KEYS}", VALUE, consistency="linearizable")
+        else:
+            await self.program.state.get(f"k{number % KEYS}", consistency="linearizable")
 
     async def by_http(self, kind: str, in_flight: int, seconds: float) -> Load:
         """At the leader, too."""
         client = self._http[await self.leader()]
 
         async def operation(number: int) -> None:
-            path = f"/api/state/k{number % KEYS}?scope=pool&consistency=linearizable"
+            path = f"/api/state/k{number % KEYS}?consistency=linearizable"
             body = {"value": VALUE} if kind == "write" else None
             status, answer = await client.ask("PUT" if kind == "write" else "GET", path, body)
             assert status == 200, (status, answer)
@@ -76,14 +46,35 @@ class Mpreg(Trio):
         return await run(operation, in_flight, seconds)
 
     async def leader(self) -> int:
-        """As the first that answers says."""
-        _, status = await self._http[1].ask("GET", "/api/consensus/status")
-        return int(status["pools"][0]["stats"]["leader"][1:])
+        """The first hub, if the engine has no leader."""
+        _, status = await self._http[0].ask("GET", "/api/consensus/status")
+        leaders = (pool["stats"].get("leader") for pool in status["pools"] if len(pool["voters"]) == len(self.ids))
+        return self.ids.index(next(leaders) or self.ids[0])
 
     _numbers = itertools.count()
 
     async def write_once(self, at: int) -> bool:
         """A linearizable put."""
-        path = "/api/state/key?scope=pool&consistency=linearizable"
+        path = "/api/state/key?consistency=linearizable"
         status, _ = await self._http[at].ask("PUT", path, {"value": next(self._numbers)})
         return status == 200
+
+
+class EmbeddedMpreg(Mpreg):
+    """The same hubs, each a `Node` in a program."""
+
+    def command(self, config: Path) -> tuple[str, ...]:
+        """The program takes orders."""
+        return sys.executable, "-m", "three_nodes.mpreg_node", str(config)
+
+    async def by_program(self, kind: str, in_flight: int, seconds: float) -> Load:
+        """In the leader's process."""
+        process = self.processes[await self.leader()]
+        assert process.stdin is not None
+        assert process.stdout is not None
+        order = {"kind": kind, "in_flight": in_flight, "seconds": seconds, "keys": KEYS, "value": VALUE}
+        process.stdin.write(json.dumps(order).encode() + b"\n")
+        answer = json.loads(await process.stdout.readline())
+        if "error" in answer:
+            raise RuntimeError(answer["error"])
+        return Load(**answer)

@@ -8,6 +8,7 @@ import sys
 import anyio
 
 from mpreg_cli.program.main import GARBAGE_MIN
+from mpreg_core import MpregError
 from mpreg_node import load_config
 from mpreg_node.api.node import Node
 from three_nodes.load import run
@@ -28,12 +29,15 @@ async def main(config: str) -> None:
             async def operation(number: int, *, order=order, keys=keys, value=value) -> None:  # type: ignore[no-untyped-def]
                 key = f"k{number % keys}"
                 if order["kind"] == "write":
-                    await node.state.put(key, value, scope="pool", consistency="linearizable")
+                    await node.state.put(key, value, consistency="linearizable")
                 else:
-                    await node.state.get(key, scope="pool", consistency="linearizable")
+                    await node.state.get(key, consistency="linearizable")
 
-            load = await run(operation, order["in_flight"], order["seconds"])
-            sys.stdout.write(json.dumps(load.to_dict()) + "\n")
+            try:
+                answer = (await run(operation, order["in_flight"], order["seconds"])).to_dict()
+            except MpregError as error:
+                answer = {"error": repr(error)}
+            sys.stdout.write(json.dumps(answer) + "\n")
             sys.stdout.flush()
 
 

@@ -13,6 +13,7 @@ class PySyncObj(Trio):
 
     name = "pysyncobj"
     has_http = False
+    kinds = ("write",)
 
     async def start(self) -> None:
         """Each is told of the others."""
@@ -46,7 +47,10 @@ class PySyncObj(Trio):
         """As they said at the start."""
         return self._leader
 
-    async def embedded(self, kind: str, in_flight: int, seconds: float) -> Load:
+    async def fill(self) -> None:
+        """It has no reads, and a first write is like any other."""
+
+    async def by_program(self, kind: str, in_flight: int, seconds: float) -> Load:
         """Writes."""
         order = {"kind": kind, "in_flight": in_flight, "seconds": seconds, "keys": KEYS, "value": VALUE}
         return Load(**await self._order(self._leader, order))
