@@ -50,7 +50,7 @@ class Connection:
     `identity` is the owner of the peer's certificate. `open` is true while it accepts writes. `rest` holds the bytes
     that `write_now` could not write; `write_rest` must follow. While an outbound connection is silent, it is not
     `open`, and `verdict` is set when it has recovered or ended. `host_connected_at` is when the peer's host last
-    opened a connection to this node.
+    opened a connection to this node. Each write adds the connection to `in_use`.
     """
 
     def __init__(
@@ -62,6 +62,7 @@ class Connection:
         watch: ConnectionTimeouts,
         reports: Reports,
         identity: Identity | None,
+        in_use: "dict[Connection, None]",
     ) -> None:
         self.plane = plane
         self.remote = remote
@@ -78,6 +79,7 @@ class Connection:
         self._watch = watch
         self._reports = reports
         self._identity = identity
+        self._in_use = in_use
         self._framer = Framer()
         self._frames_in = 0
         self._rest_s = 0.0
@@ -88,6 +90,11 @@ class Connection:
     def writing(self) -> bool:
         """If a write is under way."""
         return self._write_lock.locked()
+
+    @property
+    def is_in_use(self) -> bool:
+        """True during a write, and until `has_missed` has seen that the peer has all that was written."""
+        return self._writes != self._writes_acked or self.writing
 
     @property
     def is_established(self) -> bool:
@@ -111,6 +118,7 @@ class Connection:
         """
         counts = self._reports.counts
         async with self._write_lock:
+            self._in_use[self] = None
             try:
                 await self._send_rest()
                 for batch in stream_batches(frames):
@@ -149,6 +157,7 @@ class Connection:
         counts["bytes_out"] += len(data)
         counts["frames_out"] += len(frames)
         self._writes += 1
+        self._in_use[self] = None
         return True
 
     async def write_rest(self) -> None:
@@ -225,9 +234,9 @@ class Connection:
         is_busy = self.writing or self.rest or self._framer.pending_bytes or self._writes != self._writes_acked
         return self.open and not is_busy and now - self.active_at >= idle_s
 
-    def has_missed(self, *, idle_too: bool) -> bool:
-        """True if a retransmission or a keepalive has no reply. It asks the kernel only about a connection in use."""
-        if self._writes == self._writes_acked and not (idle_too and self._writes) and not self.writing:
+    def has_missed(self) -> bool:
+        """True if a retransmission or a keepalive has no reply. It asks the kernel, unless nothing was written."""
+        if not self._writes and not self.writing:
             return False
         state = tcp_state(self._socket)
         if not state.unacked_segments and not state.unsent_bytes:

@@ -249,7 +249,7 @@ class TcpTransport:
         idle_s = IDLE_INBOUND_S if inbound else IDLE_OUTBOUND_S
         watch = ConnectionTimeouts(anyio.current_time(), timeout_s=timeout_s, idle_s=idle_s, inbound=inbound)
         tune(connected, self._options)
-        connection = Connection(connected, plane, remote, to, watch, reports, identity)
+        connection = Connection(connected, plane, remote, to, watch, reports, identity, self._watchdog.in_use)
         self._connections[connection] = None
         self._by_remote[plane, remote] = connection
         if to is not None:
@@ -312,8 +312,9 @@ class TcpTransport:
                 for connection in list(self._connections):
                     connection.identify_again(self._tls)
             self._close_lost_addresses()
+            now = anyio.current_time()
             for connection in list(self._connections):
-                connection.look(anyio.current_time())
+                connection.look(now)
 
     def _close_lost_addresses(self) -> None:
         """The next frame then opens a connection from the machine's new address.
