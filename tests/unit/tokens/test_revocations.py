@@ -127,3 +127,12 @@ def test_a_name_may_be_in_windows_1252(file):
     file.write_bytes("sub Jörg\r\n".encode("cp1252"))
     found, errors = read_revocations(str(file))
     assert (("sub", "Jörg") in found, errors) == (True, [])
+
+
+def test_the_digest_changes_with_the_revocations_and_with_nothing_else(file):
+    tokens, digests = Tokens("planet", revoked_file=str(file)), []
+    for second, text in enumerate(("sub a\njti b\n", "jti b\nsub a\n", "sub a\n"), 1):
+        file.write_text(text)
+        digests.append(tokens.revocations_digest(second * 1000))
+    assert digests[0] == digests[1] != digests[2]
+    assert Tokens("planet", revoked_file=str(file)).revocations_digest(0) == digests[2]

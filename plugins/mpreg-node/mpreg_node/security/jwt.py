@@ -5,6 +5,7 @@ names, else that of its type. No keys or addresses of keys are taken out of a to
 Times have a little leeway.
 """
 
+import hashlib
 import logging
 import secrets
 import warnings
@@ -94,6 +95,7 @@ class Tokens:
         self._looked_ms = 0
         self._version = version_of(*self._files)
         self._public, self._revoked = public_keys(keys_file), revocations(revoked_file)
+        self._digest = _digest_of(self._revoked)
         self._errors = read_revocations(revoked_file)[1]
         for each in self._errors:
             logger.warning("a revocation may have no effect: %s", each, extra={"event": "TokenFileRefused"})
@@ -118,6 +120,7 @@ class Tokens:
         keys_file, revoked_file = self._files
         revoked, self._errors = read_revocations(revoked_file)
         self._revoked = revoked | self._revoked if self._errors else revoked
+        self._digest = _digest_of(self._revoked)
         try:
             self._public = public_keys(keys_file)
         except ConfigError as error:
@@ -178,6 +181,11 @@ class Tokens:
         """True if the token of a known caller was revoked in the meantime, or all that the caller has."""
         self._read_again(wall_ms)
         return not self._revoked.isdisjoint((("sub", identity.subject), ("jti", identity.token_id)))
+
+    def revocations_digest(self, wall_ms: int) -> str:
+        """Return a hash of the revocations. While it stays the same, so does the result of `is_revoked`."""
+        self._read_again(wall_ms)
+        return self._digest
 
     def _names(self, subject: str, claims: Mapping[str, Any], *, is_own: bool) -> tuple[str, ...]:
         """Return the role names in a token. Raises `ForbiddenError` if the node knows none of them."""
@@ -268,3 +276,7 @@ def _reason(error: Exception) -> str:
     if isinstance(error, BadSignatureError):  # the library has no words for it
         return "bad_signature: another key signed it, or it was changed; get a token of this federation"
     return (str(error) or type(error).__name__)[:200]
+
+
+def _digest_of(revoked: Collection[tuple[str, str]]) -> str:
+    return hashlib.sha256(ascii(sorted(revoked)).encode()).hexdigest()

@@ -156,6 +156,55 @@ def test_a_client_whose_access_is_revoked_is_let_go_within_a_second(guarded):
     assert "was revoked" in welcome.message
 
 
+class ListedGuests(Guests):
+    """Tells when its revocations change, as `Tokens` does, and counts the questions about them."""
+
+    asked = 0
+
+    def is_revoked(self, identity, wall_ms):
+        self.asked += 1
+        return super().is_revoked(identity, wall_ms)
+
+    def revocations_digest(self, wall_ms):
+        return str(sorted(self.revoked))
+
+
+@pytest.fixture
+def listed(hub):
+    guests = ListedGuests(hub.core.state.wall_ms)
+    hub.core.state.settings = replace(hub.core.state.settings, authenticator=guests)
+    return guests
+
+
+def test_sessions_are_checked_against_the_revocations_only_when_those_change(hub, listed):
+    hub.hears(ME, hello("operator"))
+    hub.passes(1.5)
+    listed.asked = 0
+    assert hub.passes(10) == []
+    assert listed.asked == 0
+    listed.revoked.add("guest")
+    hub.passes(1)
+    assert len(hub.core.clients) == 0
+
+
+def test_a_client_that_came_while_its_revocation_was_lifted_is_let_go(hub, listed):
+    hub.hears(OTHER, hello("operator"))
+    listed.revoked.add("guest")
+    hub.passes(1.5)
+    listed.revoked.clear()
+    assert hub.hears(ME, hello("operator")) == [(ME, WELCOME)]
+    listed.revoked.add("guest")
+    hub.passes(1)
+    assert len(hub.core.clients) == 0
+
+
+def test_a_token_expires_with_a_step_of_the_wall_clock(hub, listed):
+    hub.hears(ME, hello("operator:3600"))
+    hub.core.state.wall_offset_ns += 3600 * NS_PER_S
+    hub.core.on_deadline(hub.fed.world.now_ns + NS_PER_S)
+    assert len(hub.core.clients) == 0
+
+
 def test_a_client_gets_no_message_from_the_moment_when_its_token_expires(guarded):
     guarded.passes(0.5)  # the hub looks at its clients once a second, and so not just then
     guarded.hears(OTHER, hello("operator"))
@@ -568,7 +617,7 @@ def test_a_client_that_says_nothing_for_long_is_forgotten_and_one_that_pings_is_
     assert len(hub.core.registry.served["double"]) == 1
     hub.core.on_deadline(hub.core.state.now_ns + 2 * SILENT_NS)
     assert len(hub.core.clients) == 0
-    assert hub.core.clients.timed[0].due_ns == NEVER_NS
+    assert {timer.due_ns for timer in hub.core.clients.timed} == {NEVER_NS}
     assert "double" not in hub.core.registry.served
 
 

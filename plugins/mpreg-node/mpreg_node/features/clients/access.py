@@ -151,6 +151,15 @@ def is_revoked(state: NodeState, identity: Identity) -> bool:
     return authenticator is not None and authenticator.is_revoked(identity, state.wall_ms)
 
 
+def revocations_digest(state: NodeState) -> str | None:
+    """Return a value that changes with the revocations. None if the authenticator has none, so any may be new."""
+    authenticator = state.settings.authenticator
+    if authenticator is None:
+        return ""
+    digest: Callable[[int], str] | None = getattr(authenticator, "revocations_digest", None)
+    return digest(state.wall_ms) if digest is not None else None
+
+
 def revoked() -> UnauthenticatedError:
     """Return the error for a revoked client."""
     return UnauthenticatedError("the access of this client was revoked; ask the operator of this node")

@@ -48,6 +48,7 @@ from mpreg_node.features.clients.access import (
     expired,
     is_revoked,
     require,
+    revocations_digest,
     revoked,
 )
 from mpreg_node.features.clients.messages import ClientMessages
@@ -63,7 +64,7 @@ from mpreg_node.features.requests.requests import BUDGET_MS_MAX, Requests
 from mpreg_node.features.requests.subsets import Selection
 from mpreg_node.kernel.feature import Channel, Feature
 from mpreg_node.kernel.state import NodeState
-from mpreg_node.kernel.timers import Round
+from mpreg_node.kernel.timers import Round, TimerQueue
 
 CLIENTS = Channel(CLIENT_CHANNEL, ("routing",), for_clients=True)
 
@@ -77,14 +78,18 @@ REAUTHENTICATE_MS = 3 * MS_PER_S
 """Time that a client has to reconnect after the node's authentication has changed."""
 
 CHECK_NS = NS_PER_S
-"""Interval between checks for idle sessions and expired or revoked tokens."""
+"""Interval between checks for new revocations, and between those of a session that drains."""
 
 _OUT_OF_BOUNDS = f"expected a timeout of 1 ms to {REQUEST_TIMEOUT_S_MAX} s, up to {REQUEST_BYTES_MAX} bytes of payload"
 _sent = MessageDecoder(TO_CLIENT)
 
 
 class Clients(Feature):
-    """Client sessions by remote endpoint."""
+    """Client sessions by remote endpoint.
+
+    Each session has a timer for its idle time-out and its token. All sessions are checked at once only if the
+    revocations or the wall clock have changed, so idle clients delay no request.
+    """
 
     def __init__(
         self, state: NodeState, requests: Requests, registry: NodeRegistry, services: ClientServices, messages: Messages
@@ -96,8 +101,11 @@ class Clients(Feature):
         self.sessions: dict[Endpoint, ClientSession] = {}
         self.subscriptions = ClientMessages(state, messages, self.sessions)
         self.offers = ShortcutOffers(state, requests.shortcuts)
-        self._round = Round(state, lambda: CHECK_NS, self._check_sessions)
-        self.timed = (self._round,)
+        self._round = Round(state, lambda: CHECK_NS, self._check_changes)
+        self._checks: TimerQueue[Endpoint] = TimerQueue(self._check_due)
+        self._checked_digest: str | None = None  # of the revocations that all sessions have passed
+        self._checked_offset_ns = state.wall_offset_ns
+        self.timed = (self._checks, self._round)
         self._handlers: dict[type[Struct], Callable[[ClientSession, Any], None]] = {
             Offer: self._on_offer,
             Publish: self.subscriptions.on_publish,
@@ -200,7 +208,9 @@ class Clients(Feature):
         session.has_metadata = hello.has_metadata
         apply_roles(session)
         self._round.hurry(state.now_ns + CHECK_NS)
-        self._check_by(identity.expires_ms)
+        self._schedule_check(session)
+        if revocations_digest(state) != self._checked_digest:
+            self._checked_digest = None  # the list that admitted it may be replaced by the earlier one
         welcome = ClientWelcome(
             state.id,
             default_scope=state.default_scope,
@@ -309,7 +319,7 @@ class Clients(Feature):
                 session.identity, session.to_renew = structs.replace(identity, expires_ms=end_ms), True
                 apply_roles(session)
                 send_to_client(self._state, source, MoveOn())
-                self._check_by(end_ms)
+                self._schedule_check(session)
 
     def dismiss(self) -> None:
         """Ask all clients to move to another node, because this one is draining."""
@@ -324,29 +334,47 @@ class Clients(Feature):
         elif isinstance(message, Answer) and message.payload and not why:
             send_to_client(self._state, to, no_room("", self._state.id).answer(message.number))
 
-    def _check_sessions(self) -> None:
-        """Close idle sessions and those with an expired or revoked token, and ask for renewals."""
-        now_ns, wall_ms = self._state.now_ns, self._state.wall_ms
-        for source, session in tuple(self.sessions.items()):
-            expires_ms = session.identity.expires_ms
-            if now_ns - session.heard_ns >= SILENT_NS:
-                self.on_closed(source)
-            elif is_revoked(self._state, session.identity):
-                self._disconnect(source, revoked())
-            elif expires_ms and wall_ms >= expires_ms:
-                self._expire(session)
-            elif expires_ms and wall_ms >= expires_ms - RENEW_MS and not session.to_renew:
-                session.to_renew = True
-                send_to_client(self._state, source, MoveOn())  # it can come with another token meanwhile
-            self._check_by(expires_ms)
+    def _check_changes(self) -> None:
+        """Check all sessions if the revocations or the wall clock have changed."""
+        state = self._state
+        digest = revocations_digest(state)
+        if digest is None or digest != self._checked_digest:
+            for source, session in tuple(self.sessions.items()):
+                if is_revoked(state, session.identity):
+                    self._disconnect(source, revoked())
+            self._checked_digest = digest
+        if state.wall_offset_ns != self._checked_offset_ns:
+            self._checked_offset_ns = state.wall_offset_ns
+            for session in tuple(self.sessions.values()):
+                self._check(session)
         if not self.sessions:
             self._round.due_ns = NEVER_NS
 
-    def _check_by(self, expires_ms: int) -> None:
-        """Schedule a check no later than a token's expiry."""
-        left_ms = expires_ms - self._state.wall_ms
-        if left_ms > 0:
-            self._round.hurry(self._state.now_ns + left_ms * NS_PER_MS)
+    def _check_due(self) -> None:
+        for source in self._checks.pop_due(self._state.now_ns):
+            self._check(self.sessions[source])
+
+    def _check(self, session: ClientSession) -> None:
+        """Close a session that is idle or whose token has expired, or ask for a renewal."""
+        state, expires_ms = self._state, session.identity.expires_ms
+        if state.now_ns - session.heard_ns >= SILENT_NS:
+            self.on_closed(session.source)
+            return
+        must_renew = bool(expires_ms) and state.wall_ms >= expires_ms - RENEW_MS and not session.to_renew
+        session.to_renew |= must_renew
+        self._schedule_check(session)
+        if expires_ms and state.wall_ms >= expires_ms:
+            self._expire(session)
+        elif must_renew:
+            send_to_client(state, session.source, MoveOn())  # it can come with another token meanwhile
+
+    def _schedule_check(self, session: ClientSession) -> None:
+        """Set a session's timer to its idle time-out, or to the renewal or expiry of its token if that is earlier."""
+        state, due_ns = self._state, session.heard_ns + SILENT_NS
+        if expires_ms := session.identity.expires_ms:
+            left_ms = expires_ms - state.wall_ms - (0 if session.to_renew else RENEW_MS)
+            due_ns = min(due_ns, state.now_ns + (left_ms * NS_PER_MS if left_ms > 0 else CHECK_NS))
+        self._checks.set(session.source, due_ns)
 
     def _expire(self, session: ClientSession) -> None:
         """Drain a session whose token has expired: it starts nothing new, and closes when its work has ended."""
@@ -365,6 +393,7 @@ class Clients(Feature):
         if session is None:
             return
         session.is_closed = True
+        self._checks.cancel(source)
         self.subscriptions.retire(session)
         for request_id in tuple(session.requests.values()):
             self._requests.cancel(request_id)
