@@ -112,7 +112,8 @@ class MpregRequests(Hubs):
 
     def __init__(self, setup: Setup, sites: Mapping[str, Site] | None = None, *, by_tree: bool = False) -> None:
         super().__init__(TWO_REGIONS if sites else ONE_HUB, setup, sites)
-        self._far = (SERVER, sites["eu"]) if sites else (CALLER, LOOPBACK)
+        self._near = CALLER if sites else ONE_HUB[0].id
+        self._far = (SERVER, sites["eu"]) if sites else (self._near, LOOPBACK)
         self._hubs_passed = TREE_HUBS if by_tree else 1
         if sites:
             self.name += ", tree" if by_tree else ", shortcut"
@@ -122,7 +123,7 @@ class MpregRequests(Hubs):
         await super().start()
         hub, site = self._far
         await self.stack.enter_async_context(in_role("mpreg-echo", self.hubs[hub].address, self, site))
-        self._client = await self.stack.enter_async_context(self.client(CALLER))
+        self._client = await self.stack.enter_async_context(self.client(self._near))
         self.request = partial(self._client.request, "bench")
         await until_answered(partial(self.request, PAYLOAD), MpregError)
 
@@ -139,7 +140,7 @@ class MpregRequests(Hubs):
 
     async def fan_out(self) -> float:
         """Seconds from the first delivery to the last."""
-        async with in_role("mpreg-listen", self.hubs[CALLER].address, self) as output:
+        async with in_role("mpreg-listen", self.hubs[self._near].address, self) as output:
             await asyncio.gather(*(self._client.publish("fan", PAYLOAD) for _ in range(PUBLISHED)))
             return float(await output.readline())
 

@@ -27,7 +27,9 @@ class Place(NamedTuple):
         return f"{self.region}-{self.role}"
 
 
-ONE_HUB = (Place("us", "local"),)
+ONE_HUB = (Place("us", "global"),)
+"""Only a global hub is ready without a hub above it."""
+
 THREE_VOTERS = (Place("us", "global"), Place("eu", "global"), Place("ap", "global"))
 TWO_REGIONS = (
     Place("us", "global"),
