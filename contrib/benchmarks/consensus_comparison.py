@@ -8,7 +8,8 @@ Values have 128 bytes, and each write is synced before its response. The 1,024 k
 - `writes`, `reads`: a program calls the leader, by mpreg's `Client` or by gRPC. With `quorum` it calls the first hub.
 - `http-writes`, `http-reads`: the same over HTTP.
 - `embedded-writes`, `embedded-reads`: mpreg is called inside the leader's process. So is PySyncObj, over plain TCP.
-- `losses`: the leader is killed or frozen, with new servers for each run.
+- `losses`: the leader is killed or frozen, with new servers for each run. The hubs are global ones, where `raft`
+  has an election timeout of 2 s; etcd has 1 s.
 
 etcd needs `apt-get install etcd-server` and `pip install grpcio`; PySyncObj, `pip install pysyncobj`. What is missing
 is left out.
