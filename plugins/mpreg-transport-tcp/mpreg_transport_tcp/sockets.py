@@ -20,7 +20,7 @@ from mpreg_transport_tcp.options import TcpOptions
 BACKLOG = 1024
 DATAGRAM_BUFFER_BYTES = 1024 * 1024  # asked for; the kernel gives at most its own bound (net.core.rmem_max)
 BIND_TRIES_MAX = 16  # to find a port that is free for streams and datagrams alike
-CONNECTIONS_MAX = 4096  # in each direction
+CONNECTIONS_MAX = 6144  # in each direction; three quarters of them must hold more than `CLIENTS_MAX`
 
 # Linux: errors of earlier datagrams queue at the socket (ip(7), IP_RECVERR); the socket module has no names for these.
 IP_RECVERR = 11

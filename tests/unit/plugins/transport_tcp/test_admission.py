@@ -6,8 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from mpreg_core.limits import CLIENTS_MAX
 from mpreg_transport_tcp import admission as admission_module
 from mpreg_transport_tcp.admission import Admission, PartialFrames
+from mpreg_transport_tcp.sockets import CONNECTIONS_MAX
 
 
 @dataclass(eq=False)
@@ -98,3 +100,8 @@ def test_of_half_frames_the_largest_of_the_host_that_holds_most_has_to_go(monkey
     assert halves.hold("b", "b", 0) is None
     assert halves.hold("a2", "a", 101) == "a2"
     assert halves.bytes == 0
+
+
+def test_the_transport_has_room_for_the_clients_of_a_hub_and_for_one_that_is_told_the_limit():
+    admission = Admission(CONNECTIONS_MAX, 1)
+    assert all(admission.admit_client(InboundConnection("a")) for _ in range(CLIENTS_MAX + 1))
