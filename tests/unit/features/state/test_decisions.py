@@ -201,6 +201,16 @@ def test_a_write_that_gets_no_room_by_its_deadline_has_certainly_done_nothing(hu
     assert [it.key for it in asked if isinstance(it, Proposal)] == ["/a", "/b", "/c", "/d"]
 
 
+def test_a_write_that_has_waited_for_most_of_its_time_leaves_the_room_to_one_that_can_still_commit(hub):
+    crowd(hub, "abc", timeout_ns=9 * NS_PER_S)
+    (late,), asked = crowd(hub, "d")
+    crowd(hub, "e", timeout_ns=9 * NS_PER_S)
+    hub.fed.world.run(0.76)
+    decide(hub, asked[0], 5)
+    assert [it.key for it in asked if isinstance(it, Proposal)] == ["/a", "/b", "/c", "/e"]
+    assert (type(error := hub.node.results[late]), error.definite) == (UnavailableError, True)
+
+
 def test_a_write_that_a_busy_engine_refuses_is_proposed_again_under_a_new_id(hub):
     (_, token), asked = crowd(hub, "ab")
     decide(hub, asked[1], 0, "rejected")

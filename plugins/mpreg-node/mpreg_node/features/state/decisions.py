@@ -5,8 +5,8 @@ it to the domain's other pools. A compare-and-swap names the decision that it mu
 The engine commits it there or never, so `Decided.index` only has to be ordered. That order survives an engine's loss of
 state, because each proposal gives a lower bound for its index (`Proposal.above`).
 
-An engine refuses proposals beyond its limit, so they wait here until their deadline. The next room goes to renewals,
-then to the ends of leases, and then to other writes in the order in which they came.
+An engine refuses proposals beyond its limit, so they wait here. The next room goes to renewals, then to the ends of
+leases, and then to other writes in the order in which they came.
 """
 
 from collections import Counter
@@ -144,6 +144,15 @@ class Deferrable(Struct, order=True, gc=False):
     end_ns: int
     pool: PoolId
     proposal: Proposal
+    reserve_ns: int
+    """The time that it must have left to enter the engine. Under overload, the oldest write is near its deadline.
+
+    Without a reserve, each one would time out in the engine, and none would succeed.
+    """
+
+    def is_late(self, now_ns: int) -> bool:
+        """True if it may wait no longer."""
+        return self.end_ns - now_ns <= self.reserve_ns
 
 
 Answer: TypeAlias = Callable[[Struct | MpregError], None]
@@ -326,7 +335,8 @@ class Decisions(Feature):
             stack.consensus.call("on_proposal", proposal)
             return proposal.id
         self._submitted += 1
-        it = Deferrable(term_ns, self._submitted, state.now_ns + timeout_ns, stack.pool, proposal)
+        reserve_ns = timeout_ns // 4 if term_ns == WRITE else 0
+        it = Deferrable(term_ns, self._submitted, state.now_ns + timeout_ns, stack.pool, proposal, reserve_ns)
         if not self._has_room(it) or (term_ns == WRITE and stack.pool in self._deferred):
             self._defer(it)
         else:
@@ -367,7 +377,7 @@ class Decisions(Feature):
             if not deferred:
                 del self._deferred[pool]
             left_ns = first.end_ns - state.now_ns
-            if left_ns <= 0 or stack is None or stack.consensus.stopped:
+            if first.is_late(state.now_ns) or stack is None or stack.consensus.stopped:
                 self._answer(first.proposal.id, UnavailableError(NO_ROOM, where=state.id))
             elif (answer := self._waiting.pop(first.proposal.id, None)) is not None:
                 self._overdue.cancel(first.proposal.id)
@@ -381,10 +391,10 @@ class Decisions(Feature):
     def _review_deferred(self, pool: PoolId) -> None:
         """Fail the deferred proposals whose time is up, and fill the room with the others."""
         now_ns, deferred = self._state.now_ns, self._deferred.pop(pool, [])
-        if left := sorted(it for it in deferred if it.end_ns > now_ns):
+        if left := sorted(it for it in deferred if not it.is_late(now_ns)):
             self._deferred[pool] = left
         for it in deferred:
-            if it.end_ns <= now_ns:
+            if it.is_late(now_ns):
                 self._answer(it.proposal.id, UnavailableError(NO_ROOM, where=self._state.id))
         while pool in self._deferred and self._has_room(self._deferred[pool][0]):
             self._resubmit(pool)
