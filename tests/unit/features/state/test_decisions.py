@@ -211,6 +211,12 @@ def test_a_write_that_has_waited_for_most_of_its_time_leaves_the_room_to_one_tha
     assert (type(error := hub.node.results[late]), error.definite) == (UnavailableError, True)
 
 
+def test_a_failover_or_a_swap_does_not_wait_behind_the_writes_of_users(hub):
+    crowd(hub, "abcd")
+    _, asked = crowd(hub, "e", own=True)
+    assert [it.key for it in asked] == ["/a", "/b", "/c", "/e"]
+
+
 def test_a_write_that_a_busy_engine_refuses_is_proposed_again_under_a_new_id(hub):
     (_, token), asked = crowd(hub, "ab")
     decide(hub, asked[1], 0, "rejected")

@@ -6,7 +6,7 @@ The engine commits it there or never, so `Decided.index` only has to be ordered.
 state, because each proposal gives a lower bound for its index (`Proposal.above`).
 
 An engine refuses proposals beyond its limit, so they wait here. The next room goes to renewals, then to the ends of
-leases, and then to other writes in the order in which they came.
+leases and the node's own writes, and then to other writes in the order in which they came.
 """
 
 from collections import Counter
@@ -133,7 +133,7 @@ class ReadReady(Struct, frozen=True):
 
 
 WRITE = NEVER_NS + 1
-"""The `term_ns` of a proposal that is not about a lease. The end of a lease has `NEVER_NS`."""
+"""The `term_ns` of a user's write. The end of a lease, and a write of the node itself, have `NEVER_NS`."""
 
 
 class Deferrable(Struct, order=True, gc=False):
@@ -225,7 +225,7 @@ class Decisions(Feature):
         if not gone and not own:  # check first: no replica may refuse a committed value
             self._replication.store.check_bytes(full, len(text), spare=1 if key.startswith(OWN_KEYS) else 0)
         decree = Decree(scope, text, gone, until, lease)
-        term_ns = WRITE if may_wait else None
+        term_ns = NEVER_NS if own else WRITE if may_wait else None
         return self._submit(answer, full, decree, timeout_ns, exactly_next=exactly_next, term_ns=term_ns, above=above)
 
     def remove(self, answer: Answer, scope: Scope, key: str, timeout_ns: int, above: int = 0) -> None:
