@@ -38,12 +38,22 @@ Lock: TypeAlias = Callable[[], AbstractAsyncContextManager[object]]
 
 
 class MpregLocks(Mpreg):
-    """Three global hubs."""
+    """Three global hubs, and a client for each program."""
+
+    def __init__(self, setup: Setup, programs: int) -> None:
+        super().__init__(setup)
+        self._programs = programs
+
+    async def start(self) -> None:
+        """The clients connect now: one task must close them in the reverse order of all that it has opened."""
+        await super().start()
+        first = await self.leader()
+        hubs = [self.ids[(first + number) % 3] for number in range(self._programs)]
+        self._clients = [await self.stack.enter_async_context(self.client(hub)) for hub in hubs]
 
     async def lock(self, number: int, name: str) -> Lock:
         """By a client of its own."""
-        client = await self.stack.enter_async_context(self.client(self.ids[(await self.leader() + number) % 3]))
-        return lambda: client.lock(name, ttl=TTL_S)
+        return lambda: self._clients[number].lock(name, ttl=TTL_S)
 
 
 class EtcdLocks(Etcd):
@@ -135,7 +145,8 @@ async def compare_all(options: argparse.Namespace) -> None:
     for security in options.security:
         is_secure, disks = security == "tls", (True, False) if options.in_memory else (True,)
         makes: list[Servers] = [EtcdLocks(is_secure=is_secure), *([] if is_secure else [ZooKeeperLocks()])]
-        makes += [MpregLocks(Setup(is_secure, engine, has_disk)) for has_disk in disks for engine in options.engines]
+        setups = [Setup(is_secure, engine, has_disk) for has_disk in disks for engine in options.engines]
+        makes += [MpregLocks(setup, max(options.in_flight)) for setup in setups]
         rows = {
             "free" if programs == 1 else f"wanted by {programs}": partial(measure, {}, programs, options.seconds)
             for programs in options.in_flight
