@@ -3,7 +3,7 @@
 import re
 from collections.abc import Iterator
 from ipaddress import ip_address, ip_network
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from msgspec import Struct
 
@@ -40,11 +40,13 @@ class Inventory(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     - `federation`: the federation's name.
     - `regions`: the hosts of each region, by the names or addresses at which the others reach them.
     - `dns_allow`: the networks that may query DNS. Without any, it listens on loopback.
+    - `consensus`: the engine of all pools.
     """
 
     federation: str = "mpreg"
     regions: dict[str, tuple[Entry | str, ...]]
     dns_allow: tuple[str, ...] = ()
+    consensus: Literal["quorum", "raft"] = "quorum"
 
     def hosts(self) -> Iterator[Host]:
         """Yield the hosts in the order of the file."""

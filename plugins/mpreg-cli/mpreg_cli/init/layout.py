@@ -28,6 +28,7 @@ class Machine(NamedTuple):
     host: str
     region: str
     zone: str
+    engine: str = "quorum"
 
     @property
     def role(self) -> str:
@@ -43,6 +44,9 @@ class Machine(NamedTuple):
 def check_written(inventory: Inventory, written: Sequence[Machine]) -> Iterator[tuple[Path, str]]:
     """Yield an error for each machine of an earlier run that the inventory omits or describes differently."""
     hosts = {host.address: host for host in inventory.hosts()}
+    if other := next((it for it in written if it.engine in {"quorum", "raft"} - {inventory.consensus}), None):
+        got = f"expected {other.engine}, as {other.id} has, got {inventory.consensus}"
+        yield ("consensus",), f"{got}: to change it, run `mpreg strategy swap`, and edit each node's configuration"
     for machine in written:
         host, remedy = hosts.get(machine.host), f"move the directory {machine.id} away"
         if host is None:
@@ -64,7 +68,7 @@ def assign(inventory: Inventory, written: Sequence[Machine]) -> list[Machine]:
             roles = chain(("global", "regional"), standby, (f"local-{number}" for number in count(1)))
             node = next(name for role in roles if (name := f"{host.region}-{role}") not in ids)
             ids.add(node)
-            added.append(Machine(node, host.address, host.region, host.zone))
+            added.append(Machine(node, host.address, host.region, host.zone, inventory.consensus))
     return added
 
 
@@ -93,6 +97,7 @@ def configuration(machine: Machine, machines: Sequence[Machine], inventory: Inve
         "node": node | {"data_dir": beside_config("data")},
         "federation": federation,
         "network": network,
+        "consensus": {"strategy": machine.engine},
         "plugins": {"options": {"admin-http": {"tls": True}, "dns": dns, "gateway": {"port": GATEWAY_PORT}}},
     }
 

@@ -42,7 +42,8 @@ def read_machines(out: Path) -> list[Machine]:
         if node.id != file.parent.name or not host:
             expected = f"expected node.id {file.parent.name} and a network.advertise_host"
             raise ConfigError(f"{expected}: restore them, or move the directory out of {out}", where=str(file))
-        machines.append(Machine(node.id, canonical(host), node.region, node.tags.get(ZONE, "")))
+        engine = config.consensus.strategy or "quorum"
+        machines.append(Machine(node.id, canonical(host), node.region, node.tags.get(ZONE, ""), engine))
     return machines
 
 

@@ -41,6 +41,13 @@ def test_three_hosts_become_three_global_hubs_that_wait_for_each_other(init):
         assert (config.node.hub_tier, config.federation.bootstrap_expect, len(config.seeds())) == ("global", 3, 2)
 
 
+def test_all_nodes_get_the_same_engine(init):
+    init(THREE + "consensus: raft")
+    assert "consensus: expected raft, as ap-global has, got quorum" in init(THREE + "  sa: [10.0.4.1]").stderr
+    init(THREE + "  sa: [10.0.4.1]\nconsensus: raft")
+    assert {config_of(f"{region}-global").consensus.strategy for region in ("us", "sa")} == {"raft"}
+
+
 def test_the_directory_of_each_role_is_valid_at_any_path(init, cli):
     hosts = "Hub.example.com., 'fd00::0002', {host: 10.0.1.3, zone: b}, 10.0.1.4, db_5"
     assert init(THREE.replace("10.0.1.1", hosts) + "dns_allow: [10.0.0.0/8]").exit_code == 0
@@ -140,6 +147,7 @@ def test_an_invalid_list_is_refused_with_its_line_and_nothing_is_written(init, o
         ("eu:", "europe:", "3: regions.europe[0]: expected 10.0.2.1 in eu"),
         ("10.0.2.1", "{host: 10.0.2.1, zone: a}", "3: regions.eu[0]: expected the zone '', as before"),
         ("regions", "federation: other\nregions", " federation: expected 'mpreg'"),
+        ("regions", "consensus: raft\nregions", "1: consensus: expected quorum, as ap-global has, got raft"),
     ],
 )
 def test_a_list_that_contradicts_the_first_run_changes_nothing(init, old, new, error):
