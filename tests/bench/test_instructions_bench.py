@@ -23,8 +23,11 @@ CALLGRIND = ("valgrind", "--tool=callgrind", "--callgrind-out-file=callgrind")
 BASELINE = "b37f0c74"
 """Release 0.2.0. It does not follow the latest release, so that small regressions cannot compound."""
 
-RATIO_MAX = 1.10
-"""A count above this multiple of the baseline's fails."""
+RATIOS_MAX = {
+    "quorum": {"start": 1.10, "request": 1.10, "eventual": 0.45, "linearizable": 0.72, "job": 0.6},
+    "raft": {"linearizable": 0.64},
+}
+"""A count above its multiple of the baseline's fails."""
 
 FEATURE_RATIO_MAX = 1.05
 
@@ -42,7 +45,7 @@ def counted(process, folder, name):
     return int(until(lambda: re.search(r"^totals: (\d+)", profile.read_text(), re.MULTILINE), "the profile")[1])
 
 
-def instructions(installation, folder, load, operations=OPERATIONS, roles=None):
+def instructions(installation, folder, load, operations=OPERATIONS, roles=None, engine=None):
     """Return the instructions of a start, and of one operation of each workload.
 
     With `roles`, the hub has these, and its clients have a token for the first one, or else for `operator`.
@@ -51,6 +54,8 @@ def instructions(installation, folder, load, operations=OPERATIONS, roles=None):
     env = {"PYTHONHASHSEED": "0", "PYTHONPYCACHEPREFIX": str(folder / "bytecode")}
     with Hub(folder, "hub") as hub:
         del hub.config["node"]["data_dir"]
+        if engine is not None:
+            hub.config["consensus"] = {"strategy": engine}
         if roles is not None:
             hub.config["security"] = {"authentication": {"secret_key": token_hex()}, "authorization": {"roles": roles}}
         for under in ((), CALLGRIND):  # the first start compiles the bytecode
@@ -92,15 +97,18 @@ def client_instructions(installation, folder, load):
 @pytest.mark.bench
 @pytest.mark.timeout(1800)
 @pytest.mark.skipif(not shutil.which("callgrind_control"), reason="needs valgrind")
-def test_a_hub_takes_at_most_10_percent_more_instructions_than_the_baseline(report, scripts, tmp_path):
+@pytest.mark.parametrize("engine", RATIOS_MAX)
+def test_a_hub_stays_within_its_multiples_of_the_baseline(report, scripts, tmp_path, engine):
     load, release = scripts / "instruction_load.py", releases.install(BASELINE, tmp_path / "installed")
-    before = instructions(release, tmp_path / "release", load)
-    now = instructions(releases.HEAD, tmp_path / "head", load)
-    ratios = {name: count / before[name] for name, count in now.items()}
-    for name, count in now.items():
-        what = f"instructions, {name}: {count:,.0f}, and {before[name]:,.0f} in {release.name}"
-        report(what, "times", RATIO_MAX, [ratios[name]])
-    assert {name: ratio for name, ratio in ratios.items() if ratio > RATIO_MAX} == {}
+    most = RATIOS_MAX[engine]
+    operations = {name: count for name, count in OPERATIONS.items() if name in most}
+    before = instructions(release, tmp_path / "release", load, operations, engine=engine)
+    now = instructions(releases.HEAD, tmp_path / "head", load, operations, engine=engine)
+    ratios = {name: now[name] / before[name] for name in most}
+    for name, ratio in ratios.items():
+        what = f"instructions with {engine}, {name}: {now[name]:,.0f}, and {before[name]:,.0f} in {release.name}"
+        report(what, "times", most[name], [ratio])
+    assert {name: ratio for name, ratio in ratios.items() if ratio > most[name]} == {}
 
 
 @pytest.mark.bench
