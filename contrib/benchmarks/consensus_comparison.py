@@ -1,7 +1,7 @@
 """mpreg's linearizable keys beside etcd: the same work, three processes each on loopback, in one run.
 
-    python contrib/benchmarks/consensus_comparison.py writes --security tls --engines quorum     # as deployed
-    python contrib/benchmarks/consensus_comparison.py                                            # all rows
+    python contrib/benchmarks/consensus_comparison.py writes --security tls     # as deployed
+    python contrib/benchmarks/consensus_comparison.py                           # all rows
 
 Values have 128 bytes, and each write is synced before its response. The 1,024 keys exist before the first run.
 

@@ -1,7 +1,7 @@
 """Locks of mpreg beside those of etcd and of ZooKeeper with kazoo: taken and given back, free and wanted by 16.
 
-    python contrib/benchmarks/lock_comparison.py --security tls --engines quorum     # as deployed
-    python contrib/benchmarks/lock_comparison.py --in-memory                         # all rows
+    python contrib/benchmarks/lock_comparison.py --security tls     # as deployed
+    python contrib/benchmarks/lock_comparison.py --in-memory        # all rows
 
 Three servers of each make, on loopback, with disks. Each program has a connection of its own: the first one to the
 leader, the others to the servers in turn. All programs are in one process, and `--in-flight` is their number.

@@ -1,7 +1,7 @@
 """mpreg's queues beside NATS JetStream: jobs that three processes keep, and that a worker acknowledges, in one run.
 
-    python contrib/benchmarks/queues_comparison.py --security tls --engines quorum     # as deployed
-    python contrib/benchmarks/queues_comparison.py                                     # all rows
+    python contrib/benchmarks/queues_comparison.py --security tls     # as deployed
+    python contrib/benchmarks/queues_comparison.py                    # all rows
 
 Each job of 128 bytes is put, given to a worker and acknowledged. One Python program is producer and worker, and waits
 for every answer. It is connected to the leader, if there is one. By the answer, a quorum of three has the job or its
