@@ -42,13 +42,13 @@ class MpregLocks(Mpreg):
 
     def __init__(self, setup: Setup, programs: int) -> None:
         super().__init__(setup)
-        self._programs = programs
+        self._count = programs
 
     async def start(self) -> None:
         """The clients connect now: one task must close them in the reverse order of all that it has opened."""
         await super().start()
         first = await self.leader()
-        hubs = [self.ids[(first + number) % 3] for number in range(self._programs)]
+        hubs = [self.ids[(first + number) % 3] for number in range(self._count)]
         self._clients = [await self.stack.enter_async_context(self.client(hub)) for hub in hubs]
 
     async def lock(self, number: int, name: str) -> Lock:
