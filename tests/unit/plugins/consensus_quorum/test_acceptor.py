@@ -533,3 +533,10 @@ def test_a_list_with_an_old_life_of_a_newcomer_gets_no_yes(make_solo: Any) -> No
     solo.call("on_voters", Voters(2, (*ALL, "e")))
     solo.hear("e", VoterStatus(STAMP, 9))
     assert votes_on_list(solo, 50, ("a", "b", "c", "d", "e", "me")) == [False]
+
+
+@pytest.mark.parametrize(("failed", "yes"), [("b", True), ("bc", False)])
+def test_a_voter_may_leave_only_if_a_quorum_of_the_others_is_up(make_solo: Any, failed: str, yes: bool) -> None:
+    solo = make_solo()
+    solo.call("on_members", [member(node, "failed") for node in failed])
+    assert set(votes_on_list(solo, 1, ("b", "c", "d", "me"))) == {yes}
