@@ -6,6 +6,7 @@ has died. The same holds for a lock of `flock`.
 
 import os
 import socket
+from contextvars import ContextVar
 from io import FileIO
 from typing import TypeVar
 from weakref import WeakSet
@@ -13,12 +14,22 @@ from weakref import WeakSet
 MarkedT = TypeVar("MarkedT", bound=socket.socket | FileIO)
 
 _marked: WeakSet[socket.socket | FileIO] = WeakSet()
+_child_closes_all = ContextVar("child_closes_all", default=False)
 
 
 def not_inherited(made: MarkedT) -> MarkedT:
     """Mark a socket or file to be closed in the child of a fork, and return it. The parent is not affected."""
     _marked.add(made)
     return made
+
+
+def fork_undetached() -> int:
+    """`os.fork` for a child that closes all descriptors itself. Detaching 4,000 sockets first would take it 50 ms."""
+    token = _child_closes_all.set(True)
+    try:
+        return os.fork()
+    finally:
+        _child_closes_all.reset(token)
 
 
 def _is_open(marked: socket.socket | FileIO) -> bool:
@@ -30,6 +41,8 @@ def _detach_in_child() -> None:
 
     Closing them would free their numbers. Inherited objects could then close, or write to, the child's new files.
     """
+    if _child_closes_all.get():
+        return
     numbers = [each.fileno() for each in _marked if _is_open(each)]
     _marked.clear()
     if numbers:

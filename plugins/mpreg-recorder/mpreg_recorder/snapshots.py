@@ -21,6 +21,7 @@ from threading import Lock
 from types import MappingProxyType
 from typing import Any
 
+from mpreg_core.sockets.forks import fork_undetached
 from mpreg_recorder.serialization import Freezer
 
 CHILD_S = 120
@@ -56,7 +57,7 @@ class Snapshot:
         with ours:
             with theirs, warnings.catch_warnings():
                 warnings.simplefilter("ignore", DeprecationWarning)  # the child needs no lock of another thread
-                if not (child := os.fork()):
+                if not (child := fork_undetached()):
                     _write(node, more, self._file, theirs.fileno())
             self._child = child
             ours.settimeout(CLOSE_S)

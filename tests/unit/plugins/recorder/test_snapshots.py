@@ -7,12 +7,14 @@ import socket
 import subprocess
 import sys
 import time
+import warnings
 from contextlib import suppress
 from threading import Lock
 
 import pytest
 from free_ports import free_ports
 
+from mpreg_core.sockets import not_inherited
 from mpreg_recorder import snapshots
 from mpreg_recorder.snapshots import Snapshot
 
@@ -99,3 +101,19 @@ def test_a_child_that_does_not_start_holds_up_no_node_and_may_still_finish(monke
         ours.send(b".")
         wait_for(snapshot)
     assert b"a node" in snapshot.read(0, 100)
+
+
+def test_the_node_does_not_wait_for_its_child_to_detach_each_socket_but_other_children_still_do_that():
+    class Kind:
+        def __reduce__(self):
+            return str, (f"detached {len(detached)}",)
+
+    detached = []
+    with not_inherited(socket.socket()), pytest.MonkeyPatch.context() as patch:
+        patch.setattr(os, "dup2", lambda *given, **named: detached.append(given))
+        wait_for(snapshot := Snapshot(Kind()))
+        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+            if not (child := os.fork()):
+                os._exit(0 if detached else 1)
+    assert os.waitpid(child, 0)[1] == 0
+    assert b"detached 0" in snapshot.read(0, 100)
