@@ -128,3 +128,13 @@ def test_what_a_node_remembers_of_services_is_bounded_and_ends(pay, monkeypatch)
     assert list(made.breakers.services) == ["pay"]
     pay.world.run(130)
     assert (made._plans, made.breakers.services) == ({}, {})
+
+
+def test_the_plans_of_services_that_are_no_longer_called_are_freed_at_once(pay):
+    pay.place("l-us-1")
+    made = pay.core("l-us-1").requests.locator.planner
+    pay.fed.request("l-us-1", "nothing")
+    assert "nothing" in made._plans
+    pay.world.run(1)
+    pay.fed.request("l-us-1", "pay")
+    assert list(made._plans) == ["pay"]

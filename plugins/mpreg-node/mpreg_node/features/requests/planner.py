@@ -94,6 +94,7 @@ class Planner:
         directory.observers.append(self._on_service)
         self.breakers = CircuitBreakers(state, self._on_breaker)
         self._plans: dict[str, dict[Demand, BalancerPlan]] = {}
+        self._prune_ns = 0
         self._starts: BoundedCache[str, SlowStart] = BoundedCache(PLANS_MAX)
         self._expiring = Round(state, lambda: FORGET_NS if self.breakers.services else NEVER_NS, self._expire)
         self.timed = (self.breakers.due, self.breakers.limiters.timers, self._expiring)
@@ -104,6 +105,8 @@ class Planner:
         known = plans.get(demand) if plans is not None else None
         if known is not None and known.until_ns > now_ns:
             return known
+        if now_ns >= self._prune_ns:
+            self._prune(now_ns)
         self.track(service)
         plan = self._make(service, demand, is_used=True)
         if len(self._plans) >= PLANS_MAX or (plans is not None and len(plans) >= PLANS_MAX):
@@ -164,6 +167,15 @@ class Planner:
         self._drop(*self._plans)
         self._starts.expire(self._state.now_ns)
         self.breakers.expire()
+
+    def _prune(self, now_ns: int) -> None:
+        """Free the expired plans. Those of thousands of services would lengthen each garbage collection."""
+        self._prune_ns = now_ns + PLAN_NS
+        self._plans = {
+            service: plans
+            for service, plans in self._plans.items()
+            if any(it.until_ns > now_ns for it in plans.values())
+        }
 
     def _drop(self, *services: str) -> None:
         for service in services:
