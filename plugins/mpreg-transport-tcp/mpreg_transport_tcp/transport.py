@@ -45,6 +45,7 @@ IDLE_OUTBOUND_S = 300.0
 IDLE_UNPOOLED_S = 3.0  # a connection for each batch would spend all CPU time on TLS handshakes
 IDLE_INBOUND_S = 600.0  # longer, so that the dialing side closes an idle connection first
 CHECK_PERIOD_S_MAX = 5.0
+CHECKS_PER_TURN = 256  # connections whose timeouts are checked before frames get a turn
 SAME_SOURCE = "same_source"
 """Why a connection is refused if another one has the same remote end. They came to two addresses of this machine, and
 an answer could go to the wrong one.
@@ -313,8 +314,11 @@ class TcpTransport:
                     connection.identify_again(self._tls)
             self._close_lost_addresses()
             now = anyio.current_time()
-            for connection in list(self._connections):
-                connection.look(now)
+            for number, connection in enumerate(list(self._connections), 1):
+                if connection in self._connections:
+                    connection.look(now)
+                if not number % CHECKS_PER_TURN:
+                    await anyio.lowlevel.checkpoint()
 
     def _close_lost_addresses(self) -> None:
         """The next frame then opens a connection from the machine's new address.
