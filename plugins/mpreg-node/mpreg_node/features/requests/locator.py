@@ -85,6 +85,7 @@ class CachedRoute(Struct, frozen=True):
     demand: Demand
     candidate: Callable[[BackendChoice], Candidate]
     picked: dict[BackendChoice, tuple[tuple[Candidate], Fallbacks]] = {}
+    local: dict[BackendChoice, Candidate] = {}
 
 
 CACHE_NS = 100 * NS_PER_MS
@@ -133,7 +134,7 @@ class Locator:
         if route is None or caller is None or now_ns >= route.plan.until_ns:
             return self._to_service(flow, caller) if self._is_balanced(flow) else self._to_target(flow, caller)
         if selection is not None and selection.key:
-            return map(partial(self._candidate, flow, route.demand), by_key(route.plan, selection.key))
+            return map(partial(self._sticky_candidate, flow, route), by_key(route.plan, selection.key))
         first = route.plan.pick(caller, now_ns) or route.plan.picks[0]
         order = route.picked.get(first)
         if order is None:
@@ -428,6 +429,14 @@ class Locator:
         if flow.key:
             return map(candidate, by_key(plan, flow.key))
         return map(candidate, plan.choices(caller, self._state.now_ns))
+
+    def _sticky_candidate(self, flow: FlowKey, route: CachedRoute, choice: BackendChoice) -> Candidate:
+        """As `_candidate`. All keys share that of a local instance, because no next hop reads its flow."""
+        if (found := route.local.get(choice)) is None:
+            found = self._candidate(flow, route.demand, choice)
+            if found.target is None:
+                route.local[choice] = found
+        return found
 
     def _candidate(self, flow: FlowKey, demand: Demand, choice: BackendChoice) -> Candidate:
         """Return a choice of the plan for `demand` as a candidate."""
