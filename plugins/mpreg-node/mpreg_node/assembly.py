@@ -4,7 +4,6 @@ import os
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
-from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
 from mpreg_core import __version__
@@ -81,9 +80,9 @@ def assemble(
     transport = _transports(plan)
 
     def shown(occurrences: list[Occurrence]) -> None:
-        for event in map(attrgetter("event"), occurrences):
-            if type(event) is MemberChanged:
-                transport.learn(event.member)
+        for occurrence in occurrences:
+            if type(occurrence.event) is MemberChanged:
+                transport.learn(occurrence.event.member)
         on_occurrences(occurrences)
 
     callers = Callers(plugins.of(CallerSpec), config.hubs.application_networks)

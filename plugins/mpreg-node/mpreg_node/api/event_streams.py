@@ -3,12 +3,9 @@
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from itertools import compress
-from operator import attrgetter
 
 from mpreg_client.feeds import Drops, Feed
 from mpreg_core.contracts.events import Event, Occurrence
-
-_EVENT = attrgetter("event")
 
 
 class Broadcast:
@@ -31,7 +28,7 @@ class Broadcast:
 
     def put(self, *occurrences: Occurrence) -> None:
         """Pass events to the listeners of their types, in order."""
-        found = [*map(type, map(_EVENT, occurrences))]
+        found = [type(it.event) for it in occurrences]
         kinds = {*found}
         for feed, wanted in self._feeds.items():
             if not wanted or kinds <= wanted:

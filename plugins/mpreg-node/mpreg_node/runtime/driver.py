@@ -161,7 +161,6 @@ class Driver:
         self.resolver = Resolver(tasks, lambda: self.core.itself.state, self._input("on_resolved"), self._on_address)
         self._executors = {
             Resolve: self.resolver.start,
-            Occurrence: self._occurrences.append,
             Invoke: self.handlers.start,
             Abandon: lambda action: self.handlers.abandon(action.call),
             CheckHealth: self.handlers.check,
@@ -362,7 +361,9 @@ class Driver:
         try:
             for action in work:  # it grows if an action causes a step
                 try:
-                    if type(action) is not Transmit:
+                    if type(action) is Occurrence:
+                        self._occurrences.append(action)
+                    elif type(action) is not Transmit:
                         self._executors[type(action)](action)
                     elif action.plane == "routing" and action.lane == "stream":  # most are, often several to one peer
                         for endpoint in action.to:
