@@ -100,6 +100,10 @@ class Crowd:
         await together(serve_share(self._served + first) for first in range(SERVERS))
         self._served = count
 
+    def request(self, service: int) -> Awaitable[object]:
+        """Call a service through the first client."""
+        return self._clients[0].request(f"s{service}", VALUE)
+
     async def load(self, work: str, services: int, first: int, rate: float, seconds: float) -> Load:
         """Offer work through the clients in turn. It goes to the services in turn, from `first` on."""
 
@@ -147,6 +151,8 @@ class GrowingHub(Hubs):
         """Add what is missing."""
         await _order(self._servers, "serve", services)
         await _order(self._callers, "connect", clients)
+        for first in range(self._services, services, SERVERS):  # the first request to a service allocates its breaker
+            await together(self._probe.request(it) for it in range(first, min(first + SERVERS, services)))
         self._services = services
 
     async def measure(self, work: str, rate: float, seconds: float) -> dict[str, float]:

@@ -1,6 +1,7 @@
 """Work with so many operations in flight or at a fixed rate, and what it came to."""
 
 import asyncio
+import gc
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import asdict, dataclass
@@ -64,6 +65,7 @@ async def offer(operation: Operation, rate: float, seconds: float) -> Load:
     loop's timers have steps of 1 ms. So operations are due in bursts, one each ms, and a burst that its timer starts
     within that step is on time.
     """
+    gc.freeze()  # a full collection of this process takes 20 ms, which would be the p99 of each make
     latencies: list[float] = []
     running: set[asyncio.Task[None]] = set()
     errors: list[Exception] = []
