@@ -123,6 +123,7 @@ class Run:
         federation, trouble, scripts = self.federation, self.trouble, FAULTS | OPERATIONS
         federation.is_busy = True
         trouble.play([(step, scripts[step.kind]) for step in self.plan.steps if step.round == number], TROUBLE_S)
+        self._check_breakers()
         victims = list(dict.fromkeys(each.victim for each in trouble.active if each.victim in federation.deciders))
         tolerated = len(federation.deciders) - federation.quorum_of(len(federation.deciders))
         if minority := self._rng.sample(victims, min(len(victims), tolerated)):
@@ -343,6 +344,14 @@ class Run:
         if failure := restore(rng.choice(federation.deciders), file):
             raise Violation("restore", failure)
         self._require_keys("restore", lambda: keys)
+
+    def _check_breakers(self) -> None:
+        for hub in (it for it in self.federation.hubs if it.api is not None):
+            breakers = hub.api._driver.core.itself.requests.locator.planner.breakers
+            services = breakers.services.values()
+            tripped = {it for health in services for it in health.backends.values() if it.state != "closed"}
+            if ({*breakers.tripped()}, {*breakers.failing()}) != (tripped, {it.name for it in services if it.failing}):
+                raise Violation("tables", f"the indexes of the circuit breakers at {hub.name} differ from a scan")
 
     def _check_tables(self) -> None:
         self._note("the pods are forgotten")

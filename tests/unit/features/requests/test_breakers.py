@@ -256,3 +256,24 @@ def test_an_error_names_the_instances_that_are_unhealthy_and_why(pay):
         assert reply.message.startswith(
             "'pay' cannot be served: its 2 instances are unhealthy: app-0: connection refused"
         )
+
+
+def test_the_findings_of_each_second_visit_only_the_services_in_trouble(pay):
+    class Unlisted(dict):
+        def __iter__(self):
+            pytest.fail("a round has visited all services")
+
+        items = values = __iter__
+
+    names = pay.place(*["l-us-1"] * 2)
+    breakers = pay.core("l-us-1").requests.locator.planner.breakers
+    pay.stream("l-us-1", 0.3)
+    assert breakers.failing() == []
+    for name in names:
+        sicken(pay, name, "raises")
+    breakers.services = Unlisted(breakers.services)
+    pay.stream("l-us-1", 3)
+    assert (breakers.failing(), breakers.tripped()) == (["pay"], [])
+    breakers.services = {"pay": breakers.services["pay"]}
+    pay.world.run(130)
+    assert breakers.failing() == []

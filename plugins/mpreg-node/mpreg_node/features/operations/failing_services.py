@@ -32,8 +32,8 @@ class FailingServices:
     def look(self) -> Iterable[Finding]:
         """The findings as of now."""
         if not self._waiting:
-            suspects = (name for name, health in self._breakers.services.items() if health.failing)
-            self._waiting = [name for name in dict.fromkeys((*self._found, *suspects)) if not name.startswith(PARTS)]
+            suspects = dict.fromkeys((*self._found, *self._breakers.failing()))
+            self._waiting = [name for name in suspects if not name.startswith(PARTS)]
         turn, self._waiting = self._waiting[:JUDGED_MAX], self._waiting[JUDGED_MAX:]
         for service in turn:
             self.instances.pop(service, None)

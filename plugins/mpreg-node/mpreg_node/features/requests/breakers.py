@@ -300,6 +300,8 @@ class CircuitBreakers:
         self._on_change = on_change
         self._rng = state.stream("balancer")
         self.services: dict[str, ServiceHealth] = {}
+        self._tripped: dict[Backend, None] = {}
+        self._failed: dict[ServiceHealth, None] = {}  # all with evidence of failures, and some that had it
         self.limiters = Limiters(state)
         self.overload = OverloadCounts()
         self.due: TimerQueue[Backend] = TimerQueue(self._on_deadline)
@@ -329,7 +331,11 @@ class CircuitBreakers:
 
     def tripped(self) -> list[Backend]:
         """The backends whose breaker is not closed."""
-        return [it for health in self.services.values() for it in health.backends.values() if it.state != "closed"]
+        return [*self._tripped]
+
+    def failing(self) -> list[str]:
+        """The services that have evidence of recent errors or time-outs."""
+        return [health.name for health in self._failed if health.failing]
 
     def record(self, backend: Backend, caller: Caller | None, sent_ns: int, result: Result, message: str = "") -> None:
         """Record the outcome of an attempt.
@@ -396,6 +402,7 @@ class CircuitBreakers:
             return  # an overloaded backend needs fewer requests, and its peers need its capacity
         elif is_failed or is_late:
             backend.on_failure(now_ns, reason)
+            self._failed[health] = None
             if health.failing.bad(backend, caller, now_ns, sent_ns, score) is not None:
                 self._eject(backend, reason)
         elif result == "rejected":
@@ -438,7 +445,9 @@ class CircuitBreakers:
         backend.state, backend.changed_ns, backend.is_probed = state, self._state.now_ns, False
         if for_ns:
             self.due.set(backend, backend.changed_ns + for_ns)
+            self._tripped[backend] = None
         else:
+            self._tripped.pop(backend, None)
             backend.reason = ""
         self._state.emit(None, BreakerChanged(backend.service.name, backend.name, state, backend.reason))
         self._on_change(backend)
@@ -460,6 +469,7 @@ class CircuitBreakers:
         del health.backends[backend.key]
         if not health.backends:
             del self.services[health.name]
+            self._failed.pop(health, None)
         health.forget(backend)
         self.due.cancel(backend)
         backend.limiter.on_gone()
@@ -476,6 +486,7 @@ class CircuitBreakers:
             for backend in list(health.backends.values()):
                 if backend.used_ns <= since_ns and not backend.active and backend.state == "closed":
                     self.forget(backend)
+        self._failed = {health: None for health in self._failed if health.failing}
 
 
 def _reason(result: Result, message: str, took_ns: int, baseline_ns: float) -> str:
