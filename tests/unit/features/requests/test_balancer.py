@@ -138,3 +138,13 @@ def test_the_plans_of_services_that_are_no_longer_called_are_freed_at_once(pay):
     pay.world.run(1)
     pay.fed.request("l-us-1", "pay")
     assert list(made._plans) == ["pay"]
+
+
+def test_a_sweep_keeps_a_valid_plan_so_that_a_change_can_still_end_it(pay):
+    pay.place("l-us-1")
+    made = pay.core("l-us-1").requests.locator.planner
+    pay.fed.request("l-us-1", "pay")
+    (plan,) = made._plans["pay"].values()
+    made._prune(plan.until_ns - 1)
+    made._drop("pay")
+    assert plan.until_ns <= pay.world.now_ns

@@ -277,3 +277,11 @@ def test_the_findings_of_each_second_visit_only_the_services_in_trouble(pay):
     breakers.services = {"pay": breakers.services["pay"]}
     pay.world.run(130)
     assert breakers.failing() == []
+
+
+def test_a_service_that_still_fails_stays_listed_after_a_sweep(pay):
+    sicken(pay, *pay.place("l-us-1"), "raises")
+    pay.stream("l-us-1", 0.3)
+    breakers = pay.core("l-us-1").requests.locator.planner.breakers
+    breakers.expire()
+    assert breakers.failing() == ["pay"]

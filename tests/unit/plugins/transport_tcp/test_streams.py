@@ -454,3 +454,17 @@ async def test_with_every_place_taken_the_connection_unused_for_longest_makes_ro
         assert set(one.transport._outbound) == {("gossip", second.gossip), ("gossip", third.gossip)}
         await one.send(first.gossip, b"y")
         await first.sink.until(lambda: first.sink.bodies == [b"x", b"y"])
+
+
+@pytest.mark.usefixtures("virtual_clock")
+async def test_a_sweep_closes_an_idle_connection_beyond_its_first_slice(
+    serve: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("mpreg_transport_tcp.transport.IDLE_OUTBOUND_S", 0.1)
+    monkeypatch.setattr("mpreg_transport_tcp.transport.CHECKS_PER_TURN", 1)
+    async with serve(connection_timeout=1) as one, serve() as two, serve(connection_timeout=60) as stays:
+        await stays.send(one.gossip, b"0")
+        await one.sink.until(lambda: one.sink.bodies == [b"0"])
+        await one.send(two.gossip, b"1")
+        await two.sink.until(lambda: len(two.sink.closed) == 1)
+        assert not stays.sink.closed
