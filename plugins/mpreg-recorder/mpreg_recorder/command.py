@@ -181,8 +181,9 @@ def _without_replay(recording: "Recording") -> dict[str, Any]:
         "release": head.release,
         "build": head.build,
         "replay_with": head.exact_release,
-        "begun": _time(recording, recording.segments[0].begun_ns if recording.segments else 0),
-        "taken": _time(recording, head.taken_ms * 1_000_000 - head.wall_offset_ns),
+        "begun": _time(recording, recording.begun_ns),
+        "ended": _time(recording, recording.ended_ns),
+        "taken": _time(recording, recording.taken_ns),
         "same": None,
         "differs": None,
         "events": [],
@@ -387,7 +388,7 @@ def _write(found: list[dict[str, Any]], moments: list[dict[str, Any]], *, as_jso
             same = f"not replayed, which needs mpreg {each['replay_with']}"
             for text in compat.lines_of(each["node"], each["contents"]):
                 _print(text)
-        _print(f"{each['node']}, {each['begun'][:23]} to {each['taken'][11:23]} UTC: {same}")
+        _print(f"{each['node']}, {each['begun'][:23]} to {each['ended'][11:23]} UTC: {same}")
 
 
 def _print(text: str) -> None:

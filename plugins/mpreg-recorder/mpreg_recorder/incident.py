@@ -60,7 +60,7 @@ def _since(recording: Recording, clock: str) -> int:
     hours, minutes, seconds = clock.split(":")
     clock_ns = (int(hours) * 60 + int(minutes)) * 60 * SECOND_NS + round(float(seconds) * SECOND_NS)
     offset_ns = recording.head.wall_offset_ns
-    begun_ns = ((recording.segments[0].begun_ns if recording.segments else 0) + offset_ns) // SECOND_NS * SECOND_NS
+    begun_ns = (recording.begun_ns + offset_ns) // SECOND_NS * SECOND_NS
     return begun_ns + (clock_ns - begun_ns) % DAY_NS - offset_ns - ROUNDED_NS
 
 

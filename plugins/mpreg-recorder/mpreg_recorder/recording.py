@@ -17,7 +17,7 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
-from mpreg_core import MpregError, __version__
+from mpreg_core import NS_PER_MS, MpregError, __version__
 from mpreg_recorder.input_log import Segment
 from mpreg_recorder.release import build_digest, installed_commit
 
@@ -112,12 +112,37 @@ def lines_of(head: Head, snapshot: Callable[[int, int], bytes], segments: Iterab
     yield json.dumps({"pieces": count})
 
 
+class _Entry(Struct, array_like=True):
+    """The fields that all entries of the input log begin with."""
+
+    name: str
+    now_ns: int
+
+
 class Recording(Struct, frozen=True):
     """A parsed recording. `frozen` is the snapshot, still pickled."""
 
     head: Head
     frozen: bytes
     segments: Sequence[Segment]
+
+    @property
+    def taken_ns(self) -> int:
+        """The time of the save, on the clock of the input log."""
+        return self.head.taken_ms * NS_PER_MS - self.head.wall_offset_ns
+
+    @property
+    def begun_ns(self) -> int:
+        """The time of the first input, or of the save if there is none."""
+        return self.segments[0].begun_ns if self.segments else self.taken_ns
+
+    @property
+    def ended_ns(self) -> int:
+        """The time of the last input. It is long before the save if the ring was full."""
+        try:
+            return max(entry.now_ns for entry in msgspec.msgpack.decode(self.segments[-1].entries, type=list[_Entry]))
+        except (IndexError, ValueError, RecursionError, msgspec.MsgspecError):  # a replay reports the damage
+            return self.begun_ns
 
     def differing(self) -> Sequence[str]:
         """Return the modules whose code on this machine differs from the node's."""

@@ -12,6 +12,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from msgspec import structs
 
 from mpreg_core import __version__
 from mpreg_recorder import release
@@ -103,3 +104,15 @@ def test_the_build_follows_the_source_and_not_its_folder(tmp_path, monkeypatch):
 def test_the_commit_is_that_of_the_git_url(monkeypatch, origin, commit):
     monkeypatch.setattr(release, "distribution", lambda name: SimpleNamespace(read_text=lambda file: origin))
     assert release.installed_commit.__wrapped__() == commit
+
+
+def test_a_recording_that_lacks_its_latest_inputs_shows_the_span_that_it_has(old):
+    whole = read(old.read_text().splitlines())
+    late = structs.replace(whole, head=structs.replace(whole.head, taken_ms=whole.head.taken_ms + 60_000))
+    assert late.begun_ns <= late.segments[-1].begun_ns <= late.ended_ns < late.taken_ns - 59 * 10**9
+    old.write_text("\n".join(late.lines()) + "\n")
+    found = json.loads(replay(old).stdout)
+    assert found["begun"] < found["ended"] < found["taken"]
+    assert f"to {found['ended'][11:23]} UTC" in replay(old, "--output", "table").stdout
+    empty = structs.replace(whole, segments=[])
+    assert empty.begun_ns == empty.ended_ns == whole.taken_ns
