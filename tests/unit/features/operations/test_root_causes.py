@@ -2,7 +2,7 @@
 
 from mpreg_core import Address
 from mpreg_node.features.operations.causes import NO_REGION_SCOPE, Viewpoint, diagnose
-from mpreg_node.features.operations.findings import Finding
+from mpreg_node.features.operations.findings import OTHER_SERVICES, Finding
 from mpreg_node.features.probes.links import LinkReport
 from mpreg_node.wire.hub_summary import HubSummary
 
@@ -60,3 +60,11 @@ def test_a_lost_instance_comes_before_the_breaker_that_it_opened():
     assert causes(findings) == [("served_from_far_away", "web", ["breaker_open"])]
     failing = Finding("service_failing", "web", "", 2)
     assert causes([findings[0], failing]) == [("service_failing", "web", ["breaker_open"])]
+
+
+def test_a_summary_of_further_services_explains_no_other_summary():
+    def of(where):
+        return causes([Finding(kind, where, "", 1) for kind in ("service_failing", "breaker_open")])
+
+    assert of("pay") == [("service_failing", "pay", ["breaker_open"])]
+    assert [symptoms for _, _, symptoms in of(OTHER_SERVICES)] == [[], []]

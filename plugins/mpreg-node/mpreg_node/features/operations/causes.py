@@ -21,7 +21,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from mpreg_core import NodeId
-from mpreg_node.features.operations.findings import LOST, OF_SERVICES, Finding, listed, shortened
+from mpreg_node.features.operations.findings import LOST, OF_SERVICES, OTHER_SERVICES, Finding, listed, shortened
 from mpreg_node.features.probes.links import LinkReport
 from mpreg_node.wire.hub_summary import HubSummary
 
@@ -137,7 +137,7 @@ def _pools_of(nodes: Iterable[NodeId], seen: Viewpoint) -> set[str]:
 def _of_finding(finding: Finding, seen: Viewpoint) -> Candidate:
     where = finding.where
     if finding.kind in OF_SERVICES:
-        return Candidate(finding, OF_TRAFFIC, set(), {where})
+        return Candidate(finding, OF_TRAFFIC, set(), {where} - {OTHER_SERVICES})
     if finding.kind in DEAD:
         return Candidate(finding, OF_OUTAGE, {where}, _pools_of([where], seen))
     return Candidate(finding, ("gossip_protocol", "outdated_directory", "breaker_open"), {where})
