@@ -7,6 +7,7 @@ never refuses the proposal that it accepted last.
 
 Only the refusal of a configuration is not final. If one voter accepted it, one refused it, and the third lost its
 state, it may have been chosen. It must then be completed, which needs the vote of the one that refused.
+That vote waits until a quorum of the configuration is up.
 """
 
 from collections.abc import Callable

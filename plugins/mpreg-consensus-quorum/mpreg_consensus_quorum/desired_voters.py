@@ -144,13 +144,13 @@ class DesiredVoters:
         kept = sorted({*kept}.difference(self._dead(now_ns)[:spare]))
         target = tuple(sorted(kept + new[: max(0, state.voters_max - len(kept))]))
         target = self._placement.choose([*self._incumbents(now_ns), *new], self.gone) or target
-        if self._loses_quorum(target):
+        if self.loses_quorum(target):
             target = tuple(sorted(ids))
         is_last = state.ledger.config.closes or not state.is_closing
         is_same = set(target) == ids and not state.voter_set.forgot & ids and is_last and not state.wants_compaction
         return None if is_same or not target else self.voter_config(target)
 
-    def _loses_quorum(self, ids: Sequence[NodeId]) -> bool:
+    def loses_quorum(self, ids: Sequence[NodeId]) -> bool:
         """True for other voters than the current ones, if too few of them are up even to readmit one that left."""
         voter_set = self._state.voter_set
         return set(ids) != voter_set.ids and len(set(ids) - self.gone) < voter_set.needed_of(len(ids))
@@ -171,17 +171,13 @@ class DesiredVoters:
         return sorted(others | removed)
 
     def accepts_config(self, now_ns: int, voter_config: VoterConfig, sender: NodeId) -> bool:
-        """True if a configuration adds only confirmed members, and of live voters removes its sender or a surplus.
-
-        It must also have a quorum. A proposer of 0.2.0 does not check that, and any proposer may have missed a failure.
-        """
+        """True if a configuration adds only confirmed members, and of live voters removes its sender or a surplus."""
         ids = self._state.voter_set.ids
         closes, generation = self._state.ledger.config.closes, self._state.ledger.config.generation
         return (
             voter_config.generation in (generation, generation + 1)
             and voter_config.closes in (closes, closes or self._state.is_closing)
             and set(voter_config.ids) - ids - {self._state.me} <= self.boots.keys() & set(self.ids)
-            and not self._loses_quorum(voter_config.ids)
             and voter_config.before == tuple(sorted(ids))
             and not set(self.disputed(now_ns, voter_config)) - {self._state.me, sender}
         )

@@ -435,6 +435,8 @@ class Reconfiguration:
     def _accepts(self, now_ns: int, voter_config: VoterConfig, sender: NodeId) -> bool:
         """True if this node votes for a configuration. Queries the members about which it disagrees."""
         self._query_some([node for node in self._desired.disputed(now_ns, voter_config) if node != sender])
+        if self._desired.loses_quorum(voter_config.ids):  # its proposer has missed a failure, or is of 0.2.0
+            return False
         return self._desired.accepts_config(now_ns, voter_config, sender)
 
     def _choose_cluster(self) -> bool:
