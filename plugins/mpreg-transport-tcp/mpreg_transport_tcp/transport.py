@@ -319,6 +319,7 @@ class TcpTransport:
                     connection.look(now)
                 if not number % CHECKS_PER_TURN:
                     await anyio.lowlevel.checkpoint()
+                    now = anyio.current_time()
 
     def _close_lost_addresses(self) -> None:
         """The next frame then opens a connection from the machine's new address.

@@ -443,7 +443,7 @@ class CircuitBreakers:
 
     def _enter(self, backend: Backend, state: BreakerState, for_ns: int = 0) -> None:
         backend.state, backend.changed_ns, backend.is_probed = state, self._state.now_ns, False
-        if for_ns:
+        if state != "closed":
             self.due.set(backend, backend.changed_ns + for_ns)
             self._tripped[backend] = None
         else:
