@@ -17,6 +17,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent))
 
+from three_nodes.hubs import voters_at
 from three_nodes.trio import Trio, free_ports, program
 
 from mpreg_client import Client
@@ -55,7 +56,7 @@ async def start(hubs: Trio) -> dict[str, str]:
         await hubs.spawn(program("mpreg", "make install"), "run", "--config", str(file))
     places = {name: f"127.0.0.1:{each['routing_port']}" for name, each in ports.items()}
     async with Client(places["g"], connect_timeout=START_S) as client:
-        while (await client.propose("ready", True)).voters < 3:
+        while await voters_at(client) < 3:
             await asyncio.sleep(REST_S)
     return places
 

@@ -97,7 +97,7 @@ class Hubs(Servers):
         async with asyncio.timeout(START_S):
             for voter in voters if len(voters) > 1 else ():
                 async with self.client(voter) as client:
-                    while await _voters(client) < len(voters):
+                    while await voters_at(client) < len(voters):
                         await asyncio.sleep(0.1)
 
     def command(self, config: Path) -> tuple[str, ...]:
@@ -138,7 +138,8 @@ class Hubs(Servers):
         return config
 
 
-async def _voters(client: Client) -> int:
+async def voters_at(client: Client) -> int:
+    """The number of voters of a decision, or 0 while the hub cannot decide."""
     try:
         return (await client.propose("ready", True, timeout=1.0)).voters
     except MpregError:
