@@ -1,7 +1,6 @@
 """Deadlines of a node's parts, and the scheduler that calls them. A part that raises is suspended briefly."""
 
 from collections.abc import Callable, Iterator, Sequence
-from operator import attrgetter
 from typing import Protocol, TypeVar
 
 from mpreg_core.toolbox.timers import Timers
@@ -18,8 +17,6 @@ STALE_MAX = 64
 """Stale entries that a `TimerQueue` tolerates beyond one for each live entry."""
 
 Key = TypeVar("Key")
-
-_DUE_NS: Callable[[object], int] = attrgetter("due_ns")
 
 
 class Timed(Protocol):
@@ -82,13 +79,13 @@ class Scheduler:
     def next_deadline(self) -> int:
         """Return the earliest deadline of all machines and parts."""
         try:
-            due = [*map(_DUE_NS, self._parts)]
+            due = [part.due_ns for part in self._parts]
         except Exception:
             due = [self._due_ns(part) for part in self._parts]
         if self._suspended:
             due = [max(due_ns, self._suspended.get(part, 0)) for due_ns, part in zip(due, self._parts, strict=True)]
         for stack in self._state.deciding.values():
-            due += map(_DUE_NS, self._awake(stack))
+            due += [hosted.due_ns for hosted in self._awake(stack)]
         return min(due, default=NEVER_NS)
 
     def _awake(self, stack: PoolStack) -> Sequence[StrategyRunner]:
