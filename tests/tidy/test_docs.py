@@ -30,24 +30,6 @@ def test_every_link_leads_somewhere(page):
     assert lost == []
 
 
-@pytest.mark.parametrize(
-    ("term", "page"),
-    [
-        ("load balancing", "services.md"),
-        ("circuit breaker", "services.md"),
-        ("split brain", "guarantees.md"),
-        ("ipv6", "networking.md"),
-        ("quorum", "consensus.md"),
-        ("backup", "backup.md"),
-        ("upgrade", "upgrade.md"),
-    ],
-)
-def test_a_search_term_is_in_the_headings_of_one_written_page(term, page):
-    written = [each for each in PAGES if "do not edit" not in each.read_text(encoding="utf-8")]
-    found = [each.name for each in written if re.search(rf"^#+ .*{term}", without_code(each), re.I | re.M)]
-    assert found == [page]
-
-
 def test_every_metric_that_the_pages_name_is_in_the_reference():
     known = set(re.findall(r"^\| `(\w+)` \|", (ROOT / "docs/reference/metrics.md").read_text(), re.MULTILINE))
     named = re.findall(

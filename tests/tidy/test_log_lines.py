@@ -19,13 +19,13 @@ def sources() -> Iterator[tuple[str, str]]:
 
 def test_each_line_of_the_log_has_an_event():
     calls = [
-        (f"{path}:{call.lineno}", ast.unparse(call))
+        (f"{path}:{call.lineno}", call)
         for path, text in sources()
         for call in ast.walk(ast.parse(text))
         if isinstance(call, ast.Call) and WRITES.fullmatch(ast.unparse(call.func))
     ]
     assert len(calls) > 40
-    assert [place for place, call in calls if "extra={'event': " not in call and "extra=about" not in call] == []
+    assert [place for place, call in calls if not any(each.arg == "extra" for each in call.keywords)] == []
 
 
 def test_the_page_lists_the_events_that_are_only_in_the_log():

@@ -16,6 +16,7 @@ from typing import Any
 import anyio
 
 from mpreg_core import MpregError, ns
+from mpreg_node.features.operations.advice import ADVICE
 from swarm import goodput, liveness, system, tables
 from swarm.faults import FAULTS, shorten
 from swarm.federation import CLEANUP_S, Federation, Host, NodeHost, Violation
@@ -90,7 +91,9 @@ class Run:
         if process is not None and process.is_alive:
             text = logging.Formatter().format(record)
             self._say(f"{self.federation.now_s:10.4f}  {process.name}: {text}")
-            if getattr(record, "event", "") in BUGS:
+            if not hasattr(record, "event"):
+                self.federation.fail(Violation("log", f"{process.name}: this line names no event: {text}"))
+            elif record.event in BUGS:
                 self.federation.fail(Violation("bug", f"{process.name}: {text}"))
 
     # phases
@@ -268,6 +271,8 @@ class Run:
                         found.append(f"{hub.name} says: {each.what}")
                     if each.kind in ("partition", "link_down", "one_way_link") and not self.trouble.active:
                         found.append(f"{hub.name} says, although the network is mended: {each.what}")
+                    if each.kind not in ADVICE:
+                        found.append(f"{hub.name} has no advice for: {each.what}")
                     if each.kind == "mtu_black_hole":
                         found.append(f"{hub.name} says, although no link has that fault: {each.what}")
                 said = " ".join(f"{each.where} {each.what}" for each in findings)

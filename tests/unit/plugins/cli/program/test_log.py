@@ -1,7 +1,5 @@
 """Log lines: what a machine reads and what a person sees."""
 
-import ast
-import inspect
 import io
 import json
 import logging
@@ -9,7 +7,6 @@ import sys
 
 import pytest
 
-from mpreg_cli.program import run
 from mpreg_cli.program.log import SAME_MAX, SAME_S, ConsoleFormatter, JsonFormatter, Repeated, configure
 
 
@@ -157,10 +154,3 @@ def test_a_file_gets_event_node_and_pool_and_a_terminal_the_calm_line(is_termina
     logging.getLogger("mpreg.node").info("b failed", extra={"event": "MemberChanged", "pool": "global"})
     fields = "" if is_terminal else "  node=a event=MemberChanged pool=global"
     assert stream.getvalue().endswith(f"b failed{fields}\n")
-
-
-def test_each_line_of_mpreg_run_names_its_event():
-    calls = [each for each in ast.walk(ast.parse(inspect.getsource(run))) if isinstance(each, ast.Call)]
-    lines = [ast.unparse(each) for each in calls if getattr(each.func, "attr", "") in ("debug", "info", "warning")]
-    assert lines
-    assert [line for line in lines if "extra={'event': " not in line] == []
