@@ -36,7 +36,7 @@ class SwapApi:
         self._access = access
         self._tickets = Tickets(access)
         self._transport_swap = TransportSwap(swaps, access, self._tickets)
-        swaps.on_change = logger.info
+        swaps.on_change = lambda text: logger.info(text, extra={"event": "StrategyActivated"})
         access.serve(COMPARE, answering(CompareCall, self._compare))
         access.serve(TRY, answering(TryCall, self._tried))
         for each in self.all():
