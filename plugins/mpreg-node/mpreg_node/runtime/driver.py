@@ -432,7 +432,7 @@ class Driver:
     # time
 
     def _check_deadline(self) -> None:
-        """Wake the timer if the steps of this turn set an earlier deadline. Computing it is costly, so once a turn."""
+        """Wake the timer if the steps of this turn set an earlier deadline. It is checked once a turn."""
         self._is_check_scheduled = False
         if self._sleeping_until and not self._is_over:
             deadline, now_ns = self.core.next_deadline(), clock.now_ns()
@@ -448,6 +448,8 @@ class Driver:
             deadline = self.core.next_deadline()
             if deadline <= now_ns:
                 self.carry_out(self.core.on_deadline(now_ns))
+                now_ns, deadline = clock.now_ns(), self.core.next_deadline()
+            if deadline <= now_ns:  # other tasks run between two steps
                 await anyio.lowlevel.checkpoint()
                 continue
             self._sleeping_until = deadline
