@@ -43,6 +43,7 @@ from mpreg_node.kernel.pool_stack import PoolStack as PoolStack
 from mpreg_node.kernel.state import NodeState as NodeState
 from mpreg_node.kernel.timers import Round as Round
 from mpreg_node.kernel.timers import Timed as Timed
+from mpreg_node.kernel.timers import Timer as Timer
 from mpreg_node.kernel.topics import Topic as Topic
 from mpreg_node.security.certificates import certificates_of as certificates_of
 from mpreg_node.security.roles import authorization_of as authorization_of

@@ -31,7 +31,7 @@ from mpreg_client.wire.jobs import (
 from mpreg_client.wire.outcomes import error_of
 from mpreg_core import NS_PER_MS, NS_PER_S, Decided, NodeStateChanged, PoolLeft, Principal, ReadDone, UnavailableError
 from mpreg_core.units import NEVER_NS
-from mpreg_node import Feature, FeatureContext
+from mpreg_node import Feature, FeatureContext, Timer
 from mpreg_node.features.requests.request_state import Outcome
 from mpreg_node.kernel.context import CounterKey
 from mpreg_node.kernel.feature import Problem, Usage
@@ -48,7 +48,7 @@ PARENT_TIMEOUT_NS = 8 * NS_PER_S
 """Time limit of a forwarded call, in addition to the time that a worker wants to wait."""
 
 
-class Queues(Feature):
+class Queues(Feature, Timer):
     """The brokers and backups of this node's pools, by pool. `options` returns the options in force."""
 
     def __init__(self, context: FeatureContext) -> None:
@@ -64,7 +64,6 @@ class Queues(Feature):
             NodeStateChanged: self._on_node_state,
         }
         self.timed = (self,)
-        self.due_ns = NEVER_NS  # the node reads it at each step, so it is no property
 
     def _wake(self, at_ns: int) -> None:
         self.due_ns = min(self.due_ns, at_ns)

@@ -102,6 +102,7 @@ class Run:
         federation = self.federation
         for node in federation.hosts:
             node.start()
+        self._check_deadlines()
         self._await_whole()
         federation.world.run(FORMED_S * bool(federation.leaves))
         first = federation.deciders[0]
@@ -357,6 +358,16 @@ class Run:
             tripped = {it for health in services for it in health.backends.values() if it.state != "closed"}
             if ({*breakers.tripped()}, {*breakers.failing()}) != (tripped, {it.name for it in services if it.failing}):
                 raise Violation("tables", f"the indexes of the circuit breakers at {hub.name} differ from a scan")
+
+    def _check_deadlines(self) -> None:
+        """From now on, each second: no part is due before its node's next deadline, as if it had not reported that."""
+        for hub in (it for it in self.federation.hubs if it.is_running):
+            core = hub.api._driver.core.itself
+            next_ns = core.next_deadline()
+            for part in core._timers._parts if next_ns > core.state.now_ns else ():
+                if part.due_ns < next_ns:
+                    raise Violation("timers", f"{hub.name} does not know the deadline of {type(part).__name__}")
+        self.federation.world.later(1, self._check_deadlines)
 
     def _check_tables(self) -> None:
         self._note("the pods are forgotten")

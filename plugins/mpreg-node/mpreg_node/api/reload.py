@@ -112,6 +112,7 @@ def change(driver: Driver, before: Plan, after: Plan) -> None:
         state = core.state
         record = state.own_record(state.upper)
         state.settings = replace(state.settings, authenticator=after.authenticator, **changeable_settings(after.config))
+        core.failback.reschedule()
         core.clients.reauthorize()
         if _credentials(before) != _credentials(after):
             core.clients.reauthenticate()

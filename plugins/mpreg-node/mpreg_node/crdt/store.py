@@ -90,6 +90,10 @@ class StateStore:
         self.refuted: dict[FullKey, Version] = {}  # tombstones against stale versions that came; see `wake`
         self.unsaved: dict[FullKey, None] = {}
         self.leased: dict[FullKey, LWWRegister | Decision] = {}
+        self.on_first_lease: list[Callable[[], None]] = []
+        """Called when `leased` gets its first key."""
+        self.on_tombstone: Callable[[], None] = lambda: None
+        """Called when there is a new tombstone for `trim` or for `wake`."""
         self._epochs = Epochs()
         self.dropped: list[Change] = []  # by a restore; cleared by the caller that notifies watchers
 
@@ -428,6 +432,7 @@ class StateStore:
         tombstone = dormant if is_older else self.removal_of(full, version) if kind == "decided" else None
         if tombstone is not None:
             self.refuted[full] = tombstone
+            self.on_tombstone()
         return tombstone is not None
 
     def _kind(self, full: FullKey, version: Version) -> Kind:
@@ -488,6 +493,8 @@ class StateStore:
         if self.leased:
             self.leased.pop(full, None)
         if (type(state) is Decision or type(state) is LWWRegister) and state.lease is not None:
+            for observer in () if self.leased else self.on_first_lease:
+                observer()
             self.leased[full] = state
         if not alive and not isinstance(state, Decision):
             self._removed[full] = None
@@ -503,6 +510,7 @@ class StateStore:
         kind = self._kind(full, version)
         self.decided.pop(full, None)
         self.tombstones.add(full, version, kind, rounds)
+        self.on_tombstone()
         if kind != "merging" and before.alive and before.born < self.tombstones.absences:
             self.tombstones.keep_dormant(full, payload)
 

@@ -1,7 +1,7 @@
 """The part of `NodeState` that a pool may use. `NodeState` holds the pools, so they cannot import it."""
 
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from random import Random
 from typing import Any, Protocol
 
@@ -35,6 +35,7 @@ class NodeContext(Protocol):
     paths: Paths
     actions: list[Action]
     events: deque[tuple[Any, Event]]
+    on_topology: Callable[[], None]
 
     @property
     def wall_ms(self) -> int: ...

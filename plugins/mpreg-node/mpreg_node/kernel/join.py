@@ -28,6 +28,7 @@ from mpreg_node.kernel.overcommit import placement
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.pools import Pools
 from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import Timer
 from mpreg_node.kernel.uplink import MOVING_NS, Uplink, serves
 from mpreg_node.wire.hub_summary import HubSummary
 
@@ -66,7 +67,7 @@ within 5 s.
 """
 
 
-class Joiner:
+class Joiner(Timer):
     """Join state machine: chooses the hubs to contact, schedules the attempts, and handles the responses.
 
     `attached` is called with the pool of each new hub. `refusal` is the latest reason why no hub admits this node.
@@ -82,7 +83,6 @@ class Joiner:
         self._welcomed_by: NodeId = ""
         self._here_ns: int | None = None  # since when a hub answers `WhoIsThere`, and not `Hello`
         self.refusal = ""
-        self.due_ns = NEVER_NS
         self._attempts = 0
         self._turn = 0  # how many times others than the home hub and the seeds were asked
         self._attempt_ns = 0

@@ -148,6 +148,7 @@ class Kernel:
             self.pools.enter("global", "global")
         self.joining.start()
         self._persist()
+        self._timers.reschedule_all()
         return self.finish()
 
     def _start_features(self) -> None:
@@ -266,6 +267,7 @@ class Kernel:
     def on_refused(self, now_ns: int, journal: str) -> list[Action]:
         """A journal refuses all records until it gets a checkpoint. An engine makes its checkpoints itself."""
         self.step(now_ns).journal(journal).wants_all = True
+        self._timers.reschedule_all()
         return self.finish()
 
     def on_answer(self, now_ns: int, pool: PoolId, answer: Struct) -> list[Action]:

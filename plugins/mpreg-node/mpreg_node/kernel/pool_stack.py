@@ -150,6 +150,11 @@ class PoolStack:
         self.detector, self.gossip, self.consensus, self.router = hosted[:4]
         self.by_plane = {each.plane: [other for other in hosted if other.plane == each.plane] for each in hosted[:4]}
 
+    def invalidate_view(self) -> None:
+        """Have the router get a new view soon."""
+        self.view_dirty = True
+        self.state.on_topology()
+
     def leading(self, family: Family) -> StrategyRunner:
         """Return the active runner of a family."""
         return next(hosted for hosted in self.hosted if hosted.part.family == family)
@@ -341,7 +346,7 @@ class PoolStack:
         """Pass a membership change to the machines, then to the rest of the node."""
         member = change.member
         self._check_protocols(member)
-        self.view_dirty = True
+        self.invalidate_view()
         if member.id in self.summaries:
             self.hold_hub(self.summaries[member.id])
         left_before = change.previous is None and member.status == "left"  # this node never knew it as a member
@@ -381,7 +386,7 @@ class PoolStack:
         """Store a hub's newest summary. Where it differs from the member table, the table wins."""
         held, new = self.summaries.get(summary.hub), summary.seen_as(self.table.member(summary.hub))
         self.summaries[summary.hub] = new
-        self.view_dirty = True
+        self.invalidate_view()
         if held is not None and new.is_usable and not held.is_usable:
             self.state.emit(self, HubRecovered(held))
 
@@ -591,7 +596,7 @@ class PoolStack:
         """Publish this node's current record in the pool."""
         me = self._proofs.sign(self.state.own_record(self.tier))
         self.table.set_own(self.state.now_ns, me)
-        self.view_dirty = True
+        self.invalidate_view()
         self.update_machines((me,))
         self.set_voters()
         self.publish(member_item(me, me.id, self.state.wall_ms))

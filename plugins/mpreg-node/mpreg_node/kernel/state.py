@@ -1,7 +1,7 @@
 """The state that all parts of a node share."""
 
 from collections import deque
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache
 from itertools import count
@@ -101,6 +101,7 @@ class NodeState:
     - `shown`: the identity in the certificate that came with its frames.
     - `actions`, `events`: its output for the driver, and the events that the kernel has yet to dispatch.
     - `review_ns`: when a hub next checks whether its summary changed. `NEVER_NS` before the start.
+    - `on_topology`: called if that has become earlier, or if a router needs a new view.
 
     Set by the driver:
 
@@ -108,7 +109,7 @@ class NodeState:
     - `troubles`: endpoint -> why the last attempt to reach it failed.
     - `lag_ns`: the recent lag of the event loop.
     - `system_offset_ns`: the system clock minus `now_ns`. `features/state/clock.py` derives `wall_offset_ns` from it,
-      and sets `has_majority_time`.
+      and sets `has_majority_time`. It is told of a change by `on_system_clock`.
     """
 
     life = renamed("phase")
@@ -137,7 +138,7 @@ class NodeState:
         self.shown: Identity | None = None
         self.sender: Endpoint | None = None
         self.sender_plane: Plane | None = None
-        self.wall_offset_ns = self.system_offset_ns = 0
+        self.wall_offset_ns = self._system_offset_ns = 0
         self.has_majority_time = False
         self.lag_ns = 0
         self.cut_off: Mapping[PoolTier, str] = {}
@@ -151,6 +152,8 @@ class NodeState:
         self.events: deque[tuple[Any, Event]] = deque()
         self.subscribed: set[type[Event]] = set()  # the events that the kernel or a feature handles
         self.review_ns = NEVER_NS
+        self.on_topology: Callable[[], None] = lambda: None
+        self.on_system_clock: Callable[[], None] = lambda: None
         self.rng = self.stream("node")
         self._numbers = count(1)
         self.stacks: dict[PoolId, PoolStack] = {}
@@ -193,6 +196,16 @@ class NodeState:
     def journals(self, beginning: str) -> Sequence[Journal]:
         """Return the journals whose names have this prefix, including those of an earlier process run."""
         return [self.journal(name) for name in sorted({*self._journals, *self._found}) if name.startswith(beginning)]
+
+    @property
+    def system_offset_ns(self) -> int:
+        """The system clock minus `now_ns`."""
+        return self._system_offset_ns
+
+    @system_offset_ns.setter
+    def system_offset_ns(self, offset_ns: int) -> None:
+        self._system_offset_ns = offset_ns
+        self.on_system_clock()
 
     @property
     def wall_ms(self) -> int:
@@ -335,6 +348,7 @@ class NodeState:
         """Schedule a check of the summary for the pool above, at `due_ns` at the latest."""
         if due_ns < self.review_ns:
             self.review_ns = due_ns
+            self.on_topology()
 
     def set_phase(self, phase: str, reason: str = "") -> None:
         if phase != self.phase:

@@ -49,8 +49,9 @@ class PoolContext(Protocol):
     table: MemberTable
     refused: dict[tuple[NodeId, Family], str]
     capture: Callable[[], bytes]
-    view_dirty: bool
     is_left: bool
+
+    def invalidate_view(self) -> None: ...
 
     def as_told_to(self, family: Family, members: Sequence[Member]) -> Sequence[Member]: ...
 
@@ -331,6 +332,6 @@ class StrategyRunner:
         """Give a new machine the members of the pool."""
         stack, family = self.stack, self.part.family
         if family == "routing":
-            stack.view_dirty = True
+            stack.invalidate_view()
         else:
             self.call("on_members", stack.as_told_to(family, [entry.member for entry in stack.table]))

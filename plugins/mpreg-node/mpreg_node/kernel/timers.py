@@ -1,6 +1,11 @@
-"""Deadlines of a node's parts, and the scheduler that calls them. A part that raises is suspended briefly."""
+"""Deadlines of a node's parts, and the scheduler that calls them. A part that raises is suspended briefly.
+
+The scheduler keeps the deadlines in a heap, and reads one again only if its part has reported a change. So a step costs
+nothing for the parts that it does not touch. A plugin's part that is no `Scheduled` is read at each step.
+"""
 
 from collections.abc import Callable, Iterator, Sequence
+from heapq import heappop, heappush
 from typing import Protocol, TypeVar
 
 from mpreg_core.toolbox.timers import Timers
@@ -20,7 +25,11 @@ Key = TypeVar("Key")
 
 
 class Timed(Protocol):
-    """A part with a deadline. Each step of the node reads it, so it is an attribute wherever that is possible."""
+    """A part with a deadline.
+
+    Derive it from `mpreg_node.Timer` and assign `due_ns`, or use a `Round`: then a step that leaves the part alone costs
+    nothing. The node reads the `due_ns` of any other object at each step.
+    """
 
     @property
     def due_ns(self) -> int:
@@ -30,7 +39,50 @@ class Timed(Protocol):
         """Do the work that is due."""
 
 
-class Round:
+class Scheduled:
+    """Base class of a `Timed` part that computes `due_ns`. It calls `reschedule` if that may have become earlier.
+
+    The scheduler itself reads `due_ns` at the node's start, and before and after it calls `on_deadline`.
+    """
+
+    __changed: set[int] | None = None
+    __position = 0
+
+    def report_to(self, changed: set[int], position: int) -> bool:
+        """For the scheduler: `reschedule` is to add `position` to `changed`. False if the part must be polled."""
+        if self.__changed is not None:  # it was added twice
+            return False
+        self.__changed, self.__position = changed, position
+        return True
+
+    def reschedule(self) -> None:
+        """Have the scheduler read `due_ns` again."""
+        if self.__changed is not None:
+            self.__changed.add(self.__position)
+
+
+class Timer(Scheduled):
+    """Base class of a `Timed` part that sets `due_ns`. Each assignment reaches the scheduler, so no step has to ask."""
+
+    __due_ns = NEVER_NS
+
+    @property
+    def due_ns(self) -> int:
+        """The time for `on_deadline`. It is `NEVER_NS` until it is set."""
+        return self.__due_ns
+
+    @due_ns.setter
+    def due_ns(self, due_ns: int) -> None:
+        if due_ns != self.__due_ns:
+            self.__due_ns = due_ns
+            self.reschedule()
+
+    def report_to(self, changed: set[int], position: int) -> bool:
+        # A plugin's subclass of `Round` may have a `due_ns` of its own, which reports nothing.
+        return type(self).due_ns is Timer.due_ns and super().report_to(changed, position)
+
+
+class Round(Timer):
     """Periodic timer: calls `work` after each `period_ns`, or earlier after `hurry`."""
 
     def __init__(self, state: NodeState, period_ns: Callable[[], int], work: Callable[[], None]) -> None:
@@ -48,7 +100,7 @@ class Round:
         self.due_ns = min(self.due_ns, self._state.now_ns if by_ns is None else by_ns)
 
 
-class TimerQueue(Timers[Key]):
+class TimerQueue(Timer, Timers[Key]):
     """`Timers` as a `Timed` part: the node calls `on_deadline`, in which the owner takes the keys from `pop_due`.
 
     `due_ns` may be early. Most deadlines are cancelled, and a needless call costs less than keeping it exact.
@@ -66,27 +118,55 @@ class TimerQueue(Timers[Key]):
 
 
 class Scheduler:
-    """Calls the machines of the pools, then the timed parts in the order in which they were added."""
+    """Calls the machines of the pools, then the timed parts in the order in which they were added.
+
+    A part is known by its position in that order. Its entry in `_deadlines` is never later than its `due_ns`, unless it
+    is suspended or in `_changed`.
+    """
 
     def __init__(self, state: NodeState) -> None:
         self._state = state
         self._parts: list[Timed] = []
-        self._suspended: dict[Timed, int] = {}  # part -> end of its suspension
+        self._deadlines = Timers[int]()
+        self._changed: set[int] = set()
+        self._polled: list[int] = []  # the parts that report no changes
+        self._suspended: dict[int, int] = {}  # part -> end of its suspension
 
     def add(self, parts: Sequence[Timed]) -> None:
-        self._parts.extend(parts)
+        for position, part in enumerate(parts, len(self._parts)):
+            self._parts.append(part)
+            self._changed.add(position)
+            if not (isinstance(part, Scheduled) and part.report_to(self._changed, position)):
+                self._polled.append(position)
+
+    def reschedule_all(self) -> None:
+        """Read each deadline again, after a rare input that may concern any part."""
+        self._changed.update(range(len(self._parts)))
 
     def next_deadline(self) -> int:
         """Return the earliest deadline of all machines and parts."""
-        try:
-            due = [part.due_ns for part in self._parts]
-        except Exception:
-            due = [self._due_ns(part) for part in self._parts]
-        if self._suspended:
-            due = [max(due_ns, self._suspended.get(part, 0)) for due_ns, part in zip(due, self._parts, strict=True)]
-        for stack in self._state.deciding.values():
-            due += [hosted.due_ns for hosted in self._awake(stack)]
-        return min(due, default=NEVER_NS)
+        if self._changed or self._polled:
+            self._update()
+        due_ns, state = self._deadlines.next(), self._state
+        if due_ns is None:
+            due_ns = NEVER_NS
+        for stack in state.deciding.values():
+            for hosted in self._awake(stack) if state.cut_off else stack.hosted:
+                if hosted.due_ns < due_ns:
+                    due_ns = hosted.due_ns
+        return due_ns
+
+    def _update(self) -> None:
+        """Read the deadlines that may have changed."""
+        changed = self._changed
+        changed.update(self._polled)
+        while changed:
+            position = changed.pop()
+            due_ns = self._due_ns(position)
+            if due_ns < NEVER_NS:
+                self._deadlines.set(position, due_ns)
+            else:
+                self._deadlines.cancel(position)
 
     def _awake(self, stack: PoolStack) -> Sequence[StrategyRunner]:
         """Return the pool's runners, without the detector if the transport is down: silence proves nothing then."""
@@ -95,32 +175,52 @@ class Scheduler:
         return [hosted for hosted in stack.hosted if hosted.part.family != "failure_detector"]
 
     def on_deadline(self) -> None:
-        """Call everything that is due."""
-        now_ns, errors = self._state.now_ns, self._state.core_errors
-        for stack in self._state.deciding.values():
-            for hosted in self._awake(stack):
+        """Call everything that is due, each part at most once. A part may make a later one due in the same step."""
+        state, now_ns = self._state, self._state.now_ns
+        for stack in state.deciding.values():
+            for hosted in self._awake(stack) if state.cut_off else stack.hosted:
                 if hosted.due_ns <= now_ns:
-                    errors.attempt("a strategy's timer", hosted.on_deadline)
-        for part in self._parts:
-            try:  # this runs at each deadline, and a call would take most of the time
-                due_ns = part.due_ns
-            except Exception:
-                due_ns = self._due_ns(part)
-            if due_ns <= now_ns and self._suspended.get(part, 0) <= now_ns:
-                self._suspended.pop(part, None)
-                if not errors.attempt(f"the timer {type(part).__name__}", self._call, part, due_ns):
-                    self._suspended[part] = now_ns + REST_NS
+                    state.core_errors.attempt("a strategy's timer", hosted.on_deadline)
+        waiting: list[int] = []  # a heap
+        passed: list[int] = []
+        last = -1
+        while True:
+            if self._changed or self._polled:
+                self._update()
+            while (position := self._deadlines.pop(now_ns)) is not None:
+                passed.append(position)
+                heappush(waiting, position)
+            while waiting and waiting[0] <= last:
+                heappop(waiting)
+            if not waiting:
+                break
+            last = heappop(waiting)
+            self._call(last)
+        self._changed.update(passed)
 
-    def _call(self, part: Timed, due_ns: int) -> None:
-        """Call a part. Raises if the driver would do so again at once, for ever."""
-        part.on_deadline()
-        if part.due_ns == due_ns < self._state.now_ns:  # else it hurries
-            raise RuntimeError(f"due_ns is still {due_ns} after on_deadline: set it to the next time, or to NEVER_NS")
-
-    def _due_ns(self, part: Timed) -> int:
-        """Return a part's deadline, or `NEVER_NS` if reading it raises."""
+    def _call(self, position: int) -> None:
+        """Call a part if it is still due. Suspend it if it raises, or if the driver would call it again for ever."""
+        part, now_ns = self._parts[position], self._state.now_ns
+        if self._due_ns(position) > now_ns:
+            return
+        self._suspended.pop(position, None)
         try:
-            return part.due_ns
+            due_ns = part.due_ns
+            part.on_deadline()
+            if part.due_ns == due_ns < now_ns:  # else it hurries
+                raise RuntimeError(
+                    f"due_ns is still {due_ns} after on_deadline: set it to the next time, or to NEVER_NS"
+                )
+        except Exception as error:
+            self._state.core_errors.add(f"the timer {type(part).__name__}", error)
+            self._suspended[position] = now_ns + REST_NS
+
+    def _due_ns(self, position: int) -> int:
+        """Return a part's deadline or the end of its suspension, or `NEVER_NS` if reading it raises."""
+        part = self._parts[position]
+        try:
+            due_ns = part.due_ns
         except Exception as error:
             self._state.core_errors.add(f"the deadline of {type(part).__name__}", error)
             return NEVER_NS
+        return max(due_ns, self._suspended.get(position, 0)) if self._suspended else due_ns

@@ -26,6 +26,7 @@ from mpreg_node.kernel.feature import Channel, OnFrame
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState, has_protocol
 from mpreg_node.kernel.strategy_runner import POSITION_MAX, StrategyRunner
+from mpreg_node.kernel.timers import Timer
 from mpreg_node.wire.channels import WITNESS_CHANNEL
 
 JOURNAL = "witness"
@@ -108,7 +109,7 @@ class Check:
         return answer.position > max(self.found, last_shown) or self.found < answer.first < engine.shown_from
 
 
-class Witness:
+class Witness(Timer):
     """Checks this node's engines against their peers, and is a witness for those.
 
     `_seen` is journal -> member -> position. `_losses` is journal -> what it lost, and when that was noticed.
@@ -126,7 +127,6 @@ class Witness:
         self._checks: dict[str, Check] = {}
         self._losses: dict[str, tuple[str, int]] = {}
         self._started_ns = 0
-        self.due_ns = NEVER_NS
         self.frames: dict[type[Struct], OnFrame] = {
             PositionQuery: self._on_query,
             PositionAnswer: lambda source, _, answer: self._on_answer(source, answer),

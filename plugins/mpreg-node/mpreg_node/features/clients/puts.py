@@ -30,12 +30,13 @@ from mpreg_node.features.state.replication import Replication
 from mpreg_node.features.state.writes import EventualWrites
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import Timer
 
 _decode_put = msgspec.json.Decoder(PutCall).decode
 _decode_delete = msgspec.json.Decoder(DeleteCall).decode
 
 
-class ClientPuts(Feature):
+class ClientPuts(Feature, Timer):
     """Serves plain puts. The driver sets `disk_failure`, the reason why the keys' journal is not written."""
 
     def __init__(
@@ -54,7 +55,6 @@ class ClientPuts(Feature):
         self._unsynced: dict[str, int] = {}  # request -> the end of its wait for the disk
         self._at_handler: dict[str, str] = {}  # key -> its last write that is not plain, which no put may overtake
         self.disk_failure = ""
-        self.due_ns = NEVER_NS
         self.timed = (self,)
 
     def serve(self) -> None:

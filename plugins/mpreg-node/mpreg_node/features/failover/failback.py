@@ -7,12 +7,14 @@ retained pool.
 """
 
 from mpreg_core.backoff import Backoff
+from mpreg_core.contracts.events import ParentChanged
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.kernel.events import HomeLost, HubRecovered
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.join import Joiner
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import Scheduled
 from mpreg_node.kernel.uplink import MOVED_NS, Uplink
 
 PROBE_NS = 5 * NS_PER_S
@@ -30,7 +32,7 @@ CALM_NS = 300 * NS_PER_S
 """The hold-down time is reset once the home hub has served the node for this time."""
 
 
-class Failback(Feature):
+class Failback(Feature, Scheduled):
     """Schedules the attempts to rejoin the home hub. It is idle while the node is attached to that hub."""
 
     def __init__(self, state: NodeState, uplink: Uplink, joining: Joiner) -> None:
@@ -42,6 +44,10 @@ class Failback(Feature):
         self._until_ns = 0
         self.timed = (self,)
         self.events = {HomeLost: self._on_lost, HubRecovered: self._on_back}
+        self.events[ParentChanged] = lambda stack, event: self.reschedule()
+
+    def on_hub(self, stack: PoolStack) -> None:
+        self.reschedule()
 
     @property
     def due_ns(self) -> int:
@@ -63,6 +69,7 @@ class Failback(Feature):
         self._until_ns = self._state.now_ns + self._hold_down_ns
         self._due_ns = max(self._until_ns, self._state.now_ns + PROBE_NS)
         self._hold_down_ns = HOLD_DOWN_NS.after(self._hold_down_ns)
+        self.reschedule()
 
     def _on_back(self, _: PoolStack, event: HubRecovered) -> None:
         """Schedule an attempt for when a recovered home hub has settled."""
@@ -72,3 +79,4 @@ class Failback(Feature):
             spread_ns = min(event.before.children * CHILD_NS, PROBE_NS)
             soon_ns = self._state.now_ns + SETTLED_NS + round(spread_ns * self._state.rng.random())
             self._due_ns = max(self._until_ns, soon_ns)  # an earlier attempt would be ignored
+            self.reschedule()

@@ -28,6 +28,7 @@ from mpreg_node.features.requests.requests import Requests
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState, has_protocol
+from mpreg_node.kernel.timers import Scheduled
 
 LOOK_NS = NS_PER_S
 ANSWER_NS = 3 * NS_PER_S
@@ -44,7 +45,7 @@ RETURNED_MS = 3000
 """Uptime after which a home hub has got its instances back from the hubs that ran meanwhile."""
 
 
-class RegistrationHandoff(Feature):
+class RegistrationHandoff(Feature, Scheduled):
     """Lends instances while this hub drains, and returns the guests of hubs that are back.
 
     - `_lent`: instance -> the hub that serves it now.
@@ -77,9 +78,15 @@ class RegistrationHandoff(Feature):
         self._lent.clear()
         self._changed.clear()
         self._refused.clear()
-        self._due_ns = self._state.now_ns
+        self._look_in(0)
+
+    def _look_in(self, delay_ns: int) -> None:
+        self._due_ns = self._state.now_ns + delay_ns
+        self.reschedule()
 
     def _on_registration(self, before: Cluster | None, after: Cluster | None, removal: Removal | None) -> None:
+        if (before is not None and before.home) or (after is not None and after.home):  # a guest
+            self.reschedule()
         if after is None or (after.id not in self._lent and after.id not in self._in_flight):
             return
         if (
@@ -96,7 +103,7 @@ class RegistrationHandoff(Feature):
 
     def on_deadline(self) -> None:
         """Lend the remaining instances if this hub drains. Else return the guests."""
-        self._due_ns = self._state.now_ns + LOOK_NS
+        self._look_in(LOOK_NS)
         room = ASKED_MAX - len(self._in_flight)
         if self._state.phase == "draining":
             for instance in list(islice(self.left(), room)):
@@ -184,7 +191,7 @@ class RegistrationHandoff(Feature):
         name, code = instance.id, outcome.reply.code
         self._in_flight.discard(name)
         if not self._in_flight:
-            self._due_ns = self._state.now_ns  # for the next ones
+            self._look_in(0)  # for the next ones
         if verb == "deregister":
             return
         if verb == "lend" and code:
@@ -197,7 +204,7 @@ class RegistrationHandoff(Feature):
             if is_gone and not any(it.version > version for it in self._registrations.copies(name)):
                 self._request("deregister", hub, instance)  # it was deregistered on its way
         elif code and (verb, code) != ("heartbeat", NotFoundError.code):  # the home hub drains still, or again
-            self._due_ns = self._state.now_ns + LOOK_NS
+            self._look_in(LOOK_NS)
         elif name in self._registrations.guests:
             self._try_ns = 0
             self._registrations.release(name)

@@ -35,6 +35,7 @@ from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.pools import Pools
 from mpreg_node.kernel.record_trust import place_of
 from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import Scheduled
 from mpreg_node.kernel.uplink import Uplink
 from mpreg_node.wire.channels import CONTROL_CHANNEL
 
@@ -57,7 +58,7 @@ class PendingQuery(NamedTuple):
     unanswered: Callable[[], object]
 
 
-class NodeIdConflicts(Feature):
+class NodeIdConflicts(Feature, Scheduled):
     """Sends and serves identity queries. `_open` is token -> pending query, in the order of their deadlines."""
 
     def __init__(
@@ -145,6 +146,7 @@ class NodeIdConflicts(Feature):
         if len(self._open) < OPEN_MAX and all(query.id != node for query in self._open.values()):
             token = self._state.rng.getrandbits(63)
             self._open[token] = PendingQuery(node, self._state.now_ns + ANSWER_NS, answered, unanswered)
+            self.reschedule()
             self._send(at, WhoIsThere(token), plane)
 
     def on_query(self, source: Endpoint, query: WhoIsThere) -> None:
@@ -163,6 +165,7 @@ class NodeIdConflicts(Feature):
             return
         if query.answered(response):
             del self._open[response.token]
+            self.reschedule()
 
     @property
     def due_ns(self) -> int:

@@ -26,6 +26,7 @@ from mpreg_node.features.requests.request_state import Outcome
 from mpreg_node.features.spec import Answer, FeatureContext
 from mpreg_node.features.state.decisions import OWN_KEYS, DecisionMade
 from mpreg_node.features.state.scopes import STATE_SERVICE
+from mpreg_node.kernel.timers import Scheduled
 
 CHECK_NS = 500 * NS_PER_MS
 
@@ -68,7 +69,7 @@ class Backlog:
         return keys.pop()
 
 
-class LockLeases:
+class LockLeases(Scheduled):
     """Expires leases as a voter, and renews the ephemeral keys of this node."""
 
     def __init__(self, context: FeatureContext) -> None:
@@ -85,6 +86,7 @@ class LockLeases:
         self._ending: set[FullKey] = set()  # in a backlog, or proposed
         self._due_ns = self._check_ns = 0
         context.decisions.on_leased = self._on_leased
+        context.replication.store.on_first_lease.append(self.reschedule)
 
     @property
     def due_ns(self) -> int:
@@ -119,7 +121,11 @@ class LockLeases:
 
     def _check_at(self, full: FullKey, at_ns: int) -> None:
         self._expiries.set(full, at_ns)
-        self._due_ns = min(self._due_ns, max(at_ns, self._state.now_ns))
+        self._wake_by(max(at_ns, self._state.now_ns))
+
+    def _wake_by(self, at_ns: int) -> None:
+        self._due_ns = min(self._due_ns, at_ns)
+        self.reschedule()
 
     def _check_some(self) -> None:
         """Check the keys in turn: gossip, a new voter, a lost holder or a higher age may change the end of a lease."""
@@ -178,7 +184,7 @@ class LockLeases:
                 self._on_ended(full, backlog, error)
                 break
         else:
-            self._due_ns = min(self._due_ns, self._state.now_ns + PAUSE_NS)
+            self._wake_by(self._state.now_ns + PAUSE_NS)
         if not (backlog.proposed or backlog.locks or backlog.others):
             del self._backlogs[pool]
 
@@ -186,7 +192,7 @@ class LockLeases:
         backlog.proposed -= 1
         self._ending.discard(full)
         if isinstance(outcome, DecisionMade) and (outcome.applied or outcome.overtaken):
-            self._due_ns = min(self._due_ns, self._state.now_ns + PAUSE_NS)
+            self._wake_by(self._state.now_ns + PAUSE_NS)
         self._check_at(full, self._state.now_ns + AGAIN_NS)
 
     # the holder's side
@@ -254,6 +260,7 @@ class LockLeases:
             self._mine.pop(full, None)
         else:
             self._mine[full] = mine._replace(renew_ns=renew_ns)
+            self.reschedule()
 
 
 def term_ns(lease: Lease) -> int:

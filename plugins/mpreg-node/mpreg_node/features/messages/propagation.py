@@ -43,6 +43,7 @@ from mpreg_node.features.shared.tables import Tables, difference
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import Timer
 
 ANNOUNCE_DELAY_NS = 5 * NS_PER_MS
 """Changes within this time go in one record."""
@@ -71,7 +72,7 @@ class PoolInterests:
         self.groups_announced = 0
 
 
-class Propagation(Feature):
+class Propagation(Feature, Timer):
     """Keeps the routes of each pool, and this node's tables and records.
 
     `gateway` is the hub of a leaf's default route. It may have failed. It is None at a hub, and if the hub has left or
@@ -99,7 +100,6 @@ class Propagation(Feature):
         self.is_leaf = state.settings.tier == "cluster"
         self.pools: dict[PoolId, PoolInterests] = {}
         self.gateway: Member | None = None
-        self.due_ns = NEVER_NS
         self.timed = (self,)
         self.items = {INTEREST: self._topic._replace(take=self._on_record, own=self._own._replace(refute=self._refute))}
         self.events = {MemberChanged: self._on_member, PoolLeft: lambda *_: self._on_pools()}

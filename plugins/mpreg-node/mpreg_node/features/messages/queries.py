@@ -16,6 +16,7 @@ from mpreg_core.limits import RECEIVER_ANSWERS_MAX, RECEIVER_LEASES_MAX
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.features.messages.records import Receivers, ReceiversQuery
 from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import Timer
 from mpreg_node.wire.channels import CONTROL_CHANNEL
 
 LEASE_MS = 5_000
@@ -73,7 +74,7 @@ class ReceiverCache:
         return True
 
 
-class ReceiverLeases:
+class ReceiverLeases(Timer):
     """The leased responses that a hub has sent. `answer` computes one for a topic and a leaf."""
 
     def __init__(self, state: NodeState, answer: Callable[[str, NodeId], Receivers]) -> None:
@@ -81,7 +82,6 @@ class ReceiverLeases:
         self._answer = answer
         self._leases: OrderedDict[tuple[str, NodeId], tuple[int, Receivers]] = OrderedDict()  # the oldest first
         self._rest_ns = 0
-        self.due_ns = NEVER_NS
 
     def on_query(self, source: NodeId, query: ReceiversQuery) -> None:
         """Answer a member. If too many leases run, it gets none, and asks again for its next message."""

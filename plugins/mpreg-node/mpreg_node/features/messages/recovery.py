@@ -16,6 +16,7 @@ from mpreg_node.features.messages.records import INTEREST_TABLE, InterestsCopy, 
 from mpreg_node.features.shared.tables import Page, Table
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import Timer
 from mpreg_node.wire.channels import CONTROL_CHANNEL
 
 AGAIN_NS = 500 * NS_PER_MS
@@ -25,7 +26,7 @@ TRIES = 6
 PAGE_ROWS = 256
 
 
-class InterestRecovery:
+class InterestRecovery(Timer):
     """Asks for copies, and answers such queries."""
 
     def __init__(self, state: NodeState, table: Table) -> None:
@@ -33,7 +34,6 @@ class InterestRecovery:
         self._table = table
         self._tries: Counter[tuple[PoolId, NodeId]] = Counter()
         self._asked: dict[tuple[PoolId, NodeId], NodeId] = {}  # whose answer counts
-        self.due_ns = NEVER_NS
 
     def on_member(self, _: PoolStack, event: MemberChanged) -> None:
         """A hub has failed, or another one has come that may have a copy."""

@@ -21,6 +21,7 @@ from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.features.messages.fanout import Fanout
 from mpreg_node.features.messages.records import MessageRecord, Receivers
 from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import Timer
 
 ANSWER_NS = NS_PER_S
 """Time that a leaf waits for the response of a hub that counts as alive."""
@@ -49,7 +50,7 @@ class HeldMessage(Struct, frozen=True):
     allow_no_receivers: bool
 
 
-class UnclaimedMessages:
+class UnclaimedMessages(Timer):
     """Messages without a known receiver. `send` publishes one, with the number of receivers or None if unknown."""
 
     def __init__(self, state: NodeState, fanout: Fanout, send: Callable[[HeldMessage, int | None], None]) -> None:
@@ -60,7 +61,6 @@ class UnclaimedMessages:
         self._asking: dict[str, list[HeldMessage]] = {}  # those that wait for the gateway's answer, by topic
         self._asking_count = self._asking_bytes = 0
         self._query_ns = NEVER_NS
-        self.due_ns = NEVER_NS
 
     def add(self, held: HeldMessage) -> None:
         """Publish a message, hold it or refuse it."""

@@ -11,6 +11,7 @@ from mpreg_core import NS_PER_MS, NS_PER_S
 from mpreg_node.features.operations.findings import Finding
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import Timer
 
 EVERY_NS = 2 * NS_PER_S
 """Mean interval between samples."""
@@ -19,7 +20,7 @@ SAMPLES = 15
 LATE_NS = 150 * NS_PER_MS
 
 
-class SchedulingLag(Feature):
+class SchedulingLag(Feature, Timer):
     """Lag samples of about the last half minute."""
 
     def __init__(self, state: NodeState) -> None:

@@ -20,6 +20,7 @@ from mpreg_node.features.requests.breakers import Backend
 from mpreg_node.features.shared.notices import is_present
 from mpreg_node.kernel.context import CounterKey
 from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import Timer
 from mpreg_node.wire.directory_rows import InstanceGroup
 
 BATCH, BATCH_NS = 100, 20 * NS_PER_MS
@@ -60,7 +61,7 @@ def counts_of(groups: Sequence[InstanceGroup]) -> Counts:
     return Counts(*map(sum, zip(*rows, strict=True)))
 
 
-class ServiceIndex:
+class ServiceIndex(Timer):
     """`on_change` gets a service and its groups. They are empty if it is gone, or if this node cannot judge it."""
 
     def __init__(
@@ -75,7 +76,6 @@ class ServiceIndex:
         self._stale: dict[str, None] = {}
         self._services: dict[str, dict[str, Counts]] = {status: {} for status in STATUSES}
         self._total = Counts()
-        self.due_ns = NEVER_NS
 
     def check_scope(self) -> None:
         """Count anew if this node has lost the hub above it, or has one again."""

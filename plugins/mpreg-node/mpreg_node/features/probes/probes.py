@@ -14,6 +14,7 @@ from mpreg_node.features.state.decisions import Decisions
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import Timer
 from mpreg_node.kernel.topics import Topic
 from mpreg_node.wire.channels import PROBE_CHANNEL
 
@@ -25,7 +26,7 @@ def _on_message(stack: PoolStack, item: Item) -> None:
     stack.items.mark_seen(item.stamp)
 
 
-class Probes(Feature):
+class Probes(Feature, Timer):
     """Runs all probes in rounds. `gossip` and `_engines` have one probe for each pool."""
 
     def __init__(self, state: NodeState, decisions: Decisions) -> None:

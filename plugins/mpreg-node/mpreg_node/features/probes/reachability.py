@@ -28,6 +28,7 @@ from mpreg_node.features.probes.messages import UDP_PLANES, PathDoubted, Probe, 
 from mpreg_node.kernel.actions import Transmit
 from mpreg_node.kernel.paths import Path
 from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import Timer
 from mpreg_node.wire.channels import PROBE_CHANNEL
 
 STEP_NS = 400 * NS_PER_MS
@@ -96,7 +97,7 @@ class PathTest:
     is_silent: bool = True
 
 
-class Reachability:
+class Reachability(Timer):
     """Tests network paths. `_open` are the tests in progress; `_broken` have failed, and repeat until they pass."""
 
     def __init__(self, state: NodeState) -> None:
@@ -116,7 +117,6 @@ class Reachability:
         self._quiet_ns = 0
         self.latency = LatencyProbe(state, self._member)
         self.links = LinkProbe(state, self._send)
-        self.due_ns = NEVER_NS
 
     # which paths to test
 

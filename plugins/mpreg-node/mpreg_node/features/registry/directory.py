@@ -33,7 +33,7 @@ from mpreg_node.features.shared.tables import Tables, difference
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
-from mpreg_node.kernel.timers import Round
+from mpreg_node.kernel.timers import Round, Timer
 from mpreg_node.wire.directory_rows import (
     BREAKDOWN,
     COUNT,
@@ -92,7 +92,7 @@ class Advertisement(NamedTuple):
         return _leads(self.stack, self.member)
 
 
-class Directory(Feature):
+class Directory(Feature, Timer):
     """This node's view of all services. `observers` get each service whose rows changed, or None if all may have.
 
     `_ejected` has, by service, the local instances and the members whose circuit breaker is open here. They are
@@ -116,7 +116,6 @@ class Directory(Feature):
         self.version = 0  # grows with each change
         self.changes = 0  # counts the calls of the observers
         self._recent: deque[str | None] = deque(maxlen=RECENT_MAX)
-        self.due_ns = NEVER_NS
         self._forgetting = Round(state, lambda: REPLACED_NS if instances.lost else NEVER_NS, self._forget_lost)
         self.timed = (self, self._forgetting)
         roles = (NodeStateChanged, PoolJoined, PoolLeft, SuccessionChanged)

@@ -29,7 +29,7 @@ from mpreg_core.limits import REQUESTS_BYTES_MAX, REQUESTS_PENDING_MAX, WATCHES_
 from mpreg_core.units import NEVER_NS
 from mpreg_node.features.requests.request_state import PendingRequest
 from mpreg_node.features.requests.shortcut_paths import PROBE
-from mpreg_node.kernel.timers import TimerQueue
+from mpreg_node.kernel.timers import Timer, TimerQueue
 
 URGENT = frozenset((CLUSTERS, ECHO, LEASE_AGES, PROBE, QUEUES, RENEW, "mpreg.state"))
 """The services that carry leases, heartbeats and probes. Each has 1/20 more slots for requests up to `URGENT_BYTES`."""
@@ -72,7 +72,7 @@ class Shares(NamedTuple):
         return text.format(self.service, f"for {pending.flow.service}") + ", which is the limit per service"
 
 
-class AdmissionControl:
+class AdmissionControl(Timer):
     """Requests in flight by id, with one timer each.
 
     Most requests end long before their deadline, at a node that is far from its limits. So a new one only counts in the
@@ -81,7 +81,7 @@ class AdmissionControl:
 
     def __init__(self, on_deadline: Callable[[], object]) -> None:
         self.pending: dict[str, PendingRequest] = {}  # the oldest first
-        self.due_ns, self.on_deadline = NEVER_NS, on_deadline
+        self.on_deadline = on_deadline
         self._timers: TimerQueue[str] = TimerQueue(on_deadline)
         self._shares: dict[Hashable, Usage] = {}  # by the keys of `_accounts`
         self._urgent: dict[str, dict[str, str]] = {}  # the hosts of requests in the further slots, by service and id

@@ -13,6 +13,7 @@ from mpreg_core.names import INTERNAL, Endpoint
 from mpreg_core.units import NEVER_NS, NS_PER_MS
 from mpreg_node.features.requests.frames import ReplyFrame, RequestFrame, Waypoint
 from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import Timer
 from mpreg_node.wire.channels import REQUEST_CHANNEL
 
 PROBE = f"{INTERNAL}shortcut"
@@ -29,7 +30,7 @@ class SourceRoute(Keepalive):
         self.probe = ""
 
 
-class ShortcutPaths:
+class ShortcutPaths(Timer):
     """The paths that flows want, at most `SHORTCUTS_MAX`. `on_change` gets each one that comes up or goes down."""
 
     def __init__(self, state: NodeState, on_change: Callable[[SourceRoute], None]) -> None:
@@ -37,7 +38,6 @@ class ShortcutPaths:
         self._on_change = on_change
         self._paths: dict[tuple[Waypoint, ...], SourceRoute] = {}
         self._numbers = count(1)
-        self.due_ns = NEVER_NS
 
     def __iter__(self) -> Iterator[SourceRoute]:
         return iter(self._paths.values())

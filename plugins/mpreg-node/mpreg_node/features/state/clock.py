@@ -25,6 +25,7 @@ from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.kernel.feature import CONTROL, Feature
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState, has_protocol
+from mpreg_node.kernel.timers import Scheduled
 
 TOLERANCE_NS = NS_PER_S
 """Clocks that differ by less count as equal."""
@@ -95,7 +96,7 @@ def majority(samples: Sequence[Sample]) -> Sample | None:
     return None
 
 
-class ClockSync(Feature):
+class ClockSync(Feature, Scheduled):
     """Sets `state.wall_offset_ns` from `state.system_offset_ns` and from polls.
 
     `reference` is the node whose time this one took, empty while it uses its own. `corrections_ms` are the latest
@@ -120,6 +121,7 @@ class ClockSync(Feature):
         self._asks_all = False
         self._is_outdated = False  # something happened during the poll
         self.timed = (self,)
+        state.on_system_clock = self.reschedule
         self.frames = {CONTROL: {TimeQuery: self._on_query, TimeAnswer: self._on_answer}}
         self.events = {MemberChanged: self._on_member}
 
@@ -157,6 +159,7 @@ class ClockSync(Feature):
             self._is_outdated = True
         else:
             self._poll_ns = min(self._poll_ns, max(self._state.now_ns, self._asked_ns + POLL_GAP_NS))
+            self.reschedule()
 
     def on_hub(self, stack: PoolStack) -> None:
         self._poll_soon()
@@ -221,6 +224,7 @@ class ClockSync(Feature):
     def _conclude(self) -> None:
         state, samples, self._samples = self._state, self._samples, {}
         self._asked.clear()
+        self.reschedule()
         self._read_system_clock()
         asked_all = self._asks_all
         if not self._choose(samples) and not asked_all:

@@ -29,6 +29,7 @@ from mpreg_node.features.state.rollback import Rollback, rolls_back
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import Scheduled
 
 ROUND_NS = 2 * NS_PER_S
 ADOPT_NS = 5 * NS_PER_S
@@ -38,7 +39,7 @@ ADOPTED_MAX = 64
 """Most keys that are proposed again in one batch."""
 
 
-class Compaction(Feature):
+class Compaction(Feature, Scheduled):
     """Trims tombstones in rounds, and reconciles decided keys with the consensus engine.
 
     `_unconfirmed` maps decided keys that came from another replica or the journal to the time of their next check.
@@ -50,7 +51,7 @@ class Compaction(Feature):
         self._decisions = decisions
         self._rollback = rollback
         self._store = replication.store
-        self._store.removal_of = self._removal_of
+        self._store.removal_of, self._store.on_tombstone = self._removal_of, self.reschedule
         replication.on_merged = self._on_merged
         self._unconfirmed: OrderedDict[FullKey, int] = OrderedDict()
         self._waiting = 0  # for the engine
@@ -127,6 +128,7 @@ class Compaction(Feature):
     def _on_compacted(self, stack: PoolStack, event: Compacted) -> None:
         """Drop the keys whose removal this member has missed."""
         store, self._is_compacted = self._store, True
+        self.reschedule()
         older = [full for full, index in store.decided.items() if index < event.floor and full.pool == stack.pool]
         for full in older:
             if stack.is_left or self._is_held(full):
@@ -141,6 +143,7 @@ class Compaction(Feature):
         stack = self._state.deciding.get(full.pool)
         if full in self._store.decided and stack is not None and not rolls_back(stack):
             self._unconfirmed.setdefault(full, self._state.now_ns + ADOPT_NS)
+            self.reschedule()
 
     def _lacked(self, full: FullKey) -> Decision | None:
         version = decode(self._store.payload(full)) if full in self._store.decided else None
@@ -175,3 +178,4 @@ class Compaction(Feature):
     def _on_answer(self, outcome: object) -> None:
         self._waiting -= 1
         self._is_answered = not self._waiting  # the next keys do not wait for a round: the horizon moves on
+        self.reschedule()

@@ -23,6 +23,7 @@ from mpreg_node.crdt.registers import Lease, LWWRegister
 from mpreg_node.features.state.replication import Replication
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import Scheduled
 
 CHECK_NS = 500 * NS_PER_MS
 CHECKS_MAX, PAUSE_NS = 250, 5 * NS_PER_MS
@@ -51,7 +52,7 @@ class Deadline(NamedTuple):
     is_exact: bool
 
 
-class EventualLeases(Feature):
+class EventualLeases(Feature, Scheduled):
     """Expires leased keys, and keeps this node's ephemeral keys alive."""
 
     def __init__(self, state: NodeState, replication: Replication) -> None:
@@ -63,6 +64,7 @@ class EventualLeases(Feature):
         self._mine: dict[FullKey, EphemeralKey] = {}
         self._due_ns = 0
         self.timed = (self,)
+        replication.store.on_first_lease.append(self.reschedule)
 
     def lease(self, ttl_s: float | None, *, ephemeral: bool) -> Lease | None:
         """The lease of a write of now; None when it asks for none. Raises `InvalidInputError`, `UnavailableError`."""
@@ -79,6 +81,7 @@ class EventualLeases(Feature):
         """Record the lease of a local write, or that it has none."""
         if lease is not None and lease.pool:
             self._mine[self._replication.scopes.full(scope, key)] = EphemeralKey(value, lease)
+            self.reschedule()
         elif self._mine:
             self._mine.pop(self._replication.scopes.full(scope, key), None)
 

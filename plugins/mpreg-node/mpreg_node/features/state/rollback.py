@@ -35,6 +35,7 @@ from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.throttle import EventThrottle
+from mpreg_node.kernel.timers import Timer
 
 ROUND_NS = NS_PER_S
 TIMEOUT_NS = 5 * NS_PER_S
@@ -52,7 +53,7 @@ class Suspect(NamedTuple):
     reads: int
 
 
-class Rollback(Feature):
+class Rollback(Feature, Timer):
     """Finds the decisions that an engine has lost, and reverts them. Until then, linearizable reads fail."""
 
     def __init__(self, state: NodeState, replication: Replication, decisions: Decisions) -> None:
@@ -67,7 +68,6 @@ class Rollback(Feature):
         self._reverted_ns: dict[FullKey, int] = {}  # oldest first
         self._contested_ns: dict[PoolId, int] = {}
         self._reports = EventThrottle(REPEAT_NS)
-        self.due_ns = NEVER_NS
         self.timed = (self,)
         self.events = {Compacted: lambda stack, event: self.on_pool(stack)}
 

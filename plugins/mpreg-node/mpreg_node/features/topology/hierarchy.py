@@ -21,6 +21,7 @@ from mpreg_node.kernel.item_store import make_item
 from mpreg_node.kernel.known_hubs import hubs_in
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.timers import Scheduled
 from mpreg_node.kernel.topics import OwnRecord, Topic, Version
 from mpreg_node.kernel.unverified_quota import TopicQuota
 from mpreg_node.wire.hub_summary import (
@@ -63,7 +64,7 @@ class Services(Protocol):
         """Handle a newer summary."""
 
 
-class Hierarchy(Feature):
+class Hierarchy(Feature, Scheduled):
     """Summaries up, summaries down, views for the routers. `_published` is this hub's newest summary."""
 
     def __init__(self, state: NodeState, services: Services) -> None:
@@ -75,6 +76,7 @@ class Hierarchy(Feature):
         own = OwnRecord(lambda item: self._read(item).version[:2], lambda _: self._version(), self._refute, HUBS_QUOTA)
         self.items = {HUB: Topic(self._on_item, self._is_news, own)}
         self.timed = (self,)
+        state.on_topology = self.reschedule
 
     def start(self) -> None:
         self._state.review_ns = self._views_ns = self._state.now_ns
@@ -111,6 +113,7 @@ class Hierarchy(Feature):
             self._refresh_ns = now_ns + VIEW_REFRESH_NS
         largest = max((len(stack.table) for stack in self._state.lowest_first()), default=0)
         self._views_ns = now_ns + max(VIEW_NS, largest * VIEW_MEMBER_NS)
+        self.reschedule()
         for stack in self._state.lowest_first():
             if stack.view_dirty:
                 self._state.review_by(now_ns + SOON_NS)
