@@ -5,9 +5,11 @@ So a process can be paused, which stops its loop, and killed, which cuts it off 
 
 import asyncio
 import traceback
+from asyncio import _set_running_loop
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from contextvars import Context, copy_context
 from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from itertools import count
@@ -15,6 +17,7 @@ from math import ceil
 from typing import Any, ClassVar
 
 import anyio
+from msgspec import Struct
 
 from mpreg_core import NS_PER_S
 from mpreg_testkit.sim.world import EPOCH_MS, World
@@ -39,6 +42,20 @@ class Machine:
     ports: Iterator[int] = field(default_factory=lambda: count(32_768))
 
 
+class Handle(Struct, eq=False):
+    """A scheduled call. It is several times cheaper than asyncio's. A cancelled timer stays until it is the first."""
+
+    callback: Any
+    arguments: tuple[Any, ...]
+    context: Context
+
+    def cancel(self) -> None:
+        self.callback, self.arguments = None, ()
+
+    def cancelled(self) -> bool:
+        return self.callback is None
+
+
 class Process(asyncio.AbstractEventLoop):
     """An event loop whose timers and sockets are events of a `World`. `on_error` gets what no task caught."""
 
@@ -50,9 +67,9 @@ class Process(asyncio.AbstractEventLoop):
         self.numbers = count(1)
         self.sockets: dict[int, Any] = {}
         self._on_error = on_error
-        self._ready: deque[asyncio.Handle] = deque()
-        self._timers: list[tuple[int, int, asyncio.TimerHandle]] = []
-        self._watched: dict[tuple[int, bool], asyncio.Handle] = {}  # by descriptor, and whether it is for reading
+        self._ready: deque[Handle] = deque()
+        self._timers: list[tuple[int, int, Handle]] = []
+        self._watched: dict[tuple[int, bool], Handle] = {}  # by descriptor, and whether it is for reading
         self._polled: dict[tuple[int, bool], None] = {}
         self._due_ns: int | None = None
         self._is_turning = False
@@ -100,7 +117,7 @@ class Process(asyncio.AbstractEventLoop):
                     scope.cancel()
                 for task in () if self._scopes else list(self._tasks):
                     task.cancel()
-                if not self._iterate() and self._timers:
+                if not self._iterate(1) and self._timers:
                     self._skipped_ns += max(0, self._timers[0][0] - self.monotonic_ns())
         self._timers.clear()
         self._ready.clear()
@@ -109,12 +126,12 @@ class Process(asyncio.AbstractEventLoop):
     def entered(self) -> Iterator[None]:
         """Within this, clocks and sockets are those of this process."""
         before, Process.current = Process.current, self
-        asyncio._set_running_loop(self)
+        _set_running_loop(self)
         try:
             yield
         finally:
             Process.current = before
-            asyncio._set_running_loop(before)
+            _set_running_loop(before)
 
     def monotonic_ns(self) -> int:
         return self.world.now_ns - self.machine.booted_ns + self._skipped_ns
@@ -137,69 +154,85 @@ class Process(asyncio.AbstractEventLoop):
             self.world._at(at_ns, self._turn)
 
     def _turn(self) -> None:
-        if self._due_ns is None or self._due_ns > self.world.now_ns:
+        """Iterate until the loop is idle. This is the hot path of every run, so it does without `entered`."""
+        now_ns = self.world.now_ns
+        if self._due_ns is None or self._due_ns > now_ns:
             return
         self._due_ns = None
         if self.is_paused or not self.is_alive:
             return
-        if seconds := self.world.now_ns // NS_PER_S - self._second:
+        if seconds := now_ns // NS_PER_S - self._second:
             self._second += seconds
             self._iterations = max(0, self._iterations - seconds * ITERATIONS_PER_S_MAX)
-        self._is_turning = True
-        with self.entered():
-            is_idle = not all(self._iterate() for _ in range(ITERATIONS_MAX))
+        before, Process.current, self._is_turning = Process.current, self, True
+        _set_running_loop(self)
+        try:
+            is_idle = self._iterate(ITERATIONS_MAX) < ITERATIONS_MAX
+        finally:
+            Process.current = before
+            _set_running_loop(before)
         self._is_turning = False
         if self._iterations > BURST_MAX:
             self._on_error(f"{self.name} is in a busy loop")
         elif not is_idle:
-            self._wake(self.world.now_ns + round(TURN_S * NS_PER_S))
+            self._wake(now_ns + round(TURN_S * NS_PER_S))
         elif self._timers:
             self._wake(self._timers[0][0] + self.machine.booted_ns)
 
-    def _iterate(self) -> bool:
-        """One iteration, as in asyncio. False if there was nothing to do."""
-        ready, timers, now_ns = self._ready, self._timers, self.monotonic_ns()
-        for key in list(self._polled):
-            watched = self.sockets.get(key[0]) if key in self._watched else None
-            if watched is not None and watched.is_ready(key[1]):
-                ready.append(self._watched[key])
-            else:
-                del self._polled[key]
-        while timers and (timers[0][0] <= now_ns or timers[0][2].cancelled()):
-            ready.append(heappop(timers)[2])
-        due = len(ready)
-        self._iterations += 1
-        for _ in range(due):
-            handle = ready.popleft()
-            if not handle.cancelled():
-                handle._run()
-        return due > 0
+    def _iterate(self, most: int) -> int:
+        """Run iterations as asyncio does, until there is nothing to do or `most` have run. Return their number."""
+        ready, timers, polled, now_ns = self._ready, self._timers, self._polled, self.monotonic_ns()
+        for done in range(most):
+            if polled:
+                for key in [*polled]:
+                    watched = self.sockets.get(key[0]) if key in self._watched else None
+                    if watched is not None and watched.is_ready(key[1]):
+                        ready.append(self._watched[key])
+                    else:
+                        del polled[key]
+            while timers and (timers[0][0] <= now_ns or timers[0][2].callback is None):
+                ready.append(heappop(timers)[2])
+            self._iterations += 1
+            if not ready:
+                return done
+            for _ in range(len(ready)):
+                handle = ready.popleft()
+                if handle.callback is not None:
+                    try:
+                        handle.context.run(handle.callback, *handle.arguments)
+                    except (SystemExit, KeyboardInterrupt):
+                        raise
+                    except BaseException as error:
+                        self.call_exception_handler({"message": f"{handle.callback} raised", "exception": error})
+        return most
 
     # asyncio's interface
 
     def time(self) -> float:
-        return self.monotonic_ns() / NS_PER_S
+        return (self.world.now_ns - self.machine.booted_ns + self._skipped_ns) / NS_PER_S
 
-    def call_soon(self, callback: Any, *arguments: Any, context: Any = None) -> asyncio.Handle:
-        handle = asyncio.Handle(callback, arguments, self, context)
+    def call_soon(self, callback: Any, *arguments: Any, context: Any = None) -> Handle:
+        handle = Handle(callback, arguments, copy_context() if context is None else context)
         self._ready.append(handle)
-        self._wake(self.world.now_ns)
+        if not self._is_turning:
+            self._wake(self.world.now_ns)
         return handle
 
     call_soon_threadsafe = call_soon
 
-    def call_later(self, delay: float, callback: Any, *arguments: Any, context: Any = None) -> asyncio.TimerHandle:
-        return self.call_at(self.time() + delay, callback, *arguments, context=context)
+    def call_later(self, delay: float, callback: Any, *arguments: Any, context: Any = None) -> Handle:
+        return self._call_at(self.time() + delay, callback, arguments, context)
 
-    def call_at(self, when: float, callback: Any, *arguments: Any, context: Any = None) -> asyncio.TimerHandle:
-        handle = asyncio.TimerHandle(when, callback, arguments, self, context)
+    def call_at(self, when: float, callback: Any, *arguments: Any, context: Any = None) -> Handle:
+        return self._call_at(when, callback, arguments, context)
+
+    def _call_at(self, when: float, callback: Any, arguments: tuple[Any, ...], context: Any) -> Handle:
+        handle = Handle(callback, arguments, copy_context() if context is None else context)
         at_ns = max(ceil(min(when, 1e9) * NS_PER_S), self.monotonic_ns()) + 1
         heappush(self._timers, (at_ns, next(self.numbers), handle))
-        self._wake(at_ns + self.machine.booted_ns)
+        if not self._is_turning:
+            self._wake(at_ns + self.machine.booted_ns)
         return handle
-
-    def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        """It stays in the heap until it is the first."""
 
     def create_future(self) -> asyncio.Future:
         return asyncio.Future(loop=self)
@@ -211,10 +244,10 @@ class Process(asyncio.AbstractEventLoop):
         return task
 
     def add_reader(self, fd: Any, callback: Any, *arguments: Any) -> None:
-        self._watch(fd, True, asyncio.Handle(callback, arguments, self))
+        self._watch(fd, True, Handle(callback, arguments, copy_context()))
 
     def add_writer(self, fd: Any, callback: Any, *arguments: Any) -> None:
-        self._watch(fd, False, asyncio.Handle(callback, arguments, self))
+        self._watch(fd, False, Handle(callback, arguments, copy_context()))
 
     def remove_reader(self, fd: Any) -> None:
         self._watch(fd, True, None)
@@ -222,7 +255,7 @@ class Process(asyncio.AbstractEventLoop):
     def remove_writer(self, fd: Any) -> None:
         self._watch(fd, False, None)
 
-    def _watch(self, watched: Any, reads: bool, handle: asyncio.Handle | None) -> None:
+    def _watch(self, watched: Any, reads: bool, handle: Handle | None) -> None:
         descriptor = watched if isinstance(watched, int) else watched.number
         if before := self._watched.pop((descriptor, reads), None):
             before.cancel()
@@ -239,8 +272,7 @@ class Process(asyncio.AbstractEventLoop):
     def get_task_factory(self) -> None:
         return None
 
-    def get_debug(self) -> bool:
-        return False
+    get_debug = bool  # gives False; each future asks
 
     def is_running(self) -> bool:
         return True
