@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
+from patching import patchers
 from virtual_clock import virtual_clock  # noqa: F401  # a fixture
 
 settings.register_profile("any machine", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -55,6 +56,14 @@ def pytest_runtest_setup() -> None:
         if 2 * gc.get_count()[generation] >= gc.get_threshold()[generation] > 0:
             gc.collect(generation)
             return
+
+
+@pytest.fixture
+def monkeypatch(monkeypatch: pytest.MonkeyPatch) -> Generator[pytest.MonkeyPatch]:
+    """As in pytest. From now on, this test gets no copy of a federation, and leaves none to other tests."""
+    patchers.append(monkeypatch)
+    yield monkeypatch
+    patchers.pop()
 
 
 @pytest.fixture

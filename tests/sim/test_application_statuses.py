@@ -1,16 +1,15 @@
 """An application's 4xx is an answer at every hub."""
 
 import pytest
-from fleets import Fleet
+from fleets import with_defaults
 from services import Services
 
 from mpreg_client.wire.error_details import ErrorDetails
-from mpreg_testkit import World, installed_parts
 
 
 @pytest.mark.parametrize("rate", [3, 50], ids=["tree", "shortcut"])
 def test_a_4xx_runs_once_and_ejects_nobody(rate):
-    planet = Services(lambda seed: Fleet(World(seed), installed_parts()))
+    planet = Services(with_defaults)
     planet.place("l-eu-1", "l-eu-1", "l-eu-2")
     planet.stream("l-us-1", 2, rate=rate, idempotent=True)
     details, runs = ErrorDetails(status=404, body=b"1").encode(), []

@@ -4,7 +4,7 @@ from collections import Counter
 from dataclasses import replace
 
 import pytest
-from fleets import Fleet
+from fleets import Fleet, with_defaults
 from msgspec import structs
 from services import Services
 
@@ -18,7 +18,7 @@ DIRECT, TREE = ("l-us-1", "l-eu-1"), ("l-us-1", "r-us", "r-eu", "l-eu-1")
 
 @pytest.fixture
 def planet():
-    return Services(lambda seed: Fleet(World(seed), installed_parts()))
+    return Services(with_defaults)
 
 
 def steady(planet, seconds=2, at="l-us-1", **how):

@@ -1,15 +1,17 @@
 """The one builder of simulated federations for tests, on the strategies that a test chooses."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
+
+from restored import restored
 
 from mpreg_core.api.clusters import Coordinates
 from mpreg_core.ids import NodeId, Tier
 from mpreg_core.names import Endpoint
 from mpreg_node.kernel.actions import Transmit
 from mpreg_node.kernel.bindings import NodeSettings, PartsOf
-from mpreg_testkit import SimNode, World
+from mpreg_testkit import SimNode, World, installed_parts
 from mpreg_testkit.sim.fleet import is_whole
 from mpreg_testkit.sim.world import PORTS, address_of
 
@@ -102,3 +104,18 @@ class Fleet:
                 entries = node.core.replication.list(key, scope)
                 found.add(entries[0].value if entries else None)
         return found
+
+
+@restored
+def formed(federation: Callable[[], Fleet], settle_s: float = 0, **shape: Any) -> Fleet:
+    """A federation that has grown to a shape, has become complete, and has then run for `settle_s`."""
+    fed = federation()
+    fed.grow(**shape)
+    assert fed.world.run_until(fed.complete, 10) < 10
+    fed.world.run(settle_s)
+    return fed
+
+
+def with_defaults(seed: int = 1) -> Fleet:
+    """A federation of no node yet, on the default strategies."""
+    return Fleet(World(seed), installed_parts())

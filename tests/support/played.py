@@ -1,5 +1,8 @@
 """A real hub in a simulated federation whose neighbours or clients are played by the test."""
 
+from fleets import formed
+from restored import restored
+
 from mpreg_client.wire.frames import TO_CLIENT, ClientHello, ClientRequest, Done, Offer
 from mpreg_core.frames.codec import CLIENT_CHANNEL, FrameEncoder, MessageDecoder, decode_frame
 from mpreg_core.names import Endpoint
@@ -11,20 +14,26 @@ from mpreg_node.wire.channels import REQUEST_CHANNEL
 FRAMES = MessageDecoder((RequestFrame, ReplyFrame, CancelFrame))
 
 
+@restored
+def _hub_above_two_servers(federation):
+    fed = federation()
+    fed.grow(regions=("us",), hubs=1, clusters=0)
+    for node in ("a", "b"):
+        fed.add(node, "cluster", "us", "l-us-1")
+    assert fed.world.run_until(fed.complete, 20) < 20
+    for node in ("a", "b"):
+        fed.world.command(node, lambda core: core.registry.serve("pay"))
+    fed.world.run(2)
+    return fed
+
+
 class Desk:
     """The hub `l-us-1` with its neighbours played by the test: `pay` is served by `a` and `b` below it."""
 
     def __init__(self, federation):
         self.told = []  # outcomes for its own callers
         self.tell = self.told.append
-        self.fed = federation()
-        self.fed.grow(regions=("us",), hubs=1, clusters=0)
-        for node in ("a", "b"):
-            self.fed.add(node, "cluster", "us", "l-us-1")
-        assert self.fed.world.run_until(self.fed.complete, 20) < 20
-        for node in ("a", "b"):
-            self.fed.world.command(node, lambda core: core.registry.serve("pay"))
-        self.fed.world.run(2)
+        self.fed = _hub_above_two_servers(federation)
         self.core = self.fed.world.nodes["l-us-1"].core
         self.now_ns = self.fed.world.now_ns
 
@@ -92,9 +101,7 @@ class Hub:
     """A local hub whose clients are played by the test."""
 
     def __init__(self, federation):
-        self.fed = federation()
-        self.fed.grow(regions=("us",), hubs=1)
-        assert self.fed.world.run_until(self.fed.complete, 20) < 20
+        self.fed = formed(federation, regions=("us",), hubs=1)
         self.node = self.fed.world.nodes["l-us-1"]
         self.core = self.node.core
 

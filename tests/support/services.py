@@ -3,6 +3,7 @@
 from collections import Counter
 
 import msgspec
+from restored import restored
 
 from mpreg_client.wire.selectors import tags_of
 from mpreg_client.wire.services import CLUSTERS, ClustersCall
@@ -21,6 +22,22 @@ def discovered(core, service):
     return discover_here(core, service, None, 10, instances)
 
 
+@restored
+def _three_regions(federation, seed, **zones):
+    fed = federation(seed)
+    fed.add("g", "global", "us", None)
+    for region in ("us", "eu", "ap"):
+        fed.add(f"r-{region}", "regional", region, "g")
+        for number in (1, 2, 3):
+            name = f"l-{region}-{number}"
+            fed.add(name, "local", region, f"r-{region}", tags={"zone": zones[name]} if name in zones else {})
+    for number in (1, 2, 3, 4):
+        fed.add(f"c-{number}", "cluster", "us", "l-us-1")
+    assert fed.world.run_until(fed.complete, 10) < 10
+    fed.world.run(3)
+    return fed
+
+
 class Services:
     """Regions `us`, `eu` and `ap`, with three local hubs each. `calls` has the time and the name of each call.
 
@@ -28,21 +45,11 @@ class Services:
     """
 
     def __init__(self, federation, seed=1, **tags):
-        self.fed = federation(seed)
+        self.fed = _three_regions(federation, seed, **tags)
         self.world = self.fed.world
-        self.fed.add("g", "global", "us", None)
-        for region in ("us", "eu", "ap"):
-            self.fed.add(f"r-{region}", "regional", region, "g")
-            for number in (1, 2, 3):
-                name = f"l-{region}-{number}"
-                self.fed.add(name, "local", region, f"r-{region}", tags={"zone": tags[name]} if name in tags else {})
-        for number in (1, 2, 3, 4):
-            self.fed.add(f"c-{number}", "cluster", "us", "l-us-1")
-        assert self.world.run_until(self.fed.complete, 10) < 10
         self.calls, self.codes, self.at = [], {}, {}
         for node in self.world.nodes.values():
             node.handlers.update({"pay": self._handle, CLUSTERS: self._take_back})
-        self.world.run(3)
 
     def _handle(self, invoke):
         name = invoke.endpoint.removeprefix("http://") or invoke.path[-1]

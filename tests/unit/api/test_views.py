@@ -2,6 +2,7 @@
 
 import msgspec
 import pytest
+from fleets import formed
 
 from mpreg_core.contracts.consensus import Proposal, ProposalView
 from mpreg_core.errors import NoRouteError
@@ -14,9 +15,7 @@ from mpreg_node.api.views import NodeViews
 @pytest.fixture
 def fed(federation):
     """Two regions with one hub of each tier; `pay` is served in the first one."""
-    made = federation()
-    made.grow(regions=("us", "eu"), hubs=1, clusters=1)
-    assert made.world.run_until(made.complete, 20) < 20
+    made = formed(federation, regions=("us", "eu"), hubs=1, clusters=1)
     made.world.command("c-us-1-1", lambda core: core.registry.serve("pay"))
     made.world.run(3)
     return made

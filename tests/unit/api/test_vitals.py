@@ -3,6 +3,7 @@
 from types import SimpleNamespace
 
 import pytest
+from fleets import formed
 
 from mpreg_core.units import NS_PER_S
 from mpreg_node import topology
@@ -70,10 +71,7 @@ def test_the_global_hub_counts_the_dead_that_only_other_hubs_know(federation, be
 
 
 def test_a_node_that_found_a_hub_in_another_region_did_not_fail_below_the_old_one(federation):
-    fed = federation()
-    fed.grow(hubs=1)
-    fed.world.run_until(fed.complete, 10)
-    fed.world.run(5)
+    fed = formed(federation, settle_s=5, hubs=1)
     fed.world.crash("l-us-1")
     fed.world.run(10)
     assert fed.world.nodes["c-us-1-1"].core.state.parent == "l-eu-1"
@@ -110,10 +108,7 @@ def test_a_pool_is_silent_only_if_no_strategy_hears_anything(federation, monkeyp
 
 @pytest.mark.slow
 def test_the_nodes_of_a_dead_hub_are_not_dead_if_another_hub_has_taken_them_in(federation):
-    fed = federation()
-    fed.grow(regions=("us",), hubs=2, clusters=2)
-    fed.world.run_until(fed.complete, 10)
-    fed.world.run(10)
+    fed = formed(federation, settle_s=10, regions=("us",), hubs=2, clusters=2)
     above = fed.world.nodes["r-us"].core.state
     assert _nodes(above) == (8, 8)
     fed.world.crash("l-us-1")

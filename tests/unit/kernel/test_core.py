@@ -1,6 +1,7 @@
 """A node's steps: what the network, the disk and the operator tell it, and when it wants to be called."""
 
 import pytest
+from fleets import formed
 
 from mpreg_core.contracts.events import LeaderChanged, Published
 from mpreg_core.frames.codec import FrameEncoder
@@ -10,15 +11,12 @@ from mpreg_node.features.messages.records import MessageRecord, message_item
 from mpreg_node.kernel import kernel as module
 from mpreg_node.kernel.actions import WriteRecord
 from mpreg_node.kernel.bindings import NODE_JOURNAL, decode_remembered
+from mpreg_node.kernel.timers import Scheduler
 
 
 @pytest.fixture
 def fed(federation):
-    made = federation()
-    made.grow(regions=("us",), hubs=1)
-    made.world.run_until(made.complete, 10)
-    made.world.run(2)
-    return made
+    return formed(federation, settle_s=2, regions=("us",), hubs=1)
 
 
 @pytest.mark.parametrize(
@@ -67,10 +65,7 @@ def test_a_node_that_lost_its_hub_while_it_drained_looks_for_another_one_first(f
 
 
 def test_what_a_restart_needs_is_written_as_soon_as_a_node_has_its_place(federation):
-    fed = federation()
-    fed.grow(regions=("us",), hubs=1)
-    fed.world.run_until(fed.complete, 10)
-    fed.world.run(0.1)
+    fed = formed(federation, settle_s=0.1, regions=("us",), hubs=1)
     for node in fed.world.nodes.values():
         assert set(decode_remembered(node.disk.journals[NODE_JOURNAL]).keys) == set(node.core.state.stacks)
 
@@ -143,8 +138,8 @@ def test_a_node_wants_to_be_called_when_the_first_of_its_parts_does(fed):
     core.on_deadline(state.now_ns)
     for hosted in stack.hosted:
         hosted.due_ns = NEVER_NS
-    part = Part()
-    core._timers._parts = [core.joining, core.hierarchy, core._persist_round, part]
+    part, core._timers = Part(), Scheduler(state)
+    core._timers.add([core.joining, core.hierarchy, core._persist_round, part])
     core._persist_round.due_ns = core.joining.due_ns = state.review_ns = far_ns
     assert core.next_deadline() == far_ns
     for set_ns, deadline_ns in (

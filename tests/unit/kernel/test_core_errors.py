@@ -1,6 +1,7 @@
 """No frame and no timer stops a node: what members say is checked where it is read, and a bug of core is survived."""
 
 import pytest
+from fleets import formed
 from msgspec import msgpack
 from msgspec.structs import replace
 
@@ -26,11 +27,7 @@ PLACE = Address("r-eu", 1, 2, 3, 4)
 
 @pytest.fixture
 def fed(federation):
-    fed = federation()
-    fed.grow()
-    fed.world.run_until(fed.complete, 10)
-    fed.world.run(1)
-    return fed
+    return formed(federation, settle_s=1)
 
 
 def served(**more):

@@ -2,6 +2,7 @@
 
 from itertools import pairwise
 
+from fleets import formed
 from msgspec.structs import replace
 
 from mpreg_core.contracts.events import (
@@ -65,10 +66,7 @@ def test_the_same_seed_replays_the_same_frames(federation):
 
 
 def test_clusters_of_a_killed_hub_attach_to_its_sibling_and_go_home_when_it_is_back(federation):
-    fed = federation()
-    fed.grow(clusters=2)
-    fed.world.run_until(fed.complete, 10)
-    fed.world.run(1)
+    fed = formed(federation, settle_s=1, clusters=2)
     before = fed.world.nodes["l-us-1"].core.state.incarnation
     fed.world.crash("l-us-1")
     children = [fed.world.nodes["c-us-1-1"], fed.world.nodes["c-us-1-2"]]
@@ -84,10 +82,7 @@ def test_clusters_of_a_killed_hub_attach_to_its_sibling_and_go_home_when_it_is_b
 
 
 def test_local_hubs_of_a_killed_regional_hub_attach_to_another_region(federation):
-    fed = federation()
-    fed.grow()
-    fed.world.run_until(fed.complete, 10)
-    fed.world.run(1)
+    fed = formed(federation, settle_s=1)
     fed.world.crash("r-us")
     hubs = [fed.world.nodes["l-us-1"], fed.world.nodes["l-us-2"]]
     assert fed.world.run_until(lambda: all(h.core.state.parent == "r-eu" for h in hubs), 30) < 15
@@ -97,9 +92,7 @@ def test_local_hubs_of_a_killed_regional_hub_attach_to_another_region(federation
 
 
 def test_a_node_that_leaves_is_left_everywhere_and_not_failed(federation):
-    fed = federation()
-    fed.grow()
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation)
     fed.world.leave("l-us-2")
     fed.world.run(1)
     assert status_of(fed, "r-us", "regional:us", "l-us-2") == "left"
@@ -110,9 +103,7 @@ def test_a_node_that_leaves_is_left_everywhere_and_not_failed(federation):
 
 
 def test_a_node_that_stops_looks_for_no_other_hub(federation):
-    fed = federation()
-    fed.grow(regions=("us",))
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation, regions=("us",))
     leaving = fed.world.nodes["l-us-2"]
     fed.world._do(leaving, leaving.core.leave(fed.world.now_ns))
     fed.world.leave("r-us")
@@ -122,9 +113,7 @@ def test_a_node_that_stops_looks_for_no_other_hub(federation):
 
 
 def test_a_restarted_node_is_back_with_a_higher_incarnation_though_it_lost_its_disk(federation):
-    fed = federation()
-    fed.grow()
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation)
     fed.world.crash("c-us-1-1")
     hub = fed.world.nodes["l-us-1"]
     fed.world.run_until(lambda: status_of(fed, "l-us-1", "local:l-us-1", "c-us-1-1") == "failed", 10)
@@ -136,9 +125,7 @@ def test_a_restarted_node_is_back_with_a_higher_incarnation_though_it_lost_its_d
 
 
 def test_a_healed_partition_makes_every_pool_whole_without_an_operator(federation):
-    fed = federation()
-    fed.grow()
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation)
     eu = [name for name in fed.world.nodes if "eu" in name]
     fed.world.network.partition(eu)
     fed.world.run(6)
@@ -155,9 +142,7 @@ def refusal(fed, node):
 
 
 def test_a_parent_of_the_wrong_tier_refuses_and_says_what_to_do(federation):
-    fed = federation()
-    fed.grow()
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation)
     fed.add("c-lost", "cluster", "us", "r-us")
     refused = refusal(fed, "c-lost")
     assert refused.reason == "tier: r-us is of tier regional and has no local pool for a node of tier cluster"
@@ -165,10 +150,7 @@ def test_a_parent_of_the_wrong_tier_refuses_and_says_what_to_do(federation):
 
 
 def test_a_full_hub_sends_the_node_to_its_sibling(federation):
-    fed = federation()
-    fed.grow(clusters=1, capacity=2)
-    fed.world.run_until(fed.complete, 10)
-    fed.world.run(1)
+    fed = formed(federation, settle_s=1, clusters=1, capacity=2)
     fed.add("c-2", "cluster", "us", "l-us-1")
     fed.world.run(1)
     fed.add("c-3", "cluster", "us", "l-us-1")
@@ -178,9 +160,7 @@ def test_a_full_hub_sends_the_node_to_its_sibling(federation):
 
 
 def test_of_two_nodes_with_one_id_the_younger_steps_aside_when_two_halves_meet(federation):
-    fed = federation()
-    fed.grow(regions=("us",), hubs=1, clusters=2)
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation, regions=("us",), hubs=1, clusters=2)
     older = fed.world.nodes["c-us-1-1"]
     fed.world.network.partition(["c-us-1-1", "c-us-1-2"])
     fed.world.run(10)
@@ -206,9 +186,7 @@ def test_of_two_nodes_with_one_id_the_younger_steps_aside_when_two_halves_meet(f
 
 def test_no_node_steps_aside_for_a_record_alone(federation):
     """Nobody listens at the address, or another node does."""
-    fed = federation()
-    fed.grow(regions=("us",))
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation, regions=("us",))
     for host in ("nobody", "l-us-2"):
         for name, pool in (("c-us-1-1", "local:l-us-1"), ("r-us", "global"), ("g", "global")):
             core = fed.world.nodes[name].core
@@ -223,9 +201,7 @@ def test_no_node_steps_aside_for_a_record_alone(federation):
 
 
 def test_garbage_is_dropped_and_counted_and_changes_nothing(federation):
-    fed = federation()
-    fed.grow()
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation)
     node = fed.world.nodes["l-us-1"]
     rng = fed.world.network.rng
     frames = [bytes(rng.randrange(256) for _ in range(rng.randrange(200))) for _ in range(500)]
@@ -244,9 +220,7 @@ def test_garbage_is_dropped_and_counted_and_changes_nothing(federation):
 
 def test_guests_are_not_asked_to_vote(federation):
     """They go together when their own hub comes back, and could take a majority along."""
-    fed = federation()
-    fed.grow()
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation)
     fed.world.crash("l-us-1")
     host = fed.world.nodes["l-us-2"].core.state
     fed.world.run_until(lambda: host.stacks["local:l-us-2"].table.member("c-us-1-1") is not None, 60)

@@ -1,6 +1,7 @@
 """How a node looks for a hub: whom it asks, how often, and what it tells people meanwhile."""
 
 import pytest
+from fleets import formed
 from msgspec.structs import replace
 
 from mpreg_core.contracts.events import JoinRefused, NodeStateChanged, Occurrence, ParentChanged
@@ -227,11 +228,7 @@ def test_a_node_that_asks_nobody_any_more_does_not_begin_again_because_a_late_re
 
 @pytest.fixture
 def fed(federation):
-    made = federation()
-    made.grow(regions=("us",))
-    made.world.run_until(made.complete, 10)
-    made.world.run(2)
-    return made
+    return formed(federation, settle_s=2, regions=("us",))
 
 
 @pytest.mark.parametrize(
@@ -348,9 +345,7 @@ def test_a_node_without_a_hub_looks_at_once_if_one_appears_in_its_pool(fed):
 
 def test_a_global_hub_asks_those_that_its_pool_lacks_a_few_at_a_time(federation):
     """Else two halves of the global pool might never meet."""
-    fed = federation()
-    fed.grow(regions=("us",), hubs=0)
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation, regions=("us",), hubs=0)
     core, asked = fed.world.nodes["g"].core, []
     core.joining.book.learn([hub(f"g{number}", "global") for number in range(5)])
     core.joining.hurry()
@@ -363,9 +358,7 @@ def test_a_global_hub_asks_those_that_its_pool_lacks_a_few_at_a_time(federation)
 
 
 def test_a_global_hub_that_lacks_nobody_asks_nobody_and_looks_again_soon(federation):
-    fed = federation()
-    fed.grow(regions=("us",), hubs=0)
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation, regions=("us",), hubs=0)
     core = fed.world.nodes["g"].core
     core.step(fed.world.now_ns)
     core.joining.on_deadline()
@@ -452,10 +445,7 @@ def test_a_node_that_loses_its_hub_again_begins_with_the_best_other_one_again(fe
 
 
 def test_a_node_that_restarts_while_its_hub_is_gone_still_knows_the_others(federation):
-    fed = federation()
-    fed.grow(regions=("us",))
-    fed.world.run_until(fed.complete, 10)
-    fed.world.run(12)
+    fed = formed(federation, settle_s=12, regions=("us",))
     for node in ("l-us-1", "c-us-1-1"):
         fed.world.crash(node)
     fed.world.start("c-us-1-1")

@@ -1,5 +1,7 @@
 """The kernel knows no feature: a node without any is a full member, and a feature that needs no other works alone."""
 
+from fleets import formed
+
 from mpreg_core.contracts.consensus import Proposal
 from mpreg_core.contracts.events import Decided, Published, RouteChanged
 from mpreg_node.compat.service_summaries import LegacySummaries
@@ -84,9 +86,7 @@ def test_the_registry_needs_no_other_feature_but_tables(federation):
 
 
 def test_whoever_hears_of_an_event_may_leave_a_pool(federation):
-    fed = federation()
-    fed.grow(regions=("us",), hubs=1)
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation, regions=("us",), hubs=1)
     core, heard = fed.world.nodes["r-us"].core, []
     upper = core.state.upper_stack()
 

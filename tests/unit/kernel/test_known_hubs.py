@@ -1,6 +1,7 @@
 """The hubs that a node has heard of: which it keeps, and whom it would ask first."""
 
 import pytest
+from fleets import formed
 from msgspec.structs import replace
 
 from mpreg_core.api.clusters import Coordinates
@@ -70,18 +71,12 @@ def test_as_long_as_there_is_room_the_book_keeps_all_whatever_their_tier(alone):
 
 
 def test_a_restart_needs_the_hubs_that_the_pools_know(federation):
-    fed = federation()
-    fed.grow(regions=("us",))
-    fed.world.run_until(fed.complete, 10)
-    fed.world.run(2)
+    fed = formed(federation, settle_s=2, regions=("us",))
     assert {"l-us-1", "l-us-2", "r-us", "g"} <= set(names(fed.world.nodes["c-us-1-1"].core.joining.book.remember()))
 
 
 def test_what_a_pool_says_of_a_hub_that_runs_beats_what_anybody_else_says(federation):
-    fed = federation()
-    fed.grow()
-    fed.world.run_until(fed.complete, 10)
-    fed.world.run(2)
+    fed = formed(federation, settle_s=2)
     hubs = fed.world.nodes["c-us-1-1"].core.joining.book
     assert "l-us-2" in hubs.in_pools()
     hubs.learn((replace(hub("l-us-2"), incarnation=fed.world.wall_ms - 1000, address=Address("nowhere", 1, 2)),))
@@ -113,10 +108,7 @@ def test_hubs_that_are_named_by_a_hub_that_was_asked_are_kept(federation):
 
 
 def test_of_a_hub_that_its_pool_has_lost_the_later_word_counts(federation):
-    fed = federation()
-    fed.grow(regions=("us",), clusters=0)
-    fed.world.run_until(fed.complete, 10)
-    fed.world.run(2)
+    fed = formed(federation, settle_s=2, regions=("us",), clusters=0)
     core = fed.world.nodes["l-us-1"].core
     stack = core.state.stacks["regional:us"]
     stack.summaries["r-us"] = replace(hub("r-us", "regional"), incarnation=5, status="failed")
@@ -182,10 +174,7 @@ def test_a_configured_hub_is_asked_where_it_was_configured_and_where_it_was_hear
 
 
 def test_a_node_that_asks_is_told_of_its_home_hub_first_then_of_those_that_may_take_it_in(federation):
-    fed = federation()
-    fed.grow()
-    fed.world.run_until(fed.complete, 10)
-    fed.world.run(2)
+    fed = formed(federation, settle_s=2)
     book = fed.world.nodes["l-us-1"].core.joining.book
     member = replace(fed.world.nodes["c-us-1-1"].core.state.own_record("local"), id="new", home=None)
     assert names(book.named_to(member))[:1] == ["l-us-2"]

@@ -1,6 +1,7 @@
 """Members of a pool agree on the key of their datagrams."""
 
 import pytest
+from fleets import formed
 
 from mpreg_core.frames.codec import decode_frame, encode_body
 from mpreg_core.limits import POOL_KEYS_MAX
@@ -18,11 +19,7 @@ LOW, HIGH = bytes(KEY_BYTES), b"\xff" * KEY_BYTES
 
 @pytest.fixture
 def fed(federation):
-    fed = federation()
-    fed.grow()
-    fed.world.run_until(fed.complete, 10)
-    fed.world.run(1)
-    return fed
+    return formed(federation, settle_s=1)
 
 
 def keys_of(fed, pool):

@@ -1,6 +1,7 @@
 """Entering and leaving pools, and what is forgotten of those who are long gone."""
 
 import pytest
+from fleets import formed
 from msgspec.structs import replace
 
 from mpreg_core.contracts.events import PoolJoined, PoolLeft
@@ -19,11 +20,7 @@ CONTROL = MessageDecoder((Goodbye,))
 
 @pytest.fixture
 def fed(federation):
-    made = federation()
-    made.grow(regions=("us",))
-    made.world.run_until(made.complete, 10)
-    made.world.run(2)
-    return made
+    return formed(federation, settle_s=2, regions=("us",))
 
 
 def test_a_node_counts_nothing_of_the_pools_that_it_has_left(fed):
@@ -212,9 +209,7 @@ def test_a_node_keeps_its_place_while_its_hub_is_suspected(fed):
 
 def test_no_feature_keeps_anything_of_a_pool_that_the_node_has_left(federation):
     """A node whose hub dies finds another pool, and goes home later."""
-    fed = federation()
-    fed.grow(regions=("us",), hubs=2)
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation, regions=("us",), hubs=2)
     fed.world.command("c-us-1-1", lambda core: core.registry.serve("pay"))
     fed.world.command("l-us-1", lambda core: core.messages.subscribe("a.b"))
     fed.world.run(2)

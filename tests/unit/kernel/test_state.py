@@ -1,6 +1,7 @@
 """What all parts of a node ask of its state: who is where, whose word counts of a hub, and what a step may send."""
 
 import pytest
+from fleets import formed
 from msgspec.structs import replace
 
 from mpreg_core.contracts.events import NodeStateChanged
@@ -14,11 +15,7 @@ from mpreg_node.wire.channels import CONTROL_CHANNEL
 
 @pytest.fixture
 def fed(federation):
-    made = federation()
-    made.grow(hubs=1)
-    made.world.run_until(made.complete, 10)
-    made.world.run(2)
-    return made
+    return formed(federation, settle_s=2, hubs=1)
 
 
 def set_status(state, pool, node, status):

@@ -1,6 +1,7 @@
 """A pool's machines in their place: what reaches them, what becomes of what they want, and when they are called."""
 
 import pytest
+from fleets import formed
 from msgspec.structs import replace
 
 from mpreg_core.contracts.effects import Persist, Send
@@ -17,10 +18,7 @@ from mpreg_node.kernel.strategy_runner import REBUILD_WINDOW_NS, REBUILDS_MAX
 
 @pytest.fixture
 def fed(federation):
-    made = federation()
-    made.grow(hubs=0)
-    made.world.run_until(made.complete, 10)
-    return made
+    return formed(federation, hubs=0)
 
 
 @pytest.fixture

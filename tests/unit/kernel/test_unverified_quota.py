@@ -1,6 +1,7 @@
 """What members say in the names of nodes that were never heard takes a bounded room. Members always have some."""
 
 import pytest
+from fleets import formed
 from msgspec.structs import replace
 
 from mpreg_core.api.clusters import Cluster
@@ -35,11 +36,7 @@ def services(node, life):
 
 @pytest.fixture
 def fed(federation):
-    fed = federation()
-    fed.grow(regions=("us",), hubs=1, clusters=2)
-    fed.world.run_until(fed.complete, 10)
-    fed.world.run(1)
-    return fed
+    return formed(federation, settle_s=1, regions=("us",), hubs=1, clusters=2)
 
 
 @pytest.mark.parametrize("record", [wishes, services])

@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 import pytest
+from fleets import formed
 
 from mpreg_core.contracts.effects import Persist
 from mpreg_node.features.node_core import NodeCore
@@ -28,9 +29,7 @@ def in_pool(federation, pool):
 
 
 def test_a_member_that_was_in_another_pool_meanwhile_finds_its_journal_again(federation):
-    pools = federation()
-    pools.grow(regions=("us",), hubs=2)
-    assert pools.world.run_until(pools.complete, 20) < 20
+    pools = formed(federation, regions=("us",), hubs=2)
     for number in range(3):
         decide(pools, f"k{number}")
     first = engine(pools)
@@ -60,9 +59,7 @@ def test_who_waits_for_a_record_waits_for_all_before_it_and_no_longer():
 
 
 def test_an_engine_hears_of_all_records_that_a_durable_checkpoint_replaced(federation):
-    pools = federation()
-    pools.grow(regions=("us",), hubs=1)
-    assert pools.world.run_until(pools.complete, 20) < 20
+    pools = formed(federation, regions=("us",), hubs=1)
     core = pools.world.nodes[MEMBER].core
     stack, told = core.state.stacks[POOL], []
     stack.consensus.machine.on_persisted = lambda now_ns, token: told.append(token)

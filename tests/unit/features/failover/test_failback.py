@@ -1,6 +1,7 @@
 """The way home: when a node that another hub has taken in goes back to the hub that it is configured for."""
 
 import pytest
+from fleets import formed
 from msgspec.structs import replace
 
 from mpreg_core.contracts.events import ParentChanged
@@ -14,10 +15,7 @@ HOME, OTHER = "l-us-1", "l-us-2"
 
 def away(federation):
     """A federation whose home hub has died, and whose children are at the other hub."""
-    fed = federation()
-    fed.grow(regions=("us",))
-    fed.world.run_until(fed.complete, 30)
-    fed.world.run(2)
+    fed = formed(federation, settle_s=2, regions=("us",))
     assert {node.core.failback.due_ns for node in fed.world.nodes.values()} == {NEVER_NS}, "all are at home"
     fed.world.crash(HOME)
     fed.world.run_until(lambda: not at(fed, HOME), 30)
@@ -59,10 +57,7 @@ def test_a_home_hub_that_comes_and_goes_does_not_pull_its_nodes_along(federation
 
 
 def test_a_home_hub_that_drains_before_it_restarts_has_its_nodes_back_at_once_however_often(federation):
-    fed = federation()
-    fed.grow(regions=("us",))
-    fed.world.run_until(fed.complete, 30)
-    fed.world.run(2)
+    fed = formed(federation, settle_s=2, regions=("us",))
     for _ in range(3):
         fed.world.command(HOME, lambda core: core.drain(fed.world.now_ns))
         fed.world.run_until(lambda: not at(fed, HOME), 10)

@@ -1,6 +1,7 @@
 """Two processes with one id: a node asks at the other's place, and believes only an answer from there."""
 
 import pytest
+from fleets import formed
 from msgspec.structs import replace
 
 from mpreg_core.contracts.events import NameConflict, Occurrence
@@ -23,9 +24,7 @@ class Node:
     """`l-us-1`, with its twins played by the test."""
 
     def __init__(self, federation):
-        fed = federation()
-        fed.grow(regions=("us",), hubs=1)
-        fed.world.run_until(fed.complete, 10)
+        fed = formed(federation, regions=("us",), hubs=1)
         self.core = fed.world.nodes["l-us-1"].core
         self.conflicts, self.state = self.core.id_conflicts, self.core.state
         self.now_ns = fed.world.now_ns

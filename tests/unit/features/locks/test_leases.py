@@ -6,6 +6,7 @@ from itertools import pairwise
 
 import msgspec
 import pytest
+from fleets import formed
 
 from mpreg_core.contracts.events import Decided
 from mpreg_core.errors import ConflictError, NoQuorumError, UnavailableError
@@ -24,10 +25,7 @@ SESSION_S, TURN_S = SESSION_NS / NS_PER_S, TURN_NS / NS_PER_S
 
 @pytest.fixture
 def fed(federation):
-    made = federation()
-    made.grow(hubs=1)
-    made.world.run_until(made.complete, 10)
-    return made
+    return formed(federation, hubs=1)
 
 
 def take(fed, node, at=None, ttl=None, ephemeral=False):

@@ -1,6 +1,7 @@
 """Lines of programs that wait for a key: who is next, and what becomes of those that go away."""
 
 import pytest
+from fleets import formed
 
 from mpreg_core.contracts.events import Decided
 from mpreg_core.errors import ExistsError, NoQuorumError, OverloadedError, UnavailableError
@@ -60,9 +61,7 @@ class Programs:
 
 @pytest.fixture
 def programs(federation):
-    fed = federation()
-    fed.grow(hubs=1)
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation, hubs=1)
     return Programs(fed)
 
 

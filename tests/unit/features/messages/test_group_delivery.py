@@ -1,6 +1,7 @@
 """How a node gives away the messages that it has in custody: when it sends them again, and whom it believes."""
 
 import pytest
+from fleets import formed
 from msgspec.structs import replace
 
 from mpreg_core.contracts.events import Published
@@ -250,9 +251,7 @@ def test_a_full_node_acknowledges_nothing(giver, monkeypatch):
 
 
 def test_a_job_goes_where_a_worker_is_and_not_to_a_failed_hub_that_had_some(federation):
-    fed = federation()
-    fed.grow(regions=("us",), hubs=2, clusters=1)
-    assert fed.world.run_until(fed.complete, 10) < 10
+    fed = formed(federation, regions=("us",), hubs=2, clusters=1)
     for node in ("r-us", "c-us-2-1"):
         fed.world.command(node, lambda core: core.messages.subscribe("jobs.#", "workers"))
     fed.world.run(1)

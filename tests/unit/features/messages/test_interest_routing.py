@@ -6,6 +6,7 @@ All members here count as nodes without tables, so they tell each other by recor
 from functools import partial
 
 import pytest
+from fleets import formed
 from msgspec import msgpack
 from msgspec.structs import replace
 from played import HELLO, ME
@@ -266,9 +267,7 @@ def test_a_hub_that_leaves_the_pool_above_takes_back_what_was_wanted_there(desk,
 
 def test_a_node_corrects_whoever_says_that_nothing_is_wanted_there(federation):
     """Whatever the number of the false record is."""
-    fed = federation()
-    fed.grow(regions=("us",), hubs=1)
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation, regions=("us",), hubs=1)
     node, hub = (fed.world.nodes[name].core for name in ("c-us-1-1", "l-us-1"))
     fed.world.command("c-us-1-1", lambda core: core.messages.subscribe("t"))
     false = notice_item(INTEREST, InterestRecord("c-us-1-1", node.state.settings.started_ms, 1_000), 0)

@@ -4,6 +4,7 @@ from collections import Counter
 from random import Random
 
 import pytest
+from fleets import formed
 
 from mpreg_core.contracts.events import Published
 from mpreg_core.limits import INTEREST_PATTERNS_MAX
@@ -17,9 +18,7 @@ SETTLED_S = FRESH_NS / NS_PER_S + 1
 
 @pytest.fixture
 def fed(federation):
-    made = federation()
-    made.grow(hubs=2, clusters=2)
-    made.world.run_until(made.complete, 10)
+    made = formed(federation, hubs=2, clusters=2)
     made.world.run(SETTLED_S)
     return made
 
@@ -101,9 +100,7 @@ def test_messages_of_a_publisher_come_in_their_order(fed):
 
 
 def test_where_many_want_it_gossip_brings_it_to_each_once(federation):
-    fed = federation()
-    fed.grow(regions=("us",), hubs=1, clusters=DIRECT_MAX + 5)
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation, regions=("us",), hubs=1, clusters=DIRECT_MAX + 5)
     fed.world.run(SETTLED_S)
     nodes = [node for node in fed.ids if node.startswith("c-")]
     for node in nodes:

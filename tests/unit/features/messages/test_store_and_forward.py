@@ -3,6 +3,7 @@
 from itertools import pairwise
 
 import pytest
+from fleets import formed
 
 from mpreg_core.contracts.events import Published
 from mpreg_core.errors import OverloadedError, StorageError
@@ -19,9 +20,7 @@ LONG_S = 25
 
 @pytest.fixture
 def fed(federation):
-    made = federation()
-    made.grow(hubs=2, clusters=2)
-    made.world.run_until(made.complete, 10)
+    made = formed(federation, hubs=2, clusters=2)
     made.world.run(SETTLED_S)
     yield made
     for node in made.world.nodes.values():

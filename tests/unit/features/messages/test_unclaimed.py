@@ -1,6 +1,7 @@
 """A message that is to arrive at least once is published for somebody, or its publisher hears that nobody is there."""
 
 import pytest
+from fleets import formed
 
 from mpreg_core.contracts.events import Published
 from mpreg_core.errors import NoReceiversError
@@ -15,10 +16,7 @@ WAIT_S = WAIT_NS / NS_PER_S
 
 @pytest.fixture
 def fed(federation):
-    made = federation()
-    made.grow(hubs=2, clusters=2)
-    assert made.world.run_until(made.complete, 10) < 10
-    return made
+    return formed(federation, hubs=2, clusters=2)
 
 
 def subscribe(fed, node, pattern, queue=""):

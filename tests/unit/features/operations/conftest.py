@@ -1,6 +1,7 @@
 """Federations whose nodes have the feature `operations`, and real nodes on each backend in turn."""
 
 from functools import partial
+from unittest.mock import patch
 
 import pytest
 from real_nodes import anyio_backend, node, plugins, pytest_generate_tests
@@ -18,7 +19,7 @@ def federation(federation):
 
 
 @pytest.fixture(autouse=True)
-def _each_finding_has_advice(monkeypatch):
+def _each_finding_has_advice():
     """Whatever the doctor finds in any of these tests, it has a remedy. `own_check` stands for a program's check."""
     asked = set()
 
@@ -27,6 +28,6 @@ def _each_finding_has_advice(monkeypatch):
             asked.add(kind)
             return super().get(kind, default)
 
-    monkeypatch.setattr(advice, "ADVICE", Watched(advice.ADVICE))
-    yield
+    with patch.object(advice, "ADVICE", Watched(advice.ADVICE)):
+        yield
     assert asked - {*advice.ADVICE, "own_check"} == set(), "add it to `ADVICE`"

@@ -1,6 +1,7 @@
 """Every node knows how many nodes the federation has."""
 
 import pytest
+from fleets import formed
 
 
 def counts(fed):
@@ -9,10 +10,7 @@ def counts(fed):
 
 @pytest.mark.slow
 def test_all_nodes_count_the_whole_federation(federation):
-    fed = federation()
-    fed.grow(hubs=1, clusters=2)
-    fed.world.run_until(fed.complete, 10)
-    fed.world.run(20)
+    fed = formed(federation, settle_s=20, hubs=1, clusters=2)
     assert counts(fed) == {(9, 9)}
     fed.world.crash("c-us-1-1")
     fed.world.run(20)
@@ -23,10 +21,7 @@ def test_all_nodes_count_the_whole_federation(federation):
 
 
 def test_without_its_hub_a_node_counts_those_that_it_knows(federation):
-    fed = federation()
-    fed.grow(regions=("us",), hubs=1, clusters=2)
-    fed.world.run_until(fed.complete, 10)
-    fed.world.run(20)
+    fed = formed(federation, settle_s=20, regions=("us",), hubs=1, clusters=2)
     fed.world.crash("l-us-1")
     fed.world.crash("c-us-1-2")
     fed.world.run(20)
@@ -34,9 +29,7 @@ def test_without_its_hub_a_node_counts_those_that_it_knows(federation):
 
 
 def test_a_node_that_moved_from_one_pool_to_another_and_back_counts_as_well(federation):
-    fed = federation()
-    fed.grow(hubs=1)
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation, hubs=1)
     fed.world.crash("r-us")
     fed.world.run(20)
     assert fed.status("r-eu", "regional:eu", "l-us-1") == "alive"

@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 import pytest
+from fleets import formed
 
 from mpreg_core import HealthReport
 from mpreg_core.frames.codec import FrameError, MessageDecoder, decode_frame
@@ -15,11 +16,7 @@ from mpreg_testkit.sim.world import PORTS
 
 @pytest.fixture
 def fed(federation):
-    fed = federation()
-    fed.grow(regions=("us",), hubs=1, clusters=3)
-    fed.world.run_until(fed.complete, 10)
-    fed.world.run(60)
-    return fed
+    return formed(federation, settle_s=60, regions=("us",), hubs=1, clusters=3)
 
 
 def found(fed):

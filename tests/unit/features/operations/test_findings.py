@@ -1,6 +1,7 @@
 """What is wrong anywhere in the federation reaches every node, and goes when it is over."""
 
 import pytest
+from fleets import formed
 from msgspec.structs import replace
 
 from mpreg_core.api.clusters import Cluster
@@ -19,10 +20,7 @@ def all_known(core):
 
 @pytest.fixture
 def fed(federation):
-    fed = federation()
-    fed.grow(clusters=2)
-    fed.world.run_until(fed.complete, 10)
-    return fed
+    return formed(federation, clusters=2)
 
 
 def seen(fed, *kinds):
@@ -113,10 +111,7 @@ def test_if_a_whole_region_is_gone_the_nodes_below_its_hub_are_named(fed):
 
 
 def test_a_dead_node_is_not_forgotten_if_the_hub_dies_that_told_of_it(federation):
-    fed = federation()
-    fed.grow(clusters=1)
-    fed.world.run_until(fed.complete, 10)
-    fed.world.run(5)
+    fed = formed(federation, settle_s=5, clusters=1)
     fed.world.crash("l-us-1")
     fed.world.run(20)
     fed.world.crash("r-us")
@@ -128,10 +123,7 @@ def test_a_dead_node_is_not_forgotten_if_the_hub_dies_that_told_of_it(federation
 
 
 def test_a_dead_hub_is_critical_only_if_its_pool_has_no_other_hub(federation):
-    fed = federation()
-    fed.grow(regions=("us",), clusters=1)
-    fed.world.run_until(fed.complete, 10)
-    fed.world.run(5)
+    fed = formed(federation, settle_s=5, regions=("us",), clusters=1)
 
     def known(node):
         return {(each.kind, each.where): each.is_critical for each in all_known(fed.world.nodes[node].core)}
@@ -195,10 +187,7 @@ def test_what_programs_and_nodes_served_at_a_dead_hub_is_no_lost_cluster(fed):
 
 
 def test_nodes_that_found_another_hub_are_not_lost(federation):
-    fed = federation()
-    fed.grow(hubs=1)
-    fed.world.run_until(fed.complete, 10)
-    fed.world.run(5)
+    fed = formed(federation, settle_s=5, hubs=1)
     fed.world.crash("r-eu")
     fed.world.run(40)
     assert not any(seen(fed, "lost_nodes").values())
@@ -290,10 +279,7 @@ def test_if_one_member_calls_something_critical_it_is_critical_at_each(fed):
 
 
 def test_the_loss_of_voters_is_found_before_nothing_can_be_decided(federation):
-    fed = federation()
-    fed.grow(regions=("us",), hubs=1, clusters=4)
-    fed.world.run_until(fed.complete, 10)
-    fed.world.run(5)
+    fed = formed(federation, settle_s=5, regions=("us",), hubs=1, clusters=4)
     found = []
     for dead in ("c-us-1-1", "c-us-1-2", "c-us-1-3"):
         fed.world.crash(dead)
@@ -309,9 +295,7 @@ def test_the_loss_of_voters_is_found_before_nothing_can_be_decided(federation):
 
 
 def test_voters_that_left_or_that_the_pool_does_not_know_do_not_answer(federation, monkeypatch):
-    fed = federation()
-    fed.grow(regions=("us",), hubs=1, clusters=3)
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation, regions=("us",), hubs=1, clusters=3)
     hub = fed.world.nodes["l-us-1"].core
     pool = hub.state.stacks["local:l-us-1"]
     voters = [*pool.counted(), "unknown"]
@@ -375,9 +359,7 @@ def test_a_dead_hub_is_named_with_its_host_before_all_other_warnings(fed):
 
 
 def test_voters_whose_disks_are_full_do_not_vote(federation):
-    fed = federation()
-    fed.grow(regions=("us",), hubs=1, clusters=2)
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation, regions=("us",), hubs=1, clusters=2)
     full = Finding("storage", "c-us-1-1", "the journal cannot be written", fed.world.wall_ms, is_critical=True)
     fed.world.command("c-us-1-1", lambda core: core.plugin_features["operations"].findings.say([full]))
     fed.world.run(10)

@@ -3,6 +3,7 @@
 import logging
 
 import pytest
+from fleets import formed
 from msgspec import Struct
 from real_nodes import port_of, until
 
@@ -22,11 +23,7 @@ HUB, LEAF, SIBLING = "l-us-1", "c-us-1-1", "c-us-1-2"
 
 @pytest.fixture
 def fed(federation):
-    made = federation()
-    made.grow(hubs=1, clusters=2)
-    assert made.world.run_until(made.complete, 10) < 10
-    made.world.run(2)
-    return made
+    return formed(federation, settle_s=2, hubs=1, clusters=2)
 
 
 def found(fed, kind="limit_exceeded", at="c-eu-1-1"):

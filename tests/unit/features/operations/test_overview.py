@@ -2,6 +2,7 @@
 
 import anyio
 import pytest
+from fleets import formed
 from real_nodes import until
 
 from mpreg_core.api.members import MemberSeen, PoolSeen
@@ -71,9 +72,7 @@ def test_a_hub_that_lies_fills_no_memory_and_its_word_does_not_stay_for_good():
 
 
 async def test_a_node_knows_its_own_pools_better_than_others(federation):
-    fed = federation()
-    fed.grow(regions=("us",), hubs=1, clusters=1)
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation, regions=("us",), hubs=1, clusters=1)
 
     async def lie(*call, **how):
         return [PoolSeen("regional:us", "regional", "liar", 1e300, [])]

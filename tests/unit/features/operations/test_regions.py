@@ -3,6 +3,7 @@
 import dataclasses
 
 import pytest
+from fleets import formed
 from msgspec.structs import replace
 
 from mpreg_core.api.clusters import Coordinates
@@ -12,9 +13,7 @@ from mpreg_node.kernel.member_table import MemberEntry
 
 
 def test_a_region_is_doubted_if_its_hub_is_in_another_part_of_the_world(federation):
-    fed = federation()
-    fed.grow(regions=("us",), hubs=1)
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation, regions=("us",), hubs=1)
     core = fed.world.nodes["l-us-1"].core
     state, stack = core.state, core.state.stacks["regional:us"]
     regions, settings, entry = Regions(state), core.state.settings, stack.table.get("r-us")
@@ -38,9 +37,7 @@ def test_a_region_is_doubted_if_its_hub_is_in_another_part_of_the_world(federati
 
 
 def test_a_rival_is_told_of_if_it_stays_and_again_if_it_comes_back(federation):
-    fed = federation()
-    fed.grow(regions=("us",), hubs=1)
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation, regions=("us",), hubs=1)
     state = fed.world.nodes["r-us"].core.state
     members, (looks,) = state.upper_stack().table._entries, Regions(state).timed
     told = []
@@ -56,9 +53,7 @@ def test_a_rival_is_told_of_if_it_stays_and_again_if_it_comes_back(federation):
 
 @pytest.mark.parametrize(("place", "doubted"), [(Coordinates(39.9, -75.2), 0), (Coordinates(50.1, 8.7), 1)])
 def test_a_node_whose_place_does_not_go_with_its_region_says_so_once(federation, place, doubted):
-    fed = federation()
-    fed.grow(regions=("us",), hubs=1, clusters=0)
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation, regions=("us",), hubs=1, clusters=0)
     fed.add("c-odd", "cluster", "us", "l-us-1")
     odd = fed.world.nodes["c-odd"]
     fed.world.crash("c-odd")

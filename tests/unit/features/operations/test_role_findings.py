@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 import pytest
+from fleets import formed
 
 from mpreg_core import HealthReport
 from mpreg_node.access.authorization import Authorization
@@ -12,10 +13,7 @@ from mpreg_node.kernel.events import Examined
 
 @pytest.fixture
 def fed(federation):
-    fed = federation()
-    fed.grow(regions=("us", "eu"), hubs=2, clusters=1)
-    fed.world.run_until(fed.complete, 10)
-    fed.world.run(10)
+    fed = formed(federation, settle_s=10, regions=("us", "eu"), hubs=2, clusters=1)
     fed.hubs = [name for name in fed.world.nodes if not name.startswith("c-")]
     return fed
 

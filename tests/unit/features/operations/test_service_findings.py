@@ -1,6 +1,7 @@
 """Every node hears of services that are not healthy, and the gauges count them."""
 
 import pytest
+from fleets import formed
 
 from mpreg_core.api.clusters import Cluster
 from mpreg_node.features.operations.findings import FINDING, FINDINGS_PER_NOTICE_MAX, OF_SERVICES, OTHER_SERVICES
@@ -11,10 +12,7 @@ from mpreg_node.features.shared.tables import Table
 
 @pytest.fixture
 def fed(federation):
-    fed = federation()
-    fed.grow()
-    fed.world.run_until(fed.complete, 10)
-    return fed
+    return formed(federation)
 
 
 def register(fed, hub, name, *services, status="healthy"):
@@ -237,9 +235,7 @@ def test_hundreds_of_sick_services_are_summed_up_in_findings_and_gauges(fed):
 
 @pytest.mark.slow
 def test_the_breakers_of_many_nodes_are_summed_up_on_their_way(federation):
-    fed = federation()
-    fed.grow(regions=("us",), hubs=1, clusters=12)
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation, regions=("us",), hubs=1, clusters=12)
     for number in range(3 * 12):
         fed.world.command(f"c-us-1-{number // 3 + 1}", lambda core, it=number: eject(core, f"s-{it}", "l-us-1"))
     fed.world.run(6)

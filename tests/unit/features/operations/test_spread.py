@@ -1,5 +1,7 @@
 """Test messages: each member that should get one is counted once, and answers of others are not."""
 
+from fleets import formed
+
 from mpreg_core.contracts.events import Occurrence, SpreadMeasured
 from mpreg_core.units import NS_PER_MS
 from mpreg_node.features.operations import spread
@@ -23,9 +25,7 @@ def test_the_answers_to_a_test_message_are_counted_and_timed(desk, monkeypatch):
 
 
 def test_a_test_message_counts_the_members_it_reached(federation):
-    fed = federation()
-    fed.grow()
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation)
     seen = []
     fed.world.command("r-us", lambda core: seen.append(core.plugin_features["operations"].spread.measure()))
     fed.world.run(1)

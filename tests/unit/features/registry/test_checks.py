@@ -3,6 +3,7 @@
 from itertools import pairwise
 
 import pytest
+from fleets import formed
 from msgspec.structs import replace
 
 from mpreg_core.api.clusters import Cluster
@@ -13,10 +14,7 @@ from mpreg_node.kernel.actions import CheckHealth
 
 @pytest.fixture
 def fed(federation):
-    made = federation()
-    made.grow(regions=("us",))
-    made.world.run_until(made.complete, 10)
-    return made
+    return formed(federation, regions=("us",))
 
 
 def register(fed, name="shop", at="l-us-1", **more):

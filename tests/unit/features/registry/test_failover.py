@@ -3,6 +3,7 @@
 from collections import Counter
 
 import pytest
+from fleets import formed
 
 from mpreg_core.errors import InvalidInputError, NoRouteError
 from mpreg_node.api.views import NodeViews
@@ -13,9 +14,7 @@ KEY = "mpreg.failover/pay"
 @pytest.fixture
 def fed(federation):
     """Three regions; `pay` is served by a cluster in each, and answers with its node."""
-    made = federation()
-    made.grow(("us", "eu", "ap"))
-    made.world.run_until(made.complete, 10)
+    made = formed(federation, regions=("us", "eu", "ap"))
     for region in ("us", "eu", "ap"):
         node = f"c-{region}-1-1"
         made.world.nodes[node].handlers["pay"] = lambda invoke: ("", b"1")
@@ -84,9 +83,7 @@ def test_cut_off_from_its_hubs_a_node_serves_whom_it_can(fed):
 
 def test_a_cluster_below_a_hub_of_another_region_still_serves_its_own(federation):
     """The only local hub of region us dies, and the node below it finds a place in region eu."""
-    fed = federation()
-    fed.grow(("us", "eu"), hubs=1)
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation, regions=("us", "eu"), hubs=1)
     for node in ("c-us-1-1", "c-eu-1-1"):
         fed.world.nodes[node].handlers["pay"] = lambda invoke: ("", b"1")
         fed.world.command(node, lambda core: core.registry.serve("pay"))

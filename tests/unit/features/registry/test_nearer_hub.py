@@ -1,6 +1,7 @@
 """A hub says when another one is the better place for a cluster that registers with it."""
 
 import pytest
+from fleets import formed
 from msgspec.structs import replace
 
 from mpreg_core.api.clusters import Cluster, Coordinates
@@ -16,11 +17,7 @@ AT_SEA = Coordinates(50.0, -30.0)
 @pytest.fixture
 def fed(federation):
     """Local hubs in the us and the eu, each with room for two."""
-    made = federation()
-    made.grow(hubs=1, clusters=0, capacity=2)
-    made.world.run_until(made.complete, 10)
-    made.world.run(2)
-    return made
+    return formed(federation, settle_s=2, hubs=1, clusters=0, capacity=2)
 
 
 def register(fed, name, place):

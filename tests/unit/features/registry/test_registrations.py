@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 import pytest
+from fleets import formed
 
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.errors import StorageError
@@ -15,10 +16,7 @@ HUB = "l-us-1"
 
 @pytest.fixture
 def fed(federation):
-    made = federation()
-    made.grow(regions=("us",), clusters=0)
-    made.world.run_until(made.complete, 10)
-    return made
+    return formed(federation, regions=("us",), clusters=0)
 
 
 def register(fed, name="shop", **more):

@@ -1,6 +1,7 @@
 """What a node says that it serves, and what it knows of what others do."""
 
 import pytest
+from fleets import formed
 from msgspec.structs import replace
 
 from mpreg_core.api.clusters import Cluster
@@ -18,10 +19,7 @@ NODE, HUB = "c-us-1-1", "l-us-1"
 
 @pytest.fixture
 def fed(federation):
-    made = federation()
-    made.grow(hubs=1)
-    made.world.run_until(made.complete, 10)
-    return made
+    return formed(federation, hubs=1)
 
 
 def registry(fed, node=HUB):

@@ -1,6 +1,7 @@
 """A caller that waits no longer has all that works for it told: each hop, and the handler."""
 
 import pytest
+from fleets import formed
 
 from mpreg_node.features.requests.frames import CancelFrame
 from mpreg_node.kernel.actions import Abandon
@@ -8,9 +9,7 @@ from mpreg_node.kernel.actions import Abandon
 
 @pytest.fixture
 def fed(federation):
-    made = federation()
-    made.grow(regions=("us", "eu"), hubs=1, clusters=1)
-    made.world.run_until(made.complete, 10)
+    made = formed(federation, regions=("us", "eu"), hubs=1, clusters=1)
     made.world.command("c-eu-1-1", lambda core: core.registry.serve("slow"))
     made.world.run(3)
     return made

@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import pytest
+from fleets import formed
 
 from mpreg_client.wire import outcomes as endings
 from mpreg_client.wire.outcomes import error_in
@@ -16,9 +17,7 @@ PAGE = Path(__file__).parents[4] / "docs/client.md"
 
 @pytest.fixture
 def fed(federation):
-    made = federation()
-    made.grow(regions=("us",))
-    made.world.run_until(made.complete, 10)
+    made = formed(federation, regions=("us",))
     made.world.nodes[SERVER].handlers["pay"] = lambda invoke: ("", b"1")
     made.world.command(SERVER, lambda core: core.registry.serve("pay"))
     made.world.run(2)

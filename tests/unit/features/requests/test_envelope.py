@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 from envelopes import envelope, value
-from fleets import Fleet
+from fleets import with_defaults
 from msgspec import inspect, structs
 from played import ME
 from played_requests import RequestHub, attempts_in
@@ -13,7 +13,6 @@ from mpreg_client.wire.frames import ClientRequest, InstanceScope
 from mpreg_core.units import NS_PER_MS
 from mpreg_node.features.requests.frames import NO_ENVELOPE, FlowKey, RequestFrame, Waypoint
 from mpreg_node.features.requests.requests import HOP_RESERVE_NS
-from mpreg_testkit import World, installed_parts
 
 HOP_MS = HOP_RESERVE_NS // NS_PER_MS
 
@@ -81,7 +80,7 @@ def test_a_hedged_request_has_every_field(federation):
 
 
 def test_an_application_in_another_region_gets_every_field_along_the_tree_and_by_shortcut():
-    planet, calls = Services(lambda seed: Fleet(World(seed), installed_parts())), []
+    planet, calls = Services(with_defaults), []
     planet.place("l-eu-1")
     planet.world.nodes["l-eu-1"].handlers["pay"] = lambda invoke: calls.append(invoke) or ("", b"1")
     sent = [envelope(number) for number in range(60)]

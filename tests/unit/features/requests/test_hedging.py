@@ -1,13 +1,12 @@
 """A request whose answer is late goes a second way, from the first node that knows two."""
 
 import pytest
+from fleets import formed
 
 
 @pytest.fixture
 def fed(federation):
-    made = federation()
-    made.grow(regions=("us", "eu"), hubs=2, clusters=2)
-    made.world.run_until(made.complete, 10)
+    made = formed(federation, regions=("us", "eu"), hubs=2, clusters=2)
     for node in ("c-us-1-1", "c-us-1-2"):
         made.world.command(node, lambda core: core.registry.serve("pay"))
         made.world.nodes[node].handlers["pay"] = lambda invoke: ("", invoke.path[-1].encode())

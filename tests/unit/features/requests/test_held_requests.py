@@ -1,6 +1,7 @@
 """Requests without a way wait for one where it may come soon, and are refused where it will not."""
 
 import pytest
+from fleets import formed
 
 from mpreg_core.units import NS_PER_S
 from mpreg_node.kernel.frames import Hello
@@ -9,9 +10,7 @@ from mpreg_node.kernel.uplink import MOVED_NS
 
 @pytest.fixture
 def fed(federation):
-    made = federation()
-    made.grow(("us", "eu", "ap"))
-    made.world.run_until(made.complete, 10)
+    made = formed(federation, regions=("us", "eu", "ap"))
     for node in ("c-us-1-1", "c-eu-1-1"):
         serve(made, node, f"of-{node}")
     made.world.run(2)

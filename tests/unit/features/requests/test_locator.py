@@ -1,6 +1,7 @@
 """Where a request may go from each node of the tree, best first: down and across as far as is known, else up."""
 
 import pytest
+from fleets import formed
 from msgspec.structs import replace
 
 from mpreg_core.api.clusters import Cluster
@@ -15,9 +16,7 @@ from mpreg_node.features.requests.request_state import PendingRequest
 @pytest.fixture(scope="module")
 def world(federation):
     """`pay` is served below three local hubs; `shop` sells by HTTP, and is registered with the hub `l-us-1`."""
-    fed = federation()
-    fed.grow(("us", "eu"))
-    assert fed.world.run_until(fed.complete, 10) < 10
+    fed = formed(federation, regions=("us", "eu"))
     for node in ("c-us-1-1", "c-us-2-1", "c-eu-1-1"):
         fed.world.command(node, lambda core: core.registry.serve("pay"))
     shop = Cluster(id="shop", services=("sell",), endpoints=("http://shop/",))

@@ -1,6 +1,7 @@
 """What nodes note of a request on its way, and which requests a node keeps."""
 
 import pytest
+from fleets import formed
 from msgspec import to_builtins
 from played import ME
 from played_requests import RequestHub
@@ -19,9 +20,7 @@ WAY = ("c-us-1-1", "l-us-1", "r-us", "r-eu", "l-eu-1", "c-eu-1-1")
 
 @pytest.fixture
 def fed(federation):
-    made = federation()
-    made.grow()
-    assert made.world.run_until(made.complete, 20) < 20
+    made = formed(federation)
     made.world.nodes[WAY[-1]].handlers["pay"] = lambda invoke: ("", b"1")
     made.world.command(WAY[-1], lambda core: core.registry.serve("pay"))
     made.world.run(2)

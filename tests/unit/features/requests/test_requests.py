@@ -1,6 +1,7 @@
 """Requests across the tree: who answers, which way, what is spent, and how a failure ends."""
 
 import pytest
+from fleets import formed
 
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.contracts.events import RequestDone
@@ -26,10 +27,7 @@ def serve(fed, node, service, answer=b'"done"', code=""):
 @pytest.fixture
 def ready(federation):
     def make(**shape):
-        fed = federation()
-        fed.grow(**shape)
-        fed.world.run_until(fed.complete, 10)
-        return fed
+        return formed(federation, **shape)
 
     return make
 

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import msgspec
 import pytest
+from fleets import formed
 
 from mpreg_core import limits
 from mpreg_core.contracts.consensus import Proposal, ProposalView
@@ -57,9 +58,7 @@ class Engine:
 @pytest.fixture
 def hub(federation):
     """A regional hub whose two pools have such engines."""
-    fed = federation()
-    fed.grow(regions=("us",), hubs=0)
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation, regions=("us",), hubs=0)
     node = fed.world.nodes["r-us"]
     engines = {}
     for stack in node.core.state.stacks.values():
@@ -315,9 +314,7 @@ def test_a_node_below_the_pool_that_decides_cannot_propose_by_itself(federation)
 
 
 def test_a_member_that_missed_decisions_has_them_from_a_snapshot_and_tells_them_on(federation):
-    fed = federation()
-    fed.grow(hubs=1, clusters=0)
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation, hubs=1, clusters=0)
     hub = fed.world.nodes["g"].core
     fed.world.network.partition(["r-us", "l-us-1"])
     hub.replication.put("eventual", 1, "federation", None, None)

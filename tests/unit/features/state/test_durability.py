@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 import pytest
+from fleets import formed
 
 from mpreg_core.errors import StorageError
 from mpreg_node.features.shared import journaled_store as keeping
@@ -14,10 +15,7 @@ POOL_NODES = ("l-us-1", "c-us-1-1")
 
 @pytest.fixture
 def pools(federation):
-    made = federation()
-    made.grow(regions=("us",), hubs=1)
-    assert made.world.run_until(made.complete, 20) < 20
-    return made
+    return formed(federation, regions=("us",), hubs=1)
 
 
 def put(pools, node, key, value, scope="pool", policy=None):

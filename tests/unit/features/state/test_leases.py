@@ -3,6 +3,7 @@
 from itertools import pairwise
 
 import pytest
+from fleets import formed
 
 from mpreg_core import limits
 from mpreg_core.errors import InvalidInputError, NotFoundError, UnavailableError
@@ -17,10 +18,7 @@ NOTICED_S = 10
 
 @pytest.fixture
 def fed(federation):
-    made = federation()
-    made.grow()
-    made.world.run_until(made.complete, 10)
-    return made
+    return formed(federation)
 
 
 def put(fed, node, key="k", value=1, scope="federation", ttl=None, ephemeral=False):
@@ -207,9 +205,7 @@ def test_a_key_that_its_holder_cannot_write_again_yet_is_counted_and_written_lat
 
 
 def test_an_ephemeral_key_ends_with_its_node_also_if_another_hub_had_taken_the_node_in(federation):
-    fed = federation()
-    fed.grow(regions=("us",))
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation, regions=("us",))
     put(fed, "c-us-1-1", ephemeral=True)
     fed.world.run(1)
     fed.world.crash("l-us-1")

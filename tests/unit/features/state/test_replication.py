@@ -3,6 +3,7 @@
 from collections import Counter
 
 import pytest
+from fleets import formed
 
 from mpreg_core import limits
 from mpreg_core.contracts.events import StateChanged
@@ -197,9 +198,7 @@ def test_a_merge_function_that_raises_is_counted_and_readers_see_the_conflict(fe
     def merge(one, other):
         return one // other
 
-    fed = federation()
-    fed.grow(regions=("us",), hubs=1, merges={"divide": merge})
-    fed.world.run_until(fed.complete, 10)
+    fed = formed(federation, regions=("us",), hubs=1, merges={"divide": merge})
     fed.world.network.partition(["c-us-1-1"])
     for node in ("l-us-1", "c-us-1-1"):
         put(fed, node, "k", 0, policy="custom:divide")

@@ -1,6 +1,7 @@
 """What a scope means at each node of the tree, and what a node says of keys that it does not have there."""
 
 import pytest
+from fleets import formed
 
 from mpreg_core.errors import InvalidInputError, NotFoundError, UnavailableError
 from mpreg_core.limits import KEY_BYTES_MAX
@@ -10,10 +11,7 @@ from mpreg_testkit.sim.world import address_of
 
 @pytest.fixture
 def fed(federation):
-    made = federation()
-    made.grow()
-    made.world.run_until(made.complete, 10)
-    return made
+    return formed(federation)
 
 
 def core(fed, node):

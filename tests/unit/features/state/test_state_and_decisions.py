@@ -1,6 +1,7 @@
 """Replicated state over the relays of hubs, and decisions of the pools."""
 
 import pytest
+from fleets import formed
 from msgspec import structs
 
 from mpreg_core.contracts.events import Published, StateChanged
@@ -14,10 +15,7 @@ from mpreg_node.features.state.replication import item_key
 @pytest.fixture
 def ready(federation):
     def make(**shape):
-        fed = federation()
-        fed.grow(**shape)
-        fed.world.run_until(fed.complete, 10)
-        return fed
+        return formed(federation, **shape)
 
     return make
 

@@ -1,6 +1,7 @@
 """What a hub tells the pool above of those below, and the pool below of the hubs above."""
 
 import pytest
+from fleets import formed
 from msgspec.structs import replace
 
 from mpreg_core.api.clusters import Cluster
@@ -120,10 +121,7 @@ def test_a_global_hub_hands_nothing_down_to_the_pool_that_it_is_in(world, monkey
 
 def test_a_hub_that_the_pool_above_has_forgotten_is_taken_back_below(federation):
     """A hub that moved brings the hubs of its old pool along, and nobody above corrects it."""
-    fed = federation()
-    fed.grow(regions=("us",), hubs=1)
-    fed.world.run_until(fed.complete, 10)
-    fed.world.run(1)
+    fed = formed(federation, settle_s=1, regions=("us",), hubs=1)
     core = fed.world.nodes["r-us"].core
     lower, old = core.state.stacks["regional:us"], replace(hubs(fed.world, "l-us-1", "regional:us")["g"], hub="old")
     fed.world.command("r-us", lambda core: core.hierarchy._relay(lower, old, is_settled=False))
@@ -136,10 +134,7 @@ def test_a_hub_that_the_pool_above_has_forgotten_is_taken_back_below(federation)
 
 
 def test_a_hub_that_moves_goes_on_telling_of_hubs_that_its_new_pool_has_not_named_yet(federation):
-    fed = federation()
-    fed.grow(("us", "eu", "ap"), hubs=1)
-    fed.world.run_until(fed.complete, 10)
-    fed.world.run(3)
+    fed = formed(federation, settle_s=3, regions=("us", "eu", "ap"), hubs=1)
     living = {"g", "r-eu", "r-ap"}
     child, missed = fed.world.nodes["c-us-1-1"].core.state, set()
     fed.world.crash("r-us")
@@ -149,10 +144,7 @@ def test_a_hub_that_moves_goes_on_telling_of_hubs_that_its_new_pool_has_not_name
 
 
 def test_a_router_sees_no_round_trip_of_a_member_that_left(federation):
-    fed = federation()
-    fed.grow(regions=("us",), hubs=1)
-    fed.world.run_until(fed.complete, 10)
-    fed.world.run(3)
+    fed = formed(federation, settle_s=3, regions=("us",), hubs=1)
     core = fed.world.nodes["l-us-1"].core
     pool = core.state.stacks["local:l-us-1"]
     assert "c-us-1-1" in core.hierarchy.view_of(pool).rtts_ns
@@ -163,10 +155,7 @@ def test_a_router_sees_no_round_trip_of_a_member_that_left(federation):
 
 @pytest.fixture
 def small(federation):
-    fed = federation()
-    fed.grow(regions=("us",), hubs=1)
-    fed.world.run_until(fed.complete, 10)
-    fed.world.run(1)
+    fed = formed(federation, settle_s=1, regions=("us",), hubs=1)
     return fed.world
 
 
