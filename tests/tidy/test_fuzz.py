@@ -35,7 +35,8 @@ def test_the_known_frames_get_behind_the_envelope():
     for inputs in import_module("playing").cases("node"):
         import_module("playing").play(node, inputs)
     dropped = {dict(key[1])["reason"]: count for key, count in node.core.state.counters.items() if "dropped" in key[0]}
-    assert dropped == {"bad_envelope": 1}, "only the message that is too deep"
+    too_deep = ({"bad_envelope": 1}, {"bad_body": 1})  # where the recursion ends depends on the version of Python
+    assert dropped in too_deep, "only the message that is too deep"
 
 
 class Fragile:
