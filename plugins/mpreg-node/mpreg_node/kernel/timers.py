@@ -27,8 +27,8 @@ Key = TypeVar("Key")
 class Timed(Protocol):
     """A part with a deadline.
 
-    Derive it from `mpreg_node.Timer` and assign `due_ns`, or use a `Round`: then a step that leaves the part alone costs
-    nothing. The node reads the `due_ns` of any other object at each step.
+    Derive it from `mpreg_node.Timer` and assign `due_ns`, or use a `Round`: then a step that leaves the part alone
+    does not read it. The node reads the `due_ns` of any other object at each step.
     """
 
     @property
