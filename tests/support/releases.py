@@ -15,7 +15,7 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 
-RELEASES = ("eea0af2", "2c48a603", "b37f0c74")
+RELEASES = ("eea0af2", "2c48a603", "b37f0c74", "2ff06b13")
 """The commits of the releases that this one stays compatible with, oldest first."""
 
 TIMEOUT_S = 180

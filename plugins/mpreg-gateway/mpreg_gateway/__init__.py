@@ -7,4 +7,4 @@
 5. `exchange.py` streams the request and the response. `proxy.py` retries, and reports each outcome to the breakers.
 """
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"
