@@ -3,8 +3,7 @@
 from dataclasses import replace
 
 import pytest
-from swarm import system
-from swarm.federation import Federation
+from swarm.federation import formed
 from swarm.plan import draw
 
 
@@ -26,12 +25,6 @@ def logged():
 @pytest.fixture
 def federation(tmp_path, engine, layout, settings, logged):
     plan = replace(draw(0, engine), layout=layout, loss=0, settings=settings, has_domains=False)
-    made = Federation(plan, tmp_path)
-    with system.replaced(made.internet, {}, lambda record: logged.append(record.getMessage())):
-        for hub in made.hubs:
-            hub.start()
-        made.world.run(15)
+    with formed(plan, tmp_path, lambda record: logged.append(record.getMessage())) as made:
         made.call(made.hubs[0], lambda node: node.state.put("key", 1, consistency="linearizable"))
         yield made
-        for host in made.hosts:
-            host.kill()

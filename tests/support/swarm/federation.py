@@ -2,8 +2,10 @@
 
 import shutil
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import cache
+from logging import LogRecord
 from math import ceil
 from pathlib import Path
 from random import Random
@@ -23,6 +25,7 @@ from mpreg_node.security.jwt import Tokens
 from mpreg_testkit.sim.fleet import place_of, region_name
 from mpreg_testkit.sim.network import Faults, Link
 from mpreg_testkit.sim.world import World
+from swarm import system
 from swarm.processes import Machine, Process
 from swarm.sockets import Internet
 
@@ -364,3 +367,20 @@ class Federation:
         if error is not None:
             raise error
         return result
+
+
+@contextmanager
+def formed(
+    plan: "Plan", folder: Path, on_log: Callable[[LogRecord], None] = lambda record: None
+) -> Iterator[Federation]:
+    """A federation whose hubs have started and met, for a test with a scenario of its own."""
+    federation = Federation(plan, folder)
+    with system.replaced(federation.internet, {}, on_log):
+        try:
+            for hub in federation.hubs:
+                hub.start()
+            federation.world.run(15)
+            yield federation
+        finally:
+            for host in federation.hosts:
+                host.kill()

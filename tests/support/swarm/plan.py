@@ -180,3 +180,9 @@ def draw(seed: int, engine: str = "") -> Plan:
         steps=tuple(sorted(steps, key=lambda step: (step.round, step.at_s))),
         has_domains=layout in ("planet:2", "region:3") and stream("domains").random() < 0.5,
     )
+
+
+def calm(seed: int, engine: str, layout: str, settings: dict[str, Any]) -> Plan:
+    """A plan without faults and workloads, on the default strategies, for a test with a scenario of its own."""
+    defaults = {family: names[0] for family, names in STRATEGIES.items()}
+    return Plan(seed, engine, layout, defaults, 0, 0, 0.000_3, 0, 0, settings, {}, (), ())
