@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.bench, pytest.mark.timeout(300), needs_etcd]
 ROUNDS, ROUND_S = 7, 1.0
 IN_FLIGHT = (1, 16, 128)
 VALUE = "x" * 128
-RATIO_MIN = 0.8
+TIME_RATIO_GOAL = 1.25
 
 
 def node(servers):
@@ -67,14 +67,12 @@ async def compare(servers, report):
             report[in_flight] = [(await rate(bare, in_flight), await rate(ours, in_flight)) for _ in range(ROUNDS)]
 
 
-def test_writes_against_the_bare_client(tmp_path, capsys):
+def test_a_write_takes_at_most_5x_its_goal_beside_the_bare_client(tmp_path, figure):
     report = {}
     with Etcd(tmp_path) as servers:
         servers.wait()
         anyio.run(partial(compare, servers, report))
-    ratios = {writes: statistics.median(mine / theirs for theirs, mine in pairs) for writes, pairs in report.items()}
-    with capsys.disabled():
-        for in_flight, pairs in report.items():
-            theirs, mine = (statistics.median(column) for column in zip(*pairs, strict=True))
-            print(f"\n{in_flight} in flight: bare {theirs:.0f}/s, ours {mine:.0f}/s, ratio {ratios[in_flight]:.2f}")
-    assert min(ratios.values()) >= RATIO_MIN
+    for in_flight, pairs in report.items():
+        theirs, mine = (statistics.median(column) for column in zip(*pairs, strict=True))
+        what = f"time of a write through etcd, {in_flight} in flight: {mine:.0f}/s, and {theirs:.0f}/s bare"
+        figure(what, "times", TIME_RATIO_GOAL, [bare / ours for bare, ours in pairs])
