@@ -64,6 +64,11 @@ class Hub:
 
 
 @pytest.fixture
+def anyio_backend():
+    return "asyncio"
+
+
+@pytest.fixture
 def running(tmp_path):
     @asynccontextmanager
     async def start(roles, **authorization):
@@ -159,6 +164,7 @@ async def is_allowed(call):
     return True
 
 
+@pytest.mark.slow
 async def test_each_message_and_service_has_a_rule_and_a_cell(running):
     assert RULES.keys() == set(FROM_CLIENT) - {ClientHello}
     messages = {kind.__name__ for kind, rule in RULES.items() if rule is not None}
@@ -175,6 +181,7 @@ async def test_each_message_and_service_has_a_rule_and_a_cell(running):
             assert await is_allowed(clusters(verb, cluster={"id": "app", "services": ["a"]})(client, "")) is False
 
 
+@pytest.mark.slow
 async def test_without_its_grant_each_operation_is_refused_and_changes_nothing(running):
     handled = []
 
@@ -202,6 +209,7 @@ async def test_without_its_grant_each_operation_is_refused_and_changes_nothing(r
             assert await is_allowed(call(client, "pay")) is not False, door
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 async def test_the_client_port_agrees_with_the_model(running, seed):
     rng, outcomes = Random(seed), []
@@ -220,6 +228,7 @@ async def test_the_client_port_agrees_with_the_model(running, seed):
     assert min(outcomes.count(True), outcomes.count(False)) > 50
 
 
+@pytest.mark.slow
 async def test_a_wildcard_subscription_follows_each_reload(running):
     rng = Random(0)
     async with running({"team": {"subscribe": ["end"]}}) as hub, (await hub.client("team")).subscribe("#") as messages:
@@ -234,12 +243,14 @@ async def test_a_wildcard_subscription_follows_each_reload(running):
             assert got == [topic for topic in topics if any(matches(grant, topic) for grant in grants)]
 
 
+@pytest.mark.slow
 async def test_a_wildcard_takes_no_message_of_another_team(running):
     async with running({"blog": {"subscribe": ["blog.#"]}}) as hub, (await hub.client("blog")).subscribe("#"):
         sent = await hub.node.publish("pay.done", 1, at_least_once=True, allow_no_receivers=True)
         assert sent.receivers == 0
 
 
+@pytest.mark.slow_except_first
 async def test_lists_watches_and_events_name_nothing_of_another_team(running):
     async with running({"blog": {verb: ["blog"] for verb in VERBS}}) as hub:
         client = await hub.client("blog")
@@ -260,6 +271,7 @@ async def test_lists_watches_and_events_name_nothing_of_another_team(running):
             assert "secret" not in repr(shown)
 
 
+@pytest.mark.slow
 async def test_count_and_write_do_not_stand_for_each_other(running):
     roles = {"counts": {"count": [""]}, "writes": {"write": [""]}, "reads_too": {"write": [""], "read": [""]}}
     async with running(roles) as hub:
@@ -276,6 +288,7 @@ async def test_count_and_write_do_not_stand_for_each_other(running):
             assert (await writes.state.put("plain", "mine")).value == "mine"
 
 
+@pytest.mark.slow
 async def test_streamed_bodies_need_only_the_grants_of_their_service(running):
     async def size(request, body):
         return [request.identity.roles, sum([len(part) async for part in body])]
@@ -288,6 +301,7 @@ async def test_streamed_bodies_need_only_the_grants_of_their_service(running):
                 assert await is_allowed(blog.serve(service, echo)) is False
 
 
+@pytest.mark.slow_except_first
 async def test_a_reload_suspends_a_service_and_resumes_it(running, caplog):
     granted = {"pay": {"serve": ["pay"], "call": ["pay"]}}
     async with running(granted) as hub:
@@ -309,6 +323,7 @@ async def test_a_reload_suspends_a_service_and_resumes_it(running, caplog):
         assert set(hub.audit("who", "role", "door")) == {("somebody", "pay", "client")}
 
 
+@pytest.mark.slow
 async def test_what_a_client_restores_after_a_failover_needs_its_grant(running):
     async with running({"blog": {}}) as hub:
         client, before = await hub.client("blog"), await hub.snapshot()
@@ -318,6 +333,7 @@ async def test_what_a_client_restores_after_a_failover_needs_its_grant(running):
         assert await hub.snapshot() == before
 
 
+@pytest.mark.slow
 async def test_a_reload_ends_long_polls_that_lost_their_grant(running):
     async def refused(call):
         assert await is_allowed(call) is False
@@ -336,6 +352,7 @@ async def test_a_reload_ends_long_polls_that_lost_their_grant(running):
         await hub.clients.aclose()
 
 
+@pytest.mark.slow_except_first
 async def test_a_reload_changes_the_built_in_role_of_a_connection_and_closes_one_without_any(running):
     async with running({}, operator_roles=["blog"]) as hub:
         client = await hub.client("blog")
@@ -346,6 +363,7 @@ async def test_a_reload_changes_the_built_in_role_of_a_connection_and_closes_one
         assert not hub.embedded.driver.core.clients.sessions
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_for_all", [True, False])
 async def test_without_enforcement_a_refusal_is_only_reported(running, caplog, is_for_all):
     roles = {"blog": {} if is_for_all else {"enforce": False}, "pay": {"enforce": True} if is_for_all else {}}
@@ -360,6 +378,7 @@ async def test_without_enforcement_a_refusal_is_only_reported(running, caplog, i
         )
 
 
+@pytest.mark.slow
 async def test_each_list_that_would_be_filtered_is_counted(running):
     async with running({"blog": {}}, enforce=False) as hub:
         await hub.node.state.put("pay/limit", 1)
@@ -369,11 +388,13 @@ async def test_each_list_that_would_be_filtered_is_counted(running):
         assert hub.node.counters()["mpreg_access_refused_total", (("door", "client"), ("enforced", "false"))] == 3
 
 
+@pytest.mark.slow
 async def test_write_alone_does_not_show_the_holder_of_a_key(running):
     async with running({"blog": {"write": [""]}}) as hub:
         assert await is_allowed((await hub.client("blog")).state.take("key", 1, ttl=5, wait=0)) is False
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("before", [None, JWT | {"secret_key": "0b7d3e91" * 8}], ids=["anonymous", "stolen secret"])
 async def test_new_authentication_ends_a_session_that_it_would_refuse(running, before):
     async with running({}) as hub:
@@ -388,6 +409,7 @@ async def test_new_authentication_ends_a_session_that_it_would_refuse(running, b
             await until(lambda: not hub.embedded.driver.core.clients.sessions)
 
 
+@pytest.mark.slow
 async def test_new_authentication_fails_no_request_of_a_valid_token(running):
     async with running({}) as hub:
         client, sessions = await hub.client("operator"), hub.embedded.driver.core.clients.sessions

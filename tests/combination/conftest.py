@@ -5,6 +5,7 @@ import subprocess
 import sys
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +20,8 @@ from mpreg_node.plugins.discovery import load_plugins
 
 HERE = os.environ.get("MPREG_COMBINATION", "")
 """The combination that is installed alone; empty where everything is."""
+
+HAS_UVLOOP = find_spec("uvloop") is not None
 
 DEFAULTS = {
     "transport": "tcp", "gossip": "hybrid", "failure_detector": "swim", "consensus": "quorum", "routing": "hub",
@@ -52,10 +55,16 @@ Tree = dict[str, RunningNode]
 Grow = Callable[[], AbstractAsyncContextManager[Tree]]
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """`with_plugins` and `without_plugins` mark the tests that make sense only so."""
+    """`with_plugins` and `without_plugins` mark the tests that make sense only so.
+
+    `make test` runs these tests in an environment for each combination. Where everything is installed, they are `slow`.
+    """
     unfit = "with_plugins" if HERE == "none" else "without_plugins" if HERE else ""
     for item in items:
+        if Path(__file__).parent in item.path.parents:
+            item.add_marker(pytest.mark.slow)
         if unfit and unfit in item.keywords:
             item.add_marker(pytest.mark.skip(reason=f"not for the combination {HERE!r}"))
 
@@ -89,14 +98,10 @@ def specs(combination: str) -> tuple[str, ...]:
     return tuple(f"{family}={name}" for family, name in OTHERS[combination].items())
 
 
-@pytest.fixture(
-    params=[("asyncio", {"use_uvloop": False}), ("asyncio", {"use_uvloop": True}), ("trio", {})],
-    ids=["asyncio", "uvloop", "trio"],
-)
-def anyio_backend(request: pytest.FixtureRequest) -> Any:
-    if request.param[1].get("use_uvloop"):
-        pytest.importorskip("uvloop")
-    return request.param
+@pytest.fixture
+def anyio_backend(combination: str) -> Any:
+    """Strategies are pure, so each combination has one backend. Without uvloop, asyncio has its own loop."""
+    return "trio" if combination == "alt" else ("asyncio", {"use_uvloop": combination == "default" and HAS_UVLOOP})
 
 
 def config_of(name: str, tier: str, region: str, above: Node | None, above_id: str | None) -> NodeConfig:

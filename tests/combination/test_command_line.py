@@ -22,7 +22,6 @@ STOPPED_S = 10.0
 PORTS = ("listen_port", "gossip_port", "membership_port", "consensus_port", "routing_port")
 
 
-@pytest.mark.slow_except_first
 def test_the_guides_file_runs_with_the_combinations_strategies(mpreg, guide, specs):
     flags = [part for spec in specs for part in ("--plugins", spec)]
     code, out, err = mpreg("validate", *flags, guide)
@@ -32,7 +31,6 @@ def test_the_guides_file_runs_with_the_combinations_strategies(mpreg, guide, spe
         assert any(each in line for each in ("it was written for", "no authentication", "no keys are configured")), line
 
 
-@pytest.mark.slow_except_first
 def test_the_list_names_the_combinations_strategies(mpreg, strategies):
     code, out, err = mpreg("plugins", "list", "--output", "json")
     assert code == 0, err
@@ -40,7 +38,6 @@ def test_the_list_names_the_combinations_strategies(mpreg, strategies):
         assert f'"{name}"' in out
 
 
-@pytest.mark.slow_except_first
 def test_an_unknown_strategy_is_refused_with_what_there_is(mpreg, guide, strategies):
     code, out, err = mpreg("run", "--config", guide, "--plugins", "routing=raphg")
     assert (code, out) == (78, "")
@@ -64,7 +61,6 @@ def listens(api):
     return True
 
 
-@pytest.mark.slow_except_first
 def test_a_node_runs_with_the_combinations_strategies_and_stops_when_asked(mpreg, guide, specs, strategies, ports):
     flags, api = ports
     flags = [*flags, "--set", "network.listen_host=127.0.0.1", "--no-metrics-enabled"]

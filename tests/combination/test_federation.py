@@ -30,7 +30,6 @@ async def first_change(events, change, member):
                 return event
 
 
-@pytest.mark.slow_except_first
 async def test_a_federation_forms_works_and_says_good_bye(grow, strategies):
     async with grow() as tree:
         for node in tree.values():
