@@ -105,7 +105,7 @@ class Load:
                 self.longest_s = max(self.longest_s, time.monotonic() - began)
             await self.write(client, f"writes/{place}-{self.quick}")
             self.ready.set()
-            await anyio.sleep(0.05)
+            await anyio.sleep(0.25)
 
     async def ask_slowly(self, client, place):
         while not self.over.is_set():
@@ -147,7 +147,7 @@ with sync.Client(*sys.argv[1:]) as client:
                 print(service, repr(error), flush=True)
         if not round:
             print("ready", flush=True)
-        if select.select([sys.stdin], [], [], 0.05)[0]:
+        if select.select([sys.stdin], [], [], 0.25)[0]:
             break
     print(*[each.cluster for each in client.discover("orders")], flush=True)
 """
