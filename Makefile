@@ -24,11 +24,11 @@ $(STAMP): $(PROJECTS) contrib/constraints.txt contrib/tools/bootstrap.py
 demo: install ## Run a federation on loopback; ARGS go to `mpreg demo`
 	.venv/bin/mpreg demo $(ARGS)
 
-test: install ## Run lint, types, docs, the plugin combinations and the quick tests; ARGS go to tox
+test: install ## Run lint, types, the plugin combinations and the quick tests; ARGS go to tox
 	$(TOX) run-parallel --parallel 2 --parallel-live $(ARGS)
 
-test-all: test ## Run `make test`, then the slow tests
-	$(TOX) -e slow
+test-all: test ## Run `make test`, then the docs and the slow tests
+	$(TOX) run-parallel --parallel 2 --parallel-live -e slow,docs
 
 build: install ## Build the wheels of all distributions into dist, and try them
 	$(TOX) -e build -- wheels

@@ -84,6 +84,7 @@ def agent(node):
     return opened
 
 
+@pytest.mark.slow
 async def test_each_route_has_a_rule_and_keeps_it(agent, monkeypatch):
     apis, init = [], ConsulApi.__init__
     monkeypatch.setattr(ConsulApi, "__init__", lambda self, context: apis.append(self) or init(self, context))
@@ -155,6 +156,7 @@ async def test_the_header_does_not_tell_what_a_hidden_service_has(agent):
         assert FILTERED not in (await it.call("caller", "health/service/pay")).headers
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(3, 50))
 async def test_consuls_api_agrees_with_the_model(agent, seed):
     rng = Random(seed)
@@ -180,6 +182,7 @@ async def test_consuls_api_agrees_with_the_model(agent, seed):
     assert False in seen
 
 
+@pytest.mark.slow
 async def test_blocking_queries_follow_their_own_services_and_each_reload(agent):
     got, pay, blog = {}, {"call": ["pay"]}, {"call": ["blog"]}
 
@@ -206,6 +209,7 @@ async def test_blocking_queries_follow_their_own_services_and_each_reload(agent)
         assert got == {"loses": 0, "gains": 2, "removed": "refused", "alias": "refused"}
 
 
+@pytest.mark.slow
 async def test_a_role_that_is_not_enforced_sees_and_writes_all(agent):
     async with agent(ROLES, enforce=False) as it:
         got = await it.call("blind", "catalog/services")

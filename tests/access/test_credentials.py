@@ -25,6 +25,7 @@ def certified(role):
     return identify({"subjectAltName": names, "notAfter": "Jan  1 00:00:00 2100 GMT"}, "planet")
 
 
+@pytest.mark.slow
 async def test_a_role_may_have_the_name_of_a_providers_group_or_scope(node):
     names = ("/teams/pay", "write:payments", "Pay Team", "pay@example.com")
     hub = node("hub", "global", "eu", security=security({name: {} for name in names}))
@@ -35,6 +36,7 @@ async def test_a_role_may_have_the_name_of_a_providers_group_or_scope(node):
             assert authorization_of(plan.config).roles_of(identity) == (name,)
 
 
+@pytest.mark.slow
 async def test_a_role_in_viewer_roles_is_a_viewer_by_certificate_too(node):
     given = security({"pay": {}, "blog": {}}, viewer_roles=["pay", "guest"], admin_roles=["root"])
     hub = node("hub", "global", "eu", security=given)

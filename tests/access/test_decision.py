@@ -13,6 +13,7 @@ def authorization(roles):
     return Authorization({name: Grants(role) for name, role in roles.items()}, BUILT_IN.aliases)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("action", RULES)
 def test_the_decision_agrees_with_the_model(action):
     outcomes = []
@@ -27,6 +28,7 @@ def test_the_decision_agrees_with_the_model(action):
     assert min(outcomes.count(True), outcomes.count(False)) > 200
 
 
+@pytest.mark.slow
 def test_a_narrowed_subscription_has_exactly_the_granted_topics():
     for seed in range(300):
         rng = Random(seed)

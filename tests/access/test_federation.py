@@ -51,6 +51,7 @@ async def reached(client, service, **how):
             return await client.request(service, None, **how)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hub", ["home", "next"])
 async def test_a_client_with_the_name_of_a_far_hub_does_not_hide_it_from_another_team(node, hub):
     async def size(request, body):
@@ -69,6 +70,7 @@ async def test_a_client_with_the_name_of_a_far_hub_does_not_hide_it_from_another
             assert (await request_body(caller, "pay.scan", b"four")).payload == 4
 
 
+@pytest.mark.slow
 async def test_a_shortcut_ends_at_its_next_review_if_the_clients_hub_withdraws_the_grant(node, monkeypatch, caplog):
     monkeypatch.setattr("mpreg_client.shortcuts.keepalive.SLOWER_MARGIN_NS", 10**10)
     async with federation(node) as (hubs, connect):

@@ -85,6 +85,7 @@ def caller_of(request):
     return [value.decode() for name, value in (*request.fields, *request.trailers) if b"mpreg" in name.lower()]
 
 
+@pytest.mark.slow
 @PATHS
 async def test_each_way_needs_the_grant_and_no_other(teams, path):
     async with teams(path, {"other": all_but("call"), "only": {"call": ["pay"]}}) as it:
@@ -96,6 +97,7 @@ async def test_each_way_needs_the_grant_and_no_other(teams, path):
         assert {await status_of(it, way, "PAY", "only") for way in WAYS} == {200}
 
 
+@pytest.mark.slow
 async def test_no_grant_opens_the_calls_between_hubs(teams):
     async with teams("own", {"all": EVERYTHING}) as it, Client(port_of(it.hub), token=token(it.hub, "all")) as client:
         for service in GATEWAY:
@@ -103,6 +105,7 @@ async def test_no_grant_opens_the_calls_between_hubs(teams):
                 await client.request(service, b"")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(3, 50))
 async def test_the_gateway_agrees_with_the_model(teams, seed):
     rng = Random(seed)
@@ -125,6 +128,7 @@ async def test_the_gateway_agrees_with_the_model(teams, seed):
     assert {200, 403} <= seen
 
 
+@pytest.mark.slow_except_first
 @PATHS
 async def test_no_other_name_leads_to_a_foreign_service_or_shows_it(teams, path):
     async with teams(path, {"blog": {"call": ["vault", "ill", "pay-1", "blog.#"]}, "own": {"call": ["Vault"]}}) as it:
@@ -137,6 +141,7 @@ async def test_no_other_name_leads_to_a_foreign_service_or_shows_it(teams, path)
         assert (await it.ask("vault", fields=it.by("own"))).body == b"safe-1"
 
 
+@pytest.mark.slow
 async def test_a_request_cannot_name_another_service_of_the_same_application(teams):
     async with teams("own", {"blog": {"call": ["pay", "news"]}}) as it:
         for host, status in (("refund", 403), ("mpreg.x", 403), ("news", 200), ("PAY", 200)):
@@ -156,6 +161,7 @@ async def forge(client, credential=""):
     assert (await client.read()).status == 200
 
 
+@pytest.mark.slow
 @PATHS
 async def test_the_application_gets_the_verified_caller_also_behind_a_trusted_proxy(teams, path):
     async with teams(path, {"blog": {"call": ["pay"]}}, trusted_proxies=["127.0.0.1"]) as it:
@@ -169,6 +175,7 @@ async def test_the_application_gets_the_verified_caller_also_behind_a_trusted_pr
                 await lenient.stream.receive()
 
 
+@pytest.mark.slow
 async def test_without_authentication_the_application_gets_no_caller(site):
     async with site("own") as it:
         app = await it.application("pay-1", it.hub, "pay")
@@ -176,6 +183,7 @@ async def test_without_authentication_the_application_gets_no_caller(site):
         assert caller_of(app.requests[0]) == []
 
 
+@pytest.mark.slow_except_first
 @PATHS
 async def test_a_reload_ends_what_has_lost_its_grant_and_nothing_else(teams, path, monkeypatch):
     async def handle(peer, request):
@@ -207,6 +215,7 @@ async def test_a_reload_ends_what_has_lost_its_grant_and_nothing_else(teams, pat
         assert [(await client.ask("pay", "PUT")).status for client in kept[2:]] == [204, 204]
 
 
+@pytest.mark.slow
 async def test_a_role_that_is_not_enforced_passes_until_it_is(teams):
     async with teams("own", {"blog": {"call": ["blog"], "enforce": False}}) as it:
         tunnel = await opened(it, "a tunnel", "blog")
@@ -216,6 +225,7 @@ async def test_a_role_that_is_not_enforced_passes_until_it_is(teams):
             assert await tunnel.is_closed()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("waits", [False, True])
 async def test_half_of_the_preface_of_http2_hides_no_request(teams, waits):
     half, hidden = b"PRI * HTTP/2.0\r\n\r\n", f"GET / HTTP/1.1\r\nHost: pay\r\n{FORGED}\r\n".encode()

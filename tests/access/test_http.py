@@ -228,6 +228,7 @@ def without(verbs):
     return {verb: grants for verb, grants in EVERYTHING.items() if verb not in verbs}
 
 
+@pytest.mark.slow
 async def test_each_route_needs_its_grant_and_no_other(node):
     roles = {"no-" + "-".join(verbs): without(verbs) for verbs in NEEDS.values()}
     roles |= {verb: {verb: grants} for verb, grants in team("pay").items()}
@@ -268,6 +269,7 @@ MODELLED = {
 }  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 async def test_the_api_agrees_with_the_model(node, seed):
     rng, outcomes, written = random.Random(seed), set(), {}
@@ -292,6 +294,7 @@ async def test_the_api_agrees_with_the_model(node, seed):
                 assert sorted(shown) == [it for it in names if allows(grants, action, it)]
 
 
+@pytest.mark.slow
 async def test_no_response_names_another_team(node):
     async with Door(node, TEAMS) as hub, Door(node, TEAMS, "eu", "regional", "eu", hub) as other:
         await other.node.register(Cluster(id="zebra-far", services=["zebra.far"]))
@@ -323,6 +326,7 @@ async def test_no_response_names_another_team(node):
                 pass
 
 
+@pytest.mark.slow
 async def test_pages_are_full_and_their_cursors_are_visible(node, monkeypatch):
     monkeypatch.setattr("mpreg_node.api.visibility.SERVICES_LISTED", 2)
     async with Door(node, {"some": dict.fromkeys(("call", "read"), tuple("dhil"))}) as door:
@@ -337,6 +341,7 @@ async def test_pages_are_full_and_their_cursors_are_visible(node, monkeypatch):
             ]
 
 
+@pytest.mark.slow
 async def test_a_registration_belongs_to_its_team_at_every_node(node):
     async with (
         Door(node, TEAMS) as top,
@@ -375,6 +380,7 @@ async def test_a_registration_belongs_to_its_team_at_every_node(node):
         await top.ok("zebra", "DELETE", f"{CLUSTERS}/lost")
 
 
+@pytest.mark.slow
 async def test_what_concerns_a_node_needs_an_operator(node):
     async with Door(node, {"all": EVERYTHING}) as door:
         app = {"id": "app", "services": ["web"]}
@@ -389,6 +395,7 @@ async def test_what_concerns_a_node_needs_an_operator(node):
             await door.ok(role, "POST", CLUSTERS, app | {"tags": {"consul.id": "kept"}})
 
 
+@pytest.mark.slow
 async def test_a_client_named_like_an_application_does_not_lock_its_team_out(node):
     async def handle(request):
         return None
@@ -400,6 +407,7 @@ async def test_a_client_named_like_an_application_does_not_lock_its_team_out(nod
             await door.ok("zebra", "PUT", f"{CLUSTERS}/app/heartbeat")
 
 
+@pytest.mark.slow
 async def test_a_receipt_settles_no_job_of_another_queue(node):
     async with Door(node, TEAMS) as door:
         receipt, before = (await door.furnish("zebra"))["receipt"], await door.snapshot()
@@ -410,6 +418,7 @@ async def test_a_receipt_settles_no_job_of_another_queue(node):
         assert await door.snapshot() != before
 
 
+@pytest.mark.slow
 async def test_handlers_subscribers_and_workers_know_the_caller(node):
     async def handle(request):
         seen.append({"subject": request.identity.subject, "roles": list(request.identity.roles)})
@@ -424,6 +433,7 @@ async def test_handlers_subscribers_and_workers_know_the_caller(node):
     assert seen == [{"subject": "blog-1", "roles": ["blog"]}] * 4
 
 
+@pytest.mark.slow
 async def test_a_subscription_gets_its_granted_topics_once_and_follows_a_reload(node):
     topics = ("c.c", "a.b", "c.b", "a.c", "c.a", "a")
     async with (
@@ -443,6 +453,7 @@ async def test_a_subscription_gets_its_granted_topics_once_and_follows_a_reload(
             assert [(await anext(messages))["topic"] for _ in wanted] == wanted
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("roles", [{"blog": team("other")}, {"other": team("other")}], ids=["narrowed", "removed"])
 async def test_a_reload_ends_idle_streams_and_long_polls(node, roles):
     async def wait(path):

@@ -21,6 +21,7 @@ def failed(check, spec, only=()):
     return [finding.check for finding in report.failed], str(report)
 
 
+@pytest.mark.slow
 def test_every_check_has_a_planted_bug():
     assert {check for check, _ in PLANTED} == {check.name for check in CHECKS}
 
@@ -49,6 +50,7 @@ def test_an_error_in_a_task_group_is_told_by_its_cause_and_place():
     assert re.fullmatch(r"KeyError: 'lost' \(conformance/test_planted\.py:\d+\)", finding.detail), finding.detail
 
 
+@pytest.mark.slow
 def test_if_no_pool_forms_the_cause_is_told_once():
     report = check_strategy(gossip(NeverTells), only=("a pool forms", "wire", "items reach all"))
     assert [(finding.verdict, finding.detail) for finding in report.findings] == [
@@ -64,6 +66,7 @@ def test_an_engine_may_leave_gaps_between_the_indexes_of_its_decisions():
     assert [finding.verdict for finding in report.findings] == ["passed"] * 3, str(report)
 
 
+@pytest.mark.slow
 def test_every_check_is_documented():
     page = (Path(__file__).resolve().parents[2] / "docs" / "reference" / "conformance.md").read_text()
     assert [

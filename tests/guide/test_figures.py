@@ -13,7 +13,7 @@ from mpreg.production import ProductionConfig, ProductionNode
 from mpreg_node import registry_status
 from mpreg_testkit import Fleet, installed_parts
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
 PLANES = ("gossip", "membership", "consensus", "routing")
 

@@ -18,6 +18,8 @@ from stage import GLOBAL, LOCAL, REGIONAL, Stage, answers_in, blocks_of, program
 from mpreg.production import ProductionConfig, ProductionNode
 from mpreg_node import tokens_of
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["files"]
 
 PAGE = {}

@@ -21,6 +21,8 @@ from mpreg_client import Client
 from mpreg_core import MpregError
 from mpreg_node import load_config, tokens_of
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["cli", "own_environment"]
 
 PAGE = (Path(__file__).resolve().parents[2] / "docs" / "PRODUCTION_DEPLOYMENT.md").read_text()

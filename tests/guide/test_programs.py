@@ -7,6 +7,7 @@ import sys
 import pytest
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("program", ["production.start_node", "validation.validate_config", "tools.network_test"])
 def test_the_help_of_a_program_is_that_of_a_command(program):
     """Plain lines, in which no option is cut off."""

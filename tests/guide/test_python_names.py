@@ -89,6 +89,7 @@ def test_a_configuration_has_the_guides_arguments_and_says_what_is_wrong():
         ProductionConfig(node_id="l", max_child_hubs=0)
 
 
+@pytest.mark.slow
 async def test_objects_that_were_made_first_act_on_the_node_when_it_starts():
     (port,) = free_ports(1)
     PrometheusExporter(port=port)
@@ -117,6 +118,7 @@ async def test_objects_that_were_made_first_act_on_the_node_when_it_starts():
     assert pending.waiting == []
 
 
+@pytest.mark.slow
 async def test_a_node_that_starts_again_from_its_configuration_takes_the_objects_again():
     SecurityManager(authentication=JWTAuth(secret_key="s" * 32))
     checker, same = HealthChecker(), config()
@@ -131,6 +133,7 @@ async def test_a_node_that_starts_again_from_its_configuration_takes_the_objects
         assert (await get(node, "/api/status")).status_code == 200
 
 
+@pytest.mark.slow
 async def test_a_part_of_a_node_is_healthy_only_while_the_node_runs():
     node, gossip = ProductionNode(config()), GossipProtocol("hub", strategy="random")
     checks = node.consensus_manager.health_check, gossip.health_check
@@ -140,11 +143,13 @@ async def test_a_part_of_a_node_is_healthy_only_while_the_node_runs():
     assert {check().status for check in checks} == {"unhealthy"}
 
 
+@pytest.mark.slow
 async def test_an_object_may_be_made_in_another_thread(node):
     await anyio.to_thread.run_sync(lambda: GossipProtocol("hub", strategy=GossipStrategy.RANDOM))
     assert [pool["strategy"] for pool in node.api.gossip_stats()["pools"]] == ["random"]
 
 
+@pytest.mark.slow
 async def test_an_object_with_an_id_waits_for_that_node(node):
     gossip = GossipProtocol("r", strategy=GossipStrategy.RANDOM)
     assert gossip.health_check().status == "unhealthy"
@@ -153,12 +158,14 @@ async def test_an_object_with_an_id_waits_for_that_node(node):
         assert {pool["strategy"] for pool in node.api.gossip_stats()["pools"]} == {"hybrid"}
 
 
+@pytest.mark.slow
 def test_an_object_that_meets_no_node_warns_at_exit():
     program = "from mpreg.network import NetworkOptimizer; NetworkOptimizer(tcp_nodelay=True)"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, timeout=60)
     assert "NetworkOptimizer had no effect: no node started in this program" in done.stderr
 
 
+@pytest.mark.slow
 async def test_with_several_nodes_one_is_named(node):
     async with below(node):
         with pytest.raises(InvalidInputError, match="expected one node in this program, got hub, r"):
@@ -166,11 +173,13 @@ async def test_with_several_nodes_one_is_named(node):
         HealthChecker(node_id="r")
 
 
+@pytest.mark.slow
 async def test_a_bound_that_the_strategy_does_not_know_is_told(node, caplog):
     MemoryOptimizer(max_graph_cache_size=1000).apply_to_node(node)
     assert "memory.max_graph_cache_size: ignored: routing strategy hub has no such option" in caplog.text
 
 
+@pytest.mark.slow
 async def test_memory_is_bounded_and_shown(node):
     async with below(node) as r:
         for number in range(30):
@@ -186,6 +195,7 @@ async def test_memory_is_bounded_and_shown(node):
             await node.api.propose("b", 1, wait=False)
 
 
+@pytest.mark.slow
 async def test_network_options_change_the_sockets_that_are_open(node):
     async with below(node):
         sockets = [connection._socket for connection in node._runner.driver.transport.sockets._connections]
@@ -194,6 +204,7 @@ async def test_network_options_change_the_sockets_that_are_open(node):
         assert {each.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY) for each in sockets} == {0}
 
 
+@pytest.mark.slow
 async def test_gossip_goes_on_with_the_guides_options(node):
     gossip = GossipProtocol("hub", gossip_interval=0.5, fanout=5, strategy=GossipStrategy.RANDOM, batch_size=10)
     assert gossip.health_check().status == "healthy"
@@ -252,6 +263,7 @@ async def test_registered_metrics_are_on_the_page_of_the_port_asked_for(node):
     assert page.count("# TYPE federation_nodes_total ") == 1
 
 
+@pytest.mark.slow
 async def test_a_metrics_port_that_is_taken_is_refused_and_the_pages_stay(node):
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
@@ -260,6 +272,7 @@ async def test_a_metrics_port_that_is_taken_is_refused_and_the_pages_stay(node):
     assert (await get(node, "/health")).status_code == 200
 
 
+@pytest.mark.slow
 async def test_errors_come_out_as_they_are(node):
     with pytest.raises(ZeroDivisionError):
         async with ProductionNode(config("other")):
@@ -329,6 +342,7 @@ def test_a_wrong_log_line_harms_no_program(capsys):
     assert "Logging error" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_node_ends_step_by_step_and_loses_no_request(node):
     begun, go_on, replies = anyio.Event(), anyio.Event(), []

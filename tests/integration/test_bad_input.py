@@ -11,7 +11,7 @@ import pytest
 
 import mpreg_core
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 PLUGIN = """
 from msgspec import Struct
@@ -54,7 +54,6 @@ def install(tmp_path):
 # configuration
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
@@ -77,7 +76,6 @@ def test_a_wrong_file_is_refused_with_its_line(tools, tmp_path, text, problem):
     assert "Traceback" not in err
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize("name", ["absent.yaml", "."])
 def test_a_file_that_cannot_be_read_is_refused(tools, tmp_path, name):
     code, _, err = tools.mpreg("run", "--config", tmp_path / name)
@@ -85,7 +83,6 @@ def test_a_file_that_cannot_be_read_is_refused(tools, tmp_path, name):
     assert f"{tmp_path / name}: cannot be read: " in err
 
 
-@pytest.mark.slow
 def test_a_flag_that_is_not_known_is_refused_with_what_there_is(tools):
     code, _, err = tools.mpreg("run", "--config", tools.guide, "--plugins", "swmi")
     assert code == 78
@@ -95,7 +92,6 @@ def test_a_flag_that_is_not_known_is_refused_with_what_there_is(tools):
 # plugins
 
 
-@pytest.mark.slow
 def test_a_plugin_that_fails_to_import_is_fatal_only_where_it_is_chosen(tools, install):
     env = install("mpreg-routing-ring", "raise RuntimeError('no ring today')")
     code, _, err = tools.mpreg("run", "--config", tools.guide, "--plugins", "routing=ring", env=env)
@@ -132,7 +128,6 @@ def test_a_plugin_of_another_contract_is_never_imported_and_the_reason_is_told(t
 # the place where it runs
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("key", "kind"),
     [
@@ -175,7 +170,6 @@ def test_a_data_directory_that_may_not_be_written_is_refused(tools, tmp_path, re
     assert "make it writable or set node.data_dir" in err
 
 
-@pytest.mark.slow
 def test_a_data_directory_in_use_by_another_node_is_refused(tools, tmp_path):
     config = tools.guide_config(
         "global-hub-001", "global", "us-east",

@@ -20,7 +20,7 @@ from mpreg_client.sync import Client
 from mpreg_node import Node
 from mpreg_node.config.load import read_config
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(120), pytest.mark.slow]
 
 WITHIN_S = 50
 

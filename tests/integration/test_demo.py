@@ -61,7 +61,7 @@ def test_an_interrupt_ends_it_cleanly():
     assert "✓ formation" in rest
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("args", "code", "words"),
     [

@@ -46,12 +46,13 @@ def run(*command, **env):
     return done.stdout
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("name", LINTED)
 def test_a_program_accepts_its_files(name):
     run(*LINTED[name])
 
 
+@pytest.mark.slow
 def test_systemd_accepts_the_unit_and_finds_it_well_protected(tmp_path):
     unit = tmp_path / "mpreg@hub.service"
     unit.write_text(UNIT.read_text().replace("/opt/mpreg/bin/mpreg", sys.executable))
@@ -74,6 +75,7 @@ def parents(nodes):
     return found
 
 
+@pytest.mark.slow
 def test_the_containers_are_three_tiers():
     services = yaml.safe_load((DEPLOY / "container" / "compose.yaml").read_text())["services"]
     nodes = {name: (DEPLOY / "container" / "hub.yaml", service["environment"]) for name, service in services.items()}
@@ -83,6 +85,7 @@ def test_the_containers_are_three_tiers():
     assert {name: service["hostname"] for name, service in services.items()} == {name: name for name in services}
 
 
+@pytest.mark.slow
 def test_the_pods_are_three_tiers():
     objects = kustomized()
     assert parents({pod.name: (DEPLOY / "kubernetes" / "hub.yaml", pod.env("10.0.0.1")) for pod in pods(objects)}) == {
@@ -98,7 +101,7 @@ def test_kubernetes_knows_the_fields_of_the_manifests():
         validator.validate(each, validator.latest_version(), strict=True)
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(("text", "code"), [("node: {region: eu}", 0), ("node: {regoin: eu}", 1)])
 def test_ansible_refuses_a_wrong_configuration_before_it_writes_the_file(tmp_path, text, code):
     tasks = yaml.safe_load((DEPLOY / "ansible/roles/mpreg/tasks/main.yml").read_text())
@@ -166,6 +169,7 @@ def test_ansible_merges_settings_and_restarts_a_node_only_for_a_change_that_need
     assert restarts(update, consensus={"threshold": 0.9})
 
 
+@pytest.mark.slow
 def test_terraform_has_cloud_init_start_a_node_with_a_configuration_that_it_takes(tmp_path):
     """The module of one machine, which needs no provider."""
     for folder in ("systemd", "terraform"):

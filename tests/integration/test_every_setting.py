@@ -56,6 +56,7 @@ def test_each_setting_has_other_values():
     assert {*EXAMPLES, *IN_EACH} <= schema().keys()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("section", ["network", "transport"])
 @pytest.mark.parametrize(
     ("timeout", "hub", "code", "said"),

@@ -35,6 +35,7 @@ def test_the_policy_for_kubernetes_opens_the_ports_of_the_configuration():
     assert {"podSelector": policy["spec"]["podSelector"]} in nodes["from"], "the pods reach each other"
 
 
+@pytest.mark.slow
 @pytest.mark.integration
 @pytest.mark.namespaces
 def test_the_rules_for_nftables_let_each_host_reach_what_it_needs():

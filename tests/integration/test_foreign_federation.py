@@ -13,7 +13,7 @@ from mpreg_node.plugins.resolve import resolve
 from mpreg_testkit import World
 from mpreg_testkit.sim.world import address_of
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 GLOBAL, US = "global-hub-001", "regional-hub-us-east"
 

@@ -57,6 +57,7 @@ def ask(http, fields=(), **body):
     return http.post("/api/requests", json={"service": "mirror", **body}, headers=fields).json()
 
 
+@pytest.mark.slow
 def test_headers_and_trace_context_reach_an_application(http):
     fields = [("traceparent", TRACE), ("tracestate", "a=1"), ("baggage", "b=2"), ("baggage", "c=3"), ("cookie", "x")]
     fields += [("X-Mpreg-Header-City", "Köln".encode()), ("x-mpreg-header-tenant", "loses")]
@@ -110,6 +111,7 @@ def test_an_unfit_field_fails_the_call_unless_it_is_trace_context(http, value):
     assert (reply["payload"]["tracestate"], "baggage" in reply["payload"], "headers" in reply) == ("a=1", False, False)
 
 
+@pytest.mark.slow
 def test_tags_and_keys_choose_the_instance(http):
     assert {ask(http, tags={"version": "2"})["instance"] for _ in range(6)} == {"m2"}
     assert len({ask(http, key="user-7")["instance"] for _ in range(6)}) == 1
@@ -117,6 +119,7 @@ def test_tags_and_keys_choose_the_instance(http):
     assert traced["outcome"] == "no_route"
 
 
+@pytest.mark.slow
 def test_a_subscriber_gets_the_headers_of_a_message(hub, http, module_tools):
     with http.stream("GET", "/api/messages/stream?pattern=t") as stream:
         _, out, err = module_tools.mpreg("publish", "t", "1", "-H", "tenant=a=b", "--api", hub.address("listen_port"))
@@ -125,6 +128,7 @@ def test_a_subscriber_gets_the_headers_of_a_message(hub, http, module_tools):
     assert line(message) == "t  1  from hub  tenant=a=b"
 
 
+@pytest.mark.slow
 def test_a_command_gets_the_headers_as_text(hub, module_tools):
     api = "--api", hub.address("listen_port")
     program = "sh", "-c", 'printf \'[%s, "%s", "%s"]\' "$MPREG_HEADERS" "$BAGGAGE" "$TRACEPARENT"'

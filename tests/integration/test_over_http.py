@@ -17,7 +17,7 @@ from free_ports import free_ports
 from mpreg_client.sync import Client
 from mpreg_core import ExistsError
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(120), pytest.mark.slow]
 
 ROOT = Path(__file__).parents[2]
 TREE = (("g", "global", "us", None), ("eu", "regional", "eu", "g"), ("eu-1", "local", "eu", "eu"))
@@ -214,7 +214,6 @@ def test_the_worker_in_javascript(hubs, client, tmp_path, module_tools):
 
 
 @needs_node
-@pytest.mark.slow
 def test_the_leader_in_javascript(hubs, tmp_path, module_tools):
     logs = tmp_path / "first", tmp_path / "second"
 
@@ -243,7 +242,6 @@ def test_nodes_are_listed_for_prometheus(hubs):
     assert hubs["g"].get("/api/prometheus/services?name=not-yet") == []
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("prometheus") is None, reason="needs Prometheus: apt-get install prometheus")
 def test_prometheus_follows_nodes_and_instances(hubs, tmp_path, module_tools):
     page = (ROOT / "docs/MONITORING.md").read_text()

@@ -39,7 +39,7 @@ def ask(node, service):
     return node.ask("POST", "/api/requests", {"service": service, "payload": [1, 2, 3]})
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_a_command_serves_until_a_signal(hub, tools, number):
     with serving(hub, "count", COUNT) as process:
@@ -82,6 +82,7 @@ def test_bytes_reach_a_command_and_come_back_as_they_are(hub):
         process.kill()
 
 
+@pytest.mark.slow
 def test_a_command_that_fails_fails_the_call_with_what_it_said(hub):
     with serving(hub, "broken", FAILS) as process:
         status, answer = ask(hub, "broken")

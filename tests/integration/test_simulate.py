@@ -7,6 +7,8 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 SIMULATE = [sys.executable, "-m", "mpreg_cli", "simulate"]
 
 
@@ -15,7 +17,6 @@ def simulate(*args, hash_seed="0", path=""):
     return subprocess.run([*SIMULATE, *args], capture_output=True, text=True, check=False, env=env, timeout=120)
 
 
-@pytest.mark.slow
 def test_the_same_seed_prints_the_same_digest_whatever_the_hash_seed():
     runs = [simulate("--seed", "5", "--duration", "20", "--output", "json", hash_seed=each) for each in ("1", "77")]
     assert [done.returncode for done in runs] == [0, 0], runs[0].stderr
@@ -25,7 +26,6 @@ def test_the_same_seed_prints_the_same_digest_whatever_the_hash_seed():
     assert first["held"]
 
 
-@pytest.mark.slow
 def test_a_report_of_two_strategies_is_written(tmp_path):
     faults = tmp_path / "faults.yaml"
     faults.write_text('faults: ["region-loss:us-east@5+10", "loss*0.05@2+4"]\n')
@@ -54,7 +54,6 @@ def test_a_faults_file_may_name_its_run_and_a_flag_overrides_it(tmp_path):
 MATRICES = {"near": {"eu": {"us": 5}}, "far": {"eu": {"us": 80, "ap": 300}, "us": {"ap": 120}}}
 
 
-@pytest.mark.slow
 def test_a_latency_matrix_gives_the_regions_and_the_stretch_of_each_router(tmp_path):
     file, where = tmp_path / "rtt.json", tmp_path / "report"
     file.write_text(json.dumps(MATRICES))
@@ -72,7 +71,6 @@ def test_a_latency_matrix_gives_the_regions_and_the_stretch_of_each_router(tmp_p
     assert "stretch p95" in (where / "report.html").read_text()
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("content", "more", "message"),
     [
@@ -106,7 +104,6 @@ def mpreg_failure_detectors():
 """
 
 
-@pytest.mark.slow
 def test_a_plugin_that_spins_is_ended_and_named(tmp_path):
     (tmp_path / "loop.py").write_text(LOOP)
     made = tmp_path / "loop-0.1.dist-info"
@@ -119,7 +116,6 @@ def test_a_plugin_that_spins_is_ended_and_named(tmp_path):
     assert "loop" in done.stderr
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("args", "code", "words"),
     [

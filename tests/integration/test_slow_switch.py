@@ -55,6 +55,7 @@ def crossed(sender, receiver, count=SENT):
     return came
 
 
+@pytest.mark.slow
 def test_each_way_takes_its_own_time(hosts, pair):
     here, there = pair
     hosts.set_way("here", "there", Way(60))
@@ -69,6 +70,7 @@ def test_each_way_takes_its_own_time(hosts, pair):
     assert back_s < 0.06
 
 
+@pytest.mark.slow
 def test_a_connection_waits_for_both_ways(hosts):
     hosts.set_all_ways(Way(50))
     with inside(hosts.of["there"]):
@@ -86,6 +88,7 @@ def test_without_jitter_datagrams_come_in_order_and_with_it_they_do_not(hosts, p
     assert came != sorted(came)
 
 
+@pytest.mark.slow
 def test_a_share_is_lost(hosts, pair):
     hosts.set_way("here", "there", Way(loss=0.5))
     assert 0.3 * SENT < len(crossed(*pair)) < 0.7 * SENT

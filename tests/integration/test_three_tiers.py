@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 GLOBAL = "global-hub-001"
 US, EU = "regional-hub-us-east", "regional-hub-eu-west"

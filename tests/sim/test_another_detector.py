@@ -40,6 +40,7 @@ def hub_while_one_stood_still(fleet, node, for_s, then_s):
     return [life for life in lives if life.id == "l-us-1"][-1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["phi", "swim"])
 def test_both_detectors_find_a_member_that_crashed_and_accuse_nobody_else(fleet, name):
     fed = fleet()
@@ -83,6 +84,7 @@ def test_a_node_that_stood_still_is_not_said_to_have_answered(fleet):
     assert "failed" in [each.status for each in members["l-us-1"].tried], "the others waited in vain"
 
 
+@pytest.mark.slow
 def test_each_detector_is_named_that_ran_in_the_recording(fleet):
     fed = fleet()
     lives = record(fed.world)
@@ -110,6 +112,7 @@ def test_each_detector_is_named_that_ran_in_the_recording(fleet):
     assert search.lines[-1] == (at_ns, "local:l-us-1 runs phi as its failure_detector from now on")
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(("previous", "silent_s"), [(None, [(1, 5)]), ("left", [])])
 def test_a_member_is_silent_also_while_the_node_changes_its_pool(previous, silent_s):
     member = Member(

@@ -6,6 +6,8 @@ from services import Services
 
 from mpreg_client.wire.error_details import ErrorDetails
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("rate", [3, 50], ids=["tree", "shortcut"])
 def test_a_4xx_runs_once_and_ejects_nobody(rate):

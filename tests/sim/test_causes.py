@@ -9,6 +9,8 @@ from seeds import seeds
 
 from mpreg_testkit.sim.network import Link
 
+pytestmark = pytest.mark.slow
+
 
 def both_ways(fleet, a, b):
     return [*product(fleet.of(a), fleet.of(b)), *product(fleet.of(b), fleet.of(a))]
@@ -65,7 +67,6 @@ def frozen_hub(fleet, a, b):
 FAULTS = (dead_link, dead_link_of_two_hubs, one_way, loss, mtu, cut_region, killed_hub, frozen_hub)
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize("seed", seeds(1, 20))
 @pytest.mark.parametrize("fault", FAULTS)
 def test_the_first_finding_is_the_fault_at_every_node(fault, seed):
@@ -84,7 +85,6 @@ def test_the_first_finding_is_the_fault_at_every_node(fault, seed):
             assert words(" ".join(each.do.lower() for each in views)).isdisjoint({"restart"})
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 10))
 @pytest.mark.parametrize("fault", [one_way, loss, cut_region])
 def test_a_cause_ends_with_its_fault_and_no_other_link_is_blamed_meanwhile(fault, seed):

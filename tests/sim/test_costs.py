@@ -80,6 +80,7 @@ def test_a_job_for_a_waiting_worker_takes_two_round_trips_of_raft(fleet):
     assert costs.messages.total() <= 2 * 4 * jobs + 4 * heartbeats
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_a_pool_of_30_forms_without_a_connection_between_each_pair(fleet, seed):
     fed = fleet(seed)
@@ -92,6 +93,7 @@ def test_a_pool_of_30_forms_without_a_connection_between_each_pair(fleet, seed):
     assert costs.messages["VoterStatus"] <= 40 * 30
 
 
+@pytest.mark.slow
 def test_members_learn_the_voters_although_the_first_ones_do_not_respond(fleet):
     fed = fleet()
     pool(fed, 15)
@@ -103,6 +105,7 @@ def test_members_learn_the_voters_although_the_first_ones_do_not_respond(fleet):
     assert len(engine(late.core).voters()) == 15
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_a_crash_is_known_to_all_with_one_refusal_for_each_port(fleet, seed):
     """TCP reports the refusals of a port once a second, so a verdict that needs two of them is late."""

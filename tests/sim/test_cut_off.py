@@ -8,6 +8,7 @@ from mpreg_testkit import Fleet, installed_parts
 AWAY_S = 30
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("detector", ["swim", "phi"])
 @pytest.mark.parametrize("is_told", [True, False])
 def test_nobody_is_failed_while_the_transport_says_that_it_reaches_nobody(detector, is_told):

@@ -20,7 +20,7 @@ def findings_at(fleet: Fleet, at: str) -> list[tuple[str, str]]:
     ]
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ["the old one dies first", "the new one votes first"])
 @each_engine
 def test_all_hubs_are_replaced_under_new_names(engine: str, order: str) -> None:
@@ -91,6 +91,7 @@ def test_a_pool_whose_operators_vote_keeps_its_dead_voters() -> None:
     assert pool.settles("abc")
 
 
+@pytest.mark.slow_except_first
 @each_engine
 def test_an_operator_removes_a_dead_voter_and_it_may_return(engine: str) -> None:
     pool = VotingPool(engine)
@@ -138,7 +139,7 @@ def test_a_node_of_another_pool_is_removed_at_its_hub() -> None:
     assert findings_at(fleet, "global-1") == []
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["returns", "is removed", "is replaced"])
 @each_engine
 def test_a_voter_that_does_not_return_after_a_blackout_is_missed(engine: str, end: str) -> None:
@@ -164,7 +165,7 @@ def test_a_voter_that_does_not_return_after_a_blackout_is_missed(engine: str, en
         assert pool.settles("abd", 80)
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("shape", "hub", "back", "scope"),
     [((2, 0), "us-east", "us-east-2", "region"), ((1, 2), "us-east-1", "us-east-1-c2", "pool")],

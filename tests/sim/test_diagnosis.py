@@ -50,6 +50,7 @@ def test_the_rule_is_broken_if_doctor_finds_nothing(parts, monkeypatch):
     assert any("a request" in each for each in trial.violations)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(3, 20))
 def test_a_port_that_closes_just_after_it_has_answered_a_probe_is_found_as_soon_as_any(parts, seed):
     """One round of probes and one test take 6.6 s at most. That leaves the 10 s room for a loaded machine."""

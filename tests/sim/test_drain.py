@@ -90,6 +90,7 @@ def test_nothing_is_wrong_with_the_pool_of_a_hub_that_drains_once_all_have_left_
     assert [member.id for member in pool.table.present()] == voters
 
 
+@pytest.mark.slow
 def test_if_the_others_of_the_pool_above_died_a_hub_that_drains_still_says_that_the_pool_cannot_decide(fleet):
     made = fleet()
     made.grow(regions=("us", "eu"), hubs=1)
@@ -123,6 +124,7 @@ def test_a_hub_that_resumes_while_its_own_hub_drains_is_ready_when_that_one_is_b
     assert state.phase == "ready"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["quorum", "raft"])
 def test_a_voter_that_restarts_while_another_is_dead_gives_the_quorum_back(engine):
     fleet = Fleet.of_shape(installed_parts(engine), 3, 0, 0)
@@ -139,7 +141,7 @@ def test_a_voter_that_restarts_while_another_is_dead_gives_the_quorum_back(engin
     assert results[asked].applied
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("apart_s", [0.000_3, 0.000_6, 0.005])
 def test_a_busy_raft_leader_hands_over_without_a_lost_election(apart_s):
     pool = VotingPool("raft")

@@ -108,7 +108,7 @@ def play(world, rng, key, has_workers):
     return got
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 10))
 @pytest.mark.parametrize(("key", "has_workers"), [("", True), ("", False), ("k", True)])
 @pytest.mark.parametrize("engine", ["default", "raft"])
@@ -117,6 +117,7 @@ def test_a_put_that_reaches_two_hubs_is_done_once(fleet, engine, key, has_worker
     assert (got if key else sorted(got)) == list(range(8))
 
 
+@pytest.mark.slow
 def test_without_deduplication_a_job_is_done_twice(fleet, monkeypatch):
     monkeypatch.setattr(deduplication.DeduplicationIndex, "verdict", lambda *_: "give")
     assert len(play(region(fleet), Random(1), "", has_workers=True)) > 8
@@ -135,6 +136,7 @@ def few_places(monkeypatch):
     monkeypatch.setattr(job_index, "VACANT_MIN", 2)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("few_places")
 def test_a_hub_that_never_saw_a_job_knows_that_it_is_done(fleet):
     world = region(fleet)
@@ -146,6 +148,7 @@ def test_a_hub_that_never_saw_a_job_knows_that_it_is_done(fleet):
     assert ask(world, "r-us", Look("region")).queues == ()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("few_places")
 def test_a_hub_that_was_frozen_for_longer_than_the_pool_remembers_refuses_what_waited(fleet, monkeypatch):
     for module in (deduplication, job_index):
@@ -162,6 +165,7 @@ def test_a_hub_that_was_frozen_for_longer_than_the_pool_remembers_refuses_what_w
     assert ask(world, "r-us", Look("region")).queues == ()
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("engine", ["default", "raft"])
 def test_done_jobs_and_their_names_and_keys_leave_only_ids(fleet, engine):
     world = region(fleet, engine=engine)
@@ -191,6 +195,7 @@ def test_done_jobs_and_their_names_and_keys_leave_only_ids(fleet, engine):
         assert all(number in kept.ids for number in range(10))
 
 
+@pytest.mark.slow
 def test_a_hub_without_workers_keeps_nothing_of_the_jobs_that_passed_a_long_queue(fleet):
     world = region(fleet)
     for first in range(0, 2_000, 200):
@@ -203,6 +208,7 @@ def test_a_hub_without_workers_keeps_nothing_of_the_jobs_that_passed_a_long_queu
     assert len(broker_of(world, "l-us-1").job_index.queues["mail"].ready) < 600
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_begun", [False, True])
 @pytest.mark.parametrize("waits", [False, True])
 def test_a_silent_worker_costs_an_attempt_only_of_the_jobs_that_it_began(fleet, waits, is_begun):

@@ -65,6 +65,7 @@ class Pool:
         return [o.event for n in self.world.nodes.values() for o in n.events if isinstance(o.event, kinds)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("other", ["raft", "etcd"])
 def test_a_pool_changes_its_engine_and_changes_it_back(fleet, other):
     pool = Pool(fleet)
@@ -168,6 +169,7 @@ def test_the_decisions_of_an_engine_that_has_ended_leave_the_disk(fleet, stops_s
     assert pool.failures() == []
 
 
+@pytest.mark.slow
 def test_the_number_of_an_engine_is_about_the_time_at_which_it_began(fleet):
     pool = Pool(fleet)
     state = pool.world.nodes["l-us-1"].core.state
@@ -178,6 +180,7 @@ def test_the_number_of_an_engine_is_about_the_time_at_which_it_began(fleet):
         assert 0 <= state.wall_ms - number < 5_000, use
 
 
+@pytest.mark.slow
 def test_a_node_that_joins_later_comes_to_the_engine_of_the_pool(fleet):
     pool = Pool(fleet)
     pool.write("c-us-1-1", "before", 1)

@@ -65,6 +65,7 @@ class Federation:
         return snapshot
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("at", [HUBS[0], HUBS[2], None])
 def test_running_members_roll_back(at):
     federation = Federation()
@@ -78,6 +79,7 @@ def test_running_members_roll_back(at):
     assert federation.read(["created"], HUBS[1]) == {"created": "new"}
 
 
+@pytest.mark.slow
 def test_members_that_were_stopped_for_the_restore_roll_back():
     federation = Federation()
     etcd = federation.world.outsides.by_pool["global"]
@@ -96,6 +98,7 @@ def test_members_that_were_stopped_for_the_restore_roll_back():
     assert federation.rollbacks() == {("global", "etcd")}
 
 
+@pytest.mark.slow
 def test_more_keys_than_one_batch_roll_back():
     federation, keys = Federation(), [f"k{number}" for number in range(150)]
     etcd = federation.world.outsides.by_pool["global"]
@@ -107,6 +110,7 @@ def test_more_keys_than_one_batch_roll_back():
     assert federation.read(keys, HUBS[0]) == dict.fromkeys(keys)
 
 
+@pytest.mark.slow
 def test_an_empty_etcd_removes_no_key():
     federation = Federation()
     etcd = federation.world.outsides.by_pool["global"]
@@ -120,6 +124,7 @@ def test_an_empty_etcd_removes_no_key():
     assert federation.rollbacks() == set()
 
 
+@pytest.mark.slow
 def test_members_copy_their_keys_again_if_the_snapshot_is_older_than_the_swap_to_etcd():
     federation = Federation("quorum")
     federation.write("before", 1)
@@ -135,6 +140,7 @@ def test_members_copy_their_keys_again_if_the_snapshot_is_older_than_the_swap_to
     assert set(etcd.keys) == keys
 
 
+@pytest.mark.slow
 def test_keys_that_are_rolled_back_repeatedly_are_a_health_problem():
     federation = Federation()
     world = federation.world
@@ -179,9 +185,11 @@ def reverted_by_a_read(monkeypatch, *, before, during=(), is_compacted=False):
     return reverted
 
 
+@pytest.mark.slow
 def test_a_write_that_gossip_brings_during_a_read_is_not_rolled_back(monkeypatch):
     assert reverted_by_a_read(monkeypatch, before=["lost"], during=["new"]) == ["lost"]
 
 
+@pytest.mark.slow
 def test_a_key_that_the_engine_has_compacted_is_not_rolled_back(monkeypatch):
     assert reverted_by_a_read(monkeypatch, before=["removed"], is_compacted=True) == []

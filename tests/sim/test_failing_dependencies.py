@@ -25,6 +25,7 @@ def failing_with(code, servers):
     return world, calls
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("instances", [1, 2])
 @pytest.mark.parametrize("code", ["handler_failed", "no_route", "unavailable", "overloaded", "timeout"])
 def test_each_instance_runs_once_and_the_caller_does_not_wait(code, instances):

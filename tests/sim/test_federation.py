@@ -5,6 +5,7 @@ import pytest
 from mpreg_testkit.sim.world import address_of
 
 
+@pytest.mark.slow_except_first
 def test_a_federation_of_any_combination_forms_serves_and_survives(fleet, combination):
     fed = fleet(combination=combination, loss=0.02)
     fed.grow()
@@ -25,7 +26,7 @@ def test_a_federation_of_any_combination_forms_serves_and_survives(fleet, combin
     assert fed.world.run_until(lambda: fed.complete() and child.parent == "l-us-1", 60) < 40, "home again"
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 def test_a_partition_between_regions_heals_by_itself(fleet, combination):
     fed = fleet(2, combination, loss=0.02)
     fed.grow()
@@ -40,7 +41,7 @@ def test_a_partition_between_regions_heals_by_itself(fleet, combination):
     assert fed.world.run_until(lambda: (fed.values("us"), fed.values("eu")) == ({1}, {2}), 30) < 15
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 def test_a_leaving_node_is_left_not_failed(fleet, combination):
     fed = fleet(combination=combination)
     fed.grow()
@@ -112,6 +113,7 @@ def test_a_local_hub_dying_during_a_proposal_leaves_no_two_truths(fleet):
         assert len(set(held.values())) == 1, f"seed {seed}: {held}"
 
 
+@pytest.mark.slow
 def test_a_further_global_hub_is_ready_once_a_seed_answers_or_none_does(fleet):
     fed = fleet()
     fed.grow(hubs=1)

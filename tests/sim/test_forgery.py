@@ -213,6 +213,7 @@ def test_pools_recover_from_a_hostile_member(fleet, combination):
     assert highest <= fed.world.wall_ms
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("status", ["alive", "failed", "left"])
 @pytest.mark.parametrize("name", ["c-us-1-1", "l-us-1", "c-new"])
 def test_a_node_gets_back_in_whatever_the_pools_were_told_of_its_id(fleet, status, name):

@@ -45,7 +45,7 @@ def unanswered(fleet, pairs):
     return {pair for pair, outcome in results.items() if outcome is None or outcome.reply.code}
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", ["global-1", "us-east", "eu-west", "us-east-1", "eu-west-2"])
 def test_every_service_answers_again_soon_after_a_hub_is_lost(fleet, lost):
     world = fleet.world
@@ -74,6 +74,7 @@ def formed(*shape):
     return made
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", ["us-east-1", "us-east"])
 def test_a_node_finds_a_hub_of_another_region_if_its_region_has_no_other(lost):
     fleet = formed(1, 2, 1)
@@ -84,7 +85,7 @@ def test_a_node_finds_a_hub_of_another_region_if_its_region_has_no_other(lost):
     assert "eu-west" in hub_of(fleet, child)
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", ["us-east-1", "us-east", "global-1"])
 def test_a_node_that_restarts_without_its_hub_finds_another_that_it_remembers(lost):
     fleet = formed(2, 2, 1)
@@ -111,6 +112,7 @@ def test_its_children_find_a_hub_that_was_replaced_at_another_address(moved, loc
     assert fleet.is_whole()
 
 
+@pytest.mark.slow
 def test_a_node_far_from_home_asks_where_its_hub_is_now():
     """No pool that it is in knows the address: only the hub of its region does."""
     fleet = formed(1, 2, 1)
@@ -121,6 +123,7 @@ def test_a_node_far_from_home_asks_where_its_hub_is_now():
     assert fleet.world.run_until(lambda: hub_of(fleet, child) == "us-east-1", 90) < 60
 
 
+@pytest.mark.slow
 def test_a_node_without_a_hub_says_so_and_what_it_tries_next():
     fleet = formed(1, 1, 1)
     (child,) = children_of(fleet, "us-east-1")
@@ -148,6 +151,7 @@ def test_a_node_without_a_hub_says_so_and_what_it_tries_next():
     ]
 
 
+@pytest.mark.slow
 def test_a_hub_without_a_hub_is_not_stranded():
     """Its own pool still reaches it: were it not ready, those below would lose it, too."""
     fleet = formed(1, 1, 1)
@@ -158,6 +162,7 @@ def test_a_hub_without_a_hub_is_not_stranded():
     assert not uplink.is_stranded()
 
 
+@pytest.mark.slow
 def test_the_only_global_hub_that_lost_its_disk_is_found_if_it_names_a_regional_one():
     fleet = formed(1, 2, 1)
     regions = children_of(fleet, "global-1")
@@ -169,6 +174,7 @@ def test_the_only_global_hub_that_lost_its_disk_is_found_if_it_names_a_regional_
     assert fleet.world.run_until(lambda: children_of(fleet, "global-1") == regions, 60) < 10
 
 
+@pytest.mark.slow
 def test_after_an_outage_of_everything_all_are_ready_soon_whoever_starts_first():
     fleet = formed(2, 1, 1)
     everyone = fleet.alive()
@@ -184,6 +190,7 @@ def test_after_an_outage_of_everything_all_are_ready_soon_whoever_starts_first()
         assert fleet.is_whole()
 
 
+@pytest.mark.slow
 def test_two_halves_that_start_apart_after_an_outage_meet():
     fleet = formed(2, 2, 1)
     fleet.world.run(10)
@@ -201,6 +208,7 @@ def test_two_halves_that_start_apart_after_an_outage_meet():
     assert fleet.is_whole()
 
 
+@pytest.mark.slow
 def test_two_halves_meet_although_most_hubs_of_both_stay_dead():
     fleet = Fleet(installed_parts())
     for number in range(1, 6):
@@ -235,7 +243,7 @@ def test_the_children_of_a_hub_that_is_back_do_not_all_come_home_at_once(monkeyp
     assert len([each for each in came_s if each]) > len(children) / 2, "one by one"
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("has_disk", [True, False])
 def test_a_hub_that_starts_anew_takes_back_a_member_although_another_one_came_first(has_disk, seed):

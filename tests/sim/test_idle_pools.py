@@ -12,6 +12,8 @@ from mpreg_node.kernel.events import Examined
 from mpreg_node.runtime import clock
 from mpreg_testkit import Fleet, installed_parts
 
+pytestmark = pytest.mark.slow
+
 HUBS = ["global-1", "us-east", "eu-west"]
 
 
@@ -44,7 +46,6 @@ def found(fleet: Fleet, nodes: list[str]) -> set[tuple[str, str, str, bool]]:
     }
 
 
-@pytest.mark.slow
 def test_a_pool_whose_voters_elect_no_leader_is_a_critical_finding_at_each(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -74,7 +75,6 @@ def test_a_pool_whose_voters_nobody_knows_is_a_critical_finding_at_each(
     assert found(fleet, HUBS) == {(hub, "undecided", "this node does not know the voters", True) for hub in HUBS}
 
 
-@pytest.mark.slow
 def test_voters_that_came_back_without_memory_are_named_and_each_node_calls_it_critical(fleet: Fleet) -> None:
     lost = ["global-1", "eu-west"]
     for hub in lost:

@@ -137,7 +137,7 @@ def test_each_of_many_groups_gets_its_message_once(fleet, publisher, safely):
     assert (rows(fed, HUB), rows(fed, A)) == (2 * MANY - len(fanout(fed, HUB).local), 0)
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("at", [HUB, A])
 def test_a_subscription_costs_the_same_however_many_there_are(fed, at):
     costs = []
@@ -151,6 +151,7 @@ def test_a_subscription_costs_the_same_however_many_there_are(fed, at):
     assert {link for link in costs[1] if link[0].startswith("c-")} <= {(A, HUB)}
 
 
+@pytest.mark.slow
 def test_a_change_touches_no_other_row(fed, monkeypatch):
     subscribe(fed, A, *groups(MANY))
     fed.world.run(2)
@@ -161,6 +162,7 @@ def test_a_change_touches_no_other_row(fed, monkeypatch):
     assert {key for key in keys if key.startswith(("jobs", "new"))} == {"new workers"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("safely", [False, True], ids=["plain", "at least once"])
 def test_leaves_of_one_pool_share_a_group_through_their_hub(fed, safely):
     for node in (B, C):
@@ -185,6 +187,7 @@ def test_a_leaf_counts_receivers_as_if_it_knew_them_all(fed):
     assert [each.receivers for each in told] == [2 + 1 + 1 + 2], "here, B, the hub with all beyond it, the groups"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("leases", [0, 10])
 def test_a_leaf_hears_at_once_that_the_first_subscriber_came_and_that_the_last_one_went(fed, monkeypatch, leases):
     monkeypatch.setattr(queries, "RECEIVER_LEASES_MAX", leases)
@@ -200,6 +203,7 @@ def test_a_leaf_hears_at_once_that_the_first_subscriber_came_and_that_the_last_o
     assert came(fed, "c-eu-1-1") == {"t": 1}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("earlier_s", [1.9, 4.9])
 def test_a_leaf_sends_a_job_once_and_also_to_a_subscriber_that_comes_a_moment_later(fed, earlier_s):
     """The leaf has asked for the topic so long before."""
@@ -215,6 +219,7 @@ def test_a_leaf_sends_a_job_once_and_also_to_a_subscriber_that_comes_a_moment_la
     assert (came(fed, B), came(fed, C, chosen=False)) == ({"t": 2}, {"t": 1})
 
 
+@pytest.mark.slow
 def test_a_leaf_asks_once_for_many_messages_and_again_if_its_query_is_lost(fed, monkeypatch):
     subscribe(fed, B, ("t", ""))
     fed.world.run(1)
@@ -229,6 +234,7 @@ def test_a_leaf_asks_once_for_many_messages_and_again_if_its_query_is_lost(fed, 
     assert (len(asked), len(told), came(fed, B, chosen=False)) == (2, 10, {"t": 10})
 
 
+@pytest.mark.slow
 def test_a_leaf_whose_hub_is_silent_takes_a_bounded_number_of_messages_if_their_publishers_wait(fed, monkeypatch):
     monkeypatch.setattr(queries.ReceiverLeases, "on_query", lambda *_: None)
     monkeypatch.setattr(unclaimed, "CUSTODY_MESSAGES_MAX", 2)
@@ -240,7 +246,7 @@ def test_a_leaf_whose_hub_is_silent_takes_a_bounded_number_of_messages_if_their_
     assert came(fed, B, chosen=False) == {"t": 1}
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["crash", "leave"])
 def test_leaves_reach_each_other_while_their_hub_is_gone(pool, end):
     subscribe(pool, B, *groups(MANY))
@@ -262,6 +268,7 @@ def test_leaves_reach_each_other_while_their_hub_is_gone(pool, end):
     assert (rows(pool, A), rows(pool, HUB)) == (0, MANY + 2)
 
 
+@pytest.mark.slow
 def test_a_leaf_keeps_messages_for_its_dead_hub_which_reports_those_that_nobody_wants(pool):
     subscribe(pool, "g", ("t", "workers"))
     pool.world.run(1)
@@ -277,7 +284,7 @@ def test_a_leaf_keeps_messages_for_its_dead_hub_which_reports_those_that_nobody_
     assert findings(pool, "limit_exceeded", "UNCLAIMED_S_MAX") == {HUB}
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("limit", "value"), [("CUSTODY_S_MAX", 10), ("CUSTODY_MESSAGES_MAX", 2), ("CUSTODY_BYTES_MAX", 8)]
 )
@@ -295,6 +302,7 @@ def test_doctor_says_if_a_job_is_dropped_that_waits_for_a_worker(pool, monkeypat
     assert expired(pool, HUB) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["RECENT_MESSAGES_MAX", "RECENT_BYTES_MAX"])
 def test_doctor_says_if_a_subscriber_that_moved_may_have_missed_messages(fleet, monkeypatch, limit):
     monkeypatch.setattr(custody, limit, 2)
@@ -305,6 +313,7 @@ def test_doctor_says_if_a_subscriber_that_moved_may_have_missed_messages(fleet, 
         assert findings(fed, "limit_exceeded", limit) == found
 
 
+@pytest.mark.slow
 def test_doctor_says_if_a_node_has_refused_subscriptions(pool, monkeypatch):
     monkeypatch.setattr(subscribers, "SUBSCRIPTIONS_MAX", 2)
     subscribe(pool, A, *groups(2))
@@ -332,6 +341,7 @@ def test_a_hub_that_restarts_keeps_messages_for_a_region_that_is_cut_off(fed):
     assert fed.world.run_until(lambda: came(fed, "l-eu-1", chosen=False)["news"], 20) < 20
 
 
+@pytest.mark.slow
 def test_a_leaf_that_moves_to_another_hub_takes_its_groups_along(fleet):
     fed = settled(fleet(), regions=("us",), hubs=2, clusters=1)
     subscribe(fed, A, *groups(MANY))
@@ -397,7 +407,7 @@ def mixed(fleet, monkeypatch):
     return made
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("safely", [False, True], ids=["plain", "at least once"])
 def test_old_and_new_nodes_reach_each_other(mixed, safely):
     for node in mixed.ids:
@@ -433,6 +443,7 @@ def test_doctor_names_the_pools_in_which_old_nodes_do_not_know_all_groups(mixed,
     assert findings(mixed, "queue_groups_truncated") == pools
 
 
+@pytest.mark.slow
 def test_records_end_when_the_last_old_member_is_updated(mixed):
     subscribe(mixed, A, ("t", ""))
     mixed.world.run(1)

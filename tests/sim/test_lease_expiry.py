@@ -81,7 +81,7 @@ def test_keys_that_expire_together_leave_room_for_renewals_and_writes(fleet, eng
     assert len(core(fed).plugin_features["locks"].leases.ages.begun) == 1
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @engines
 def test_a_renewal_gets_the_next_room_of_a_full_engine(fleet, engine):
     fed = formed(fleet, engine)
@@ -93,6 +93,7 @@ def test_a_renewal_gets_the_next_room_of_a_full_engine(fleet, engine):
     assert fed.world.now_ns - begun_ns < NS_PER_S // 2
 
 
+@pytest.mark.slow
 def test_eventual_keys_that_expire_together_are_removed_in_several_steps(fleet):
     fed = formed(fleet, "default", ())
 

@@ -16,7 +16,7 @@ from mpreg_core.errors import MpregError
 from mpreg_core.units import NEVER_NS
 from mpreg_node.features.locks.leases import LockLeases
 
-pytestmark = pytest.mark.usefixtures("replays")
+pytestmark = [pytest.mark.usefixtures("replays"), pytest.mark.slow]
 
 HUBS = ["r-us", *(f"l-us-{number}" for number in range(1, 5))]
 POOL, PROGRAMS, TTL_S, TICK_S = "regional:us", 4, 5.0, 0.02
@@ -204,7 +204,6 @@ def check(programs, calm_from_s):
     assert any(begin > calm_from_s + 10 for begin, *_ in turns), "and still is"
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize("seed", seeds(2, 3))
 def test_a_lock_has_one_holder_at_a_time_and_a_larger_token_for_each(fleet, seed):
     check(*play(fleet(seed, ("default", "raft")[seed % 2], loss=0.01), seed))
@@ -220,7 +219,6 @@ def check_places(programs, calm_from_s):
     assert any(begin > calm_from_s + 12 for begin, *_ in turns), "and still are"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 3))
 def test_a_semaphore_lets_in_as_many_as_it_has_places(fleet, seed):
     check_places(*play(fleet(seed, ("default", "raft")[seed % 2], loss=0.01), seed, Guest))
@@ -239,14 +237,12 @@ def check_meetings(programs, calm_from_s):
     assert sum(came for _, end, came in turns if end > calm_from_s + KEY_S) >= MEMBERS, "and still meet"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 3))
 def test_programs_meet_at_a_barrier(fleet, seed):
     check_meetings(*play(fleet(seed, ("default", "raft")[seed % 2], loss=0.01), seed, Member, KEY_S + 2 * TURN_S))
 
 
 @pytest.mark.planted
-@pytest.mark.slow
 def test_a_holder_that_does_not_renew_and_believes_that_it_did_is_found(fleet, monkeypatch):
     async def renewed(lease, entry):
         return True
@@ -257,7 +253,6 @@ def test_a_holder_that_does_not_renew_and_believes_that_it_did_is_found(fleet, m
 
 
 @pytest.mark.planted
-@pytest.mark.slow
 def test_a_resource_that_does_not_check_the_token_is_found(fleet, monkeypatch):
     """It shows only if a holder is frozen for longer than its time, so not with each seed."""
     monkeypatch.setattr(Vault, "refuses", lambda vault, token: False)
@@ -266,7 +261,6 @@ def test_a_resource_that_does_not_check_the_token_is_found(fleet, monkeypatch):
 
 
 @pytest.mark.planted
-@pytest.mark.slow
 def test_hubs_that_keep_the_lock_of_a_program_that_is_gone_are_found(fleet, monkeypatch):
     """It shows only if a holder cannot release the lock, so not with each seed."""
     monkeypatch.setattr(LockLeases, "_left_ns", lambda *_: NEVER_NS)

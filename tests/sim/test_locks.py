@@ -149,7 +149,7 @@ def test_to_take_a_lock_again_and_to_give_it_back_are_one_round_trip_each(fleet,
     assert max(took_s(take), took_s(give_back)) < 0.3
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ENGINES)
 def test_a_write_follows_any_decision_up_to_its_bound_and_none_beyond(fleet, engine):
     fed = fleet(1, engine)

@@ -113,6 +113,7 @@ def test_a_member_that_is_forgotten_votes_no_more():
     assert sorted(stack_at(fleet, HUB).counted()) == [HUB, C1, C2]
 
 
+@pytest.mark.slow
 def test_a_node_whose_clock_is_days_ahead_hears_that_another_hub_has_failed():
     fleet = formed()
     fleet.world.run(20)
@@ -122,6 +123,7 @@ def test_a_node_whose_clock_is_days_ahead_hears_that_another_hub_has_failed():
     assert stack_at(fleet, C1).summaries["us-east-2"].status == "failed"
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("name", "status", "age_s", "is_news", "gone_s"),
     [
@@ -143,7 +145,7 @@ def test_the_age_of_a_record_counts_only_for_a_member_that_is_unknown_and_gone(n
     assert stack.state.now_ns - stack.table.get(name).since_ns == gone_s * NS_PER_S
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("plugins", [(), ("raft", "phi", "plumtree")], ids=["default", "others"])
 @pytest.mark.parametrize("how", ["crash", "leave"])
 def test_no_strategy_keeps_a_member_that_its_pool_has_forgotten(plugins, how):

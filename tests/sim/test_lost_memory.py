@@ -134,6 +134,7 @@ def test_a_hub_that_lost_its_memory_does_not_decide_before_it_meets_its_pool(
     assert [entry.value for entry in world.nodes[hub].core.replication.list("key", scope)] == ["old"]
 
 
+@pytest.mark.slow
 def test_a_new_pool_decides_at_once_if_it_has_members_and_soon_if_it_has_none() -> None:
     fleet = Fleet.of_shape(installed_parts(), 1, 1, 1, 1)
     assert strict_read_s(fleet, "us-east-1", "pool") < 1.5
@@ -166,7 +167,7 @@ def test_a_dead_hub_loses_its_vote_at_once_if_another_one_with_its_id_says_good_
     assert world.run_until(lambda: sorted(pool.counted()) == ["ap-south", "global-1", "us-east"], 30) < 30
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", [(), ("consensus=raft",)], ids=["quorum", "raft"])
 def test_voters_that_lost_their_memory_do_not_count_as_voters_that_answer(engine: tuple[str, ...]) -> None:
     """One of three hubs has its disk, one came back without, and one is dead: nothing can be decided."""
@@ -261,7 +262,7 @@ def test_a_hub_stays_until_the_one_that_restarted_before_it_votes_again(engine, 
         assert writer.write("key", "new", exactly_next=True).applied, order
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("away_s", [0.2, 3])
 @pytest.mark.parametrize("engine", ["quorum", "raft"])
 def test_global_hubs_restart_one_after_the_other_and_lose_nothing(engine: str, away_s: float) -> None:

@@ -40,7 +40,7 @@ def lose_a_write(pool: VotingPool, damage: str = "an older copy", writer: str = 
     disk.journals = DAMAGES[damage](older, disk.journals)
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("writer", "ab")
 @pytest.mark.parametrize("damage", DAMAGES)
 @each_engine
@@ -102,7 +102,7 @@ def test_a_founder_with_an_empty_disk_and_a_slow_clock_does_not_make_another_one
     assert [pool.reads(name, "key") for name in "cd"] == ["new"] * 2
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @each_engine
 def test_the_first_votes_of_a_new_voter_are_witnessed(engine: str) -> None:
     pool = VotingPool(engine, "ac")
@@ -121,7 +121,7 @@ def test_the_first_votes_of_a_new_voter_are_witnessed(engine: str) -> None:
     assert "a has seen later ones" in problems(pool, "b")
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @each_engine
 def test_a_witness_remembers_across_its_own_restart(engine: str) -> None:
     pool = VotingPool(engine)

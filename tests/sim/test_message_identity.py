@@ -7,6 +7,8 @@ from mpreg_core import Principal, Published
 from mpreg_node.features.messages.records import Deliver, MessageRecord, message_item
 from mpreg_testkit import Fleet, installed_parts
 
+pytestmark = pytest.mark.slow
+
 ADA = Principal("ada", ("viewer", "blog"))
 SENDER, WORKER = "us-east-1-c1", "eu-west-1-c1"
 

@@ -32,6 +32,7 @@ def restart(pool, node, parts):
     pool.expect(pool.is_whole, 30, f"{node} is back")
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("other", [(QUORUM, QuorumOptions()), (RAFT, RaftOptions())], ids=["quorum", "raft"])
 def test_a_pool_moves_to_etcd_and_back(other):
     there, back = Subject(ETCD, EtcdOptions()).parts(), Subject(*other).parts()

@@ -5,6 +5,8 @@ import pytest
 from mpreg_core.units import NS_PER_S
 from mpreg_testkit import Fleet, installed_parts
 
+pytestmark = pytest.mark.slow
+
 STEP_S = 0.005
 
 

@@ -19,6 +19,8 @@ from mpreg_node.kernel.pool_stack import member_item
 from mpreg_node.wire.seal import KEY_BYTES
 from mpreg_testkit.sim.world import address_of
 
+pytestmark = pytest.mark.slow
+
 
 def says(jump=0, **fields):
     """A false record of the victim, `jump` above its newest."""
@@ -118,7 +120,6 @@ def is_lost(event, honest):
     return False
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize("lie", LIES)
 def test_whatever_one_member_says_all_others_stay_members_ready_and_reachable(fleet, lie):
     fed = fleet(make_core=Certified)

@@ -125,6 +125,7 @@ def test_an_idle_engine_that_cannot_read_is_found(fleet, monkeypatch):
     assert reasons(fed, ONE) == {}
 
 
+@pytest.mark.slow
 def test_an_engine_that_reads_and_does_not_commit_is_found(fleet, monkeypatch):
     fed = settled(fleet())
     send = fed.world.nodes[ONE].core.state.own_pool().consensus.__class__._send

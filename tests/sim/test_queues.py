@@ -52,6 +52,7 @@ def done(given):
     return Settle("mail", "region", tuple(End(job.id, job.attempt) for job in given.jobs))
 
 
+@pytest.mark.slow
 def test_a_job_that_is_put_at_one_hub_is_done_at_another(fleet):
     fed = region(fleet, clusters=1)
     assert ask(fed, "l-us-1", put(b"a", b"b")) == Kept()
@@ -65,6 +66,7 @@ def test_a_job_that_is_put_at_one_hub_is_done_at_another(fleet):
     assert ask(fed, "l-us-1", Look("region")).queues == ()
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("is_decided", [True, False])
 def test_a_hub_that_missed_what_became_of_a_job_finds_out_and_keeps_it_once(fleet, is_decided):
     """As after a restart: the engine tells a hub at once that it cannot know it."""
@@ -86,6 +88,7 @@ def test_a_hub_that_missed_what_became_of_a_job_finds_out_and_keeps_it_once(flee
     assert [job.payload for job in ask(fed, "r-us", take()).jobs] == [b"a"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("status", ["rejected", "timeout"])
 def test_jobs_of_one_key_keep_their_order_if_their_first_page_is_put_again(fleet, status):
     fed = region(fleet, clusters=0)
@@ -111,6 +114,7 @@ def test_jobs_of_one_key_keep_their_order_if_their_first_page_is_put_again(fleet
         ask(fed, "r-us", done(given))
 
 
+@pytest.mark.slow
 def test_a_job_is_done_at_another_hub_though_the_one_that_gave_it_died_before_the_others_heard(fleet, monkeypatch):
     fed = fleet()
     fed.grow(regions=("us",))
@@ -135,6 +139,7 @@ def test_a_job_is_done_at_another_hub_though_the_one_that_gave_it_died_before_th
     assert results[token] == Kept()
 
 
+@pytest.mark.slow
 def test_nobody_hears_that_a_job_is_done_before_it_is_decided(fleet):
     """Two say so at the same time: the second one waits for the decision, too."""
     fed = region(fleet, clusters=0)
@@ -152,6 +157,7 @@ def test_nobody_hears_that_a_job_is_done_before_it_is_decided(fleet):
     ]
 
 
+@pytest.mark.slow
 def test_a_hub_that_stands_still_does_not_say_that_the_queue_is_empty(fleet):
     fed = region(fleet, clusters=1)
     for moment_ms in range(0, 80, 4):
@@ -164,6 +170,7 @@ def test_a_hub_that_stands_still_does_not_say_that_the_queue_is_empty(fleet):
         fed.world.run(0.5)
 
 
+@pytest.mark.slow
 def test_jobs_that_nobody_wants_become_dead_letters_and_those_are_forgotten(fleet, monkeypatch):
     monkeypatch.setattr(feature, "QueueOptions", partial(QueueOptions, max_age=20))
     fed = fleet(1, "raft")
@@ -181,7 +188,7 @@ def test_jobs_that_nobody_wants_become_dead_letters_and_those_are_forgotten(flee
     assert ask(fed, "r-us", Look("region")).queues == ()
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["default", "raft"])
 @pytest.mark.parametrize("key", ["", "k"])
 @pytest.mark.parametrize("is_done", [False, True])
@@ -205,6 +212,7 @@ def test_a_put_that_waited_at_a_frozen_hub_is_not_kept_again(fleet, engine, key,
     assert [queue.waiting for queue in ask(fed, "r-us", Look("region")).queues] == [1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("key", "may_fail", "counts"), [("", True, True), ("k", True, False), ("k", False, True)])
 def test_a_late_ack_frees_no_job_of_a_key_while_another_worker_has_the_one_before(fleet, key, may_fail, counts):
     """A worker of an older version would not hear that its acknowledgement was refused."""
@@ -237,6 +245,7 @@ def test_a_hub_that_stood_still_may_be_behind_until_a_read_has_a_quorum(fleet):
     assert not fed.world.nodes["l-us-1"].core.plugin_features["queues"].brokers["regional:us"].consensus.may_be_behind
 
 
+@pytest.mark.slow
 def test_a_change_that_is_tried_again_waits_for_the_marks_that_are_being_decided(fleet):
     fed = region(fleet, clusters=0)
     assert ask(fed, "r-us", put(b"a", b"b")) == Kept()
@@ -249,6 +258,7 @@ def test_a_change_that_is_tried_again_waits_for_the_marks_that_are_being_decided
     assert len(broker.consensus.open) == 1
 
 
+@pytest.mark.slow
 def test_a_job_whose_hub_fails_during_the_move_is_only_a_dead_letter(fleet):
     fed = region(fleet, clusters=0)
     ask(fed, "l-us-1", put(b"a"))
@@ -267,6 +277,7 @@ def backlog(fed):
     return {queue.name: queue.waiting for queue in ask(fed, "r-us", Look("region")).queues}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["bytes", "pages"])
 def test_jobs_become_dead_letters_in_a_full_pool(fleet, monkeypatch, limit):
     if limit == "bytes":
@@ -285,6 +296,7 @@ def test_jobs_become_dead_letters_in_a_full_pool(fleet, monkeypatch, limit):
     assert backlog(fed)["mail.dead"] == 1
 
 
+@pytest.mark.slow
 def test_a_backlog_of_jobs_with_keys_shares_pages_and_keeps_its_order(fleet, monkeypatch):
     monkeypatch.setattr(job_index, "PLACES_MAX", 8)
     monkeypatch.setattr(batcher, "BACKLOG_PAGES", 3)
@@ -297,6 +309,7 @@ def test_a_backlog_of_jobs_with_keys_shares_pages_and_keeps_its_order(fleet, mon
         ask(fed, "r-us", done(given))
 
 
+@pytest.mark.slow
 def test_a_slow_put_waits_for_the_job_of_its_key_that_has_begun(fleet):
     fed = region(fleet, clusters=0)
     with patch.object(ConsensusClient, "propose", autospec=True) as delayed:
@@ -309,6 +322,7 @@ def test_a_slow_put_waits_for_the_job_of_its_key_that_has_begun(fleet):
     assert [job.payload for job in ask(fed, "r-us", take()).jobs] == [b"slow"]
 
 
+@pytest.mark.slow
 def test_new_jobs_do_not_renew_the_age_of_older_ones(fleet, monkeypatch):
     monkeypatch.setattr(feature, "QueueOptions", partial(QueueOptions, max_age=20))
     fed = fleet(1, "raft")
@@ -320,6 +334,7 @@ def test_new_jobs_do_not_renew_the_age_of_older_ones(fleet, monkeypatch):
     assert backlog(fed) == {"mail": 2, "mail.dead": 1}
 
 
+@pytest.mark.slow
 def test_large_puts_that_compete_for_a_page_keep_their_order(fleet, monkeypatch):
     monkeypatch.setattr(batcher, "BACKLOG_PAGES", 0)
     fed = region(fleet, clusters=0)
@@ -331,6 +346,7 @@ def test_large_puts_that_compete_for_a_page_keep_their_order(fleet, monkeypatch)
     assert sorted(heads) == [b"0", b"l-us-1 0", b"l-us-2 0", b"r-us 0"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("are_acks_late", [False, True])
 def test_a_job_that_stays_does_not_keep_the_finished_ones_of_its_page(fleet, are_acks_late):
     fed, payloads = region(fleet, clusters=0), [bytes([number]) * 1_000 for number in range(10)]
@@ -347,6 +363,7 @@ def test_a_job_that_stays_does_not_keep_the_finished_ones_of_its_page(fleet, are
     assert index.bytes == 1_000
 
 
+@pytest.mark.slow
 def test_a_cleanup_frees_finished_jobs_whose_hub_died_before_it_did(fleet):
     fed, payloads = region(fleet, clusters=0), [bytes([number]) * 1_000 for number in range(10)]
     broker = fed.world.nodes["r-us"].core.plugin_features["queues"].brokers["regional:us"]
@@ -364,6 +381,7 @@ def test_a_cleanup_frees_finished_jobs_whose_hub_died_before_it_did(fleet):
     assert kept() == payloads[9:]
 
 
+@pytest.mark.slow
 def test_a_requeue_whose_ack_is_lost_is_repeated_at_another_hub_and_makes_one_job(fleet):
     fed, requeue = region(fleet, clusters=1), Remove("mail.dead", "region", requeues=True)
     ask(fed, "l-us-1", put(b"a"))
@@ -376,6 +394,7 @@ def test_a_requeue_whose_ack_is_lost_is_repeated_at_another_hub_and_makes_one_jo
     assert [(it.name, it.waiting) for it in ask(fed, "l-us-2", Look("region")).queues] == [("mail", 1)]
 
 
+@pytest.mark.slow
 def test_all_hubs_keep_a_delay_and_know_whether_a_queue_has_a_worker(fleet):
     def problems():
         return [it.kind for hub in HUBS for it in fed.world.nodes[hub].core.plugin_features["queues"].problems()]

@@ -165,7 +165,7 @@ def test_nodes_that_return_after_a_long_time_bring_no_decided_key_back(engine, h
     assert (shop.everywhere("removed"), shop.everywhere("kept")) == ({None}, {1})
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ENGINES)
 def test_a_member_that_was_cut_off_cannot_swap_a_value_that_was_removed_and_forgotten(engine):
     shop = Shop(engine)
@@ -181,7 +181,7 @@ def test_a_member_that_was_cut_off_cannot_swap_a_value_that_was_removed_and_forg
     shop.until(lambda: shop.everywhere("lock") == {None})
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["quorum", "raft"])
 def test_a_key_that_only_the_stores_have_outlives_compactions(engine):
     """With etcd, such a key is rolled back: `test_etcd_restore.py`."""
@@ -197,7 +197,7 @@ def test_a_key_that_only_the_stores_have_outlives_compactions(engine):
     assert shop.decide("orphan", "swapped").applied
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(("first", "second"), [("quorum", "raft"), ("raft", "quorum"), ("etcd", "quorum")])
 def test_the_next_engine_takes_over_the_horizon_and_the_tombstones(first, second):
     shop = Shop(first)
@@ -216,6 +216,7 @@ def test_the_next_engine_takes_over_the_horizon_and_the_tombstones(first, second
     assert shop.read("kept", "eu-west") == 1
 
 
+@pytest.mark.slow
 def test_no_key_is_taken_for_removed_while_etcd_gets_the_keys_of_the_engine_before(monkeypatch):
     monkeypatch.setattr(takeover, "BATCH", 4)
     shop, keys = Shop(), [f"kept/{n}" for n in range(12)]
@@ -239,6 +240,7 @@ def test_many_keys_that_only_the_stores_have_are_decided_again_at_once():
     shop.until(lambda: all(engine.holds(full.path) for full in keys), 6)
 
 
+@pytest.mark.slow
 def test_tombstones_that_the_engine_holds_for_good_do_not_keep_newer_ones(monkeypatch):
     """An earlier release did not tell the next engine which decisions were removals."""
     monkeypatch.setattr(tombstones, "SKIPPED_MAX", 5)
@@ -268,7 +270,7 @@ def test_eventual_keys_can_be_created_and_removed_for_ever(policy):
     shop.until(lambda: shop.everywhere("again") == {1})
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(("away_s", "removed_after_s"), [(0, 0), (2 * 86_400, 0), (0, 40)])
 def test_a_node_that_returns_brings_no_eventual_key_back_and_loses_no_write(away_s, removed_after_s):
     shop = Shop()
@@ -302,7 +304,7 @@ def test_a_node_that_returns_brings_no_eventual_key_back_and_loses_no_write(away
     shop.until(lambda: shop.everywhere("written apart") == {1})
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["quorum", "raft"])
 def test_nothing_is_compacted_while_a_member_has_a_version_that_cannot(engine):
     shop = Shop(engine)
@@ -416,6 +418,7 @@ def test_a_key_that_the_recovered_hub_had_missed_outlives_compactions(engine, be
     assert shop.read("missed", "us-east") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["quorum", "raft"])
 def test_a_member_of_an_older_version_that_failed_and_was_forgotten_holds_nothing_up(engine):
     shop = Shop(engine)
@@ -448,6 +451,7 @@ def test_a_key_from_a_backup_is_neither_dropped_nor_decided_again():
     assert shop.core("global-1").replication.store.state(full) == decision
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ENGINES)
 def test_a_forgotten_key_gets_a_higher_index_whatever_the_clock_of_its_proposer_shows(engine):
     shop = Shop(engine)
@@ -463,7 +467,7 @@ def test_a_forgotten_key_gets_a_higher_index_whatever_the_clock_of_its_proposer_
     assert shop.core("global-1").replication.store.decided[full] > removed
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["quorum", "raft"])
 def test_a_part_that_was_founded_apart_keeps_its_keys_when_it_meets_a_pool_that_has_compacted(engine):
     shop = Shop(engine)

@@ -43,6 +43,7 @@ def recover(fleet: Fleet, at: str) -> None:
     fleet.world.command(at, lambda core: core.state.stacks["global"].consensus.call("on_recover"))
 
 
+@pytest.mark.slow
 def test_a_leader_that_still_leads_gives_its_log_to_two_voters_that_lost_their_disks() -> None:
     """It has all that was decided. So nobody has to say that the pool may go on."""
     fleet = grown(("consensus=raft",))
@@ -61,7 +62,7 @@ def test_a_leader_that_still_leads_gives_its_log_to_two_voters_that_lost_their_d
     assert set(fleet.values("old").values()) == {"before"}
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @ENGINES
 @pytest.mark.parametrize("left", HUBS)
 def test_two_of_three_voters_lost_their_disks(engine: tuple[str, ...], left: str) -> None:
@@ -95,6 +96,7 @@ def test_two_of_three_voters_lost_their_disks(engine: tuple[str, ...], left: str
     assert decide(fleet, lost[0], "key", "without it")
 
 
+@pytest.mark.slow
 def test_a_hub_that_lost_its_memory_names_one_that_can_recover_the_pool() -> None:
     fleet = grown(("consensus=raft",))
     for hub in ("us-east", "eu-west"):
@@ -136,7 +138,7 @@ def test_a_voter_that_was_taken_for_lost_comes_over_when_it_is_back(engine: tupl
     assert set(fleet.values("key").values()) == {"all"}
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @ENGINES
 def test_both_sides_of_a_cut_are_one_pool_again_after_a_recovery_that_was_a_mistake(engine: tuple[str, ...]) -> None:
     fleet = grown(engine)

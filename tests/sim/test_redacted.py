@@ -11,6 +11,8 @@ from mpreg_recorder.recording import Recording, head_of
 from mpreg_recorder.redaction import redact
 from mpreg_recorder.replay import Replay
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def recording(fleet, combination):
@@ -47,7 +49,6 @@ def explained(recording):
     return search.why(), ways
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize("combination", ["default", "mixed tiers"])
 def test_a_copy_explains_a_death_and_a_route_as_the_recording_does(recording):
     copy, steps, others = redact(recording, b"a secret")

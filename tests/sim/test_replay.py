@@ -26,7 +26,7 @@ def live_through_much(fed, lives):
     fed.world.run(20)
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 def test_a_replay_takes_the_same_decisions(fleet, combination):
     fed = fleet(combination=combination, loss=0.02)
     lives = record(fed.world)
@@ -36,6 +36,7 @@ def test_a_replay_takes_the_same_decisions(fleet, combination):
     assert {life.id: life.differs() for life in lives if any(life.differs())} == {}
 
 
+@pytest.mark.slow
 def test_a_replay_that_hears_something_else_is_found_out(fleet):
     fed = fleet()
     lives = record(fed.world)
@@ -65,6 +66,7 @@ def test_a_replay_says_why_a_member_was_declared_failed(fleet):
     assert any(line.says.endswith("could not be reached: refused") for line in after)
 
 
+@pytest.mark.slow
 def test_only_what_happened_since_a_member_was_last_heard_explains_its_failure(fleet):
     fed = fleet()
     lives = record(fed.world)
@@ -86,6 +88,7 @@ def test_only_what_happened_since_a_member_was_last_heard_explains_its_failure(f
     assert [line.says for line in after if "without a response" not in line.says] == []
 
 
+@pytest.mark.slow
 def test_a_replay_says_who_told_the_node_that_a_member_failed():
     search = EventSearch("c failed")
     frame = msgspec.msgpack.encode((1, 1, "b", None))

@@ -136,6 +136,7 @@ def led_by(fleet: Fleet, family: Any) -> set[str]:
     return {stack.leading(family).part.strategy for stack in stacks}
 
 
+@pytest.mark.slow
 def test_a_new_pool_takes_the_copy_of_one_that_had_changed_its_engine() -> None:
     fleet = Fleet.of_shape(installed_parts(), 1, 3, 0, 0, seed=1)
     world = fleet.world
@@ -158,6 +159,7 @@ def test_a_new_pool_takes_the_copy_of_one_that_had_changed_its_engine() -> None:
     assert seen(fleet) == {hub: {"k": "old", "decided": "new"} for hub in HUBS}
 
 
+@pytest.mark.slow
 def test_a_pool_that_goes_back_to_a_copy_keeps_the_strategies_that_it_runs() -> None:
     fleet = Fleet.of_shape(installed_parts(), 1, 3, 0, 0, seed=1)
     world = fleet.world
@@ -191,6 +193,7 @@ def test_the_members_of_a_pool_take_many_keys_at_once() -> None:
     assert seen(fleet) == dict.fromkeys(fleet.alive(), before)
 
 
+@pytest.mark.slow
 def test_what_nobody_may_put_back_is_dropped() -> None:
     fleet = Fleet.of_shape(installed_parts(), 1, 1, 1, 1, seed=1)
     world, (top, hub, *_, below) = fleet.world, fleet.alive()

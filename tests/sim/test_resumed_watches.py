@@ -106,6 +106,7 @@ def test_a_node_catches_up_with_removals_whose_tombstones_are_forgotten(day, mon
     assert [entry.key for entry in stale.list("k", SCOPE)] == ["k/1"]
 
 
+@pytest.mark.slow
 def test_a_node_whose_store_refuses_what_it_reads_has_not_caught_up(day, monkeypatch):
     day.world.crash(SECOND)
     done(day, at(day, FIRST).put("k/1", 1, scope=SCOPE))
@@ -117,6 +118,7 @@ def test_a_node_whose_store_refuses_what_it_reads_has_not_caught_up(day, monkeyp
         done(day, at(day, SECOND)._ask("catch_up", 1, "k/1", scope=SCOPE))
 
 
+@pytest.mark.slow
 def test_eventual_keys_are_watched_on_at_the_last_hub_if_it_has_what_the_watch_saw(day):
     done(day, at(day, FIRST).put("k/1", 1, scope=SCOPE))
     watch = Watching(day, FIRST)
@@ -128,6 +130,7 @@ def test_eventual_keys_are_watched_on_at_the_last_hub_if_it_has_what_the_watch_s
     assert (watch.values, watch.changes) == ([1, 2], [("k/1", 1), ("k/1", 2)])
 
 
+@pytest.mark.slow
 def test_eventual_writes_that_only_a_lost_hub_has_are_not_taken_back_at_once(day, monkeypatch):
     monkeypatch.setattr(watching, "SETTLED_MS", 20_000)
     keys = at(day, THIRD)
@@ -149,6 +152,7 @@ def test_eventual_writes_that_only_a_lost_hub_has_are_not_taken_back_at_once(day
     assert watch.changes == [*seen, ("k/3", 3), ("k/2", None)]
 
 
+@pytest.mark.slow
 def test_a_removal_is_shown_though_the_new_hub_never_had_the_value(day):
     keys = at(day, THIRD)
     done(day, keys.put("k/1", 1, scope=SCOPE))
@@ -187,6 +191,7 @@ def test_a_watch_goes_on_at_a_hub_of_an_older_release(day):
     assert (watch.values, watch.changes) == ([1, None], [("k/1", 1), ("k/1", None)])
 
 
+@pytest.mark.slow
 def test_revisions_of_nodes_that_started_at_the_same_moment_are_far_apart(day):
     revisions = sorted(sim.core.replication.store.revision for sim in day.world.nodes.values())
     assert min(later - earlier for earlier, later in pairwise(revisions)) > 1_000_000
@@ -200,6 +205,7 @@ def start_alone_ahead(day, node, ahead_s):
     day.world.start(node)
 
 
+@pytest.mark.slow
 def test_a_write_that_gets_a_new_stamp_is_shown_once(day):
     start_alone_ahead(day, THIRD, 2 * 86_400)
     done(day, at(day, THIRD).put("k/1", 1, scope=SCOPE))
@@ -211,7 +217,7 @@ def test_a_write_that_gets_a_new_stamp_is_shown_once(day):
     assert (watch.values, watch.changes) == ([1, 2], [("k/1", 1), ("k/1", 2)])
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("returns", [True, False], ids=["the writer returns", "the writer is gone"])
 @pytest.mark.parametrize("has_older", [True, False], ids=["an older value", "no value"])
 def test_a_stamp_from_the_future_holds_a_watch_back_for_a_limited_time(day, returns, has_older, monkeypatch):

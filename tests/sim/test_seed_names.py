@@ -26,6 +26,7 @@ def commits(fed, node):
     return getattr(made, "applied", False)
 
 
+@pytest.mark.slow
 def test_hubs_meet_at_all_addresses_of_one_name(fleet):
     fed = fleet()
     fed.world.network.names["hubs"] = HUBS
@@ -47,6 +48,7 @@ def test_a_hub_says_that_it_is_alone_until_the_name_resolves(fleet):
     assert fed.world.nodes["g1"].core.joining.alone() == ""
 
 
+@pytest.mark.slow
 def test_two_halves_meet_when_the_name_gets_the_addresses_of_both(fleet):
     fed, names = fleet(), {"hubs": ("g1", "g2"), "others": ("g3", "g4")}
     fed.world.network.names |= names
@@ -60,6 +62,7 @@ def test_two_halves_meet_when_the_name_gets_the_addresses_of_both(fleet):
     assert pool_at(fed, "g1") == pool_at(fed, "g4") == {"g1", "g2", "g3", "g4"}
 
 
+@pytest.mark.slow
 def test_the_last_addresses_serve_while_the_name_server_is_down(fleet):
     fed = fleet()
     fed.world.network.names["hubs"] = HUBS
@@ -71,6 +74,7 @@ def test_the_last_addresses_serve_while_the_name_server_is_down(fleet):
     assert pool_at(fed, "g1") == {"g1", "g2"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["default", "raft"])
 def test_nothing_is_decided_until_the_expected_hubs_have_met(fleet, engine):
     fed = fleet(combination=engine)
@@ -88,6 +92,7 @@ def test_nothing_is_decided_until_the_expected_hubs_have_met(fleet, engine):
     assert pool_at(fed, "g1") == {*HUBS, "eu", "ap"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["default", "raft"])
 def test_a_majority_that_restarts_with_its_disks_does_not_wait_for_the_rest(fleet, engine):
     fed = fleet(combination=engine)
@@ -102,6 +107,7 @@ def test_a_majority_that_restarts_with_its_disks_does_not_wait_for_the_rest(flee
     assert not any(fed.world.nodes[hub].core.state.stacks["global"].awaited() for hub in HUBS[:2])
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(("host", "within_s"), [("behind-nat", 10), ("127.0.0.1", 5)])
 def test_a_node_whose_address_the_hub_cannot_use_names_the_key(fleet, host, within_s):
     fed = fleet()

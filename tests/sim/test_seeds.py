@@ -11,7 +11,7 @@ from seeds import seeds
 
 from mpreg_testkit import Fleet, Plan, Run, installed_parts, parse_faults
 
-pytestmark = pytest.mark.usefixtures("replays")
+pytestmark = [pytest.mark.usefixtures("replays"), pytest.mark.slow]
 
 SHAPE = (1, 2, 2, 1)
 DURATION_S = 60.0
@@ -24,7 +24,6 @@ def parts():
     return {name: installed_parts(*specs) for name, specs in STRATEGIES.items()}
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize("strategies", STRATEGIES)
 @pytest.mark.parametrize("seed", [*(1 + seed for seed in seeds(1, 8)), *FRESH])
 def test_a_federation_under_drawn_faults_keeps_its_promises(parts, seed, strategies):
@@ -58,7 +57,6 @@ SHAPES = {"a rolling restart of everything within two seconds": (1, 1, 1, 3)}
 """Of those that are not 1x2x2x2."""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", FOUND)
 def test_what_broke_a_promise_once_does_not_again(parts, name):
     shape = SHAPES.get(name, (1, 2, 2, 2))

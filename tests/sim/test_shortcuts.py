@@ -13,6 +13,8 @@ from mpreg_node.kernel.state import CORE_PROTOCOL
 from mpreg_testkit import World, installed_parts
 from mpreg_testkit.sim.network import Link
 
+pytestmark = pytest.mark.slow
+
 DIRECT, TREE = ("l-us-1", "l-eu-1"), ("l-us-1", "r-us", "r-eu", "l-eu-1")
 
 

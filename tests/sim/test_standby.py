@@ -83,7 +83,7 @@ def test_it_leads_when_its_hub_dies_and_steps_down_when_that_one_is_back(fleet, 
     assert fleet.answers("us-east-c1", "eu-west-c2")
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("is_believed", [True, False])
 def test_it_leads_though_a_node_below_says_that_nobody_shall(fleet, is_believed):
     index = fleet.world.wall_ms + DECIDED_AHEAD_MS_MAX if is_believed else 2**63 - 1
@@ -100,7 +100,7 @@ def test_it_leads_though_a_node_below_says_that_nobody_shall(fleet, is_believed)
     assert fleet.world.run_until(lambda: fleet.parent("us-east-1") == "us-east-b", 10) < SOON_S
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(("lost", "next_hub", "pool"), TIERS)
 def test_it_leads_while_its_hub_drains(fleet, lost, next_hub, pool):
     node = fleet.world.nodes[lost]
@@ -157,7 +157,7 @@ def test_cut_off_from_the_majority_it_leads_nobody(fleet):
     assert fleet.changes("us-east-b") == []
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 def test_one_that_left_for_good_is_asked_for_no_vote(fleet):
     fleet.world.run(2)
     hub = fleet.world.nodes["us-east"].core.state.stack_of("regional")
@@ -168,7 +168,7 @@ def test_one_that_left_for_good_is_asked_for_no_vote(fleet):
     assert "us-east-b" not in hub.voters.ids
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 def test_one_of_another_region_is_refused_with_what_to_correct(fleet):
     fleet.add("eu-west-b", "regional", "eu-west", "g1", stands_by_for="us-east")
     fleet.world.run(3)
@@ -177,6 +177,7 @@ def test_one_of_another_region_is_refused_with_what_to_correct(fleet):
     assert "node.stands_by_for" in refusal
 
 
+@pytest.mark.slow
 def test_of_two_that_ask_at_once_the_one_that_loses_leads_nothing():
     fleet = Standing(installed_parts(), more=1)
     fleet.world.run(4)

@@ -32,7 +32,7 @@ def test_a_member_that_nobody_can_judge_may_come_back_elsewhere(fleet):
     assert fed.world.run_until(lambda: second.core.state.phase == "ready", 30) < 15
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("other", ["plumtree", "raft", "graph"])
 def test_a_member_with_another_strategy_of_any_family_is_not_suspected_for_it(fleet, other):
     """Also by members that came later, of which it hears little."""
@@ -50,7 +50,7 @@ def test_a_member_with_another_strategy_of_any_family_is_not_suspected_for_it(fl
     assert {at for at, peer in named if peer == "c-odd"} == {"c-us-1-1", "c-us-1-2", "c-late", "l-us-1"}
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 10])
 @pytest.mark.parametrize(("usual", "other"), [("default", "phi"), ("phi", "default")])
 def test_a_member_with_another_failure_detector_is_named_once_and_not_judged(fleet, usual, other, seed):

@@ -76,6 +76,7 @@ class Pool:
         )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("family", "old", "new"), PAIRS)
 def test_a_pool_changes_a_strategy_and_changes_it_back(fleet, family, old, new):
     pool = Pool(fleet)
@@ -93,6 +94,7 @@ def test_a_pool_changes_a_strategy_and_changes_it_back(fleet, family, old, new):
     assert not failed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("family", "old", "new"), [*PAIRS, ("consensus", "quorum", "raft")])
 def test_a_swap_to_what_runs_already_is_done_and_changes_nothing(fleet, family, old, new):
     """People repeat a swap if its answer was lost. The pool runs the first one by its configuration."""
@@ -108,7 +110,7 @@ def test_a_swap_to_what_runs_already_is_done_and_changes_nothing(fleet, family, 
         assert (pool.record().epoch, pool.record().swap) == (epoch, None)
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("how", [{}, {"gone": True}])
 def test_a_value_that_cannot_be_read_or_none_changes_nothing(fleet, how):
     """A later version may write one. Users cannot."""
@@ -129,6 +131,7 @@ def test_a_value_that_cannot_be_read_or_none_changes_nothing(fleet, how):
     assert pool.outcome(pool.swap("failure_detector", "swim")).epoch == 2
 
 
+@pytest.mark.slow
 def test_options_may_have_what_json_changes(fleet):
     pool = Pool(fleet)
     pick = Pick("etcd", {"endpoints": ("http://127.0.0.1:2379",)})
@@ -137,6 +140,7 @@ def test_options_may_have_what_json_changes(fleet):
         assert (outcome.strategy, outcome.done, outcome.epoch) == ("etcd", True, 1)
 
 
+@pytest.mark.slow
 def test_a_swap_to_what_only_some_members_are_configured_for_is_a_real_one(fleet):
     pool = Pool(fleet)
     swaps = pool.world.nodes["c-us-1-2"].core.plugin_features["swap"]
@@ -230,6 +234,7 @@ def test_a_member_that_was_away_follows(fleet, family, old, new):
     assert {entry.member.status for entry in stack.table} == {"alive"}
 
 
+@pytest.mark.slow
 def test_a_pool_in_which_a_member_lacks_the_strategy_changes_nothing(fleet):
     pool = Pool(fleet)
     lacking = pool.world.nodes["c-us-1-2"].core.plugin_features["swap"].reconciler
@@ -247,6 +252,7 @@ def test_a_pool_in_which_a_member_lacks_the_strategy_changes_nothing(fleet):
     assert pool.runs("failure_detector") == {("swim",)}
 
 
+@pytest.mark.slow
 def test_advice_to_try_again_comes_with_an_error_that_allows_it(fleet):
     pool = Pool(fleet)
     pool.swap("failure_detector", "phi")
@@ -265,6 +271,7 @@ def test_advice_to_try_again_comes_with_an_error_that_allows_it(fleet):
         assert (error.retryable, error.definite) == (True, True)
 
 
+@pytest.mark.slow
 def test_a_member_that_cannot_begin_has_the_pool_go_back(fleet):
     pool = Pool(fleet)
     begin = pool.world.nodes["c-us-1-2"].core.plugin_features["swap"].reconciler._beside
@@ -280,6 +287,7 @@ def test_a_member_that_cannot_begin_has_the_pool_go_back(fleet):
     assert pool.runs("gossip") == {("hybrid",)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("phase", ["preparing", "both run"])
 def test_if_the_pool_loses_its_majority_the_one_who_asked_hears_in_time_and_the_pool_goes_back(fleet, phase):
     pool = Pool(fleet, clusters=2)
@@ -296,6 +304,7 @@ def test_if_the_pool_loses_its_majority_the_one_who_asked_hears_in_time_and_the_
     assert pool.runs("gossip") == {("hybrid",)}
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(("family", "use"), [("gossip", "plumtree"), ("consensus", "raft")])
 def test_if_two_ask_for_the_same_at_once_both_hear_that_it_is_done(fleet, family, use):
     pool = Pool(fleet)
@@ -304,7 +313,7 @@ def test_if_two_ask_for_the_same_at_once_both_hear_that_it_is_done(fleet, family
     assert [(outcome.done, outcome.epoch) for outcome in outcomes] == [(True, 1)] * 2
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(("family", "use"), [("gossip", "plumtree"), ("consensus", "raft")])
 @pytest.mark.parametrize("had_voted", [False, True])
 def test_a_pool_without_a_majority_does_not_begin_a_swap_and_it_can_be_repeated(fleet, family, use, had_voted):
@@ -325,6 +334,7 @@ def test_a_pool_without_a_majority_does_not_begin_a_swap_and_it_can_be_repeated(
     assert (outcome.done, outcome.epoch) == (True, had_voted + 1)
 
 
+@pytest.mark.slow
 def test_if_the_majority_is_lost_during_the_last_vote_all_come_to_run_the_same(fleet):
     """The hub has voted for the new strategy already. Nobody can take a vote back, so it may still count."""
     pool = Pool(fleet, clusters=2)
@@ -392,6 +402,7 @@ def test_no_request_waits_or_fails_for_a_swap(fleet, family, old, new):
     assert all(world.nodes[at].results[token].done for at, token in swaps)
 
 
+@pytest.mark.slow
 def test_a_strategy_in_the_shadow_says_what_it_would_do_and_ends(fleet):
     pool = Pool(fleet)
     assert pool.outcome(pool.swap("failure_detector", "phi", within_s=40, shadow=True)).done is False
@@ -409,7 +420,7 @@ def test_a_strategy_in_the_shadow_says_what_it_would_do_and_ends(fleet):
     assert (pool.record().epoch, pool.record().undone) == (0, "the shadow run has ended")
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("family", "use"),
     [("gossip", "plumtree"), ("gossip", "random"), ("routing", "graph"), ("consensus", "raft"), ("transport", "nats")],
@@ -429,6 +440,7 @@ def test_a_shadow_blocks_no_swap(fleet, monkeypatch, family, use):
     assert pool.fed.complete()
 
 
+@pytest.mark.slow
 def test_a_shadow_ends_as_soon_as_the_one_who_asked_for_it_says_so(fleet):
     pool = Pool(fleet)
 
@@ -490,6 +502,7 @@ def test_a_node_runs_what_the_pool_runs_in_which_it_is(fleet):
     assert fed.complete()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1 + seed for seed in seeds(2, 5)])
 def test_a_member_that_was_away_for_a_moment_is_heard_again(fleet, seed):
     """It still has its hub, so it does not join anew. Its gossip is not what the others understand by now."""

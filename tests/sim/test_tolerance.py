@@ -45,7 +45,7 @@ def committing_pools(fleet):
     return found
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(2, 30))
 @pytest.mark.parametrize("domain", ["region", "zone", "node"])
 def test_a_loss_costs_what_was_predicted(domain, seed):

@@ -20,6 +20,7 @@ from mpreg_testkit import Fleet, installed_parts
 each_engine = pytest.mark.parametrize("engine", ENGINES)
 
 
+@pytest.mark.slow
 @given(st.text("vwxyz", max_size=10), st.integers(1, 11), st.sampled_from([0.5, 0.6, 0.66, 0.7, 0.8, 1]))
 def test_the_largest_set_that_survives_each_domain_is_chosen_and_kept(domains, voters_max, threshold) -> None:
     placement = Placement(voters_max, partial(votes_needed, threshold=threshold))
@@ -71,7 +72,7 @@ def stays(pool: VotingPool, for_s: float) -> bool:
     return pool.world.run_until(lambda: pool.voters("a") != before, for_s) >= for_s - 0.01
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(("lost", "at"), [("ab", "c"), ("d", "b")])
 @each_engine
 def test_a_region_is_away_for_minutes_and_then_another_one(engine: str, lost: str, at: str) -> None:

@@ -60,7 +60,7 @@ def orders_rightly(fed, node):
         assert spreads(fed, f"{first}-first", 2)
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("node", [LEAF, HUB, TOP])
 @pytest.mark.parametrize(("step_s", "for_s"), [(2 * DAY_S, 4), (-2 * DAY_S, 4), (600, 40)])
 def test_a_clock_that_steps_is_named_and_not_used(fed, node, step_s, for_s):
@@ -78,7 +78,7 @@ def test_a_clock_that_steps_is_named_and_not_used(fed, node, step_s, for_s):
     assert fed.values("hour") == {1}
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("node", [LEAF, HUB, TOP])
 @pytest.mark.parametrize("step_s", [2 * DAY_S, -2 * DAY_S])
 def test_a_node_that_starts_with_a_wrong_clock_takes_the_time_of_the_others(fed, node, step_s):
@@ -103,6 +103,7 @@ def test_a_node_that_starts_with_a_wrong_clock_takes_the_time_of_the_others(fed,
     assert wrong_clocks(fed) == {}
 
 
+@pytest.mark.slow
 def test_a_node_that_started_with_a_clock_days_ahead_is_heard(fed):
     for step_s, kind in ((2 * DAY_S, "QUESTIONS_MAX"), (-2 * DAY_S, "EVENT_QUEUE_MAX")):
         fed.world.crash(LEAF)
@@ -130,6 +131,7 @@ POLICIES = {
 }
 
 
+@pytest.mark.slow
 def test_what_a_node_wrote_alone_with_a_clock_days_ahead_spreads_in_its_true_order(fed):
     put(fed, "r-eu", "hour", 1, ttl=3600)
     fed.world.run(2)
@@ -156,6 +158,7 @@ def test_what_a_node_wrote_alone_with_a_clock_days_ahead_spreads_in_its_true_ord
     assert fed.values("hour") == {1}
 
 
+@pytest.mark.slow
 def test_a_disk_with_stamps_from_the_future_is_repaired_for_good(fed):
     """Releases that used the system clock as it was left such disks."""
     put(fed, TOP, "overwritten", 1)
@@ -176,6 +179,7 @@ def test_a_disk_with_stamps_from_the_future_is_repaired_for_good(fed):
         assert all(msgpack.decode(each)[1] >> 16 <= fed.world.wall_ms for each in disk.journals[STATE_JOURNAL])
 
 
+@pytest.mark.slow
 def test_if_all_clocks_step_all_follow_and_no_key_ends_by_that(fed):
     put(fed, LEAF, "minute", 1, ttl=60)
     fed.world.run(2)
@@ -189,6 +193,7 @@ def test_if_all_clocks_step_all_follow_and_no_key_ends_by_that(fed):
     assert fed.values("minute") == {None}
 
 
+@pytest.mark.slow
 def test_a_founder_with_a_wrong_clock_is_outvoted(fleet):
     fed = fleet(1)
     fed.add(TOP, "global", "us", None)
@@ -202,6 +207,7 @@ def test_a_founder_with_a_wrong_clock_is_outvoted(fleet):
     assert wrong_clocks(fed) == {TOP: 2 * DAY_S}
 
 
+@pytest.mark.slow
 def test_of_two_nodes_the_one_that_restarts_does_not_impose_its_clock(fleet):
     fed = fleet(1)
     fed.add(TOP, "global", "us", None)
@@ -227,12 +233,14 @@ def test_a_node_without_peers_follows_a_step_that_lasts(fleet):
     assert core.clock.error_ms == 0
 
 
+@pytest.mark.slow
 def test_a_clock_that_drifts_away_is_found(fed):
     fed.world.drift(LEAF, 0.02)
     fed.world.run(1.1 * clock.POLL_NS / 1e9 + 15)
     assert wrong_clocks(fed).keys() == {LEAF}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["default", "raft"])
 def test_indexes_grow_whatever_the_clock_of_a_voter_does(fleet, engine):
     fed = fleet(1, engine)

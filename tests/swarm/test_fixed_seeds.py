@@ -7,7 +7,7 @@ from swarm.run import Run
 
 pytestmark = pytest.mark.timeout(300)
 
-FIXED = range(20, 36)
+FIXED = (21, 20, *range(22, 36))  # `make test` runs the first, which is quick
 
 FAILED_ONCE = (
     (3, "raft"),  # a waiter of an embedded node spun at its timeout

@@ -31,6 +31,7 @@ def test_each_old_name_is_the_new_object_and_warns():
             assert getattr(module, old_name) is getattr(import_module(new_module), new_name)
 
 
+@pytest.mark.slow
 def test_each_old_module_has_the_names_of_the_new_one_and_warns():
     program = f"""
 import warnings
@@ -48,6 +49,7 @@ for old, new in sorted({MODULES}.items()):
     assert (done.returncode, done.stderr) == (0, "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("program", "warning"),
     [
@@ -72,6 +74,7 @@ def test_a_name_that_never_was_is_an_ordinary_error():
         import_module("mpreg_core.nothing")
 
 
+@pytest.mark.slow
 def test_current_names_do_not_load_the_tables():
     program = "from mpreg_node import Node\nfrom mpreg_core import deprecation\nprint(deprecation.aliases.cache_info())"
     assert "misses=0" in python(program).stdout
@@ -82,6 +85,7 @@ def test_each_package_that_is_gone_has_a_module_that_forwards():
     assert gone == {path.stem for path in ROOT.glob("plugins/*/legacy/*.py")}
 
 
+@pytest.mark.slow
 def test_a_folder_that_a_pull_left_with_only_bytecode_hides_no_alias(tmp_path):
     (tmp_path / "inside/__pycache__").mkdir(parents=True)
     done = python(

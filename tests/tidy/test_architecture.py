@@ -10,6 +10,7 @@ ROOT = Path(__file__).resolve().parents[2]
 PAGES = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md"]
 
 
+@pytest.mark.slow
 def test_every_module_begins_with_a_docstring():
     paths = [*ROOT.glob("mpreg_core/**/*.py"), *ROOT.glob("plugins/*/mpreg_*/**/*.py")]
     assert len(paths) > 100

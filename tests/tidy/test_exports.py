@@ -23,12 +23,14 @@ def test_every_import_of_the_stub_is_an_export(package):
     assert len(re.findall(r"\bimport\b", stub.partition('"""\n\n')[2])) == len(package._HOME)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(("package", "name"), [(package, name) for package in PACKAGES for name in package._HOME])
 def test_every_exported_name_loads_and_is_listed(package, name):
     assert getattr(package, name) is not None
     assert name in dir(package)
 
 
+@pytest.mark.slow
 def test_a_program_in_a_zip_file_finds_them_as_well(tmp_path):
     with ZipFile(tmp_path / "app.zip", "w") as archive:
         for package in (mpreg_client, mpreg_core):

@@ -16,6 +16,7 @@ def scripts(monkeypatch):
     monkeypatch.syspath_prepend(FOLDER)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("name", NAMES)
 def test_no_known_case_breaks_a_decoder(name):
     playing, make = import_module("playing"), import_module("targets").TARGETS[name]
@@ -28,6 +29,7 @@ def test_each_target_has_known_cases():
     assert sorted(import_module("targets").TARGETS) == NAMES
 
 
+@pytest.mark.slow
 def test_the_known_frames_get_behind_the_envelope():
     """They have numbers that come from names and keys. If those change, the frames must be recorded anew."""
     node = import_module("whole_node").WholeNode()
@@ -50,6 +52,7 @@ class Fragile:
         assert not (data == b"1" and b"0" in self.got)
 
 
+@pytest.mark.slow
 def test_of_many_inputs_those_are_kept_that_show_the_fault():
     player = import_module("playing").Player(Fragile)
     for data in (b"2", b"0", b"3", b"4", b"5"):

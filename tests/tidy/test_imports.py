@@ -357,6 +357,7 @@ def test_a_planted_circle_is_found() -> None:
     assert circles({"a": {"b"}, "b": {"c"}, "c": {"b"}, "d": {"a"}}) == ["b", "c"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("folder", FOLDERS, ids=lambda folder: folder.name)
 def test_no_module_needs_itself(folder: Path) -> None:
     """Imports for types and inside functions count as well: a reader has to follow them, too."""
@@ -379,6 +380,7 @@ PROJECTS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("project", PROJECTS, ids=lambda project: project.name)
 def test_a_plugin_sees_the_public_core_and_no_other_plugin(project: Path) -> None:
     complaints = []

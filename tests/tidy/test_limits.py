@@ -5,6 +5,8 @@ import re
 from itertools import pairwise
 from pathlib import Path
 
+import pytest
+
 from mpreg_admin_http.zeros import LABELLED
 from mpreg_node.features.operations.advice import ADVICE
 from mpreg_node.features.operations.overflows import COUNTER, LOST
@@ -55,6 +57,7 @@ def test_each_finding_that_a_bound_names_exists():
     assert {name: kind for name, kind in KINDS.items() if kind not in ADVICE} == {}
 
 
+@pytest.mark.slow
 def test_each_bound_that_is_reported_as_exceeded_is_counted_and_explained():
     named = {name for name, kind in KINDS.items() if kind == "limit_exceeded"}
     assert named == LOST.keys(), "say in mpreg_node/features/operations/overflows.py what is lost"

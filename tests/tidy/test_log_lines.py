@@ -5,6 +5,8 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[2]
 PACKAGES = ("mpreg_core", "plugins/*/mpreg_*")
 WRITES = re.compile(r"(_?log(ger)?|logging\.getLogger\(.*\))\.(debug|info|warning|error|exception|critical|log)")
@@ -17,6 +19,7 @@ def sources() -> Iterator[tuple[str, str]]:
                 yield str(path.relative_to(ROOT)), text
 
 
+@pytest.mark.slow
 def test_each_line_of_the_log_has_an_event():
     calls = [
         (f"{path}:{call.lineno}", call)

@@ -47,6 +47,7 @@ def test_a_line_has_these_mistakes(line, expected):
     assert mistakes(line) == expected
 
 
+@pytest.mark.slow
 def test_a_mistake_gets_into_the_function_in_memory_and_not_into_its_file(monkeypatch):
     mutations, path = import_module("mutations"), ROOT / "plugins/mpreg-node/mpreg_node/kernel/member_table.py"
     before = path.read_bytes()

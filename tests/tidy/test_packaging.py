@@ -44,6 +44,7 @@ def test_every_folder_is_on_the_list_of_distributions(distributions: Any) -> Non
     assert {"mpreg-core": "mpreg_core"} | {name: f"plugins/{name}" for name in PLUGINS} == distributions.PATHS
 
 
+@pytest.mark.slow
 def test_all_distributions_have_one_version_and_require_each_other_in_it(distributions: Any) -> None:
     for path in distributions.files():
         assert distributions.versions(path) <= {VERSION}, path
@@ -62,6 +63,7 @@ def test_uv_builds_each_distribution_again_after_a_pull(distributions: Any) -> N
         assert {"git": {"commit": True}} in whole["tool"]["uv"]["cache-keys"], folder
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("plugin", PLUGINS)
 def test_a_plugin_requires_the_node_of_its_own_version_or_the_core_alone(plugin: str) -> None:
     ours = {f"{each.name}{each.specifier}" for each in required_by(f"plugins/{plugin}") if "mpreg" in each.name}
@@ -165,6 +167,7 @@ def imported_by(folder: str) -> set[str]:
     return names - sys.stdlib_module_names
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("folder", ["mpreg_core", "plugins/mpreg-client", "plugins/mpreg-node"])
 def test_a_distribution_declares_all_that_it_imports(folder: str) -> None:
     declared = {each.name for each in required_by(folder)} | {project(folder)["name"]}

@@ -18,6 +18,7 @@ def there():
     return {str(path.relative_to(folder)): path.read_text() for path in folder.rglob("*") if path.is_file()}
 
 
+@pytest.mark.slow
 def test_it_is_up_to_date():
     assert there() == writer.template(), "run: python contrib/tools/plugin_template.py"
 

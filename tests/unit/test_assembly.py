@@ -22,6 +22,7 @@ def test_a_seed_without_a_port_has_the_default_one():
 KEY = base64.b64encode(bytes(32)).decode()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("security", "host"),
     [

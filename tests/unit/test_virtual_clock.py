@@ -8,6 +8,7 @@ from real_nodes import anyio_backend  # noqa: F401  # a fixture
 from real_time import Pause
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.anyio
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_pause_expires_no_timeout_and_waiting_does():

@@ -97,6 +97,7 @@ async def test_whoever_hears_datagrams_makes_nothing_of_them(node):
         await dropped_by(r, heard[-1], "own_id")  # reflected
 
 
+@pytest.mark.slow
 async def test_whoever_has_the_key_of_the_federation_is_no_member_yet(node):
     async with pair(node) as (g, *_):
         for frame, reason in INSIDE.values():
@@ -105,6 +106,7 @@ async def test_whoever_has_the_key_of_the_federation_is_no_member_yet(node):
             await dropped_by(g, datagram, reason, answer=lambda asked, by=seals: by.open("membership", [asked]).answers)
 
 
+@pytest.mark.slow
 async def test_a_key_that_is_a_path_is_a_key_and_no_file(node, tmp_path):
     keys = ["../../evil", "/tmp/evil", "..", "evil\\..\\evil"]
     async with node("g", "global", "us", durable=True) as hub:

@@ -58,6 +58,7 @@ def is_registered(hub):
     return "shop" in hub._core.registrations.held_keys()
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("where", ["hub", "member"])
 async def test_a_cancelled_register_leaves_nothing_and_a_cancelled_deregister_is_finished(node, where):
     async with hub_and_program(node, where) as (hub, program):
@@ -72,6 +73,7 @@ async def test_a_cancelled_register_leaves_nothing_and_a_cancelled_deregister_is
         assert not is_registered(hub)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("where", ["member", "client"])
 async def test_a_cancelled_register_does_not_remove_another_application_with_that_id(node, where):
     async with hub_and_program(node, where) as (hub, program):
@@ -81,7 +83,7 @@ async def test_a_cancelled_register_does_not_remove_another_application_with_tha
         assert is_registered(hub)
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("where", ["hub", "member", "client"])
 async def test_jobs_go_back_wherever_the_answer_is_when_the_fetch_is_cancelled(node, where):
     async with hub_and_program(node, where) as (hub, program):
@@ -95,6 +97,7 @@ async def test_jobs_go_back_wherever_the_answer_is_when_the_fetch_is_cancelled(n
         assert fetch.result().attempt == 1
 
 
+@pytest.mark.slow
 async def test_a_node_that_stops_gives_back_the_jobs_that_it_got_ahead(node):
     top = node("top", "global", "us")
     async with top as hub:

@@ -198,6 +198,7 @@ async def test_a_program_that_dies_is_missed_until_it_is_deregistered_and_one_th
         assert await hub.services() == []
 
 
+@pytest.mark.slow
 async def test_an_application_of_a_draining_hub_is_listed_once(node):
     async with (
         (top := node("top", "regional", "us")) as above,

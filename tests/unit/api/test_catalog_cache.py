@@ -37,6 +37,7 @@ DEAD, EJECTED = instance("dead", "eu", "unhealthy"), instance("ejected", "eu", b
 NEAR, FAR = instance("near", "us", rtt_ms=80.0), instance("far", "ap", rtt_ms=200.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("instances", "groups", "expected"),
     [
@@ -54,6 +55,7 @@ def test_traffic_goes_to_the_nearest_healthy_region_or_by_the_policy(instances, 
     assert {it.id: it.capacity for it in service.preferred(instances, "eu")} == expected
 
 
+@pytest.mark.slow
 async def test_changes_arrive_without_a_sweep(node, monkeypatch):
     monkeypatch.setattr(catalog_cache, "MOVING_S", 0)
     monkeypatch.setattr(catalog_cache, "SWEEP_S", 600)
@@ -79,6 +81,7 @@ async def test_changes_arrive_without_a_sweep(node, monkeypatch):
         await until(lambda: ids(cache) == ["here"])
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_node_without_a_directory_follows_by_sweeps_and_reads_the_policies(node, monkeypatch):
     monkeypatch.setattr(catalog_cache, "MOVING_S", 0)
@@ -99,6 +102,7 @@ async def test_a_node_without_a_directory_follows_by_sweeps_and_reads_the_polici
                 await until(lambda: "c" not in cache.services and cache.services["a"].policy is not None)
 
 
+@pytest.mark.slow
 async def test_a_slow_read_does_not_undo_a_later_one(node, monkeypatch):
     async with node("g", "global", "eu") as g:
         cache, read, release = g.catalog_cache, g.catalog, anyio.Event()
@@ -147,6 +151,7 @@ async def test_an_incomplete_or_stale_copy_shows_in_health(node, monkeypatch):
         assert g.health().checks["test"].details["reasons"] == ["the catalog is stale: broken"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("broken", "other"), [("consul", "dns"), ("dns", "consul")])
 async def test_a_listener_that_is_down_is_unhealthy_until_it_runs_or_is_off(node, broken, other):
     def reload(options):
@@ -170,6 +175,7 @@ async def test_a_listener_that_is_down_is_unhealthy_until_it_runs_or_is_off(node
         await until(lambda: (status(broken), status(other)) == (None, None))
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("name", ["dns", "consul", "gateway"])
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_listener_that_cannot_bind_is_at_no_moment_healthy(node, name, monkeypatch, caplog):
@@ -193,6 +199,7 @@ async def test_a_listener_that_cannot_bind_is_at_no_moment_healthy(node, name, m
         await until(lambda: g.health().status == "healthy")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["drain", "leave", "join"])
 @pytest.mark.usefixtures("virtual_clock")
 async def test_an_application_that_may_be_moving_between_hubs_stays_for_a_moment(node, monkeypatch, how):
@@ -227,6 +234,7 @@ def replace_options(config, options):
     return structs.replace(config, plugins=plugins)
 
 
+@pytest.mark.slow
 def test_listeners_that_are_off_import_only_their_options():
     program = """
 import sys, anyio

@@ -36,6 +36,7 @@ async def pair(node):
         yield above, g, r
 
 
+@pytest.mark.slow
 async def test_a_strategy_goes_on_with_other_options_in_the_same_pool(node):
     async with pair(node) as (runner, g, r):
         runner.change(other(runner, gossip={"strategy": "random", "options": {"fanout": 7}}))
@@ -57,6 +58,7 @@ async def test_what_a_pool_has_decided_is_stronger_than_the_configuration(node):
         assert stack.gossip.part.strategy == "plumtree"
 
 
+@pytest.mark.slow
 async def test_connections_that_are_open_take_other_options(node):
     async with pair(node) as (runner, g, _):
         connections = list(runner.driver.transport.sockets._connections)
@@ -79,7 +81,7 @@ async def test_proposals_of_a_node_are_bounded(node):
         assert (await g.propose("b", 1)).status == "committed"
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("sections", "path"),
     [
@@ -102,6 +104,7 @@ async def test_what_needs_a_restart_or_is_wrong_is_refused_as_a_whole(node, sect
         assert g._driver.core.state.settings.cleanup_ns == 300e9
 
 
+@pytest.mark.slow
 async def test_the_http_api_asks_for_tokens_from_now_on(node):
     runner = node("g", "global", "us", services=True, monitoring={"metrics_port": 0})
 
@@ -140,6 +143,7 @@ async def test_metrics_are_switched_on_unless_their_port_is_taken(node):
         runner.change(other(runner, memory={"cleanup_interval": 1.0}))  # its own port is no reason to refuse
 
 
+@pytest.mark.slow
 async def test_services_that_cannot_start_anew_are_tried_again_and_the_node_goes_on(node, monkeypatch):
     monkeypatch.setattr(changing, "_taken_port", lambda before, after: ())  # somebody is quicker than the check
     runner = node("g", "global", "us", services=True, monitoring={"metrics_port": 0})
@@ -153,6 +157,7 @@ async def test_services_that_cannot_start_anew_are_tried_again_and_the_node_goes
         assert runner.served["metrics"].port == port
 
 
+@pytest.mark.slow
 async def test_whoever_runs_a_node_hears_when_it_is_asked_to_stop(node):
     runner = node("g", "global", "us")
     async with runner as g, anyio.create_task_group() as tasks:
@@ -171,6 +176,7 @@ async def test_whoever_runs_a_node_hears_when_it_is_asked_to_stop(node):
         assert g.status().node.state == "draining"
 
 
+@pytest.mark.slow
 async def test_a_program_that_waited_for_its_requests_waits_no_second_time(node):
     async def forever(request):
         await anyio.sleep_forever()
@@ -190,6 +196,7 @@ async def test_a_program_that_waited_for_its_requests_waits_no_second_time(node)
             tasks.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_a_program_may_end_its_node_step_by_step(node):
     above = node("g", "global", "us")
     async with above as g:

@@ -39,6 +39,7 @@ async def use_keys(program, name):
     return set(scopes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("configured", "scope"), [(None, "federation"), ("pool", "pool")])
 async def test_a_node_and_its_clients_use_the_default(node, configured, scope):
     hub = node("hub", "global", "eu", federation={"default_scope": configured})
@@ -56,6 +57,7 @@ async def test_a_node_and_its_clients_use_the_default(node, configured, scope):
             assert {entry.scope for entry in api.state.list()[0] if "report" in entry.key} == {"federation"}
 
 
+@pytest.mark.slow
 async def test_a_new_node_takes_the_default_of_its_hub_and_keeps_it_over_a_restart(node):
     hub = node("hub", "local", "eu", federation={"default_scope": "pool"})
     async with hub, node("leaf", "cluster", "eu", above=hub, durable=True) as leaf:

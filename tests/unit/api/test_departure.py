@@ -30,6 +30,7 @@ async def live(runner, leave, *, task_status):
         await leave.wait()
 
 
+@pytest.mark.slow
 async def test_a_node_that_stops_finishes_what_runs_and_refuses_what_is_new(node):
     hub = node("hub", "local", "us", **WITH_HTTP)
     assert hub.grace_s == 30
@@ -73,6 +74,7 @@ async def test_a_node_that_stops_finishes_what_runs_and_refuses_what_is_new(node
     assert len(answers) == 4
 
 
+@pytest.mark.slow
 async def test_a_node_that_leaves_does_not_say_that_its_strategies_broke(node, caplog):
     hub = node("hub", "local", "us", monitoring={"health_check_interval": 0.01})
     async with hub as api:
@@ -119,6 +121,7 @@ def test_it_is_decided_for_every_call_that_writes_whether_a_draining_node_takes_
     assert {row[:2] for row in WRITES} == {call for call in writing if not call[1].startswith("/admin/")}
 
 
+@pytest.mark.slow
 async def test_a_draining_node_takes_over_http_what_is_done_at_once_and_refuses_what_is_not(node):
     runner = node("hub", "local", "us", **WITH_HTTP)
     async with runner as api, httpx2.AsyncClient(base_url=f"http://{runner.served['http']}", trust_env=False) as http:
@@ -133,6 +136,7 @@ async def test_a_draining_node_takes_over_http_what_is_done_at_once_and_refuses_
                 assert (answer.headers["retry-after"], error["definite"], error["retryable"]) == ("1", True, True)
 
 
+@pytest.mark.slow
 async def test_a_node_without_clients_waits_for_nobody(node, monkeypatch):
     monkeypatch.setattr("mpreg_node.api.shutdown.QUIET_S", 60)
     with anyio.fail_after(20):
@@ -161,6 +165,7 @@ async def test_a_node_with_clients_stays_for_a_moment_after_its_last_request(mon
     assert time.now_s == pytest.approx(3 + shutdown.QUIET_S, abs=2 * shutdown.LOOK_S)
 
 
+@pytest.mark.slow
 async def test_what_does_not_end_in_time_is_cut_off_and_whoever_waits_is_told(node, caplog):
     hub, leave = node("hub", "local", "us"), anyio.Event()
     hub.grace_s = 0.05
@@ -180,6 +185,7 @@ async def test_what_does_not_end_in_time_is_cut_off_and_whoever_waits_is_told(no
     assert "requests that did not end within node.drain_timeout (0.05 s): 1" in caplog.text
 
 
+@pytest.mark.slow
 async def test_a_command_that_was_refused_keeps_no_node_from_leaving(node):
     runner = node("hub", "local", "us")
     async with runner as api:
@@ -229,6 +235,7 @@ async def test_a_node_that_is_cancelled_while_it_starts_works_or_departs_is_gone
     assert len(runners) > 5
 
 
+@pytest.mark.slow
 async def test_a_lock_that_is_granted_as_its_http_caller_hangs_up_is_freed(node, monkeypatch):
     runner = node("hub", "local", "us", **WITH_HTTP)
     async with runner as api, httpx2.AsyncClient(base_url=f"http://{runner.served['http']}", trust_env=False) as http:

@@ -29,6 +29,7 @@ def names(expression):
     return {name for name in re.findall(r"\b[a-z_]{3,}\b(?!\s*\()", bare) if name not in ("bool", "sum", "min", "max")}
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_alerts_and_dashboard_use_only_metrics_that_a_node_has(node):
     async with node("r", "regional", "us") as r:
@@ -49,7 +50,7 @@ def test_the_page_lists_all_alerts_with_their_times():
     assert {rule["expr"]: rule.get("for", "") for rule in RULES}.items() <= listed.items()
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool is not installed (Debian: prometheus)")
 @pytest.mark.parametrize(
     "command", ["check config prometheus.yml", "check rules alerts.yml", "test rules alerts.test.yml"]

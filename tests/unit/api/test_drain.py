@@ -8,7 +8,7 @@ from real_nodes import until
 
 from mpreg_core import Cluster, Remaining
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
 
 @pytest.fixture
@@ -63,7 +63,6 @@ async def test_other_hubs_serve_the_clusters_of_a_hub_until_it_is_back(node, app
                     assert (await r.request("pay", None)).payload == 1
 
 
-@pytest.mark.slow
 async def test_a_drain_tells_what_is_left_and_its_nodes_go_to_another_hub(node):
     top = node("g", "global", "us")
     async with top:
@@ -78,7 +77,6 @@ async def test_a_drain_tells_what_is_left_and_its_nodes_go_to_another_hub(node):
                 await until(lambda: second.status().children == ["c"])
 
 
-@pytest.mark.slow
 async def test_the_nodes_of_a_global_hub_that_drains_go_to_another_one(node):
     top = node("g", "global", "us")
     async with top as g:
@@ -91,7 +89,6 @@ async def test_the_nodes_of_a_global_hub_that_drains_go_to_another_one(node):
             await until(lambda: h.status().children == ["r"])
 
 
-@pytest.mark.slow
 async def test_another_voter_leads_a_pool_whose_leader_drains(node):
     raft = {"consensus": {"strategy": "raft"}}
     top = node("g", "global", "us", **raft)

@@ -246,6 +246,7 @@ def test_a_flood_of_dropped_frames_is_told_once_a_minute_for_each_plane_and_reas
     assert [line.partition(" from ")[2].partition(":")[0] for line in caplog.messages] == ["0", "59", "59", "61", "121"]
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_a_node_looks_at_its_health_as_often_as_configured(node, caplog):
     async with node("r", "regional", "us", monitoring={"health_check_interval": 0.01}):

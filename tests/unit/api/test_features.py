@@ -35,6 +35,7 @@ def plugins(monkeypatch):
     return load_plugins(block=["mpreg-queues"], extra=[("arrivals", example), ("broken", plugin)])
 
 
+@pytest.mark.slow
 async def test_programs_and_other_nodes_use_a_brought_feature(node):
     async with (top := node("g", "global", "world")) as g, node("r", "regional", "us", above=top) as r:
         await until(lambda: r.ready() and g.feature("arrivals").last() == ["r"])
@@ -55,6 +56,7 @@ async def test_a_feature_that_failed_or_is_not_installed_is_an_error_that_says_w
             await g.request("mpreg.queues.put", None, target="g")
 
 
+@pytest.mark.slow
 async def test_a_node_runs_without_what_operators_see(node, monkeypatch):
     monkeypatch.setenv("MPREG_PLUGINS_BLOCK", "operations")
     bare = load_plugins()

@@ -16,6 +16,7 @@ def unchecked(monkeypatch):
     monkeypatch.setattr(certificates, "check_own", lambda *shown: None)
 
 
+@pytest.mark.slow
 async def test_a_node_cannot_join_with_the_certificate_of_another_and_both_sides_say_so(node, files, caplog):
     why = "expected the certificate of node 'r', got that of node 'l'"
     above = node("g", "global", "us", security=files.security("g"))

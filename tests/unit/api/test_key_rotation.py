@@ -12,7 +12,7 @@ from real_nodes import until
 from mpreg_core import MemberChanged
 from mpreg_node.features.probes import health
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
 FIRST, SECOND = (base64.b64encode(bytes((number,)) * 32).decode() for number in (1, 2))
 STEPS = [

@@ -41,6 +41,7 @@ def test_certificates_go_to_create_secure():
     assert spec.build(TransportContext(tls="certificates"), Options()).tls == "certificates"
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_a_node_with_tls_refuses_a_transport_without_create_secure(node, tmp_path):
     spec = old_spec()

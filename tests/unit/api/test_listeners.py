@@ -58,6 +58,7 @@ async def query(runner, line):
         return b"".join([chunk async for chunk in stream]).decode()
 
 
+@pytest.mark.slow
 async def test_a_listener_has_the_catalog_authentication_health_and_metrics(hub):
     runner = hub(security=SECURITY)
     async with runner as g:
@@ -70,6 +71,7 @@ async def test_a_listener_has_the_catalog_authentication_health_and_metrics(hub)
         assert g.counters()["roster_queries_total", ()] == 3
 
 
+@pytest.mark.slow
 async def test_a_listener_restarts_alone_and_its_outage_shows(hub):
     def set_port(port):
         plugins = structs.replace(runner._config.plugins, options={"roster": {"port": port}})
@@ -90,6 +92,7 @@ async def test_a_listener_restarts_alone_and_its_outage_shows(hub):
         assert runner.served["http"] is api
 
 
+@pytest.mark.slow
 async def test_an_asgi_application_admits_callers_as_the_http_api_does(hub, roster):
     roster.SPEC = replace(roster.SPEC, run=roster.run_http)
     runner = hub(security=SECURITY)
@@ -117,6 +120,7 @@ async def test_reported_failures_eject_an_instance(node, roster):
             await roster.forward(balancer, "web", send)
 
 
+@pytest.mark.slow
 async def test_the_next_hub_continues_a_pick_and_a_loop_is_refused(node):
     def pick():
         try:
@@ -138,6 +142,7 @@ async def test_the_next_hub_continues_a_pick_and_a_loop_is_refused(node):
             LoadBalancer(g, "roster").continue_picks(first.route, 1)
 
 
+@pytest.mark.slow
 async def test_an_observer_that_raises_does_not_stop_the_others(hub):
     runner, changed = hub(), []
     async with runner as g:
@@ -148,6 +153,7 @@ async def test_an_observer_that_raises_does_not_stop_the_others(hub):
         assert g.counters()["mpreg_core_errors_total", ()] > 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("counters", [{"roster_total": 1}, {("roster_total", ("code", "x")): 1}, None])
 async def test_malformed_counters_leave_the_other_metrics(hub, counters):
     runner = hub()
@@ -158,6 +164,7 @@ async def test_malformed_counters_leave_the_other_metrics(hub, counters):
         assert "roster_total" not in page
 
 
+@pytest.mark.slow
 async def test_an_unknown_result_is_refused(node):
     async with node("g", "global", "eu") as g:
         await register(g, "web-1")

@@ -75,6 +75,7 @@ GAUGES = (
 )  # fmt: skip
 
 
+@pytest.mark.slow
 async def test_a_tree_of_four_tiers_does_what_the_api_says(node):
     async with tree(node) as (g, r, l, c):  # noqa: E741
         status = c.status()
@@ -140,6 +141,7 @@ async def test_a_tree_of_four_tiers_does_what_the_api_says(node):
         assert g.route("c").next_hop == "r"
 
 
+@pytest.mark.slow
 @on_one_backend
 async def test_a_cluster_node_discovers_what_is_registered_with_its_hub_beside_what_it_knows_itself(node):
     async def handler(request):
@@ -156,6 +158,7 @@ async def test_a_cluster_node_discovers_what_is_registered_with_its_hub_beside_w
                 await anyio.sleep(0.05)
 
 
+@pytest.mark.slow
 async def test_a_hub_refuses_a_cluster_if_a_plugin_is_missing_that_speaks_to_it(node):
     async with tree(node) as (_, _, local, c):
         with pytest.raises(
@@ -171,6 +174,7 @@ async def test_a_hub_refuses_a_cluster_if_a_plugin_is_missing_that_speaks_to_it(
         await c.register(Cluster(id="shop", services=("pay",)))
 
 
+@pytest.mark.slow
 async def test_health_names_a_member_that_speaks_another_protocol_until_it_leaves(node, monkeypatch):
     monkeypatch.setattr(vitals, "FOLLOWS_NS", 0)
     async with (top := node("g", "global", "us")) as g:
@@ -182,6 +186,7 @@ async def test_health_names_a_member_that_speaks_another_protocol_until_it_leave
         await until(lambda: g.health().checks["membership_protocol"].status == "healthy")
 
 
+@pytest.mark.slow
 async def test_a_compare_and_set_is_not_refused_because_the_holder_renewed(node, monkeypatch):
     """A renewal takes a place among the key's decisions; for users it changes nothing."""
     async with tree(node) as (g, _, _, _):
@@ -219,6 +224,7 @@ async def test_a_proposal_that_its_engine_does_not_list_any_more_is_answered_all
             await g.vote(made.id, True)
 
 
+@pytest.mark.slow
 async def test_of_all_nodes_one_creates_a_key_and_the_others_hear_that_it_exists(node):
     async with tree(node) as nodes:
         results = {}
@@ -243,6 +249,7 @@ async def test_of_all_nodes_one_creates_a_key_and_the_others_hear_that_it_exists
         assert (await c.state.put("leader", "next", if_absent=True)).index > entry.index
 
 
+@pytest.mark.slow
 async def test_of_all_who_write_over_a_version_one_succeeds_also_if_it_was_never_decided(node):
     async with tree(node) as nodes:
         await nodes[3].state.put("n", 0)
@@ -266,6 +273,7 @@ async def test_of_all_who_write_over_a_version_one_succeeds_also_if_it_was_never
             await nodes[0].state.put("n", 0)
 
 
+@pytest.mark.slow
 @on_one_backend
 async def test_a_version_that_only_the_asking_node_has_heard_of_counts(node):
     async with tree(node) as (_, _, _, c):
@@ -276,6 +284,7 @@ async def test_a_version_that_only_the_asking_node_has_heard_of_counts(node):
         await c.state.delete("other", if_version=other.version)
 
 
+@pytest.mark.slow
 @on_one_backend
 async def test_a_key_that_merges_all_writes_takes_no_condition(node):
     async with node("g", "global", "us") as g:
@@ -287,6 +296,7 @@ async def test_a_key_that_merges_all_writes_takes_no_condition(node):
         assert (await g.state.put("hits", 1)).value == 2
 
 
+@pytest.mark.slow
 @on_one_backend
 async def test_who_lost_a_lock_cannot_delete_it_without_its_version(node):
     """`finally: await state.delete(lock)` also runs if the lease was over and another node took the lock."""
@@ -303,6 +313,7 @@ async def test_who_lost_a_lock_cannot_delete_it_without_its_version(node):
                 await holder.state.delete("lock", consistency="linearizable")
 
 
+@pytest.mark.slow
 async def test_a_key_whose_pool_is_out_of_reach_says_so_and_so_does_a_key_that_is_not_here(node):
     async with node("l", "local", "us", federation={"seeds": ["127.0.0.1:1"]}) as lost, node("g", "global", "us") as g:
         written = await lost.state.put("k", 1, scope="region")
@@ -314,6 +325,7 @@ async def test_a_key_whose_pool_is_out_of_reach_says_so_and_so_does_a_key_that_i
         assert (await g.state.put("k", 1)).note == ""
 
 
+@pytest.mark.slow
 @on_one_backend
 async def test_only_an_ephemeral_key_is_renewed(node):
     async with node("g", "global", "us") as g:
@@ -322,12 +334,14 @@ async def test_only_an_ephemeral_key_is_renewed(node):
         assert [entry.key for entry in g._core.plugin_features["locks"].leases.mine()] == ["for a life"]
 
 
+@pytest.mark.slow
 async def test_a_node_without_a_hub_says_at_once_that_no_cluster_can_register(node):
     async with node("c", "cluster", "us", federation={"seeds": ["127.0.0.1:1"]}) as lost:
         with pytest.raises(UnavailableError, match="this node has no hub that a cluster could register with: "):
             await lost.register(Cluster(id="shop", services=("pay",)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("leaves_first", [False, True], ids=["by stopping", "by its program"])
 async def test_a_node_that_leaves_gives_its_locks_back_and_no_other_ones(leaves_first, node):
     async with (top := node("g", "global", "us")) as g, (middle := node("r", "regional", "us", top)) as r:
@@ -356,6 +370,7 @@ async def test_a_node_does_not_wait_long_for_a_pool_that_cannot_take_its_locks_b
             await g.keys.give_back()
 
 
+@pytest.mark.slow
 async def test_a_condition_that_means_nothing_is_refused_with_what_to_use(node):
     async with node("g", "global", "us") as g:
         for how, message in (
@@ -376,6 +391,7 @@ async def test_a_condition_that_means_nothing_is_refused_with_what_to_use(node):
         assert g.state.list("") == ([], g.state.list("")[1])
 
 
+@pytest.mark.slow
 @on_one_backend
 async def test_what_a_pool_above_decided_is_among_the_proposals_of_the_node_that_asked(node):
     async with tree(node) as (_, _, _, c):
@@ -384,6 +400,7 @@ async def test_what_a_pool_above_decided_is_among_the_proposals_of_the_node_that
         assert made in c.proposals()
 
 
+@pytest.mark.slow
 async def test_a_program_that_asks_again_at_once_leaves_others_their_turn(node):
     async with node("g", "global", "us") as api:
         with anyio.move_on_after(0.01):
@@ -427,6 +444,7 @@ async def test_errors_come_out_as_what_they_are(node):
             await g.deregister("b")
 
 
+@pytest.mark.slow
 async def test_a_killed_hub_is_failed_and_a_leaving_node_left(node):
     async with AsyncExitStack() as stack:
         g = node("g", "global", "us")
@@ -448,6 +466,7 @@ async def test_a_killed_hub_is_failed_and_a_leaving_node_left(node):
         await until(lambda: {v.member.id: v.member.status for v in above.members()}["r2"] == "failed")
 
 
+@pytest.mark.slow
 async def test_a_node_that_cannot_read_its_data_directory_does_not_keep_it(node, monkeypatch):
     def refuse(log):
         raise PermissionError(13, "Permission denied")
@@ -463,6 +482,7 @@ async def test_a_node_that_cannot_read_its_data_directory_does_not_keep_it(node,
         assert again.name == "g"
 
 
+@pytest.mark.slow
 async def test_a_node_with_a_data_directory_comes_back_with_what_it_decided(node):
     async with node("g", "global", "us", durable=True) as first:
         assert (await first.propose("k", 7, scope="federation")).status == "committed"
@@ -475,6 +495,7 @@ async def test_a_node_with_a_data_directory_comes_back_with_what_it_decided(node
         assert (await again.state.get("k", scope="federation", consistency="linearizable")).value == 7
 
 
+@pytest.mark.slow
 async def test_a_port_in_use_is_an_error_that_names_it(node):
     g = node("g", "global", "us")
     async with g:
@@ -484,6 +505,7 @@ async def test_a_port_in_use_is_an_error_that_names_it(node):
                 pass
 
 
+@pytest.mark.slow
 async def test_a_strategy_whose_machine_cannot_be_imported_is_named(node, monkeypatch):
     monkeypatch.setitem(sys.modules, "mpreg_detector_phi.machine", None)
     with pytest.raises(PluginLoadError, match=r"plugin phi \(mpreg-detector-phi .*machine"):
@@ -502,6 +524,7 @@ async def test_a_strategy_that_raises_when_it_is_created_is_named_with_the_line(
             pass
 
 
+@pytest.mark.slow
 async def test_an_error_of_the_body_comes_out_unwrapped_and_everything_is_closed(node):
     g = node("g", "global", "us", network=lasting_ports())
     with pytest.raises(ZeroDivisionError):
@@ -512,6 +535,7 @@ async def test_an_error_of_the_body_comes_out_unwrapped_and_everything_is_closed
         assert again.ready()
 
 
+@pytest.mark.slow
 async def test_a_drained_node_is_passed_over_until_it_resumes(node):
     async with tree(node) as (g, _, l, c):  # noqa: E741
         await c.drain()
@@ -522,6 +546,7 @@ async def test_a_drained_node_is_passed_over_until_it_resumes(node):
         assert (await once_known(g, "mpreg.echo", 1, target="c")).payload == 1
 
 
+@pytest.mark.slow
 async def test_a_policy_of_a_plugin_merges_the_keys_of_a_node(node, plugins):
     spec = MergePolicySpec(name="high", summary="The higher number.", merge=max, samples=(1, 2, 3))
     module = SimpleNamespace(mpreg_merge_policies=hookimpl(lambda: [spec], specname="mpreg_merge_policies"))

@@ -79,6 +79,7 @@ async def test_an_interrupt_passes_through():
         await observe(plugin, events, task_status=SimpleNamespace(started=lambda: events.put(event(0))))
 
 
+@pytest.mark.slow
 async def test_a_fault_in_showing_one_event_hides_no_other_of_its_turn(node, monkeypatch):
     async with (hub := node("g", "global", "us")) as g:
         seen = []

@@ -19,6 +19,7 @@ pytestmark = pytest.mark.anyio
 DAY_MS = 86_400_000
 
 
+@pytest.mark.slow
 async def test_the_health_of_a_node_says_when_its_certificate_ends(node, files, monkeypatch):
     now_ms = clock.wall_ms()
     async with node("g", "global", "us", security=files.security("g")) as hub:
@@ -31,6 +32,7 @@ async def test_the_health_of_a_node_says_when_its_certificate_ends(node, files, 
         assert told == ["unhealthy", "healthy", "degraded", "unhealthy"]
 
 
+@pytest.mark.slow
 async def test_a_node_without_tls_has_no_certificate_to_worry_about(node):
     async with node("g", "global", "us") as hub:
         assert hub.health().checks["certificates"].details == {}

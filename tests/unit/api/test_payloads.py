@@ -21,6 +21,8 @@ from mpreg_core.errors import HandlerError, InvalidInputError
 from mpreg_node.api.node import Node
 from mpreg_node.config.load import read_config
 
+pytestmark = pytest.mark.slow
+
 PLANES = ("gossip", "membership", "consensus", "routing")
 SCALARS = (
     st.none() | st.booleans() | st.integers(-(2**63), 2**63 - 1) | st.floats(allow_nan=False, allow_infinity=False)

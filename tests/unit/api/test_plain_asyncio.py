@@ -11,6 +11,7 @@ def uvloop_run(main):
     return pytest.importorskip("uvloop").run(main)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("run", [asyncio.run, uvloop_run])
 def test_nodes_and_clients_work_in_a_plain_asyncio_program(run, node):
     async def main():

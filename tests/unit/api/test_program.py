@@ -18,6 +18,7 @@ from mpreg_node.plugins.registry import Plugins
 pytestmark = pytest.mark.anyio
 
 
+@pytest.mark.slow
 async def test_checks_and_metrics_of_the_program_are_shown_with_the_nodes_own(node):
     runner = node("g", "global", "us", services=True, monitoring={"metrics_port": 0})
     depth = Gauge("shop_queue_depth", "Orders that wait.")
@@ -62,6 +63,7 @@ class Depth(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     depth: int = 1
 
 
+@pytest.mark.slow
 async def test_a_service_of_a_plugin_is_checked_for_its_event_loop_and_runs_beside_the_node(
     node, plugins, anyio_backend_name
 ):

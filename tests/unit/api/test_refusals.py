@@ -29,6 +29,7 @@ def made(status, *, applied=False, **votes):
     return DecisionMade(Decided("p", "k", b"", "g", status, votes), applied)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("end", "error", "definite", "says"),
     [
@@ -50,6 +51,7 @@ async def test_a_linearizable_write_that_did_not_come_to_its_end(node, monkeypat
         assert caught.value.definite is definite
 
 
+@pytest.mark.slow
 async def test_a_write_that_others_overtake_again_and_again_has_its_time_once(node, monkeypatch):
     time, left_s = SimpleNamespace(now_s=0.0), []
 
@@ -69,6 +71,7 @@ async def test_a_write_that_others_overtake_again_and_again_has_its_time_once(no
     assert left_s == [5.0, 3.0, 1.0]
 
 
+@pytest.mark.slow
 async def test_a_lock_that_cannot_be_given_back_is_told_of_and_keeps_no_node_from_leaving(node, monkeypatch, caplog):
     async def act(call):
         raise NoQuorumError("too few voters")
@@ -80,6 +83,7 @@ async def test_a_lock_that_cannot_be_given_back_is_told_of_and_keeps_no_node_fro
     assert "the key lock was not released: too few voters" in caplog.messages
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_disk_that_takes_no_writes_refuses_and_one_that_is_slow_may_have_written(node, monkeypatch):
     async with node("g", "global", "us", durable=True) as g:
@@ -97,6 +101,7 @@ async def test_a_disk_that_takes_no_writes_refuses_and_one_that_is_slow_may_have
         assert (await g.state.get("k")).value == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("service", "call", "says"),
     [
@@ -120,6 +125,7 @@ async def test_a_call_that_no_node_makes(node, service, call, says):
             await hub.request(service, call)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
 async def test_without_a_quorum_only_what_is_here_can_be_read_and_each_call_ends_in_its_time(node, monkeypatch):
     above = node("g", "global", "us")
@@ -139,6 +145,7 @@ async def test_without_a_quorum_only_what_is_here_can_be_read_and_each_call_ends
             assert (await g.state.get("k")).value == 1
 
 
+@pytest.mark.slow
 async def test_a_key_that_is_not_there_cannot_be_removed(node):
     async with node("g", "global", "us") as g:
         with pytest.raises(NotFoundError):
@@ -159,6 +166,7 @@ async def test_nobody_gets_more_than_a_hundred_clusters_at_once(node):
         assert len((await hub.request("mpreg.discover", {"service": "pay", "limit": 3})).payload) == 3
 
 
+@pytest.mark.slow
 async def test_a_node_that_has_left_takes_nothing_more(node):
     async with node("g", "global", "us") as g:
         g._driver.carry_out(g._driver.core.leave(clock.now_ns()))
@@ -168,6 +176,7 @@ async def test_a_node_that_has_left_takes_nothing_more(node):
         assert g.state.list("k")[0] == []
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("is_removed", [True, False])
 async def test_a_lock_is_given_back_also_if_the_keeper_of_its_line_does_not_answer(node, monkeypatch, is_removed):
     above = node("g", "global", "us")

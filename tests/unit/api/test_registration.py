@@ -71,6 +71,7 @@ async def test_any_node_ends_the_report_of_an_expired_application(tree):
                 await nodes[name].deregister("unknown")
 
 
+@pytest.mark.slow
 async def test_an_id_is_free_at_a_sibling_as_soon_as_it_is_deregistered(tree):
     async with tree() as nodes:
         other = shop("shop", endpoints=("http://other.test/",))
@@ -82,6 +83,7 @@ async def test_an_id_is_free_at_a_sibling_as_soon_as_it_is_deregistered(tree):
         await nodes["b"].register(other)
 
 
+@pytest.mark.slow
 async def test_any_node_reaches_the_owner_of_an_instance(node):
     async with (
         (top := node("g", "global", "us")) as g,

@@ -20,6 +20,7 @@ async def price(request):
     return request.payload
 
 
+@pytest.mark.slow
 async def test_a_hub_speaks_by_one_transport_above_and_by_another_below(riding):
     async with AsyncExitStack() as stack:
         g = riding("g", "global", "us")
@@ -50,6 +51,7 @@ async def test_a_pool_changes_its_transport_one_member_after_the_other(riding):
         assert (await apis[1].request("mpreg.echo", 2, target="r")).payload == 2
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("security", "reason"), [(KEYS, "unsealed"), ({"strangers_are_nodes": True}, "not_a_node")], ids=["keys", "no keys"]
 )

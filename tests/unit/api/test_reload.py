@@ -71,6 +71,7 @@ async def test_what_can_change_takes_effect_and_the_answer_names_the_rest(node):
         assert not any(each.waits for each in g.settings())
 
 
+@pytest.mark.slow
 async def test_the_health_of_a_node_says_that_its_new_configuration_is_wrong(node):
     file = File(node, "g", "global", "us")
     async with file.runner as g:
@@ -87,6 +88,7 @@ async def test_the_health_of_a_node_says_that_its_new_configuration_is_wrong(nod
         assert g.health().status == "healthy"
 
 
+@pytest.mark.slow
 async def test_after_a_reload_the_log_still_names_the_node(node, capsys):
     file = File(node, "g", "global", "us")
     async with file.runner as g:
@@ -97,6 +99,7 @@ async def test_after_a_reload_the_log_still_names_the_node(node, capsys):
         assert json.loads(line)["node"] == "g"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "wrong", [{"gossip": {"options": {"fanout": 0}}}, {"security": {"tls_enabled": True}}], ids=["bound", "no files"]
 )
@@ -149,6 +152,7 @@ async def move_to_another_hub(node, above):
             assert c.ready()
 
 
+@pytest.mark.slow
 async def test_the_settings_say_where_each_value_comes_from(node, tmp_path):
     text = """
 node: {id: g, hub_tier: global, tags: {zone: a}}
@@ -181,6 +185,7 @@ tiers:
     assert {key: told.get(key) for key in expected} == expected
 
 
+@pytest.mark.slow
 async def test_a_program_decides_about_the_configuration_of_its_node(node):
     runner = node("g", "global", "us")
     async with runner as g:

@@ -10,7 +10,7 @@ from mpreg_node.api import shutdown
 
 __all__ = ["files"]
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
 QUICK = {"monitoring": {"health_check_interval": 0.01}, "network": {"connection_timeout": 0.4}}
 

@@ -68,6 +68,7 @@ async def test_a_store_warns_before_it_is_full_and_still_allows_removals_and_loc
         await put([40])
 
 
+@pytest.mark.slow
 async def test_a_queue_warns_before_it_is_full(node):
     async with node("g", "global", "us", options={"queues": {"max_jobs": 10}}) as hub:
         for jobs, words in (

@@ -3,7 +3,7 @@
 import pytest
 from real_nodes import until
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
 
 async def test_a_line_that_is_not_understood_fails_health_until_it_is_corrected(node, tmp_path):

@@ -28,6 +28,7 @@ def collector():
         yield collector
 
 
+@pytest.mark.slow
 async def test_a_request_between_two_nodes_is_one_trace(node, collector):
     endpoint, spans = collector
     asked = []
@@ -49,6 +50,7 @@ async def test_a_request_between_two_nodes_is_one_trace(node, collector):
     assert asked[0].startswith(f"00-{asking.trace_id.hex()}-{asking.span_id.hex()}-")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
 async def test_an_error_marks_the_spans_and_the_log_has_the_trace(node, collector, caplog):
     endpoint, spans = collector
@@ -75,6 +77,7 @@ async def test_an_error_marks_the_spans_and_the_log_has_the_trace(node, collecto
     assert told == [line.trace_id, *(span.trace_id.hex() for span in spans if span.name == "mpreg nobody")]
 
 
+@pytest.mark.slow
 async def test_a_share_of_none_exports_nothing(node, collector):
     endpoint, spans = collector
     async with node("g", "global", "us", monitoring=tracing(endpoint=endpoint, sample_ratio=0)) as g:
@@ -89,6 +92,7 @@ async def test_without_the_extra_a_node_says_what_to_install(node, monkeypatch):
             pass
 
 
+@pytest.mark.slow
 async def test_a_node_whose_sdk_is_disabled_needs_no_extra(node, monkeypatch):
     monkeypatch.setitem(sys.modules, "opentelemetry.sdk.trace", None)
     monkeypatch.setenv("OTEL_SDK_DISABLED", "true")
@@ -96,12 +100,14 @@ async def test_a_node_whose_sdk_is_disabled_needs_no_extra(node, monkeypatch):
         assert (await g.request("mpreg.echo", 1)).payload == 1
 
 
+@pytest.mark.slow
 async def test_a_node_logs_a_variable_that_it_ignores(node, collector, monkeypatch, caplog):
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")
     async with node("g", "global", "us", monitoring=tracing(endpoint=collector[0])):
         assert "OTEL_EXPORTER_OTLP_PROTOCOL: expected http/protobuf" in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("by_client", [True, False])
 async def test_a_request_is_a_part_of_the_programs_own_span(node, by_client):
     """Also if its node does not trace. Without a span of its own, there is no trace."""

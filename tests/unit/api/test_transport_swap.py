@@ -81,6 +81,7 @@ async def three(riding, monkeypatch):
         yield three
 
 
+@pytest.mark.slow
 async def test_a_pool_changes_its_transport_and_changes_it_back_and_no_request_fails(three, caplog):
     answered = []
 
@@ -198,7 +199,7 @@ async def test_a_pool_whose_broker_is_gone_for_good_can_leave_it(three, plugins,
     assert await three.ask("r", "s") == 1
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("ticket", ["", "g", "g/1", "r/1"])
 async def test_only_a_swap_may_have_a_node_listen_by_another_transport(three, ticket):
     """Else an operator could have it connect to any server."""

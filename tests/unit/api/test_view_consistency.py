@@ -10,6 +10,8 @@ from mpreg_node.kernel import member_table, pool_stack
 from mpreg_testkit import Fleet, installed_parts
 from tests.support.services import discovered
 
+pytestmark = pytest.mark.slow
+
 LOST = {"us-east-1": "us-east-1-c1", "us-east": "us-east-2-c1"}
 """A hub, and a cluster below it that is lost with it."""
 
@@ -77,7 +79,6 @@ def test_every_node_draws_one_tree_before_and_after_a_move(fleet):
                 assert nodes["eu-west"]["children"] == (4 if lost else 2)
 
 
-@pytest.mark.slow
 def test_a_node_says_while_its_regions_pool_is_out_of_reach(fleet):
     def cut_off():
         scopes = {at: fleet.world.nodes[at].core.replication.scopes for at in fleet.alive()}
@@ -93,7 +94,6 @@ def test_a_node_says_while_its_regions_pool_is_out_of_reach(fleet):
     assert cut_off() == set()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("lost", LOST)
 @pytest.mark.parametrize(("way", "status"), [("crash", "failed"), ("leave", "left")])
 def test_a_hub_that_is_gone_is_gone_in_every_answer(fleet, lost, way, status):
@@ -117,7 +117,6 @@ def test_a_hub_that_is_gone_is_gone_in_every_answer(fleet, lost, way, status):
         assert all(answer.get(lost, "alive") == "alive" for answer in said(fleet, at)), at
 
 
-@pytest.mark.slow
 def test_a_node_that_moved_is_alive_in_every_answer(fleet):
     """While a regional hub is away, those below it are in another pool. They leave that pool when the hub is back."""
     for lost in ("us-east", "us-east-1"):
@@ -131,7 +130,6 @@ def test_a_node_that_moved_is_alive_in_every_answer(fleet):
         assert {node["id"] for node in nodes if node["status"] != "alive"} == set(), at
 
 
-@pytest.mark.slow
 def test_a_hub_that_moved_does_not_go_on_telling_of_those_it_no_longer_sees():
     """Two hubs of a region flee to different ones, and then one of them dies: no pool tells the other."""
     fleet = formed(1, 3, 2)
@@ -153,7 +151,6 @@ def test_a_hub_that_moved_does_not_go_on_telling_of_those_it_no_longer_sees():
     assert said(fleet, "us-east-1-c1")[1]["us-east-2"] == "alive"
 
 
-@pytest.mark.slow
 def test_a_hub_that_nobody_remembers_is_unknown_to_those_who_join_later(fleet, monkeypatch):
     for module in (pool_stack, member_table):
         monkeypatch.setattr(module, "REAP_AFTER_NS", 30 * NS_PER_S)

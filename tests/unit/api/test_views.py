@@ -68,6 +68,7 @@ def test_a_hub_tells_of_the_services_and_clusters_that_it_knows(fed):
     assert below == {"hub": "r-us", "clusters": 1, "services": ["pay"], "regions": {"us": 1}, "hubs": {"r-eu": eu}}
 
 
+@pytest.mark.slow
 def test_a_proposal_of_another_kind_is_listed_without_a_value(fed, monkeypatch):
     core = fed.world.nodes["g"].core
     strange = ProposalView(
@@ -78,6 +79,7 @@ def test_a_proposal_of_another_kind_is_listed_without_a_value(fed, monkeypatch):
     assert (told.id, told.key, told.value, told.proposer, told.created) == ("p", "k", None, "r-us", 7.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("at", "children"),
     [
@@ -90,6 +92,7 @@ def test_the_topology_says_how_many_children_a_node_has_or_that_nobody_told(fed,
     assert {node["id"]: node["children"] for node in topology(reads(fed, at))["nodes"]} == children
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("at", "to", "next_hop", "pool", "is_known"),
     [
@@ -111,6 +114,7 @@ def test_a_way_leads_to_a_node_a_region_or_a_service(fed, at, to, next_hop, pool
     assert route.cost_ms == (0 if next_hop is None else 1)
 
 
+@pytest.mark.slow
 def test_the_way_to_a_node_that_left_or_that_nobody_knows_says_so(fed):
     with pytest.raises(NoRouteError, match="no route to 'nobody'"):
         reads(fed, "g").route("nobody")
@@ -121,6 +125,7 @@ def test_the_way_to_a_node_that_left_or_that_nobody_knows_says_so(fed):
     assert "c-us-1-1" not in {node["id"] for node in topology(reads(fed, "l-us-1"))["nodes"]}
 
 
+@pytest.mark.slow
 def test_of_two_global_hubs_each_has_the_children_that_name_it_as_parent(federation):
     fed = federation()
     fed.add("g1", "global", "us", None)
@@ -133,6 +138,7 @@ def test_of_two_global_hubs_each_has_the_children_that_name_it_as_parent(federat
     assert fed.world.run_until(lambda: reads(fed, "g1").status().children == ["r1", "r2"], 30) < 30
 
 
+@pytest.mark.slow
 def test_a_hub_that_stands_by_has_no_children(fed):
     fed.add("r-us-2", "regional", "us", "g", stands_by_for="r-us")
     fed.world.run(5)
@@ -141,6 +147,7 @@ def test_a_hub_that_stands_by_has_no_children(fed):
     assert reads(fed, "r-us").status().node.stands_by_for is None
 
 
+@pytest.mark.slow
 def test_a_pool_tells_of_its_machines_also_if_one_has_stopped(fed):
     fed.propose("g", "k", 1, "federation")
     pool = fed.world.nodes["g"].core.state.own_pool()

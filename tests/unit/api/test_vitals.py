@@ -15,6 +15,7 @@ from mpreg_node.features.probes.health import Quorum
 from mpreg_node.runtime import clock
 
 
+@pytest.mark.slow
 def test_a_node_that_died_counts_until_it_is_forgotten_but_not_as_healthy(federation):
     fed = federation()
     fed.grow(regions=("us",), hubs=1, clusters=2)
@@ -27,6 +28,7 @@ def test_a_node_that_died_counts_until_it_is_forgotten_but_not_as_healthy(federa
     assert _nodes(hub) == (total, total - 1)
 
 
+@pytest.mark.slow
 def test_a_pool_needs_as_many_votes_as_the_last_decision_of_these_voters_did_or_else_a_majority(
     federation, monkeypatch
 ):
@@ -50,7 +52,7 @@ def test_a_pool_needs_as_many_votes_as_the_last_decision_of_these_voters_did_or_
     assert quorum() == Quorum(needed=3, reachable=3)
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("below", ["l-us-1", "l-us-2"])
 def test_the_global_hub_counts_the_dead_that_only_other_hubs_know(federation, below):
     """A local hub dies, and with it a node below it, or below the other one."""
@@ -70,6 +72,7 @@ def test_the_global_hub_counts_the_dead_that_only_other_hubs_know(federation, be
     assert _nodes(top) == (7, 5)
 
 
+@pytest.mark.slow
 def test_a_node_that_found_a_hub_in_another_region_did_not_fail_below_the_old_one(federation):
     fed = formed(federation, settle_s=5, hubs=1)
     fed.world.crash("l-us-1")
@@ -116,6 +119,7 @@ def test_the_nodes_of_a_dead_hub_are_not_dead_if_another_hub_has_taken_them_in(f
     assert _nodes(above) == (8, 7)
 
 
+@pytest.mark.slow
 def test_a_node_tells_its_numbers_as_of_now(federation):
     fed = federation(features=mpreg_features())
     fed.grow(regions=("us",), hubs=1, clusters=1)
@@ -156,6 +160,7 @@ def test_a_node_tells_its_numbers_as_of_now(federation):
         assert ("mpreg_certificate_expiry_timestamp_seconds", ()) not in counters(driver, tls)
 
 
+@pytest.mark.slow
 def test_members_that_speak_another_protocol_are_told_as_long_as_they_are_there(federation):
     fed = federation()
     fed.grow(regions=("us",), hubs=1, clusters=2)

@@ -28,7 +28,7 @@ async def test_a_thread_without_an_event_loop_starts_nothing():
     assert not await anyio.to_thread.run_sync(spawn_detached, anyio.sleep_forever)
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 async def test_later_work_begins_in_time_and_can_be_cancelled_at_any_time():
     done = []
 

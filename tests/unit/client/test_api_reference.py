@@ -30,6 +30,7 @@ network: {listen_host: 127.0.0.1, gossip_port: 0, membership_port: 0, consensus_
 """
 
 
+@pytest.mark.slow
 def test_every_public_name_and_method_is_on_the_page():
     public = {name: getattr(mpreg_client, name) for name in mpreg_client._HOME}
     kinds = {name: each for name, each in public.items() if inspect.isclass(each) and each.__module__ != "typing"}
@@ -65,6 +66,7 @@ def test_every_entry_has_its_parameters_its_result_and_an_example():
     assert [f"{name}: {fault}" for name, entry in ENTRIES.items() for fault in faults(entry)] == []
 
 
+@pytest.mark.slow
 def test_every_documented_error_is_an_error_of_mpreg():
     assert all(issubclass(error, MpregError) for error in api.errors().values())
 
@@ -74,6 +76,7 @@ def anyio_backend():
     return "asyncio"
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("is_blocking", [False, True], ids=["async", "blocking"])

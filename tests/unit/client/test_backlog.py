@@ -13,6 +13,7 @@ from mpreg_core.errors import HandlerError, UnavailableError
 pytestmark = pytest.mark.anyio
 
 
+@pytest.mark.slow
 async def test_answers_wait_for_room(node, monkeypatch):
     monkeypatch.setattr(link_module, "OUTBOX_BYTES_MAX", 10_000)
     asked, answers, go_on = [], [], anyio.Event()
@@ -47,6 +48,7 @@ async def test_a_program_that_repeats_at_once_what_was_refused_leaves_others_the
             pytest.fail("it was never interrupted")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("message", ["x" * 2_000_000, "\udcff" * 4_000], ids=["long", "halves of characters"])
 async def test_any_error_of_a_handler_reaches_the_caller_and_harms_no_program(node, message):
     async def fail(request):

@@ -28,6 +28,7 @@ class Hub:
             await self.batcher.add("kind", items)
 
 
+@pytest.mark.slow
 async def test_tasks_that_got_one_response_share_their_next_request():
     hub = Hub()
 
@@ -51,6 +52,7 @@ async def test_a_batch_has_no_more_items_than_a_hub_accepts():
     assert [len(batch) for batch in hub.batches] == [BATCH_ITEMS_MAX, BATCH_ITEMS_MAX, BATCH_ITEMS_MAX // 2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("cancelled", "sent"),
     [
@@ -75,6 +77,7 @@ async def test_batches_keep_their_order_if_tasks_are_cancelled(cancelled, sent, 
     assert not hub.batcher._lines
 
 
+@pytest.mark.slow
 async def test_if_the_sender_is_cancelled_another_task_sends_the_batch_again_before_the_next_one():
     hub, scope = Hub(), anyio.CancelScope()
 

@@ -76,6 +76,7 @@ async def client(request, node):
         yield asker
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("body", [[BIG], [BIG[:10], b"", BIG[10:]], [], [b"x"] * 50])
 async def test_a_body_arrives_whole_and_in_order(client, body):
     reply = await request_body(client, "digest", body, "name")
@@ -86,6 +87,7 @@ async def test_a_body_arrives_whole_and_in_order(client, body):
     assert 0 < reply.seconds < 60
 
 
+@pytest.mark.slow
 async def test_the_sender_waits_for_the_handler(node):
     taken, made = [0], [0]
     go_on = anyio.Event()
@@ -125,6 +127,7 @@ async def test_the_sender_waits_for_the_handler(node):
     assert replies[0].payload == 40
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error", [ValueError("no such thing"), SystemExit("no such thing")])
 async def test_what_the_handler_raises_comes_to_the_caller_at_once(node, error):
     async def fails(request, body):
@@ -140,6 +143,7 @@ async def test_what_the_handler_raises_comes_to_the_caller_at_once(node, error):
             await request_body(asker, "fails", endless())
 
 
+@pytest.mark.slow
 async def test_more_bodies_than_a_connection_has_room_for_all_arrive(copier, monkeypatch):
     monkeypatch.setattr(link, "OUTBOX_BYTES_MAX", 3 * PART_BYTES)
     monkeypatch.setattr(outbox, "OUTBOX_BYTES_MAX", 3 * PART_BYTES)
@@ -154,6 +158,7 @@ async def test_more_bodies_than_a_connection_has_room_for_all_arrive(copier, mon
     assert arrived == [True] * 4
 
 
+@pytest.mark.slow
 async def test_a_handler_that_says_that_it_is_full_is_asked_once(node):
     async def is_full(request, body):
         raise OverloadedError("come back later")
@@ -163,6 +168,7 @@ async def test_a_handler_that_says_that_it_is_full_is_asked_once(node):
             await request_body(asker, "full", [b"x"])
 
 
+@pytest.mark.slow
 async def test_a_handler_may_answer_before_the_end(node):
     async def first(request, body):
         async for part in body:
@@ -172,6 +178,7 @@ async def test_a_handler_may_answer_before_the_end(node):
         assert (await request_body(asker, "first", [b"abc"] * 100)).payload == 3
 
 
+@pytest.mark.slow
 async def test_a_body_over_the_limit_is_refused(node, monkeypatch):
     monkeypatch.setattr(body_server, "BODY_BYTES_MAX", 1_000_000)
     async with hub_and_client(node) as (hub, asker), serving_body(hub, "digest", digest):
@@ -180,6 +187,7 @@ async def test_a_body_over_the_limit_is_refused(node, monkeypatch):
         assert not caught.value.definite, "the handler had begun"
 
 
+@pytest.mark.slow
 async def test_a_body_that_stops_is_given_up(node, monkeypatch):
     monkeypatch.setattr(body_server, "IDLE_S", 0.1)
     given_up = anyio.Event()
@@ -204,6 +212,7 @@ async def test_a_body_that_stops_is_given_up(node, monkeypatch):
                 tasks.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_a_caller_that_is_cancelled_or_fails_ends_the_handler(node):
     ended = []
 
@@ -236,6 +245,7 @@ async def test_a_caller_that_is_cancelled_or_fails_ends_the_handler(node):
                 await anyio.sleep(0.01)
 
 
+@pytest.mark.slow
 async def test_its_handler_is_told_of_a_body_over_the_limit(node, monkeypatch):
     monkeypatch.setattr(body_server, "BODY_BYTES_MAX", 1_000_000)
     told = anyio.Event()
@@ -255,6 +265,7 @@ async def test_its_handler_is_told_of_a_body_over_the_limit(node, monkeypatch):
             await told.wait()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("by", ["node", "client"])
 async def test_after_its_context_the_service_is_offered_no_longer(node, by, monkeypatch):
     monkeypatch.setattr(hold_policy, "GONE_NS", 0)  # or a request waits for a second: the service may come back
@@ -265,6 +276,7 @@ async def test_after_its_context_the_service_is_offered_no_longer(node, by, monk
             await request_body(asker, "digest", [b"x"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fails", [False, True])
 async def test_after_its_context_nothing_of_it_is_served(node, fails):
     async with hub_and_client(node) as (_, asker):
@@ -276,6 +288,7 @@ async def test_after_its_context_nothing_of_it_is_served(node, fails):
         assert tuple(asker._serving.offers) == ()
 
 
+@pytest.mark.slow
 async def test_a_service_that_takes_bodies_is_listed_by_the_name_that_somebody_gave_it(node):
     async with hub_and_client(node) as (hub, asker), serving_body(asker, "digest", digest):
         await hub.serve("body.weight", str)
@@ -285,11 +298,13 @@ async def test_a_service_that_takes_bodies_is_listed_by_the_name_that_somebody_g
         assert registry_status(hub)["services"] == named
 
 
+@pytest.mark.slow
 async def test_a_request_without_a_body_is_told_how_to_ask(client):
     with pytest.raises(InvalidInputError, match=r"call it with mpreg_client\.request_body"):
         await client.request("digest", {"hi": 1})
 
 
+@pytest.mark.slow
 async def test_nobody_there_is_no_route(node):
     async with hub_and_client(node) as (_, asker):
         with pytest.raises(NoRouteError):
@@ -322,6 +337,7 @@ async def copier(request, node):
         yield asker
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("body", "times"), [([b"ab", b"c"], 3), ([BIG], 2), ([], 1), ([b"x"], 0), ([b"x"], 100)])
 async def test_a_reply_arrives_whole_and_in_order(copier, body, times):
     assert await fetched(copier, "copy", times, body) == b"".join(body) * times
@@ -367,7 +383,7 @@ async def test_a_reply_that_was_read_to_its_end_is_asked_for_no_more():
     assert sorted(asked) == list(range(2 + AHEAD))
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 async def test_a_reply_body_is_asked_for_as_such(copier, client):
     with pytest.raises(InvalidInputError, match=r"call it with mpreg_client\.reply_body"):
         await request_body(copier, "copy", [b"x"], 2)
@@ -376,6 +392,7 @@ async def test_a_reply_body_is_asked_for_as_such(copier, client):
         assert parts.reply.payload["name"] == "name"
 
 
+@pytest.mark.slow
 async def test_the_handler_waits_for_the_reader_and_is_closed_when_that_leaves(node):
     made, closed = [0], anyio.Event()
 
@@ -406,6 +423,7 @@ async def leave_after_one(asker, service):
         raise ValueError("enough")
 
 
+@pytest.mark.slow
 async def test_a_reader_that_leaves_ends_a_handler_that_has_nothing_to_say(node):
     closed = anyio.Event()
 
@@ -426,6 +444,7 @@ async def test_a_reader_that_leaves_ends_a_handler_that_has_nothing_to_say(node)
             await closed.wait()
 
 
+@pytest.mark.slow
 async def test_the_parts_of_a_reply_are_made_in_one_context_that_no_other_call_sees(node):
     tenant = ContextVar("tenant", default="nobody")
 
@@ -447,6 +466,7 @@ async def test_the_parts_of_a_reply_are_made_in_one_context_that_no_other_call_s
                 assert [part async for part in made] == [f"nobody {name} ".encode()] * 2 * AHEAD
 
 
+@pytest.mark.slow
 async def test_a_reply_that_breaks_off_says_why(node, monkeypatch):
     async def breaks(request, body):
         async def source():
@@ -465,6 +485,7 @@ async def test_a_reply_that_breaks_off_says_why(node, monkeypatch):
         assert [part async for part in parts] == []  # it is over, and says its error once
 
 
+@pytest.mark.slow
 async def test_a_reply_over_the_limit_breaks_off(copier, monkeypatch):
     monkeypatch.setattr(reply_bodies, "BODY_BYTES_MAX", 1_000_000)
     assert len(await fetched(copier, "copy", 100, [b"x" * 10_000])) == 1_000_000
@@ -472,6 +493,7 @@ async def test_a_reply_over_the_limit_breaks_off(copier, monkeypatch):
         await fetched(copier, "copy", 200, [b"x" * 10_000])
 
 
+@pytest.mark.slow
 async def test_a_reply_that_nobody_reads_is_given_up(node, monkeypatch):
     monkeypatch.setattr(reply_bodies, "IDLE_S", 0.1)
     closed = anyio.Event()
@@ -536,6 +558,7 @@ async def test_parts_that_are_not_in_bytes_are_the_fault_of_whoever_made_them(no
         assert (await request_body(asker, "hexed", [bytearray(b"a"), memoryview(b"b")])).payload == "6162"
 
 
+@pytest.mark.slow
 async def test_a_service_that_takes_no_body_is_not_run_for_one(node):
     ran = []
 

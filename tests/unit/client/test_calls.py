@@ -38,6 +38,7 @@ def start(calls, told, handler, call, timeout_s=60.0):
     )
 
 
+@pytest.mark.slow
 async def test_a_call_that_takes_too_long_or_is_cancelled_ends_alone():
     told, ended = Told(), []
     go_on = anyio.Event()
@@ -73,6 +74,7 @@ async def test_a_call_that_takes_too_long_or_is_cancelled_ends_alone():
         tasks.cancel_scope.cancel()
 
 
+@pytest.mark.slow_except_first
 async def test_a_handler_that_times_out_does_not_cost_those_that_come_after():
     told = Told()
 

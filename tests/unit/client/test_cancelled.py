@@ -188,7 +188,7 @@ async def held(hub, client):
     return {name: each for name, each in found.items() if each}
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("program", PROGRAMS)
 async def test_nothing_stays_held(node, monkeypatch, program, cancelled, is_late):
     for patience in ("leases.GIVE_UP_S", "client.GIVE_BACK_S", "bodies.caller.STOP_S", "bodies.server.STOP_S"):

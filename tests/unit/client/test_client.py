@@ -49,6 +49,7 @@ async def double(request):
     return {"twice": request.payload * 2, "for": request.caller}
 
 
+@pytest.mark.slow
 async def test_both_sides_learn_which_client_the_other_one_is(node):
     async def who(request):
         return [request.caller, request.client]
@@ -63,6 +64,7 @@ async def test_both_sides_learn_which_client_the_other_one_is(node):
         assert (await till.request("who-here", 1)).instance == ""
 
 
+@pytest.mark.slow
 async def test_a_client_asks_serves_publishes_and_subscribes(node, monkeypatch):
     monkeypatch.setattr(hold_policy, "GONE_NS", 0)  # or a request waits for a second: the service may come back
     async with hub_with(node) as (hub, client):
@@ -88,6 +90,7 @@ async def test_a_client_asks_serves_publishes_and_subscribes(node, monkeypatch):
             await client.request("double", 1)
 
 
+@pytest.mark.slow
 async def test_a_client_whose_serve_was_cancelled_gets_no_calls(node):
     hub = node("hub", "local", "us")
     async with hub, Client(port_of(hub)) as client, Client(port_of(hub)) as hasty:
@@ -100,6 +103,7 @@ async def test_a_client_whose_serve_was_cancelled_gets_no_calls(node):
         assert served == [client.name] * 4
 
 
+@pytest.mark.slow
 async def test_a_request_crosses_the_tree_between_clients_of_two_nodes(node):
     above = node("r", "regional", "us")
     async with above, Client(port_of(above)) as there:
@@ -120,6 +124,7 @@ async def test_a_request_crosses_the_tree_between_clients_of_two_nodes(node):
                     assert (await anext(messages)).origin == "l"
 
 
+@pytest.mark.slow
 async def test_clients_of_a_queue_share_the_messages_and_the_others_get_all(node):
     async with hub_with(node) as (hub, client), Client(hub.status().node.routing) as other:
         got = []
@@ -148,6 +153,7 @@ async def test_clients_of_a_queue_share_the_messages_and_the_others_get_all(node
         assert {name for name, _ in got} == {"1", "2", "3", "all"}
 
 
+@pytest.mark.slow
 async def test_a_request_whose_caller_is_cancelled_stops_its_handler(node):
     begun, ended = anyio.Event(), anyio.Event()
 
@@ -176,6 +182,7 @@ async def test_a_request_whose_caller_is_cancelled_stops_its_handler(node):
                 await anyio.sleep(0.01)
 
 
+@pytest.mark.slow
 async def test_errors_come_out_as_what_they_are(node):
     async def broken(request):
         raise ValueError("no")
@@ -209,6 +216,7 @@ async def test_an_address_that_is_none_is_refused(hub):
         Client(hub)
 
 
+@pytest.mark.slow
 async def test_without_a_hub_entering_fails_in_time_and_says_who_was_asked(node):
     hub = node("hub", "local", "us")
     async with hub:
@@ -219,6 +227,7 @@ async def test_without_a_hub_entering_fails_in_time_and_says_who_was_asked(node)
     assert caught.value.where == gone
 
 
+@pytest.mark.slow
 async def test_a_hub_of_another_federation_refuses_and_the_reason_comes_out(node):
     hub = node("hub", "local", "us")
     async with hub:
@@ -234,6 +243,7 @@ async def run(node, running, end):
         await end.wait()
 
 
+@pytest.mark.slow
 async def test_when_its_hub_dies_a_client_goes_on_at_the_next_one_and_holds_there_what_it_held(node, monkeypatch):
     first, second = node("one", "local", "us"), node("two", "local", "us")
     running, end, connect = anyio.Event(), anyio.Event(), Link.open
@@ -263,6 +273,7 @@ async def test_when_its_hub_dies_a_client_goes_on_at_the_next_one_and_holds_ther
         await until(lambda: not staying.clusters())
 
 
+@pytest.mark.slow
 async def test_a_hub_that_stops_hands_its_clients_on_without_a_failed_request(node, monkeypatch):
     first, second = node("one", "local", "us"), node("two", "local", "us")
     running, end, connect = anyio.Event(), anyio.Event(), Link.open
@@ -296,6 +307,7 @@ async def test_a_hub_that_stops_hands_its_clients_on_without_a_failed_request(no
     assert {"one", "two"} == set(answers)
 
 
+@pytest.mark.slow
 async def test_a_request_that_is_under_way_at_a_hub_that_stops_gets_its_answer(node, monkeypatch):
     first, second = node("one", "local", "us"), node("two", "local", "us")
     end, connect = anyio.Event(), Link.open
@@ -323,6 +335,7 @@ async def test_a_request_that_is_under_way_at_a_hub_that_stops_gets_its_answer(n
             assert (await client.request("slow", 1, timeout=20)).served_by == "one"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 async def test_a_program_that_is_told_to_stop_answers_first_what_it_has_begun(node, number):
     home = node("hub", "local", "us")
@@ -352,6 +365,7 @@ async def test_a_program_that_is_told_to_stop_answers_first_what_it_has_begun(no
         signal.raise_signal(number)
 
 
+@pytest.mark.slow
 async def test_an_offer_that_was_cancelled_is_withdrawn(node):
     async with hub_with(node) as (hub, client):
         with anyio.CancelScope() as scope:
@@ -361,6 +375,7 @@ async def test_an_offer_that_was_cancelled_is_withdrawn(node):
         assert hub.clusters()[0].services == ("double",)
 
 
+@pytest.mark.slow
 async def test_a_client_goes_to_the_next_hub_at_once_and_ends_what_runs_at_the_first_one(node, monkeypatch):
     first, second = node("one", "local", "us"), node("two", "local", "us")
     running, end, may_end, connect = anyio.Event(), anyio.Event(), anyio.Event(), Link.open
@@ -400,6 +415,7 @@ async def test_a_client_goes_to_the_next_hub_at_once_and_ends_what_runs_at_the_f
     assert answers == {"its own": "one", "another one's": "one"}
 
 
+@pytest.mark.slow
 async def test_what_broke_halfway_fails_unless_it_may_be_asked_again(node):
     runs = []
 
@@ -430,6 +446,7 @@ async def test_what_broke_halfway_fails_unless_it_may_be_asked_again(node):
     assert sorted(runs) == ["again", "again", "once"]
 
 
+@pytest.mark.slow
 async def test_a_client_leaves_nothing_behind(node):
     async with hub_with(node) as (hub, client):
         await client.serve("double", double)
@@ -440,6 +457,7 @@ async def test_a_client_leaves_nothing_behind(node):
         await until(lambda: hub.clusters()[0].services == ("double",))
 
 
+@pytest.mark.slow
 @ways_to_cancel
 async def test_a_client_that_is_cancelled_anywhere_leaves_its_program_whole(node, cancelled, monkeypatch):
     async def slowly(self, timeout_s):
@@ -457,6 +475,7 @@ async def test_a_client_that_is_cancelled_anywhere_leaves_its_program_whole(node
             await until(lambda: not running._driver.core.clients)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error", [ZeroDivisionError(), ExceptionGroup("of tasks", [ZeroDivisionError()])])
 async def test_the_bodys_own_error_comes_out_as_it_is(node, error):
     with pytest.raises(type(error)) as raised:
@@ -465,6 +484,7 @@ async def test_the_bodys_own_error_comes_out_as_it_is(node, error):
     assert raised.value is error
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("payload", [b"\xff", b"", b'{"half":', b"[" * 5_000], ids=["binary", "empty", "half", "deep"])
 async def test_a_message_that_is_no_json_is_refused_and_hurts_no_hub(node, payload):
     async with hub_with(node) as (hub, client):
@@ -476,6 +496,7 @@ async def test_a_message_that_is_no_json_is_refused_and_hurts_no_hub(node, paylo
                 assert await anext(messages) == sent
 
 
+@pytest.mark.slow
 async def test_a_full_hub_says_when_to_ask_again(node, monkeypatch):
     monkeypatch.setattr(room, "REQUESTS_PENDING_MAX", 1)
     go_on = anyio.Event()
@@ -502,6 +523,7 @@ def token(role, expires_in_s=60):
     return Tokens("mpreg", issuer="issuer", secret=SECRET).issue("test", role, int(time.time()), expires_in_s)
 
 
+@pytest.mark.slow
 async def test_a_hub_that_wants_tokens_takes_no_client_without_one(node):
     hub = node("hub", "local", "us", security=JWT)
     async with hub:
@@ -521,6 +543,7 @@ async def test_a_hub_that_wants_tokens_takes_no_client_without_one(node):
                 await client.serve("double", double)
 
 
+@pytest.mark.slow
 async def test_a_client_comes_with_another_token_before_the_one_it_has_expires(node):
     hub, issued = node("hub", "local", "us", security=JWT), []
 
@@ -542,6 +565,7 @@ async def test_a_client_comes_with_another_token_before_the_one_it_has_expires(n
                 assert (await anext(messages)).payload == asked
 
 
+@pytest.mark.slow
 async def test_a_client_whose_token_has_expired_says_so_instead_of_waiting(node):
     hub, issued = node("hub", "local", "us", security=JWT), []
 
@@ -556,6 +580,7 @@ async def test_a_client_whose_token_has_expired_says_so_instead_of_waiting(node)
             await client.request("mpreg.echo", 1, timeout=0.3)
 
 
+@pytest.mark.slow
 async def test_a_token_that_cannot_be_had_now_is_asked_for_again(node):
     hub, tries = node("hub", "local", "us", security=JWT), []
 
@@ -574,6 +599,7 @@ async def test_a_token_that_cannot_be_had_now_is_asked_for_again(node):
                 pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("wrong", "why"),
     [
@@ -604,6 +630,7 @@ async def test_a_name_that_no_frame_can_carry_is_refused_at_once(node, wrong, wh
                     await call()
 
 
+@pytest.mark.slow
 async def test_a_client_that_leaves_lets_its_handlers_end_and_takes_no_more_calls(node):
     begun, go_on, replies = anyio.Event(), anyio.Event(), []
 
@@ -632,6 +659,7 @@ async def test_a_client_that_leaves_lets_its_handlers_end_and_takes_no_more_call
     assert replies == ["done"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("drain_timeout", "error"), [(0.05, None), (60, ZeroDivisionError)], ids=["its time is up", "its program fails"]
 )
@@ -657,6 +685,7 @@ async def test_a_client_waits_for_its_handlers_no_longer_than_it_was_told(node, 
                     raise error
 
 
+@pytest.mark.slow
 async def test_a_program_that_has_lost_its_only_hub_says_so_and_that_it_is_back(node, caplog):
     async def run(hub, *, task_status):
         with anyio.CancelScope() as scope:

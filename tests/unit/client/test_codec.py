@@ -69,6 +69,7 @@ def test_a_message_over_the_limit_is_not_sent():
         assert caught.value.code == "oversized"
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=300))
 def test_arbitrary_bytes_never_raise_anything_else(data):
     try:

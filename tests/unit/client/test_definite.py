@@ -46,6 +46,7 @@ async def failure_of(client, meanwhile, timeout=8, **more):
     return caught[0]
 
 
+@pytest.mark.slow
 async def test_the_programs_own_connection_breaks(node):
     hub, card = node("hub", "local", "us"), Card()
     async with hub as running, Client(port_of(hub)) as client:
@@ -59,6 +60,7 @@ async def test_the_programs_own_connection_breaks(node):
         assert (error.code, error.definite, error.where) == (HUB_LOST.code, HUB_LOST.definite, "hub")
 
 
+@pytest.mark.slow
 async def test_the_program_that_serves_is_lost(node):
     hub, card = node("hub", "local", "us"), Card()
     async with hub, Client(port_of(hub)) as client, Client(port_of(hub)) as server:
@@ -73,6 +75,7 @@ async def test_the_program_that_serves_is_lost(node):
         assert card.charged == [1], "nobody charged it again"
 
 
+@pytest.mark.slow
 async def test_an_idempotent_request_goes_to_another_program_when_the_first_is_lost(node):
     hub, card = node("hub", "local", "us"), Card()
     async with hub, Client(port_of(hub)) as client, Client(port_of(hub)) as one, Client(port_of(hub)) as two:
@@ -109,6 +112,7 @@ async def test_the_next_hub_refuses_what_the_lost_one_may_have_run(node):
         assert (error.code, error.definite) == ("no_route", False)
 
 
+@pytest.mark.slow
 async def test_the_cluster_that_serves_takes_no_connection(node):
     hub = node("hub", "local", "us")
     async with hub as running, Client(port_of(hub)) as client:
@@ -119,6 +123,7 @@ async def test_the_cluster_that_serves_takes_no_connection(node):
     assert (caught.value.code, caught.value.definite) == (NOT_CONNECTED.code, NOT_CONNECTED.definite)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("is_killed", [False, True], ids=["it stops", "it is killed"])
 async def test_no_hub_is_there_to_send_it_to(node, is_killed):
     hub, stop = node("hub", "local", "us"), anyio.Event()

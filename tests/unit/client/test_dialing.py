@@ -62,6 +62,7 @@ async def test_a_name_leads_to_an_address_for_the_family_of_the_socket(family: i
     assert {address.family for address in found} == {family}
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_an_address_that_does_not_answer_costs_one_head_start() -> None:
     with listening("127.0.0.2", full=True) as silent, listening("127.0.0.1") as good:

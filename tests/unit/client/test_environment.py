@@ -13,6 +13,7 @@ from mpreg_client.environment import default_name, default_token
 from mpreg_core.names import is_id
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_hubs_and_certificates_come_from_the_environment(node, files, monkeypatch):
     async def who(request):
@@ -76,6 +77,7 @@ def test_the_default_name_has_the_host_and_the_process(monkeypatch, host, shown)
     assert name != default_name()
 
 
+@pytest.mark.slow
 @each_kind
 async def test_a_timeout_names_the_service_and_the_duration(it):
     ended = []
@@ -89,6 +91,7 @@ async def test_a_timeout_names_the_service_and_the_duration(it):
     ended.append(True)
 
 
+@pytest.mark.slow
 @each_kind
 async def test_a_forgotten_await_is_named(it):
     async def total():

@@ -20,6 +20,7 @@ def test_a_frame_is_its_length_in_four_big_endian_bytes_and_itself() -> None:
     assert list(stream_batches([b"abc", b"z"])) == [b"\0\0\0\3abc\0\0\0\1z"]
 
 
+@pytest.mark.slow
 @given(st.lists(st.binary(min_size=1, max_size=40), max_size=20), st.data())
 def test_frames_come_out_as_they_went_in_however_the_stream_is_cut(frames: list[bytes], data: st.DataObject) -> None:
     stream = b"".join(stream_batches(frames))

@@ -44,6 +44,7 @@ async def mirror(request):
     return Response(request.payload, headers=request.headers)
 
 
+@pytest.mark.slow
 @each_kind
 async def test_a_typed_handler_reads_headers_and_replies_with_its_own(it):
     async def pay(order: Order, request: Request) -> Response:
@@ -55,6 +56,7 @@ async def test_a_typed_handler_reads_headers_and_replies_with_its_own(it):
     assert await it.request("pay", Order(2), reply=Order, headers={"tenant": ""}) == Order(3)
 
 
+@pytest.mark.slow
 @each_kind
 async def test_a_second_parameter_with_a_default_keeps_it(it):
     async def pay(order: Order, request: Request = None):
@@ -64,6 +66,7 @@ async def test_a_second_parameter_with_a_default_keeps_it(it):
     assert await it.request("pay", Order(1), reply=bool)
 
 
+@pytest.mark.slow
 @each_kind
 async def test_wrong_headers_are_refused_and_nothing_is_sent(it):
     for wrong in WRONG:
@@ -80,6 +83,7 @@ async def test_wrong_headers_are_refused_and_nothing_is_sent(it):
         await it.request("splits", 1)
 
 
+@pytest.mark.slow
 @each_kind
 async def test_subscribers_get_the_headers_of_a_message(it):
     async with it.subscribe("a") as plain, it.subscribe("a", queue="group") as shared:
@@ -88,6 +92,7 @@ async def test_subscribers_get_the_headers_of_a_message(it):
             assert sent.headers == (await anext(plain)).headers == (await anext(shared)).headers == {"tenant": "t"}
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_the_largest_headers_cross_hubs_beside_the_largest_payload(node):
     top = node("top", "global", "us")

@@ -31,6 +31,7 @@ async def send(client, opened, message):
     return (await client.request(opened.parts, msgspec.to_builtins(message), timeout=10)).payload
 
 
+@pytest.mark.slow
 async def test_nobody_reaches_a_body_by_the_id_of_its_request(hub_and_client):
     hub, mallory = hub_and_client
     ids = []
@@ -53,6 +54,7 @@ async def pieces_of(*parts):
         yield part
 
 
+@pytest.mark.slow
 async def test_two_bodies_that_come_under_one_request_id_are_two(hub_and_client):
     hub, client = hub_and_client
 
@@ -71,6 +73,7 @@ async def test_two_bodies_that_come_under_one_request_id_are_two(hub_and_client)
         tasks.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [10**9, 2 * AHEAD, -1])
 async def test_a_reply_is_not_made_faster_for_a_caller_that_asks_for_parts_far_ahead(hub_and_client, number):
     hub, client = hub_and_client
@@ -118,6 +121,7 @@ async def test_requests_for_parts_end_when_their_caller_stops_the_body(hub_and_c
     assert ended == [opened]
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("payload", [None, b"\xff", {"type": "part"}, {"type": "fetch", "body": "b", "number": "x"}])
 async def test_what_is_no_part_is_refused_as_such(hub_and_client, payload):
     hub, client = hub_and_client
@@ -136,7 +140,7 @@ async def sends(request, body):
     return pieces_of(*(bytes(PART_BYTES) for _ in range(3 * AHEAD)))
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("handler", [takes_one, sends])
 async def test_a_body_that_is_over_keeps_no_memory(hub_and_client, handler):
     hub, client = hub_and_client
@@ -165,6 +169,7 @@ async def test_a_body_that_is_over_keeps_no_memory(hub_and_client, handler):
             tracemalloc.stop()
 
 
+@pytest.mark.slow
 async def test_only_the_last_bodies_that_ended_are_remembered(hub_and_client, monkeypatch):
     monkeypatch.setattr(body_server, "REMEMBERED_MAX", 2)
     hub, client = hub_and_client
@@ -181,6 +186,7 @@ async def test_only_the_last_bodies_that_ended_are_remembered(hub_and_client, mo
             await send(client, remembered, Part(remembered.body, 0, last=True))
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("opened", [5, {"body": "b", "parts": "odd"}])
 async def test_a_service_that_answers_a_body_with_something_else_has_failed(hub_and_client, opened):
     hub, client = hub_and_client

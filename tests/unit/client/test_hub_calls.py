@@ -33,6 +33,7 @@ async def hub_and_client(node, **options):
         yield running, client
 
 
+@pytest.mark.slow
 async def test_a_client_reads_and_writes_the_keys_of_its_hub(node):
     async with hub_and_client(node) as (hub, client):
         written = await client.state.put("limits/load", 0.8, scope="pool")
@@ -46,6 +47,7 @@ async def test_a_client_reads_and_writes_the_keys_of_its_hub(node):
             await client.state.get("limits/load", scope="pool")
 
 
+@pytest.mark.slow
 async def test_a_linearizable_key_is_created_once_and_renewed_by_its_holder(node):
     async with hub_and_client(node) as (_, client):
         held = await client.state.put("leader", "me", scope="pool", if_absent=True, ttl=5)
@@ -58,6 +60,7 @@ async def test_a_linearizable_key_is_created_once_and_renewed_by_its_holder(node
         assert (found.value, found.index, found.version) == ("me", held.index, held.version)
 
 
+@pytest.mark.slow
 async def test_a_long_list_comes_in_several_answers(node, monkeypatch):
     monkeypatch.setattr(answering, "ANSWER_BYTES_MAX", 500)
     async with hub_and_client(node) as (hub, client):
@@ -86,6 +89,7 @@ async def test_members_and_clusters_are_those_that_the_hub_knows(node):
             await client.deregister("shop")
 
 
+@pytest.mark.slow
 async def test_a_pool_decides_what_a_client_proposes(node):
     async with hub_and_client(node) as (hub, client):
         decided = await client.propose("max_load", 0.8, scope="pool")
@@ -93,6 +97,7 @@ async def test_a_pool_decides_what_a_client_proposes(node):
         assert (await hub.state.get("max_load", scope="pool")).value == 0.8
 
 
+@pytest.mark.slow
 async def test_a_client_hears_what_happens_at_its_hub(node):
     async with hub_and_client(node) as (hub, client), client.events() as events:
         await hub.state.put("a", 1, scope="pool")
@@ -105,6 +110,7 @@ async def test_a_client_hears_what_happens_at_its_hub(node):
         ]
 
 
+@pytest.mark.slow
 async def test_wrong_input_is_an_error_of_mpreg_that_says_what_to_do(node):
     async with hub_and_client(node) as (hub, client):
         with pytest.raises(InvalidInputError, match="expected a JSON value"):
@@ -151,6 +157,7 @@ def test_every_read_is_a_service_that_a_node_has():
     assert {value for name, value in vars(services).items() if name.isupper() and name != "READS"} >= services.READS
 
 
+@pytest.mark.slow
 async def test_a_cluster_is_registered_again_if_its_hub_lost_it(node, monkeypatch):
     monkeypatch.setattr(registered, "LOOK_S", 0.01)
     shop = Cluster(id="shop", services=("pay",), endpoints=("http://127.0.0.1:9/",))
@@ -204,6 +211,7 @@ async def test_a_cluster_that_is_still_known_is_not_registered_twice(monkeypatch
     assert looks == ["pay", "pay", "pay", "registered", *["pay"] * registered.LOOKS]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("time", [-1, 1e300, 1e308])
 async def test_no_caller_fills_the_log_or_waits_for_ever(node, caplog, time):
     """A program may speak to a hub without the client library."""

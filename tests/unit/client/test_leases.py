@@ -23,6 +23,7 @@ from mpreg_core.errors import (
 pytestmark = pytest.mark.anyio
 
 
+@pytest.mark.slow
 async def test_one_program_holds_a_lock_at_a_time_and_each_token_is_larger(node):
     hub, tokens, inside = node("hub", "local", "us"), [], []
 
@@ -63,18 +64,21 @@ class Surprising:
         raise ValueError("a surprise")
 
 
+@pytest.mark.slow_except_first
 async def test_a_program_hears_of_it_if_its_lock_cannot_be_renewed_for_whatever_reason():
     with pytest.raises(LeaseLostError), anyio.fail_after(5):
         async with leases.held(leases.Lease(Surprising(), "k", "me", 0.5, "pool"), None):
             await anyio.sleep_forever()
 
 
+@pytest.mark.slow
 async def test_if_no_hub_answers_nobody_says_that_somebody_has_the_lock():
     with pytest.raises(RequestTimeoutError, match="the state of the lock is unknown"), anyio.fail_after(1):
         async with leases.held(leases.Lease(Silent(), "k", "me", 5, "pool"), 0.01):
             pytest.fail("it has no lock")
 
 
+@pytest.mark.slow
 async def test_whoever_does_not_want_to_wait_hears_who_holds_it(node):
     hub = node("hub", "local", "us")
     async with hub, Client(port_of(hub), name="one") as one, Client(port_of(hub)) as two:
@@ -101,6 +105,7 @@ async def test_a_program_can_try_a_lock_without_waiting_for_it(node, monkeypatch
             pass
 
 
+@pytest.mark.slow
 async def test_the_same_task_cannot_take_a_lock_twice(node):
     async with node("hub", "local", "us") as hub:
         async with hub.lock("a", scope="pool"):
@@ -122,6 +127,7 @@ async def test_a_program_may_wait_longer_than_a_request_may_take(node):
         assert lock.token < place.token
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("how", "says"),
     [
@@ -150,6 +156,7 @@ async def test_a_lock_is_renewed_while_its_body_runs(node):
         assert 0.5 < lock.left_s < 1
 
 
+@pytest.mark.slow
 async def test_a_holder_that_loses_its_lock_is_cancelled_and_told(node):
     async with node("hub", "local", "us") as hub:
         with pytest.raises(LeaseLostError):  # noqa: PT012  the body is what is cancelled
@@ -162,7 +169,7 @@ async def test_a_holder_that_loses_its_lock_is_cancelled_and_told(node):
                     await anyio.sleep_forever()
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("error", [NoQuorumError("nobody"), UnavailableError("no hub")])
 async def test_without_an_answer_to_renewals_a_holder_ends_before_its_time(node, monkeypatch, error):
     async def renew(*args, **kwargs):
@@ -179,6 +186,7 @@ async def test_without_an_answer_to_renewals_a_holder_ends_before_its_time(node,
         assert round(left_s[0], 6) <= 0.9, "it ends before others may have the lock"
 
 
+@pytest.mark.slow
 async def test_errors_of_the_body_come_out_as_they_are_and_free_the_lock(node):
     async with node("hub", "local", "us") as hub:
         with pytest.raises(KeyError):
@@ -191,6 +199,7 @@ async def test_errors_of_the_body_come_out_as_they_are_and_free_the_lock(node):
             pass
 
 
+@pytest.mark.slow
 async def test_a_try_whose_answer_was_lost_gives_the_lock_after_all(node, monkeypatch):
     async with node("hub", "local", "us") as hub:
         take = hub.keys.take
@@ -205,6 +214,7 @@ async def test_a_try_whose_answer_was_lost_gives_the_lock_after_all(node, monkey
             assert lock.token == (await hub.state.get("mpreg.locks/a", scope="pool")).index
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_done", [False, True])
 async def test_a_lock_is_free_at_once_if_the_hub_fails_while_it_is_given_back(node, monkeypatch, is_done):
     async with node("hub", "local", "us") as hub:
@@ -222,6 +232,7 @@ async def test_a_lock_is_free_at_once_if_the_hub_fails_while_it_is_given_back(no
             pass
 
 
+@pytest.mark.slow
 async def test_a_lock_that_is_held_longer_than_its_node_runs_keeps_nobody_waiting(node, monkeypatch):
     monkeypatch.setattr(leases, "GIVE_BACK_S", 100)
     has_it, is_over = anyio.Event(), anyio.Event()
@@ -239,6 +250,7 @@ async def test_a_lock_that_is_held_longer_than_its_node_runs_keeps_nobody_waitin
             is_over.set()
 
 
+@pytest.mark.slow
 async def test_a_counter_counts_what_all_add(node):
     hub = node("hub", "local", "us")
     async with hub as running, Client(port_of(hub)) as client:
@@ -254,6 +266,7 @@ async def test_a_counter_counts_what_all_add(node):
             await client.counter("name").get()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error", [NotFoundError("no handler"), InvalidInputError("expected put, got take")])
 async def test_hubs_of_an_older_version_give_locks_without_a_line(node, monkeypatch, error):
     async def take(*key_and_value, **how):
@@ -270,6 +283,7 @@ async def test_hubs_of_an_older_version_give_locks_without_a_line(node, monkeypa
             pass
 
 
+@pytest.mark.slow
 async def test_a_holder_that_is_cancelled_gives_its_lock_back_at_once(node):
     async with (hub := node("hub", "local", "us")), Client(port_of(hub)) as client:
         with anyio.CancelScope() as outer:
@@ -280,6 +294,7 @@ async def test_a_holder_that_is_cancelled_gives_its_lock_back_at_once(node):
             assert lease.token
 
 
+@pytest.mark.slow
 async def test_a_renewal_that_wakes_up_after_the_lock_was_given_back_does_not_call_it_lost(node):
     async with (hub := node("hub", "local", "us")), Client(port_of(hub)) as client:
         async with client.lock("l", scope="pool") as lease:
@@ -288,6 +303,7 @@ async def test_a_renewal_that_wakes_up_after_the_lock_was_given_back_does_not_ca
         assert (lease.is_lost, lease.left_s) == (False, 0)
 
 
+@pytest.mark.slow
 async def test_a_lock_is_given_back_by_a_second_try_if_the_first_one_gets_no_answer(node, monkeypatch):
     monkeypatch.setattr("mpreg_client.leases.GIVE_BACK_TRY_S", 0.5)
     async with (hub := node("hub", "local", "us")), Client(port_of(hub)) as client:
@@ -298,6 +314,7 @@ async def test_a_lock_is_given_back_by_a_second_try_if_the_first_one_gets_no_ans
             assert not tries
 
 
+@pytest.mark.slow
 async def test_a_waiter_asks_no_more_when_its_time_is_up():
     """An embedded node refuses within the turn of the event loop, so the cancellation of the waiter never came."""
     asked = []
@@ -313,6 +330,7 @@ async def test_a_waiter_asks_no_more_when_its_time_is_up():
     assert (lease.token, lease.trouble.message) == (0, "one holds it")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("anyio_backend", ["asyncio", "trio"])
 @pytest.mark.parametrize("closes", [False, True], ids=["goes on", "closes"])
 @pytest.mark.parametrize("kind", ["lock", "lead", "semaphore"])
@@ -342,6 +360,7 @@ async def test_a_waiter_far_from_its_hub_that_gives_up_as_it_gets_the_lock_frees
                 pass
 
 
+@pytest.mark.slow
 async def test_a_lock_that_is_granted_after_its_waiter_has_looked_is_freed(node, monkeypatch):
     asked = []
 
@@ -358,6 +377,7 @@ async def test_a_lock_that_is_granted_after_its_waiter_has_looked_is_freed(node,
         await until(lambda: not running.state.list("mpreg.locks/")[0])
 
 
+@pytest.mark.slow
 async def test_a_release_that_is_refused_for_a_while_goes_on_in_the_background(node, monkeypatch):
     async def refuse(*key, **how):
         monkeypatch.undo()
@@ -369,6 +389,7 @@ async def test_a_release_that_is_refused_for_a_while_goes_on_in_the_background(n
         await until(lambda: not hub.state.list("mpreg.locks/")[0])
 
 
+@pytest.mark.slow
 async def test_a_try_waits_for_a_pool_that_is_slow_to_decide():
     """A semaphore tries each permit. If a decision took over a second, the hub revoked each grant as unclaimed."""
     asked = []

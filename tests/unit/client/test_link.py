@@ -137,6 +137,7 @@ async def run(link, tasks, told, says=None):
         await link.run(tasks, told.extend)
 
 
+@pytest.mark.slow_except_first
 async def test_a_hub_that_reads_late_gets_all_in_order_and_one_that_does_not_is_told_of():
     async with linked() as (hub, link), anyio.create_task_group() as tasks:
         tasks.start_soon(run, link, tasks, [])
@@ -172,6 +173,7 @@ async def test_a_hub_that_takes_nothing_still_gets_what_it_must_hear_until_that_
         # `run` ends by itself
 
 
+@pytest.mark.slow
 async def test_a_hub_that_is_always_a_little_behind_may_be_sent_to_for_ever():
     async with linked() as (hub, link), anyio.create_task_group() as tasks:
         tasks.start_soon(run, link, tasks, [])
@@ -280,6 +282,7 @@ async def test_a_client_leaves_a_hub_that_is_of_no_use_and_connects_anew(monkeyp
         hub.connected.close()
 
 
+@pytest.mark.slow
 async def test_a_client_leaves_a_hub_that_answers_no_ping_and_still_takes_its_late_answers(
     monkeypatch,
 ):
@@ -327,6 +330,7 @@ async def wait_for_work(kind, *hubs):
             await anyio.sleep_forever()
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("kind", [Offer, Subscribe])
 async def test_a_client_that_only_serves_or_subscribes_leaves_a_frozen_hub(monkeypatch, kind):
     monkeypatch.setattr(hub_connection, "CHECK_S", 0.05)
@@ -368,6 +372,7 @@ async def test_a_hub_that_refuses_or_says_something_else_is_no_hub():
             pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wakes_up", [False, True], ids=["the connection was dropped", "the hub was frozen"])
 async def test_a_client_with_one_address_moves_only_if_just_its_connection_is_silent(wakes_up):
     async def ask(port):

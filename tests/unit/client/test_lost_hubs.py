@@ -12,7 +12,7 @@ from real_nodes import until
 from mpreg_client import Client, Cluster
 from mpreg_core.errors import MpregError
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
 GOES_ON = "goes on"
 CALLS = {}
@@ -302,7 +302,6 @@ def held(hub):
     return [(entry.key, entry.value, entry.version) for entry in hub.state.list()[0]]
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize("way", ["there", "back"])
 async def test_each_kind_of_call_outlives_the_hub_or_says_that_it_may_have_happened(node, way):
     found, top = {}, node("top", "regional", "us")

@@ -40,6 +40,7 @@ async def invert(number: int):
     return 1 / number
 
 
+@pytest.mark.slow
 @each_kind
 async def test_middleware_sees_results_and_errors_and_no_internal_call(it):
     await it.serve("invert", invert)
@@ -57,6 +58,7 @@ async def test_middleware_sees_results_and_errors_and_no_internal_call(it):
     ]
 
 
+@pytest.mark.slow
 @each_kind
 async def test_the_first_middleware_is_the_outermost_and_may_refuse(it):
     @contextmanager
@@ -73,6 +75,7 @@ async def test_the_first_middleware_is_the_outermost_and_may_refuse(it):
     assert seen == [("handle", "invert", ForbiddenError), ("request", "invert", ForbiddenError)]
 
 
+@pytest.mark.slow_except_first
 @each_kind
 async def test_a_tenant_follows_a_request_a_message_a_job_and_a_stream(it):
     async def order(request):
@@ -98,6 +101,7 @@ async def test_a_tenant_follows_a_request_a_message_a_job_and_a_stream(it):
     assert (found, tenant.get()) == (["a", "b"], "")
 
 
+@pytest.mark.slow
 @each_kind
 async def test_the_error_of_a_loop_reaches_the_middleware_at_the_end_of_the_block(it):
     seen = recording(it)
@@ -121,6 +125,7 @@ async def test_the_error_of_a_loop_reaches_the_middleware_at_the_end_of_the_bloc
     ]
 
 
+@pytest.mark.slow
 @each_kind
 async def test_a_stream_is_one_operation_at_each_end(it):
     async def inverses(first: int):
@@ -134,6 +139,7 @@ async def test_a_stream_is_one_operation_at_each_end(it):
     assert seen == [("handle", "inverses", ZeroDivisionError), ("request", "inverses", HandlerError)]
 
 
+@pytest.mark.slow
 @each_kind
 async def test_what_is_no_middleware_is_explained(it):
     async def wraps(operation):

@@ -85,7 +85,7 @@ async def test_what_a_hub_that_is_about_to_stop_refuses_goes_to_the_next_one():
             assert (reply.payload, reply.served_by, client.hub) == (7, "two", "two")
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 async def test_a_time_out_names_the_hub_that_did_not_answer():
     leaves = anyio.Event()
 

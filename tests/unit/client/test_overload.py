@@ -55,6 +55,7 @@ async def tries(caller, service, payload=None, **how):
         await caller.request(service, payload, **how)
 
 
+@pytest.mark.slow
 @anywhere
 async def test_a_concurrency_is_a_positive_integer(node, kind):
     async with program(node, kind) as it:
@@ -63,6 +64,7 @@ async def test_a_concurrency_is_a_positive_integer(node, kind):
                 await it.serve("s", left, concurrency=wrong)
 
 
+@pytest.mark.slow
 async def test_the_hub_knows_the_latest_concurrency_also_after_a_reconnect(node):
     async with (
         (runner := node("g", "global", "us")) as hub,
@@ -84,6 +86,7 @@ async def test_the_hub_knows_the_latest_concurrency_also_after_a_reconnect(node)
         await until(lambda: limits("s") != before and [*limits("s").values()] == [(3, False)])
 
 
+@pytest.mark.slow
 @anywhere
 async def test_a_decline_is_definite_but_not_for_the_caller_above(node, kind):
     async def declines(request):
@@ -109,6 +112,7 @@ async def test_an_odd_retry_after_is_clamped(given, sent):
     assert details_of((await outcome_of(declines, "c", *SENT))[1]).retry_after_ms == sent
 
 
+@pytest.mark.slow
 @anywhere
 async def test_requests_inherit_the_deadline_while_the_handler_runs(node, kind):
     seen, is_over = {}, anyio.Event()
@@ -145,6 +149,7 @@ async def test_requests_inherit_the_deadline_while_the_handler_runs(node, kind):
             pass
 
 
+@pytest.mark.slow_except_first
 @anywhere
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
 async def test_only_the_tasks_that_a_handler_awaits_inherit(node, kind, anyio_backend):
@@ -175,6 +180,7 @@ async def test_only_the_tasks_that_a_handler_awaits_inherit(node, kind, anyio_ba
     assert {name for name in inherits if not inherits[name]} == {"background", "shield"}
 
 
+@pytest.mark.slow
 async def test_a_sync_client_in_a_thread_of_a_handler_inherits(node):
     async def outer(request):
         return await to_thread.run_sync(partial(client.request, "left", None, timeout=200, reply=float))
@@ -185,6 +191,7 @@ async def test_a_sync_client_in_a_thread_of_a_handler_inherits(node):
         assert await hub.request("outer", None, timeout=30, reply=float) <= 30
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("how", ["client", "embedded", "closing client"])
 async def test_an_only_instance_that_stops_serves_its_queue_within_its_limit(node, how):
     running, peaks = set(), []
@@ -211,6 +218,7 @@ async def test_an_only_instance_that_stops_serves_its_queue_within_its_limit(nod
     assert (len(peaks), max(peaks)) == (20, 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("blocked", ["instance", "hub"])
 async def test_time_in_a_socket_buffer_counts(node, blocked):
     started = []
@@ -231,6 +239,7 @@ async def test_time_in_a_socket_buffer_counts(node, blocked):
         assert started[0] < 4.85
 
 
+@pytest.mark.slow_except_first
 async def test_the_loop_turns_between_handlers_that_block_it_and_other_services_go_first():
     order, busy, quiet = [], Slots(), Slots()
 
@@ -252,6 +261,7 @@ async def test_the_loop_turns_between_handlers_that_block_it_and_other_services_
     assert "".join(order) == "aAqQbBX"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("concurrency", [1, 45])
 async def test_threads_that_have_timed_out_keep_their_slots_and_no_others(node, concurrency):
     started, refused, go_on = [], [], threading.Event()
@@ -283,6 +293,7 @@ async def test_threads_that_have_timed_out_keep_their_slots_and_no_others(node, 
     assert (len(started), all(refused)) == (concurrency, True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["passes it on", "raises its own", "times out"])
 async def test_only_one_of_three_layers_retries(node, how):
     runs = []

@@ -37,6 +37,7 @@ async def outcome_of(call):
     return entry if type(entry) is int else (entry.key, entry.value, entry.policy, entry.scope, bool(entry.expires))
 
 
+@pytest.mark.slow
 async def test_random_puts_end_as_they_do_at_the_handler(node):
     choices = {
         "scope": ("federation", "federation", "pool", "region"),
@@ -65,6 +66,7 @@ async def test_random_puts_end_as_they_do_at_the_handler(node):
     assert handled_counts[0] < handled_counts[1] - 100
 
 
+@pytest.mark.slow
 @consistencies
 async def test_many_more_puts_than_the_engine_takes_at_once_succeed_without_a_handler(node, consistency):
     async with connected(node("g", "global", "us", durable=True)) as (g, client, handled):
@@ -74,6 +76,7 @@ async def test_many_more_puts_than_the_engine_takes_at_once_succeed_without_a_ha
         assert (len(await g.state.scan("k")), handled) == (300, [])
 
 
+@pytest.mark.slow_except_first
 @consistencies
 async def test_a_put_does_not_overtake_a_delete_that_was_sent_before_it(node, consistency):
     async with connected(node("g", "global", "us")) as (g, client, _):
@@ -84,6 +87,7 @@ async def test_a_put_does_not_overtake_a_delete_that_was_sent_before_it(node, co
         assert (await g.state.get("k")).value == "after"
 
 
+@pytest.mark.slow
 @consistencies
 async def test_no_put_is_acknowledged_before_it_is_synced(node, monkeypatch, consistency):
     async with connected(hub := node("g", "global", "us", durable=True)) as (_, client, handled):
@@ -96,6 +100,7 @@ async def test_no_put_is_acknowledged_before_it_is_synced(node, monkeypatch, con
         assert (late.value.definite, handled) == (False, [])
 
 
+@pytest.mark.slow
 async def test_puts_are_refused_while_the_disk_is_full_and_taken_again_afterwards(node, monkeypatch):
     def full(journal, records):
         raise OSError(errno.ENOSPC, "No space left on device")

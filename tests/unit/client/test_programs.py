@@ -31,6 +31,7 @@ def test_the_page_shows_the_programs_that_are_tested():
     assert shown == {name: path.read_text() for name, path in PROGRAMS.items() if name not in NOT_SHOWN}
 
 
+@pytest.mark.slow
 async def test_a_program_asks_serves_publishes_and_subscribes(node, capsys):
     hub = node("hub", "local", "us")
     async with hub:
@@ -38,6 +39,7 @@ async def test_a_program_asks_serves_publishes_and_subscribes(node, capsys):
     assert capsys.readouterr().out == "3 hub ('hub',)\norders.eu.created 7\n"
 
 
+@pytest.mark.slow
 async def test_a_program_sends_and_gets_values_of_its_own_types(node, capsys):
     hub = node("hub", "local", "us")
     async with hub:
@@ -45,6 +47,7 @@ async def test_a_program_sends_and_gets_values_of_its_own_types(node, capsys):
     assert capsys.readouterr().out == "6\n"
 
 
+@pytest.mark.slow
 async def test_a_program_watches_a_value_that_another_one_raises(node, capsys):
     hub = node("hub", "global", "us")
     async with hub:
@@ -52,6 +55,7 @@ async def test_a_program_watches_a_value_that_another_one_raises(node, capsys):
     assert capsys.readouterr().out == "at most 200 orders\nat most 300 orders\n"
 
 
+@pytest.mark.slow
 async def test_a_program_leads_and_holds_a_lock(node, capsys):
     tokens = []
 
@@ -66,6 +70,7 @@ async def test_a_program_leads_and_holds_a_lock(node, capsys):
     assert tokens[0] > 0
 
 
+@pytest.mark.slow
 async def test_programs_wait_for_each_other_and_share_two_places(node):
     parts, inside, most, both = [], set(), [], anyio.Event()
 
@@ -86,6 +91,7 @@ async def test_programs_wait_for_each_other_and_share_two_places(node):
     assert (sorted(parts), max(most)) == ([0, 1, 2], 2)
 
 
+@pytest.mark.slow
 async def test_a_program_puts_jobs_and_does_them(node, capsys):
     async with node("hub", "global", "us") as hub, anyio.create_task_group() as tasks:
         tasks.start_soon(main_of("mailer.py"), str(hub.status().node.routing))
@@ -98,6 +104,7 @@ async def test_a_program_puts_jobs_and_does_them(node, capsys):
     assert printed == "a letter to ann\na letter to bob\n"
 
 
+@pytest.mark.slow
 async def test_a_program_that_is_not_async_asks(node, capsys):
     async with node("hub", "local", "us") as hub:
         await hub.serve("billing.total", total)
@@ -105,6 +112,7 @@ async def test_a_program_that_is_not_async_asks(node, capsys):
     assert capsys.readouterr().out == "3\n"
 
 
+@pytest.mark.slow
 async def test_a_program_that_is_told_to_stop_answers_every_call(node):
     hub, serve, is_over = node("hub", "local", "us"), main_of("billing.py"), anyio.Event()
     answers = []
@@ -132,6 +140,7 @@ async def total(request):
     return {"total": sum(request.payload["items"])}
 
 
+@pytest.mark.slow
 async def test_a_program_runs_a_node(tmp_path, capsys):
     config = tmp_path / "warehouse.yaml"
     ports = ", ".join(f"{plane}_port: 0" for plane in ("listen", "gossip", "membership", "consensus", "routing"))

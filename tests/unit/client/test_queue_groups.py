@@ -8,7 +8,7 @@ from real_nodes import port_of, until
 
 from mpreg_client import Client
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
 GROUPS = 300
 

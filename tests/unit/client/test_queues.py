@@ -31,6 +31,7 @@ def client_of(hub):
     return Client(hub.status().node.routing)
 
 
+@pytest.mark.slow
 async def test_a_worker_that_asks_for_the_next_is_done_with_the_last(hub):
     async with client_of(hub) as client, client.subscribe("jobs.*", queue="w") as jobs:
         for number in range(3):
@@ -58,6 +59,7 @@ async def test_what_a_worker_fails_at_is_done_by_another(hub):
     await until(lambda: not kept(hub))
 
 
+@pytest.mark.slow
 async def test_what_a_worker_that_vanishes_had_is_done_by_another(hub):
     async with client_of(hub) as two:
         async with client_of(hub) as one:
@@ -77,6 +79,7 @@ async def test_what_a_worker_that_vanishes_had_is_done_by_another(hub):
     await until(lambda: not kept(hub))
 
 
+@pytest.mark.slow
 async def test_once_is_enough_for_a_message_that_need_not_arrive(hub):
     async with client_of(hub) as client:
         with suppress(ZeroDivisionError):
@@ -90,6 +93,7 @@ async def test_once_is_enough_for_a_message_that_need_not_arrive(hub):
                 assert (await anext(jobs)).payload == 1
 
 
+@pytest.mark.slow
 async def test_each_task_of_a_pool_is_done_only_with_what_it_got_itself(hub):
     begun, ended = [], []
 
@@ -114,6 +118,7 @@ async def test_each_task_of_a_pool_is_done_only_with_what_it_got_itself(hub):
                 assert (await anext(jobs)).payload == 0, "a cancelled task was not done with it"
 
 
+@pytest.mark.slow
 async def test_two_tasks_that_ask_for_the_next_message_without_a_loop_are_told_to_loop(hub):
     async with client_of(hub) as client, client.subscribe("jobs.*", queue="w") as jobs:
         async with anyio.create_task_group() as tasks:
@@ -126,6 +131,7 @@ async def test_two_tasks_that_ask_for_the_next_message_without_a_loop_are_told_t
         assert (await anext(jobs)).payload == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("queue", ["", "w"])
 @pytest.mark.parametrize("at", ["client", "node"])
 async def test_tasks_that_read_one_subscription_share_its_messages_until_it_ends(hub, at, queue):

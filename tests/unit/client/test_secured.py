@@ -28,6 +28,7 @@ async def double(request):
     return request.payload * 2
 
 
+@pytest.mark.slow
 async def test_a_federation_forms_and_serves_over_tls(node, files):
     above = node("g", "global", "us", security=files.security("g"))
     async with above:
@@ -46,6 +47,7 @@ async def test_a_federation_forms_and_serves_over_tls(node, files):
                         assert (await anext(messages)).payload == 7
 
 
+@pytest.mark.slow
 async def test_a_certificate_gives_its_role_and_a_token_goes_before_it(node, files):
     hub = node("hub", "local", "us", security=files.security("hub") | JWT)
     async with hub:
@@ -62,7 +64,7 @@ async def test_a_certificate_gives_its_role_and_a_token_goes_before_it(node, fil
                 pass
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "why"),
     [
@@ -84,6 +86,7 @@ async def test_a_client_that_hubs_do_not_take_is_told_what_is_wrong(node, files,
                 pass
 
 
+@pytest.mark.slow
 async def test_a_client_with_the_list_of_revoked_certificates_does_not_take_a_stolen_hub(node, files, tmp_path):
     hub = node("hub", "local", "us", security=files.security("hub"))
     async with hub:
@@ -97,6 +100,7 @@ async def test_a_client_with_the_list_of_revoked_certificates_does_not_take_a_st
         tls_context(files.ca, crl_file="/no.pem")
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("name", "says"),
     [
@@ -116,6 +120,7 @@ async def test_a_client_does_not_take_who_is_no_node_for_a_hub(node, files, monk
                 pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["without a certificate", "as a client", "without a key"])
 @pytest.mark.parametrize("channel", [REQUEST_CHANNEL, CONTROL_CHANNEL])
 async def test_a_client_cannot_speak_as_a_node(node, files, channel, kind):
@@ -133,6 +138,7 @@ async def test_a_client_cannot_speak_as_a_node(node, files, channel, kind):
             await until(lambda: hub.driver.core.state.counters.get(key))
 
 
+@pytest.mark.slow
 async def test_a_failed_handshake_elsewhere_makes_nobody_a_node(node, files):
     """A stranger may use one port for two connections: to the routing plane, and a broken one to the gossip plane."""
     hub = node("hub", "local", "us", security=files.security("hub"))
@@ -151,6 +157,7 @@ async def test_a_failed_handshake_elsewhere_makes_nobody_a_node(node, files):
             await until(lambda: dropped("routing", "not_a_node"))
 
 
+@pytest.mark.slow
 async def test_entering_may_be_cancelled(node):
     with socket.create_server(("127.0.0.1", 0)) as silent, anyio.move_on_after(0.1) as scope:
         async with Client(f"127.0.0.1:{silent.getsockname()[1]}"):
@@ -179,6 +186,7 @@ async def test_a_peer_that_speaks_no_tls_sees_the_end_of_the_connection_at_once(
                     await anyio.wait_readable(peer)
 
 
+@pytest.mark.slow
 async def test_a_connection_is_closed_if_its_end_is_cancelled_while_it_hears_a_refused_peer_out(files):
     ours, peer = socket.socketpair()
     ours.setblocking(False)

@@ -22,6 +22,7 @@ pytestmark = pytest.mark.anyio
 on_one_backend = pytest.mark.parametrize("anyio_backend", ["asyncio"])
 
 
+@pytest.mark.slow
 async def test_as_many_programs_as_there_are_places_are_inside_at_a_time(node):
     hub, inside, most = node("hub", "local", "us"), [], []
 
@@ -43,6 +44,7 @@ async def test_as_many_programs_as_there_are_places_are_inside_at_a_time(node):
         assert await one.state.list("mpreg.semaphores/") == []
 
 
+@pytest.mark.slow
 @on_one_backend
 async def test_whoever_finds_all_places_taken_hears_it_in_time_and_leaves_nothing_behind(node):
     hub = node("hub", "local", "us")
@@ -59,6 +61,7 @@ async def test_whoever_finds_all_places_taken_hears_it_in_time_and_leaves_nothin
                     pass
 
 
+@pytest.mark.slow
 @on_one_backend
 async def test_a_caller_that_timed_out_in_the_queue_is_not_told_that_all_places_are_taken(node):
     hub = node("hub", "local", "us")
@@ -69,6 +72,7 @@ async def test_a_caller_that_timed_out_in_the_queue_is_not_told_that_all_places_
                 pass
 
 
+@pytest.mark.slow
 @on_one_backend
 async def test_a_task_that_has_all_places_does_not_wait_for_itself(node):
     hub = node("hub", "local", "us")
@@ -81,6 +85,7 @@ async def test_a_task_that_has_all_places_does_not_wait_for_itself(node):
                             await who.semaphore("db", 2, scope="pool", timeout=1).__aenter__()
 
 
+@pytest.mark.slow
 @on_one_backend
 async def test_an_error_in_the_body_comes_out_as_it_is_and_frees_the_place(node):
     hub = node("hub", "local", "us")
@@ -92,6 +97,7 @@ async def test_an_error_in_the_body_comes_out_as_it_is_and_frees_the_place(node)
             pass
 
 
+@pytest.mark.slow
 async def test_programs_wait_for_each_other_again_and_again(node):
     hub, done = node("hub", "local", "us"), []
 
@@ -108,6 +114,7 @@ async def test_programs_wait_for_each_other_again_and_again(node):
         assert [entry.key for entry in await one.state.list(BARRIERS)] == [f"{BARRIERS}start/{GATE}"]
 
 
+@pytest.mark.slow
 @on_one_backend
 async def test_a_program_that_gave_up_is_not_counted(node):
     hub, came = node("hub", "local", "us"), []
@@ -131,6 +138,7 @@ def test_a_number_that_means_nothing_is_refused_at_once(what, number):
         getattr(Client("h:1"), what)("db", number)
 
 
+@pytest.mark.slow
 @on_one_backend
 async def test_whoever_is_cut_off_while_it_is_next_waits_again(node, monkeypatch):
     hub, taken = node("hub", "local", "us"), semaphores._take
@@ -159,6 +167,7 @@ def before_permits(monkeypatch, act):
     monkeypatch.setattr(HubKeys, "take", delayed)
 
 
+@pytest.mark.slow
 @on_one_backend
 async def test_a_free_permit_is_acquired_from_a_slow_pool(node, monkeypatch):
     hub = node("hub", "local", "us")
@@ -167,6 +176,7 @@ async def test_a_free_permit_is_acquired_from_a_slow_pool(node, monkeypatch):
         assert permit.token
 
 
+@pytest.mark.slow
 @on_one_backend
 async def test_a_permit_is_tried_again_if_the_watch_misses_its_holder(node, monkeypatch):
     hub = node("hub", "local", "us")
@@ -180,6 +190,7 @@ async def test_a_permit_is_tried_again_if_the_watch_misses_its_holder(node, monk
         assert permit.token
 
 
+@pytest.mark.slow
 @on_one_backend
 async def test_a_pool_that_does_not_decide_is_not_reported_as_a_taken_semaphore(node, monkeypatch):
     hub = node("hub", "local", "us")
@@ -194,6 +205,7 @@ async def test_a_pool_that_does_not_decide_is_not_reported_as_a_taken_semaphore(
             await one.semaphore("db", 1, scope="pool", timeout=2).__aenter__()
 
 
+@pytest.mark.slow
 @on_one_backend
 @pytest.mark.parametrize("size", [1, 2, 4])
 async def test_another_size_is_refused_until_no_permit_is_held(node, size):
@@ -211,6 +223,7 @@ async def test_another_size_is_refused_until_no_permit_is_held(node, size):
             pass
 
 
+@pytest.mark.slow_except_first
 @on_one_backend
 @pytest.mark.parametrize("sizes", [(3, 1), (1, 3)])
 async def test_of_two_sizes_that_wait_in_line_together_one_is_refused(node, sizes):

@@ -84,6 +84,7 @@ def links(made):
     return [path.link for path in made.client._attached.shortcuts._paths.values() if path.link is not None]
 
 
+@pytest.mark.slow
 async def test_steady_requests_go_to_the_hub_of_their_instance(node, anyio_backend_name):
     async with region(node, "a") as made:
         assert (await made.client.request("pay", None)).path == ("home", "a")
@@ -94,6 +95,7 @@ async def test_steady_requests_go_to_the_hub_of_their_instance(node, anyio_backe
             assert (await made.client.request("pay", None, **how)).path == ("home", "a")
 
 
+@pytest.mark.slow
 async def test_each_field_of_the_envelope_goes_from_the_arguments_of_request_to_the_handler(node):
     """From a client and from a node, to either: along the tree, by shortcut, and after a shortcut's refusal."""
     names, arrived = {*RequestEnvelope.__struct_fields__} - {"payload", "budget_ms", "client"}, []
@@ -123,6 +125,7 @@ async def test_each_field_of_the_envelope_goes_from_the_arguments_of_request_to_
         assert await path_of(made.client, "pay", 5) == ("home", "a")
 
 
+@pytest.mark.slow
 async def test_the_instances_at_its_own_hub_keep_their_share(node):
     async with region(node, "home", "a", "b") as made:
         await direct(made)
@@ -132,6 +135,7 @@ async def test_the_instances_at_its_own_hub_keep_their_share(node):
         assert made.calls == pytest.approx(dict.fromkeys(("home", "a", "b"), 50), abs=8)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["the instance stops", "its hub drains"])
 async def test_no_request_fails_or_runs_twice_when(node, change):
     async with region(node, "a", "b") as made:
@@ -145,6 +149,7 @@ async def test_no_request_fails_or_runs_twice_when(node, change):
         assert refused == 0
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("idempotent", [True, False])
 async def test_if_the_connection_breaks_only_an_idempotent_request_is_repeated(node, idempotent):
     async def cut_once(name, request):
@@ -165,6 +170,7 @@ async def test_if_the_connection_breaks_only_an_idempotent_request_is_repeated(n
         assert (await made.client.request("pay", None)).path == ("home", "a")
 
 
+@pytest.mark.slow
 async def test_a_connection_that_falls_silent_costs_no_idempotent_request(node):
     async with region(node, "a") as made:
         await direct(made)
@@ -173,6 +179,7 @@ async def test_a_connection_that_falls_silent_costs_no_idempotent_request(node):
         await ask_until(made, lambda _: reported(made) == "a cannot be reached: it does not respond")
 
 
+@pytest.mark.slow
 async def test_an_instance_that_fails_is_left_to_the_breakers(node):
     async def fail_at_a(name, request):
         if name == "a":
@@ -189,6 +196,7 @@ async def test_an_instance_that_fails_is_left_to_the_breakers(node):
         assert [backend.name for backend in breakers.tripped()] == ["a"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_nested", [False, True])
 async def test_a_request_that_fails_everywhere_is_retried_by_one_layer(node, is_nested):
     async def broken(request):
@@ -208,6 +216,7 @@ async def test_a_request_that_fails_everywhere_is_retried_by_one_layer(node, is_
         assert made.calls.total() == (1 if is_nested else 2)
 
 
+@pytest.mark.slow
 async def test_with_one_upstream_the_tree_retries_at_one_other_instance(node):
     async def fail(name, request):
         raise MpregError("broken")
@@ -225,6 +234,7 @@ async def test_with_one_upstream_the_tree_retries_at_one_other_instance(node):
             assert made.calls == {"a": 1, "b": 1}
 
 
+@pytest.mark.slow
 async def test_an_only_instance_that_is_overloaded_gets_each_request_once(node):
     async def overloaded(name, request):
         raise OverloadedError("later")
@@ -238,6 +248,7 @@ async def test_an_only_instance_that_is_overloaded_gets_each_request_once(node):
         assert made.calls == {"a": 1}
 
 
+@pytest.mark.slow
 async def test_a_cancelled_request_ends_its_handler(node):
     began, ended = anyio.Event(), anyio.Event()
 
@@ -258,6 +269,7 @@ async def test_a_cancelled_request_ends_its_handler(node):
         await until(ended.is_set)
 
 
+@pytest.mark.slow
 async def test_the_other_hub_checks_the_client_itself(node):
     async with region(node, "a") as made:
         authenticator = SimpleNamespace(identify=refuse, is_revoked=lambda *_: False)
@@ -270,6 +282,7 @@ def refuse(token, wall_ms):
     raise UnavailableError("not you")
 
 
+@pytest.mark.slow
 async def test_no_token_goes_to_another_node_at_the_offered_address(node, monkeypatch):
     other = node("other", "local", "us")
     async with other as running, region(node, "a") as made:
@@ -279,6 +292,7 @@ async def test_no_token_goes_to_another_node_at_the_offered_address(node, monkey
         assert len(running._driver.core.clients) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_tls", [True, False])
 async def test_a_shortcut_is_encrypted_if_the_tree_is(node, files, has_tls):
     how = {"tls": tls_context(files.ca, *files.client("bill", "operator"))} if has_tls else {}
@@ -291,6 +305,7 @@ async def test_a_shortcut_is_encrypted_if_the_tree_is(node, files, has_tls):
             assert links(made) == []
 
 
+@pytest.mark.slow
 async def test_an_idle_connection_closes(node, monkeypatch):
     async with region(node, "a") as made:
         await direct(made)
@@ -310,6 +325,7 @@ def test_routes_shows_the_paths_in_use():
     ]
 
 
+@pytest.mark.slow
 async def test_tags_and_a_new_split_overrule_a_shortcut(node):
     async def canary(request):
         return "canary"

@@ -31,6 +31,7 @@ async def current(request):
     return [f"{span.trace_id:032x}", dict(span.trace_state), dict(baggage.get_all())]
 
 
+@pytest.mark.slow_except_first
 @each_kind
 async def test_one_trace_with_its_baggage_covers_a_request_a_message_a_job_and_a_stream(it, spans):
     async def order(request):
@@ -71,6 +72,7 @@ async def test_one_trace_with_its_baggage_covers_a_request_a_message_a_job_and_a
         assert {name for name in child.attributes if not name.startswith("mpreg.")} <= CONVENTIONS
 
 
+@pytest.mark.slow
 @each_kind
 async def test_a_failure_marks_both_spans(it, spans):
     async def fails(request):
@@ -83,6 +85,7 @@ async def test_a_failure_marks_both_spans(it, spans):
     assert found == [("ERROR", "handler_failed", 0), ("ERROR", "KeyError", 1)]
 
 
+@pytest.mark.slow_except_first
 @each_kind
 async def test_a_handler_has_the_context_of_its_caller_and_not_that_of_serve(it, spans):
     token = context.attach(baggage.set_baggage("start", "1"))
@@ -93,6 +96,7 @@ async def test_a_handler_has_the_context_of_its_caller_and_not_that_of_serve(it,
     assert (reply.payload, spans()) == ([f"{7:032x}", {"a": "1"}, {}], [])
 
 
+@pytest.mark.slow
 @each_kind
 async def test_baggage_that_does_not_fit_is_logged_and_fails_no_call(it, spans, caplog):
     await it.serve("current", current)

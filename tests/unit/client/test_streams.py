@@ -64,6 +64,7 @@ def short_waits(monkeypatch):
         monkeypatch.setattr(f"mpreg_client.streams.{name}", seconds)
 
 
+@pytest.mark.slow
 @each_kind
 async def test_typed_items_arrive_in_order(it):
     await it.serve("rows", rows)
@@ -72,6 +73,7 @@ async def test_typed_items_arrive_in_order(it):
     assert [service.name for service in await it.services("rows")] == ["rows"]
 
 
+@pytest.mark.slow
 @each_kind
 async def test_an_item_arrives_before_the_next_is_made(it):
     got = []
@@ -85,6 +87,7 @@ async def test_an_item_arrives_before_the_next_is_made(it):
     assert await read(it.stream("echo", 3, headers={"a": "1"}), got) == [None, {"a": "1"}, {"a": "1"}]
 
 
+@pytest.mark.slow_except_first
 @each_kind
 async def test_an_error_follows_the_items_before_it(it, caplog):
     async def fails(how: str):
@@ -103,6 +106,7 @@ async def test_an_error_follows_the_items_before_it(it, caplog):
     assert caplog.text.count("the handler of fails failed") == 1
 
 
+@pytest.mark.slow
 @each_kind
 async def test_wrong_use_is_explained(it):
     async def plain(request):
@@ -120,6 +124,7 @@ async def test_wrong_use_is_explained(it):
         await read(it.stream("rows", Row(1), item=str))
 
 
+@pytest.mark.slow_except_first
 @each_kind
 async def test_a_handler_waits_for_its_reader_and_ends_with_it(it):
     endless = Endless()
@@ -138,6 +143,7 @@ async def test_a_handler_waits_for_its_reader_and_ends_with_it(it):
     await until(lambda: endless.closed == 2)
 
 
+@pytest.mark.slow
 @each_kind
 async def test_the_timeout_is_for_each_item(it):
     got = []
@@ -153,6 +159,7 @@ async def test_the_timeout_is_for_each_item(it):
     assert got[0] == 1
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_a_slow_reader_keeps_its_stream_and_a_silent_one_loses_it(node, short_waits):
     kept, lost = Endless(), Endless()
@@ -165,6 +172,7 @@ async def test_a_slow_reader_keeps_its_stream_and_a_silent_one_loses_it(node, sh
             assert [await anext(items) for _ in range(1000)] == [*range(1000)]
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 @pytest.mark.parametrize("drain_s", [10, 0.01])
 async def test_a_stopping_server_finishes_its_streams_or_breaks_them_with_an_error(node, drain_s):
@@ -191,6 +199,7 @@ async def test_a_stopping_server_finishes_its_streams_or_breaks_them_with_an_err
                     await read(items, got)
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_a_withdrawn_service_finishes_its_streams_and_leaves_nothing(node):
     async with (hub := node("hub", "global", "us")), Client(port_of(hub)) as client:

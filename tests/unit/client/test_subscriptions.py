@@ -13,6 +13,7 @@ from mpreg_core.contracts.events import Occurrence, Published
 pytestmark = pytest.mark.anyio
 
 
+@pytest.mark.slow
 async def test_a_subscriber_without_a_hub_misses_no_message_that_is_to_arrive_at_least_once(node, monkeypatch):
     first, second = node("one", "local", "us"), node("two", "local", "us")
     running, end, may_move, connect = anyio.Event(), anyio.Event(), anyio.Event(), Link.open
@@ -41,6 +42,7 @@ async def test_a_subscriber_without_a_hub_misses_no_message_that_is_to_arrive_at
                 assert (await anext(messages)).payload == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("queue", ["", "workers"])
 async def test_a_subscription_that_was_left_receives_nothing_any_more(node, queue):
     async with node("hub", "local", "us") as hub, Client(hub.status().node.routing) as client:
@@ -69,6 +71,7 @@ async def test_a_message_that_cannot_be_decoded_is_dropped_and_the_next_one_arri
     assert caplog.text.count("dropped a message on a that n published: expected JSON, got") == 2
 
 
+@pytest.mark.slow
 async def test_a_subscriber_at_a_node_gets_no_message_that_cannot_be_decoded_either(node, caplog):
     async with node("one", "global", "us") as one, one.subscribe("a") as messages:
         one.on_occurrence(Occurrence(0, "one", "", Published("m1", "a", b"no JSON", "n")))

@@ -98,6 +98,7 @@ with Client(sys.argv[1], name="waiter") as client, Client(sys.argv[1]) as other:
 """
 
 
+@pytest.mark.slow
 async def test_a_wait_for_a_lock_that_is_interrupted_leaves_no_holder(address):
     command = [sys.executable, "-c", INTERRUPTED, address]
     done = await in_thread(partial(subprocess.run, command, capture_output=True, text=True, timeout=20, check=False))
@@ -108,6 +109,7 @@ async def async_handler(request):
     return request.payload
 
 
+@pytest.mark.slow
 async def test_a_plain_program_holds_a_lock_and_hears_that_it_is_lost(address):
     def work():
         with Client(address) as client:
@@ -140,6 +142,7 @@ async def test_a_plain_program_holds_a_lock_and_hears_that_it_is_lost(address):
     await in_thread(work)
 
 
+@pytest.mark.slow
 async def test_threads_share_the_jobs_of_one_worker(address):
     def work():
         with Client(address) as client, ThreadPoolExecutor(4) as threads:
@@ -151,6 +154,7 @@ async def test_threads_share_the_jobs_of_one_worker(address):
     await in_thread(work)
 
 
+@pytest.mark.slow
 async def test_threads_share_one_client_that_nobody_opened(address):
     def work():
         client = Client(address)
@@ -165,6 +169,7 @@ async def test_threads_share_one_client_that_nobody_opened(address):
     await in_thread(work)
 
 
+@pytest.mark.slow
 async def test_an_interrupted_call_is_cancelled(address, monkeypatch):
     begun, cancelled = threading.Event(), threading.Event()
 
@@ -191,6 +196,7 @@ async def test_an_interrupted_call_is_cancelled(address, monkeypatch):
     await in_thread(work)
 
 
+@pytest.mark.slow
 def test_what_is_wrong_is_told_when_the_client_is_made_or_opened():
     with pytest.raises(ConfigError):
         Client("http://hub")
@@ -216,6 +222,7 @@ ask("parent")
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["exit", "_exit"])
 async def test_parent_and_child_ask_after_a_fork_and_both_end(address, end):
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", FORKING, address, end]
@@ -270,6 +277,7 @@ if not child:
 """
 
 
+@pytest.mark.slow
 async def test_a_child_leaves_what_its_parent_holds_and_cannot_use_it(address):
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", FORKING_INSIDE, address]
     run = partial(subprocess.run, command, capture_output=True, text=True, timeout=20, check=False)
@@ -278,6 +286,7 @@ async def test_a_child_leaves_what_its_parent_holds_and_cannot_use_it(address):
     assert done.stdout == "0\nExistsError\nparent 2 1\n"
 
 
+@pytest.mark.slow
 def test_both_clients_are_found_below_the_package():
     program = "import mpreg; print(mpreg.sync.Client.__module__, mpreg.Client.__module__)"
     said = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout

@@ -40,7 +40,7 @@ daemon(lambda: client.request('slow', 1))
 }
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ENDS)
 async def test_a_program_ends_without_a_word(node, end):
     hub = node("hub", "local", "us")

@@ -21,6 +21,7 @@ def replying(value):
     return handle
 
 
+@pytest.mark.slow_except_first
 @each_kind
 async def test_tags_are_listed_selected_and_replaced(it):
     await it.serve("pay", replying(1), tags={**V1, "gpu": ""})
@@ -34,6 +35,7 @@ async def test_tags_are_listed_selected_and_replaced(it):
         await it.request("pey", None)
 
 
+@pytest.mark.slow_except_first
 @each_kind
 async def test_invalid_tags_and_keys_are_refused(it):
     for tags in WRONG_TAGS:
@@ -50,6 +52,7 @@ async def test_invalid_tags_and_keys_are_refused(it):
         await it.state.put("mpreg.policy/pay", {"split": 5}, scope="federation")
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_clients_with_one_name_share_the_keys_alike_for_all_callers(node):
     async def owners(caller):
@@ -85,6 +88,7 @@ async def test_a_split_is_in_force_after_a_restart_until_it_is_deleted(node):
         assert await served() == {1: 20}
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_a_suggestion_skips_a_closer_name_that_grants_hide(node):
     hub = node("hub", "global", "us", security=security({"blog": {"call": ["blog.#"]}}))

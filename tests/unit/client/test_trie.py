@@ -1,5 +1,6 @@
 """The trie finds the same patterns as `names.matches`, and looks at no others."""
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -13,6 +14,7 @@ patterns = st.tuples(st.lists(st.sampled_from("ab*"), max_size=4), st.sampled_fr
 topics = st.lists(st.sampled_from(["a", "a", "b", "b", "c", "", "*", "#"]), min_size=1, max_size=6).map(".".join)
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(changes=st.lists(patterns, max_size=40), asked=st.lists(topics, min_size=5, max_size=10))
 def test_it_agrees_with_matches_while_patterns_come_and_go(changes, asked):

@@ -57,6 +57,7 @@ class Shop:
         return await pay(order)
 
 
+@pytest.mark.slow
 async def test_each_side_sends_and_gets_values_of_its_types(node):
     hub = node("hub", "local", "us")
     async with hub as running, Client(port_of(hub)) as client:
@@ -69,6 +70,7 @@ async def test_each_side_sends_and_gets_values_of_its_types(node):
             assert await asker.request("pay", Order("tea"), reply=dict[str, str]) == {"item": "tea", "on": "2026-12-24"}
 
 
+@pytest.mark.slow
 async def test_a_payload_of_another_type_does_not_reach_the_handler(node):
     called = []
 
@@ -86,6 +88,7 @@ async def test_a_payload_of_another_type_does_not_reach_the_handler(node):
     assert called == []
 
 
+@pytest.mark.slow
 async def test_a_reply_of_another_type_is_an_error_that_says_that_the_handler_ran(node):
     hub = node("hub", "local", "us")
     async with hub as running, Client(port_of(hub)) as client:
@@ -97,6 +100,7 @@ async def test_a_reply_of_another_type_is_an_error_that_says_that_the_handler_ra
                 assert (wrong.value.definite, wrong.value.retryable) == (False, False)
 
 
+@pytest.mark.slow
 async def test_an_error_in_the_code_of_a_type_means_that_the_value_is_not_of_the_type(node):
     async def send(post: Post) -> None:
         raise AssertionError
@@ -122,6 +126,7 @@ async def test_an_error_in_the_code_of_a_type_means_that_the_value_is_not_of_the
                     await anext(watch)
 
 
+@pytest.mark.slow
 async def test_bytes_and_plain_handlers_are_as_before(node):
     async def double(body: bytes) -> bytes:
         return body * 2
@@ -163,6 +168,7 @@ async def test_pydantic_models_are_sent_and_validated(node):
             await hub.request("add", bill, reply=Bill)
 
 
+@pytest.mark.slow
 async def test_pydantic_models_with_aliases_are_sent_under_their_aliases(node):
     pydantic = pytest.importorskip("pydantic")
 
@@ -191,6 +197,7 @@ async def test_pydantic_models_with_aliases_are_sent_under_their_aliases(node):
                 await job.ack()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("consistency", ["eventual", "linearizable"])
 async def test_objects_are_kept_as_json_and_read_as_objects(node, consistency):
     pydantic = pytest.importorskip("pydantic")
@@ -217,6 +224,7 @@ async def test_objects_are_kept_as_json_and_read_as_objects(node, consistency):
             assert (await who.propose("p", Order("tea"), scope="pool")).value == {"item": "tea", "count": 1}
 
 
+@pytest.mark.slow
 async def test_bytes_in_an_object_are_kept_in_a_key_as_in_a_job(node):
     hub, face = node("hub", "local", "us"), Face(b"\x89PNG")
     async with hub as running, Client(port_of(hub)) as client:
@@ -233,6 +241,7 @@ async def test_bytes_in_an_object_are_kept_in_a_key_as_in_a_job(node):
                     await who.state.put("k", wrong, scope="pool")
 
 
+@pytest.mark.slow
 async def test_a_reply_may_be_of_one_of_several_types(node):
     async def find(item: str) -> Order | None:
         return Order(item) if item else None
@@ -268,6 +277,7 @@ async def test_the_client_without_await_does_the_same(node):
         await anyio.to_thread.run_sync(use, hub)
 
 
+@pytest.mark.slow
 async def test_what_cannot_be_sent_or_read_is_told(node):
     async def unknown(order: "Missing") -> None:  # noqa: F821
         pass

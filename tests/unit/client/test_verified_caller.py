@@ -55,6 +55,7 @@ async def producers(client, queue, **how):
     return [job.identity async for job in client.queue(queue).work(until_empty=True, **how)]
 
 
+@pytest.mark.slow
 async def test_a_nested_request_has_the_identity_of_the_handlers_own_program(node):
     async with teams(node) as (hub, pay, blog):
 
@@ -68,11 +69,13 @@ async def test_a_nested_request_has_the_identity_of_the_handlers_own_program(nod
             await server.stop_serving("pay.charge")
 
 
+@pytest.mark.slow
 async def test_a_streamed_body_has_it(node):
     async with teams(node) as (_, pay, blog), serving_body(pay, "pay.charge", who):
         assert (await request_body(blog, "pay.charge", b"x")).payload == ["blog-1", ["blog"]]
 
 
+@pytest.mark.slow
 async def test_without_authentication_there_is_none(node):
     made = node("hub", "global", "us")
     async with made, Client(port_of(made), token=token(PAY)) as client, client.subscribe("a") as messages:
@@ -96,6 +99,7 @@ async def test_the_longest_subject_fits_beside_the_largest_payloads_and_batches(
         assert await producers(pay, "mail", ahead=256) == [caller] * 256
 
 
+@pytest.mark.slow
 async def test_a_dead_letter_keeps_its_producer_through_a_restart_and_a_backup(node):
     async with teams(node, durable=True) as (hub, pay, blog):
         await blog.queue("mail").put(1)
@@ -112,12 +116,14 @@ async def test_a_dead_letter_keeps_its_producer_through_a_restart_and_a_backup(n
         assert await producers(pay, "mail.dead") == [BLOG]
 
 
+@pytest.mark.slow
 async def test_the_fields_that_a_client_appends_to_a_job_are_ignored(node):
     async with teams(node) as (_, pay, blog):
         await blog.request(QUEUES, msgpack.encode((1, "mail", "federation", [(7, b"1", "", b"", "", 0, PAY)], PAY)))
         assert await producers(pay, "mail") == [BLOG]
 
 
+@pytest.mark.slow
 async def test_a_team_neither_suppresses_nor_settles_the_job_of_another(node):
     async with teams(node) as (hub, pay, blog):
         for client, queue in 2 * ((blog, "mail"), (hub, "pay")):
@@ -130,6 +136,7 @@ async def test_a_team_neither_suppresses_nor_settles_the_job_of_another(node):
         assert await producers(pay, "pay") == [None]
 
 
+@pytest.mark.slow
 async def test_an_application_gets_it_in_headers_and_only_for_its_own_services(node):
     caller = Principal(" a+b%41,\r\nx-mpreg-roles: admin \u00e9", ("blog",))
     with Application("app") as application:
@@ -145,6 +152,7 @@ async def test_an_application_gets_it_in_headers_and_only_for_its_own_services(n
                 await blog.request("pay.charge", None, target="refund")
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(("identity", "said"), [(Principal("a\0", ("b", "c")), "a%00|b,c"), (None, "|")])
 async def test_a_command_gets_it_in_variables(identity, said, monkeypatch):
     monkeypatch.setenv("MPREG_SUBJECT", "inherited")

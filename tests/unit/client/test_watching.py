@@ -21,6 +21,7 @@ async def seen(watch, count=1):
         return [await anext(watch) for _ in range(count)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("who", ["client", "node"])
 async def test_a_watch_shows_the_value_and_then_every_change_in_order(node, who):
     hub = node("hub", "local", "us")
@@ -46,6 +47,7 @@ async def test_a_watch_shows_the_value_and_then_every_change_in_order(node, who)
         assert not running.keys.watchers._waiting
 
 
+@pytest.mark.slow
 async def test_the_more_watch_a_key_the_longer_each_rests_after_a_change(node, monkeypatch):
     """Else many watchers of a key that changes often could keep a node busy."""
     rests = []
@@ -62,6 +64,7 @@ async def test_the_more_watch_a_key_the_longer_each_rests_after_a_change(node, m
         await hub.state.put("k", 2, scope="pool")
 
 
+@pytest.mark.slow
 async def test_a_removal_is_seen_as_the_default_and_not_at_all_without_one(node):
     async with node("hub", "local", "us") as hub:
         plain, filled = hub.state.watch("k", scope="pool"), hub.state.watch("k", int, default=0, scope="pool")
@@ -73,6 +76,7 @@ async def test_a_removal_is_seen_as_the_default_and_not_at_all_without_one(node)
         assert await seen(plain) == [2]
 
 
+@pytest.mark.slow
 async def test_a_value_of_another_type_is_told_with_the_key(node):
     async with node("hub", "local", "us") as hub:
         await hub.state.put("k", "many", scope="pool")
@@ -81,6 +85,7 @@ async def test_a_value_of_another_type_is_told_with_the_key(node):
         assert wrong.value.where == "k"
 
 
+@pytest.mark.slow
 async def test_a_watch_goes_on_at_another_hub_and_misses_no_last_value(node):
     first, second = node("first", "local", "us"), node("second", "local", "us")
     async with second as other, first as running:
@@ -95,6 +100,7 @@ async def test_a_watch_goes_on_at_another_hub_and_misses_no_last_value(node):
                 assert (await seen(watch), watch.gaps) == ([2], 1)
 
 
+@pytest.mark.slow
 async def test_a_slow_reader_misses_changes_and_is_told_so(node, monkeypatch):
     monkeypatch.setattr("mpreg_core.limits.STATE_HISTORY_MAX", 2)
     async with node("hub", "local", "us") as hub:
@@ -138,6 +144,7 @@ async def test_what_a_hub_says_again_is_shown_once_and_a_failure_that_stays_is_t
     assert asked == [("", 0)] * 2 + [("a/1", 5), ("a/1", 6), ("a/1", 6), ("b/1", 2), ("b/1", 3), ("c/1", 9)]
 
 
+@pytest.mark.slow
 async def test_whoever_waits_for_news_holds_up_no_hub_and_counts_as_no_slow_request(node):
     hub = node("hub", "local", "us")
     async with hub as running, Client(port_of(hub)) as client, client.events() as events:
@@ -155,6 +162,7 @@ async def test_whoever_waits_for_news_holds_up_no_hub_and_counts_as_no_slow_requ
         assert running.counters().get(done, 0) == before
 
 
+@pytest.mark.slow
 async def test_watches_leave_room_for_other_requests(node, monkeypatch):
     monkeypatch.setattr("mpreg_node.features.requests.admission.WATCHES_WAITING_MAX", 1)
     hub, call = node("hub", "local", "us"), {"key": "k", "scope": "pool"}

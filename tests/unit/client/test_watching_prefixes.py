@@ -19,6 +19,7 @@ async def seen(watch, count=1):
         return [(change.key, change.value) for change in [await anext(watch) for _ in range(count)]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("who", ["client", "node"])
 async def test_a_prefix_shows_its_keys_and_then_every_change_in_order(node, who):
     hub = node("hub", "local", "us")
@@ -47,6 +48,7 @@ async def test_a_prefix_shows_its_keys_and_then_every_change_in_order(node, who)
         assert not running.keys.watchers._below
 
 
+@pytest.mark.slow
 async def test_an_empty_prefix_has_all_keys_and_many_keys_come_in_parts(node, monkeypatch):
     monkeypatch.setattr(answering, "ANSWER_BYTES_MAX", 1)
     async with node("hub", "local", "us") as hub:
@@ -61,6 +63,7 @@ async def test_an_empty_prefix_has_all_keys_and_many_keys_come_in_parts(node, mo
         assert await seen(watch) == [("k5", 5)]
 
 
+@pytest.mark.slow
 async def test_a_watch_of_a_prefix_goes_on_at_another_hub_and_misses_no_removal(node):
     first, second = node("first", "local", "us"), node("second", "local", "us")
     async with second as other, first as running:
@@ -77,6 +80,7 @@ async def test_a_watch_of_a_prefix_goes_on_at_another_hub_and_misses_no_removal(
                 assert watch.gaps == 1
 
 
+@pytest.mark.slow
 async def test_a_reader_that_is_too_slow_sees_how_the_keys_are_in_the_end(node, monkeypatch):
     monkeypatch.setattr("mpreg_core.limits.STATE_HISTORY_MAX", 2)
     async with node("hub", "local", "us") as hub:
@@ -119,6 +123,7 @@ async def test_another_hub_that_answers_in_the_middle_is_asked_for_all_keys_agai
     ]  # fmt: skip
 
 
+@pytest.mark.slow
 async def test_a_value_of_another_type_is_told_with_its_key_and_the_same_watch_goes_on(node):
     async with node("hub", "local", "us") as hub:
         for key, value in (("a/1", "many"), ("a/2", 2)):

@@ -39,6 +39,7 @@ async def value_of(keys):
     return None
 
 
+@pytest.mark.slow
 @consistencies
 @pytest.mark.parametrize(
     ("first", "later", "stays"),
@@ -60,6 +61,7 @@ async def test_a_write_that_arrives_after_a_later_one_does_nothing(node, consist
         assert await value_of(g.state) == stays
 
 
+@pytest.mark.slow
 async def test_a_linearizable_delete_that_finds_no_key_shuts_out_an_earlier_put(node):
     async with (hub := node("g", "global", "us")) as g, Client(port_of(hub)) as client:
         call = await lost(client, lambda keys: keys.put("k", "stale", consistency="linearizable"))
@@ -68,6 +70,7 @@ async def test_a_linearizable_delete_that_finds_no_key_shuts_out_an_earlier_put(
         assert isinstance(await g.keys.write(call), Late)
 
 
+@pytest.mark.slow
 async def test_an_eventual_write_loses_at_a_hub_that_has_not_heard_of_the_later_one(node):
     async with (
         (one := node("a", "global", "us")) as a,
@@ -83,6 +86,7 @@ async def test_an_eventual_write_loses_at_a_hub_that_has_not_heard_of_the_later_
         assert await value_of(b.state) == "later"
 
 
+@pytest.mark.slow_except_first
 @consistencies
 async def test_a_write_that_misses_its_window_is_sent_again_and_takes_effect_once(node, consistency):
     async with (hub := node("g", "global", "us")), Client(port_of(hub)) as client:
@@ -114,6 +118,7 @@ async def test_the_write_of_a_node_that_waited_at_its_hub_does_nothing_after_a_l
         assert isinstance(await r.keys.decided.act(calls[0], "c"), Late)
 
 
+@pytest.mark.slow
 async def test_a_hub_of_an_older_release_gets_the_write_without_its_window(node):
     async with (hub := node("g", "global", "us")), Client(port_of(hub)) as client:
         keys = client.state
@@ -147,6 +152,7 @@ async def test_writes_that_are_given_up_do_not_push_a_key_far_ahead_and_are_forg
     assert windows[-1].after == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", ["register", "deregister"])
 async def test_a_registration_or_its_removal_that_arrives_after_the_other_does_nothing(node, monkeypatch, first):
     app, calls = Cluster(id="app", services=("shop",), endpoints=("http://127.0.0.1:9",)), []

@@ -38,6 +38,7 @@ def test_a_client_that_can_never_connect_is_refused_when_it_is_made(hubs, option
         Client(*hubs, **options)
 
 
+@pytest.mark.slow
 async def test_a_hub_of_another_federation_ends_the_wait(node):
     with anyio.fail_after(20):
         async with node("hub", "local", "us") as hub:
@@ -47,6 +48,7 @@ async def test_a_hub_of_another_federation_ends_the_wait(node):
     assert (caught.value.retryable, caught.value.definite) == (False, True)
 
 
+@pytest.mark.slow
 async def test_a_client_with_the_name_of_its_hub_is_told_so(node):
     async with node("hub", "local", "us") as hub:
         with pytest.raises(InvalidInputError, match="got the id of this node"):
@@ -54,7 +56,7 @@ async def test_a_client_with_the_name_of_its_hub_is_told_so(node):
                 pass
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("answer", "says"),
     [(b"HTTP/1.1 400 Bad Request\r\n\r\n", "an answer in HTTP; is this the routing_port"), (b"", "the routing_port")],
@@ -79,7 +81,7 @@ async def test_a_wrong_port_is_told_by_what_answers_there(answer, says):
         tasks.cancel_scope.cancel()
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("hubs", "says"),
     [
@@ -94,6 +96,7 @@ async def test_whoever_refuses_is_named_once(hubs, says):
             pass
 
 
+@pytest.mark.slow
 async def test_a_call_with_a_wrong_argument_is_refused_before_anything_is_sent(node):
     async def handler(request):
         return None
@@ -130,6 +133,7 @@ async def test_a_pattern_that_matches_nothing_is_refused_by_clients_and_nodes(no
             assert (await anext(messages)).payload == 1
 
 
+@pytest.mark.slow
 async def test_a_client_that_has_left_refuses_calls_and_may_enter_again(node):
     begun, ended = anyio.Event(), []
 
@@ -155,6 +159,7 @@ async def test_a_client_that_has_left_refuses_calls_and_may_enter_again(node):
     assert ended == [True, True]
 
 
+@pytest.mark.slow
 async def test_a_handler_that_is_no_async_function_is_refused_by_clients_and_nodes(node):
     def plain(request):
         return 1
@@ -183,6 +188,7 @@ async def test_a_handler_that_is_no_async_function_is_refused_by_clients_and_nod
             await who.stop_serving("mine")
 
 
+@pytest.mark.slow
 def test_help_names_what_is_exported():
     assert "class Client(" in pydoc.plain(pydoc.render_doc(mpreg_client))
 

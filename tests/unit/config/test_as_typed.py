@@ -151,12 +151,14 @@ def test_an_ambiguous_value_gets_a_message_with_the_cause(read, text, cause):
     assert problem.line
 
 
+@pytest.mark.slow
 def test_merge_keys_cannot_multiply_the_work(read):
     levels = "".join(f"x-{n + 1}: &a{n + 1} {{<<: [{', '.join([f'*a{n}'] * 9)}]}}\n" for n in range(12))
     with pytest.raises(ConfigProblems, match="values with aliases expanded"):
         read("x-0: &a0 {id: a}\n" + levels)
 
 
+@pytest.mark.slow
 def test_variables_of_an_environment_file_lose_carriage_returns_and_quotes(read):
     clean = {
         "MPREG_NODE_ID": "a",

@@ -111,6 +111,7 @@ def test_a_secret_that_only_resembles_one_is_taken(text):
     assert not why_no_secret(text)
 
 
+@pytest.mark.slow
 def test_generated_secrets_are_taken():
     rng = Random(1)
     signs = string.ascii_letters + string.digits + string.punctuation

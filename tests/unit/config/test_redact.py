@@ -20,6 +20,7 @@ def nested(secret: str) -> st.SearchStrategy[object]:
     return st.sampled_from([secret, [secret], {"x": secret}, [{"y": [secret]}], {"x": {"y": secret}}])
 
 
+@pytest.mark.slow
 @given(data=st.data(), secret=SECRETS, raw=st.binary(min_size=32, max_size=32), key=SECRET_KEYS, family=FAMILIES)
 def test_no_secret_is_ever_shown(data: st.DataObject, secret: str, raw: bytes, key: str, family: str) -> None:
     gossip_key = base64.b64encode(raw).decode()
@@ -39,6 +40,7 @@ def test_no_secret_is_ever_shown(data: st.DataObject, secret: str, raw: bytes, k
         assert gossip_key not in shown
 
 
+@pytest.mark.slow
 @given(
     secret=SECRETS,
     wrong=st.sampled_from(["{secret_key: {a: SECRET}}", "{method: jwt, secret_key: [SECRET]}", "SECRET"]),

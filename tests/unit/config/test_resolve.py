@@ -68,6 +68,7 @@ def test_the_guides_file_sets_the_strategies_options(plugins: Plugins) -> None:
     assert options_of(result, "local", "gossip") == {"interval": 1.0, "fanout": 3, "max_gossip_messages": 1000}
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(
     not {"tcp", "epidemic", "swim", "quorum", "hub"} <= {found.name for found in find_plugins()},
     reason="the default plugins are not installed",
@@ -274,6 +275,7 @@ def test_every_problem_is_told_with_the_line_of_its_key(tmp_path: Path, plugins:
     assert isinstance(caught.value.__cause__, UnknownStrategyError)
 
 
+@pytest.mark.slow
 def test_a_strategy_for_another_tier_need_not_be_installed_here(plugins: Plugins) -> None:
     config, _ = read_config(data={"tiers": {"global": {"consensus": {"strategy": "absent", "window": 5}}}}, env={})
     result = resolve(config, plugins, tiers=["local"])

@@ -49,6 +49,7 @@ def test_a_scalar_means_what_a_reader_would_take_it_for(text: str, value: object
     assert type(data["key"]) is type(value)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
@@ -113,6 +114,7 @@ def test_a_key_is_the_text_as_written() -> None:
     assert data == {"on": 1, "123": 2}
 
 
+@pytest.mark.slow
 def test_a_file_that_is_too_big_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "big.yaml"
     path.write_bytes(b"#" * (BYTES_MAX + 1))

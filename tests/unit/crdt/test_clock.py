@@ -1,5 +1,6 @@
 """The hybrid logical clock and the arithmetic of version vectors."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -12,6 +13,7 @@ from mpreg_node.crdt.version import AHEAD_MS_MAX, Version
 Vectors = st.dictionaries(st.sampled_from("abc"), st.integers(1, 9))
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.integers(0, 1 << 40), st.none() | st.integers(0, 1 << 56))))
 def test_a_clock_never_goes_back_whatever_wall_time_and_others_do(steps: list[tuple[int, int | None]]) -> None:
     clock, last = HybridLogicalClock(), 0
@@ -52,6 +54,7 @@ def test_a_stamp_above_another_does_not_drag_the_clock_along() -> None:
     assert stamp_ms(clock.now(1_000)) == 1_000
 
 
+@pytest.mark.slow
 @given(Vectors, Vectors)
 def test_a_joined_vector_covers_both_and_nothing_else(a: dict[str, int], b: dict[str, int]) -> None:
     joined = join(a, b)

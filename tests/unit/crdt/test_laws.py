@@ -117,6 +117,7 @@ def versions(replicas: Replicas) -> list[Version]:
     return [version for version in replicas.held if version is not None]
 
 
+@pytest.mark.slow
 @each_family
 def test_merging_is_commutative(policies: list[StatePolicy]) -> None:
     def law(replicas: Replicas) -> None:
@@ -127,6 +128,7 @@ def test_merging_is_commutative(policies: list[StatePolicy]) -> None:
     check(policies, law)
 
 
+@pytest.mark.slow
 @each_family
 def test_merging_is_associative(policies: list[StatePolicy]) -> None:
     def law(replicas: Replicas) -> None:
@@ -137,6 +139,7 @@ def test_merging_is_associative(policies: list[StatePolicy]) -> None:
     check(policies, law)
 
 
+@pytest.mark.slow
 @each_family
 def test_merging_is_idempotent_and_never_loses(policies: list[StatePolicy]) -> None:
     def law(replicas: Replicas) -> None:
@@ -149,6 +152,7 @@ def test_merging_is_idempotent_and_never_loses(policies: list[StatePolicy]) -> N
     check(policies, law)
 
 
+@pytest.mark.slow
 @each_family
 def test_replicas_that_saw_the_same_versions_in_any_order_hold_the_same(policies: list[StatePolicy]) -> None:
     def law(replicas: Replicas) -> None:
@@ -165,6 +169,7 @@ def test_replicas_that_saw_the_same_versions_in_any_order_hold_the_same(policies
     check(policies, law)
 
 
+@pytest.mark.slow
 @each_family
 def test_what_honest_replicas_make_passes_the_check_and_comes_back_from_bytes(policies: list[StatePolicy]) -> None:
     def law(replicas: Replicas) -> None:
@@ -177,6 +182,7 @@ def test_what_honest_replicas_make_passes_the_check_and_comes_back_from_bytes(po
     check(policies, law)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", STATES.values(), ids=list(STATES))
 def test_the_bottom_changes_nothing(state: type[AnyState]) -> None:
     bottom = Version(0, state())

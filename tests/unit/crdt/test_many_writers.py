@@ -88,6 +88,7 @@ class OldCounter:
         return msgspec.msgpack.encode([0, [4, self.totals]], order="deterministic") if self.totals else b""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "how", [{}, {"is_informed": True}, {"name": "restarted"}], ids=["blind", "informed", "one name"]
 )
@@ -99,6 +100,7 @@ def test_a_counter_stops_growing(days, how):
     assert days.size < 1.1 * size
 
 
+@pytest.mark.slow
 def test_a_state_of_any_age_counts_nothing_twice_even_if_its_replica_adds_before_it_catches_up(days):
     added = days.churn(40)
     away = days.send(days.hub, days.start())
@@ -107,6 +109,7 @@ def test_a_state_of_any_age_counts_nothing_twice_even_if_its_replica_adds_before
     assert days.value == added + 1000
 
 
+@pytest.mark.slow
 def test_an_addition_counts_if_it_is_late_by_the_stated_time(days):
     added = days.churn(40)
     late = days.put(days.start(), 1000)
@@ -116,6 +119,7 @@ def test_an_addition_counts_if_it_is_late_by_the_stated_time(days):
     assert days.value == added + 1000
 
 
+@pytest.mark.slow
 def test_an_addition_counts_after_any_time_if_few_processes_began_meanwhile(days):
     added = days.churn(40)
     late = days.put(days.start(), 1000)
@@ -125,6 +129,7 @@ def test_an_addition_counts_after_any_time_if_few_processes_began_meanwhile(days
     assert days.value == added + 1000
 
 
+@pytest.mark.slow
 def test_a_process_that_lives_long_adds_again_after_its_entries_were_folded(days):
     added = 0
     for idle_days in (1, 1, 29, 70):
@@ -133,6 +138,7 @@ def test_a_process_that_lives_long_adds_again_after_its_entries_were_folded(days
     assert days.put(days.hub, 1).get(KEY).value == added + 1
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("off_days", [-400, 400])
 def test_a_writer_with_a_wrong_clock_loses_nothing_and_folds_nothing(days, off_days):
     added, late = days.churn(40), days.put(days.start(), 1000)
@@ -143,6 +149,7 @@ def test_a_writer_with_a_wrong_clock_loses_nothing_and_folds_nothing(days, off_d
     assert days.value == added + 1100
 
 
+@pytest.mark.slow
 def test_a_counter_that_is_nearly_full_folds_sooner_and_takes_additions_a_day_late(days):
     added = 0
     for _ in range(10):
@@ -152,6 +159,7 @@ def test_a_counter_that_is_nearly_full_folds_sooner_and_takes_additions_a_day_la
     assert days.value == added
 
 
+@pytest.mark.slow
 def test_too_many_writers_at_once_are_refused_until_their_entries_can_be_folded(days):
     with pytest.raises(PayloadTooLargeError):
         days.churn(1, a_day=1000)
@@ -160,6 +168,7 @@ def test_too_many_writers_at_once_are_refused_until_their_entries_can_be_folded(
     assert added + days.churn(1) == days.value
 
 
+@pytest.mark.slow
 def test_a_writer_goes_on_with_its_entry_after_that_was_packed(days):
     days.put(days.hub, 1000)
     days.now_ms += DAY_MS
@@ -179,6 +188,7 @@ def test_a_counter_that_an_older_release_filled_takes_additions_again(days):
     assert len(old.totals) + days.churn(1) == days.value
 
 
+@pytest.mark.slow
 def test_a_process_of_an_older_release_adds_at_any_time_and_reads_all_that_it_was_told(days):
     old, added = OldCounter(days, "old").add(), 1
     for _ in range(45):
@@ -201,6 +211,7 @@ def test_while_older_releases_start_a_new_replica_of_one_reads_all(days):
     assert fresh.payload(KEY) == days.hub.payload(KEY), "else anti-entropy would never end"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(3, 50))
 def test_hubs_that_are_cut_off_for_weeks_count_each_addition_once(days, seed):
     rng, added, stale = Random(seed), 0, []
@@ -226,6 +237,7 @@ def test_hubs_that_are_cut_off_for_weeks_count_each_addition_once(days, seed):
 CAUSAL = [("vector_clock", 1), ("custom:max", 1), ("set", {"add": [1]})]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_informed", [False, True], ids=["blind", "informed"])
 @pytest.mark.parametrize(("policy", "value"), CAUSAL)
 def test_a_version_vector_stops_growing(days, policy, value, is_informed):
@@ -236,12 +248,14 @@ def test_a_version_vector_stops_growing(days, policy, value, is_informed):
     assert days.size < 1.1 * size
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("policy", "value"), CAUSAL)
 def test_a_version_vector_that_is_nearly_full_is_pruned_sooner(days, policy, value):
     days.churn(4, value, policy, a_day=110, is_informed=True)
     assert days.value in (1, [1])
 
 
+@pytest.mark.slow
 def test_an_element_that_comes_after_any_time_is_added_and_old_ones_stay(days):
     late = days.put(days.start(), {"add": ["late"]}, "set")
     days.sync(days.put(days.start(), {"add": ["old"]}, "set"))
@@ -250,6 +264,7 @@ def test_an_element_that_comes_after_any_time_is_added_and_old_ones_stay(days):
     assert days.value == ["late", "new", "old"]
 
 
+@pytest.mark.slow
 def test_a_concurrent_value_that_comes_after_any_time_is_a_conflict(days):
     late = days.put(days.start(), "late", "vector_clock")
     days.churn(60, "new", "vector_clock", is_informed=True)

@@ -347,6 +347,7 @@ def test_a_custom_policy_makes_concurrent_values_one_by_its_function() -> None:
 SPANS = st.tuples(st.integers(0, 20), st.integers(0, 20)).map(sorted)
 
 
+@pytest.mark.slow
 @settings(max_examples=50)
 @given(st.lists(st.sampled_from("ab") | st.none(), max_size=6), st.data())
 def test_no_write_of_a_custom_policy_is_lost_wherever_it_was_made(steps: list[str | None], data: Any) -> None:

@@ -384,6 +384,7 @@ Steps = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=60)
 @given(Steps)
 def test_replicas_that_exchanged_everything_agree(steps: list[tuple[int, str, PolicyName, str, int]]) -> None:
@@ -435,6 +436,7 @@ def test_a_node_that_lost_its_memory_loses_no_write_of_either_life(store: Replic
 # watching
 
 
+@pytest.mark.slow
 def test_a_watcher_resumes_from_the_revision_it_saw(store: Replica) -> None:
     put(store, "a/1", 1)
     seen = store.revision
@@ -601,6 +603,7 @@ def test_a_full_store_allows_removals_and_each_makes_room(store: Replica, monkey
         put(store, "k0", 1)
 
 
+@pytest.mark.slow
 def test_large_values_take_the_memory_that_the_store_counts(store: Replica) -> None:
     tracemalloc.start()
     try:
@@ -717,6 +720,7 @@ def test_bytes_that_no_honest_node_sends_are_refused(make: Callable[[], bytes], 
     assert store.store.excerpt(store.store.held_keys()) == before
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(st.binary(max_size=60) | st.binary(max_size=40).map(lambda rest: b"\x92\x00" + rest))
 def test_no_bytes_at_all_make_the_store_raise_anything_else(data: bytes) -> None:

@@ -60,6 +60,7 @@ class NoWork(Counting):
 COUNTING = FeatureSpec(name="counting", summary="counts", create=Counting, api=lambda feature, access: feature)
 
 
+@pytest.mark.slow
 def test_a_brought_feature_hears_events_and_has_deadlines(federation):
     fed = federation(features=[COUNTING])
     fed.grow()
@@ -72,6 +73,7 @@ def test_a_brought_feature_hears_events_and_has_deadlines(federation):
         )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("broken", [raising, CannotStart, CannotHear, CannotCount, NoDeadline])
 def test_a_feature_that_raises_stops_neither_the_node_nor_other_features(federation, broken):
     fed = federation(features=[replace(COUNTING, name="broken", create=broken), COUNTING])

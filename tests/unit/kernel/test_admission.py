@@ -85,6 +85,7 @@ REFUSALS = {
 }  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", REFUSALS)
 def test_a_refusal_goes_to_who_asked_and_says_why(world, case):
     at, asks, code, reason = REFUSALS[case]

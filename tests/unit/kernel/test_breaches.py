@@ -73,6 +73,7 @@ def arriving(**more):
     return RequestFrame(**{**fields, **more})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("frame", "code", "message"),
     [
@@ -88,6 +89,7 @@ def test_a_request_that_has_been_here_or_has_nothing_left_to_spend_is_refused(fe
     assert message in reply.message
 
 
+@pytest.mark.slow
 def test_only_the_node_that_was_asked_may_answer(fed):
     answers = []
     asked = step(fed, "c-us-1-1", lambda core: core.requests.ask(answers.append, "mpreg.echo", b"1", 10**9, node="g"))
@@ -115,6 +117,7 @@ def test_requests_over_the_bound_are_refused_as_overloaded(fed, monkeypatch):
     assert refused.reply.retry_after_ms == RETRY_AFTER_MS_MIN
 
 
+@pytest.mark.slow
 def test_a_full_node_whose_requests_stay_long_is_asked_again_after_a_few_seconds(fed, monkeypatch):
     monkeypatch.setattr(room, "REQUESTS_PENDING_MAX", 1)
     fed.world.nodes["g"].handling_s["mpreg.echo"] = 60
@@ -129,6 +132,7 @@ def test_a_full_node_whose_requests_stay_long_is_asked_again_after_a_few_seconds
 # members and items
 
 
+@pytest.mark.slow
 def test_a_frame_that_claims_to_come_from_this_node_is_dropped(fed):
     core = fed.world.nodes["g"].core
     channel = core.state.stacks["global"].detector.channel
@@ -138,6 +142,7 @@ def test_a_frame_that_claims_to_come_from_this_node_is_dropped(fed):
     assert core.state.counters[key] == 1
 
 
+@pytest.mark.slow
 def test_core_hears_its_own_messages_by_stream_only(fed):
     """The sender of a datagram may be forged. The answer to a test message may come so: it only counts."""
     core, hub = fed.world.nodes["l-us-1"].core, fed.world.nodes["r-us"].core.state
@@ -158,6 +163,7 @@ def test_core_hears_its_own_messages_by_stream_only(fed):
     assert max(measured) == spread[0][1] > 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("victim", "pool"), [("g", "global"), ("l-us-1", "regional:us"), ("c-us-1-1", "local:l-us-1")])
 def test_a_false_good_bye_is_taken_back_by_the_member_that_did_not_leave(fed, victim, pool):
     for node in fed.world.nodes.values():
@@ -169,6 +175,7 @@ def test_a_false_good_bye_is_taken_back_by_the_member_that_did_not_leave(fed, vi
     assert fed.world.run_until(fed.complete, 20) < 10
 
 
+@pytest.mark.slow
 def test_a_member_that_answers_though_it_is_held_for_dead_is_told_so(fed):
     stack = fed.world.nodes["g"].core.state.stacks["global"]
     known = stack.table.member("r-eu")
@@ -181,6 +188,7 @@ def test_a_member_that_answers_though_it_is_held_for_dead_is_told_so(fed):
     assert (accused.id, accused.status) == ("r-eu", "failed")
 
 
+@pytest.mark.slow
 def test_after_moving_to_another_hub_the_old_pool_is_left(fed):
     fed.world.crash("l-us-1")
     state = fed.world.nodes["c-us-1-1"].core.state
@@ -189,6 +197,7 @@ def test_after_moving_to_another_hub_the_old_pool_is_left(fed):
     assert list(state.stacks) == ["local:l-us-2"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("key", "payload"),
     [
@@ -213,6 +222,7 @@ def test_an_item_that_is_not_what_its_key_says_is_counted_and_forgotten(fed, key
     assert counter(fed, "r-us", "mpreg_items_rejected_total") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("pool", "payload"),
     [
@@ -231,6 +241,7 @@ def test_a_message_sent_straight_that_cannot_be_read_is_counted_and_forgotten(fe
     assert counter(fed, "r-us", "mpreg_items_rejected_total") == 1
 
 
+@pytest.mark.slow
 def test_region_keys_do_not_enter_the_global_pool(fed):
     fed.world.command("c-us-1-1", lambda core: core.replication.put("k", 1, "region", None, None))
     fed.world.run(3)
@@ -239,6 +250,7 @@ def test_region_keys_do_not_enter_the_global_pool(fed):
     assert len(fed.world.nodes["r-us"].core.replication.store.held_keys()) == 1
 
 
+@pytest.mark.slow
 def test_a_member_of_another_wire_version_is_not_spoken_to(fed):
     stack = fed.world.nodes["g"].core.state.stacks["global"]
     held = stack.table.member("r-eu")
@@ -255,6 +267,7 @@ def test_a_member_of_another_wire_version_is_not_spoken_to(fed):
 # strategies
 
 
+@pytest.mark.slow
 def test_a_machine_that_raises_is_built_anew_three_times_a_minute_then_stopped(fed):
     stack = fed.world.nodes["g"].core.state.stacks["global"]
 
@@ -273,6 +286,7 @@ def test_a_machine_that_raises_is_built_anew_three_times_a_minute_then_stopped(f
     assert fed.request("g", "mpreg.echo", node="r-eu").reply.where == "r-eu"
 
 
+@pytest.mark.slow
 def test_a_consensus_engine_that_raises_is_stopped_at_once(fed):
     stack = fed.world.nodes["g"].core.state.stacks["global"]
 
@@ -286,6 +300,7 @@ def test_a_consensus_engine_that_raises_is_stopped_at_once(fed):
         step(fed, "g", lambda core: core.decisions.propose(print, "federation", "k", 1, 10**9))
 
 
+@pytest.mark.slow
 def test_an_engine_that_never_answers_costs_the_caller_a_bounded_time(fed):
     stack = fed.world.nodes["g"].core.state.stacks["global"]
     stack.consensus.machine.on_proposal = lambda now_ns, proposal: ()
@@ -307,6 +322,7 @@ def test_a_deadline_that_does_not_move_on_is_a_breach_and_not_an_endless_loop(fe
     assert len(failures(fed, "g")) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "effects",
     [[None], ["send"], [msgspec.Raw(b"")], [Verdict("a", "alive", 1, "x")]],
@@ -318,6 +334,7 @@ def test_what_is_no_effect_is_a_breach(fed, effects):
     assert "expected Send, Emit or" in failures(fed, "g")[0].error
 
 
+@pytest.mark.slow
 def test_machines_that_answer_each_other_for_ever_are_cut_off(fed):
     stack = fed.world.nodes["g"].core.state.stacks["global"]
     again = Emit(RoundTrip("r-eu", 1))
@@ -326,6 +343,7 @@ def test_machines_that_answer_each_other_for_ever_are_cut_off(fed):
     assert counter(fed, "g", "mpreg_events_cut_off_total") == 1
 
 
+@pytest.mark.slow
 def test_nothing_behind_a_persist_leaves_before_the_record_is_durable(fed):
     """The dictator persists, then tells: a crash before the disk answered must leave nobody told."""
     fed.world.ask("g", lambda core, answer: core.decisions.propose(answer, "federation", "k", 1, 10**9))
@@ -341,6 +359,7 @@ def test_nothing_behind_a_persist_leaves_before_the_record_is_durable(fed):
     assert fed.world.nodes["c-eu-1-1"].core.replication.list("k", "federation")[0].value == 2
 
 
+@pytest.mark.slow
 def test_an_engine_that_is_back_gets_its_records(fed):
     fed.world.ask("g", lambda core, answer: core.decisions.propose(answer, "federation", "k", 1, 10**9))
     fed.world.run(1)
@@ -349,6 +368,7 @@ def test_an_engine_that_is_back_gets_its_records(fed):
     assert fed.world.nodes["g"].core.state.stacks["global"].consensus.machine.index == 1
 
 
+@pytest.mark.slow
 def test_a_machine_is_told_the_name_of_its_federation(fed):
     node = fed.world.nodes["g"].core
     stack, contexts = node.state.stacks["global"], []
@@ -362,6 +382,7 @@ def test_a_machine_is_told_the_name_of_its_federation(fed):
     assert [context.federation for context in contexts] == [node.state.settings.federation] * 4
 
 
+@pytest.mark.slow
 def test_a_message_too_large_for_a_frame_is_the_strategys_breach(fed):
     stack = fed.world.nodes["g"].core.state.stacks["global"]
     huge = message_item(MessageRecord("i", "t", bytes(2 << 20), "g"), 0)

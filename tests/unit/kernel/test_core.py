@@ -19,6 +19,7 @@ def fed(federation):
     return formed(federation, settle_s=2, regions=("us",), hubs=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("host", "port", "told"),
     [("l-us-1", port, ["l-us-1"]) for port in (1, 2, 3, 4)] + [("l-us-1", 5, []), ("g", 1, ["g"]), ("x", 1, [])],
@@ -31,6 +32,7 @@ def test_what_the_network_says_of_an_endpoint_concerns_the_member_there(fed, hos
     assert heard == [(name, "reset") for name in told]
 
 
+@pytest.mark.slow
 def test_a_detector_hears_of_a_members_frames_once_a_second(fed):
     core, heard = fed.world.nodes["g"].core, []
     core.state.own_pool().detector.machine.on_evidence = lambda now_ns, peer, evidence: (
@@ -43,6 +45,7 @@ def test_a_detector_hears_of_a_members_frames_once_a_second(fed):
     assert 2 <= len(heard) <= 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("life", ["ready", "draining", "stopped"])
 def test_only_a_node_that_drains_can_resume(fed, life):
     node = fed.world.nodes["c-us-1-1"]
@@ -55,6 +58,7 @@ def test_only_a_node_that_drains_can_resume(fed, life):
     assert node.core.state.incarnation == before + (life == "draining"), "the others hear of it"
 
 
+@pytest.mark.slow
 def test_a_node_that_lost_its_hub_while_it_drained_looks_for_another_one_first(fed):
     node = fed.world.nodes["c-us-1-1"]
     fed.world._do(node, node.core.drain(fed.world.now_ns))
@@ -64,12 +68,14 @@ def test_a_node_that_lost_its_hub_while_it_drained_looks_for_another_one_first(f
     assert node.core.state.phase == "joining"
 
 
+@pytest.mark.slow
 def test_what_a_restart_needs_is_written_as_soon_as_a_node_has_its_place(federation):
     fed = formed(federation, settle_s=0.1, regions=("us",), hubs=1)
     for node in fed.world.nodes.values():
         assert set(decode_remembered(node.disk.journals[NODE_JOURNAL]).keys) == set(node.core.state.stacks)
 
 
+@pytest.mark.slow
 def test_what_a_restart_needs_is_written_when_it_has_changed(fed):
     node = fed.world.nodes["c-us-1-1"]
 
@@ -95,6 +101,7 @@ def test_what_a_restart_needs_is_written_when_it_has_changed(fed):
     assert decode_remembered(node.disk.journals[NODE_JOURNAL]).keys == {"local:l-us-1": node.core.state.own_pool().keys}
 
 
+@pytest.mark.slow
 def test_a_message_that_comes_twice_at_once_is_published_once(fed):
     """What one frame brings is known before the next one is read."""
     node, stack = fed.world.nodes["g"], fed.world.nodes["g"].core.state.own_pool()
@@ -116,6 +123,7 @@ def test_a_flood_of_facts_in_one_step_is_cut_off_and_counted(fed, monkeypatch):
     assert core.state.counters["mpreg_events_cut_off_total", ()] == 15
 
 
+@pytest.mark.slow
 def test_time_never_goes_back_for_a_node(fed):
     core = fed.world.nodes["g"].core
     now_ns = core.state.now_ns
@@ -131,6 +139,7 @@ class Part:
     due_ns = NEVER_NS
 
 
+@pytest.mark.slow
 def test_a_node_wants_to_be_called_when_the_first_of_its_parts_does(fed):
     core = fed.world.nodes["g"].core
     state, stack = core.state, core.state.own_pool()
@@ -152,6 +161,7 @@ def test_a_node_wants_to_be_called_when_the_first_of_its_parts_does(fed):
         assert core.next_deadline() == deadline_ns
 
 
+@pytest.mark.slow
 def test_a_part_is_called_when_its_time_has_come_and_not_before(fed):
     core, called = fed.world.nodes["g"].core, []
     part, now_ns = Part(), fed.world.now_ns
@@ -163,6 +173,7 @@ def test_a_part_is_called_when_its_time_has_come_and_not_before(fed):
     assert called == [now_ns + 5]
 
 
+@pytest.mark.slow
 def test_the_hub_above_hears_soon_of_what_members_serve(fed):
     fed.world.command("c-us-1-1", lambda core: core.registry.serve("pay"))
     took_s = fed.world.run_until(lambda: fed.world.nodes["g"].core.requests.locator.regions("pay"), 5)

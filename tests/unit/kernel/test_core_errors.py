@@ -57,6 +57,7 @@ HOSTILE = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lie", HOSTILE)
 def test_an_item_that_cannot_be_true_is_no_news_and_is_not_taken(fed, lie):
     """Whatever the strategy makes of it: it is asked about, and it is delivered all the same."""
@@ -86,6 +87,7 @@ def core_failures(fed, node):
     return [o.event for o in fed.world.nodes[node].events if isinstance(o.event, CoreFailed)]
 
 
+@pytest.mark.slow
 def test_a_frame_that_finds_a_bug_is_dropped_and_the_bug_is_told(fed, monkeypatch):
     """With its place and who sent the frame, once a second; the counter has all."""
     fed.world.allows_core_errors = True
@@ -99,6 +101,7 @@ def test_a_frame_that_finds_a_bug_is_dropped_and_the_bug_is_told(fed, monkeypatc
     assert node.core.state.counters["mpreg_core_errors_total", ()] == 3
 
 
+@pytest.mark.slow
 def test_a_run_ends_with_the_bug_unless_it_may_go_on(fed, monkeypatch):
     node = fed.world.nodes["g"]
     monkeypatch.setattr(node.core.state, "on_goodbye", bug)
@@ -108,6 +111,7 @@ def test_a_run_ends_with_the_bug_unless_it_may_go_on(fed, monkeypatch):
     assert isinstance(caught.value.__cause__, KeyError)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", [bug, int], ids=["raises", "does nothing"])
 @pytest.mark.parametrize("part", ["hierarchy", "joining"])
 def test_a_timer_that_gets_nothing_done_rests_between_its_calls_and_the_others_go_on(fed, monkeypatch, part, end):
@@ -133,6 +137,7 @@ def test_a_bug_of_cores_judges_is_not_the_strategys(fed, monkeypatch):
     assert not [o for o in fed.world.nodes["g"].events if isinstance(o.event, StrategyFailed)]
 
 
+@pytest.mark.slow
 def test_a_bug_that_is_found_again_is_told_once_a_second_with_its_number(fed):
     errors = fed.world.nodes["g"].core.state.core_errors
     fed.world.allows_core_errors = True
@@ -146,6 +151,7 @@ def test_a_bug_that_is_found_again_is_told_once_a_second_with_its_number(fed):
     assert errors.attempt("a", int)
 
 
+@pytest.mark.slow
 def test_a_bug_of_one_feature_does_not_keep_a_fact_from_the_others(fed, monkeypatch):
     fed.world.allows_core_errors = True
     core, heard = fed.world.nodes["r-us"].core, []
@@ -157,6 +163,7 @@ def test_a_bug_of_one_feature_does_not_keep_a_fact_from_the_others(fed, monkeypa
     assert core_failures(fed, "r-us")
 
 
+@pytest.mark.slow
 def test_a_bug_with_a_frame_that_found_no_room_stops_neither_the_node_nor_the_other_features(fed, monkeypatch):
     fed.world.allows_core_errors = True
     core = fed.world.nodes["l-us-1"].core

@@ -2,6 +2,7 @@
 
 from itertools import pairwise
 
+import pytest
 from fleets import formed
 from msgspec.structs import replace
 
@@ -25,6 +26,7 @@ def status_of(fed, at, pool, node):
     return fed.world.nodes[at].core.state.stacks[pool].table.member(node).status
 
 
+@pytest.mark.slow
 def test_all_pools_of_three_tiers_are_complete_soon(federation):
     fed = federation()
     fed.grow()
@@ -37,6 +39,7 @@ def test_all_pools_of_three_tiers_are_complete_soon(federation):
     assert all(node.core.state.phase == "ready" for node in fed.world.nodes.values())
 
 
+@pytest.mark.slow
 def test_pools_are_complete_whatever_the_order_of_starts_and_under_loss(federation):
     for seed in range(5):
         fed = federation(seed, loss=0.1)
@@ -50,6 +53,7 @@ def test_pools_are_complete_whatever_the_order_of_starts_and_under_loss(federati
         assert fed.world.nodes["c"].core.state.parent == "l"
 
 
+@pytest.mark.slow
 def test_the_same_seed_replays_the_same_frames(federation):
     digests = []
     for _ in range(2):
@@ -65,6 +69,7 @@ def test_the_same_seed_replays_the_same_frames(federation):
     assert digests[0] == digests[1] != other.world.digest()
 
 
+@pytest.mark.slow
 def test_clusters_of_a_killed_hub_attach_to_its_sibling_and_go_home_when_it_is_back(federation):
     fed = formed(federation, settle_s=1, clusters=2)
     before = fed.world.nodes["l-us-1"].core.state.incarnation
@@ -81,6 +86,7 @@ def test_clusters_of_a_killed_hub_attach_to_its_sibling_and_go_home_when_it_is_b
     assert [event.parent for event in events_of(children[0], ParentChanged)] == ["l-us-1", None, "l-us-2", "l-us-1"]
 
 
+@pytest.mark.slow
 def test_local_hubs_of_a_killed_regional_hub_attach_to_another_region(federation):
     fed = formed(federation, settle_s=1)
     fed.world.crash("r-us")
@@ -91,6 +97,7 @@ def test_local_hubs_of_a_killed_regional_hub_attach_to_another_region(federation
     assert reply.where == "c-eu-1-1"
 
 
+@pytest.mark.slow
 def test_a_node_that_leaves_is_left_everywhere_and_not_failed(federation):
     fed = formed(federation)
     fed.world.leave("l-us-2")
@@ -102,6 +109,7 @@ def test_a_node_that_leaves_is_left_everywhere_and_not_failed(federation):
     assert "failed" not in changes
 
 
+@pytest.mark.slow
 def test_a_node_that_stops_looks_for_no_other_hub(federation):
     fed = formed(federation, regions=("us",))
     leaving = fed.world.nodes["l-us-2"]
@@ -112,6 +120,7 @@ def test_a_node_that_stops_looks_for_no_other_hub(federation):
     assert not events_of(leaving, JoinRefused)
 
 
+@pytest.mark.slow
 def test_a_restarted_node_is_back_with_a_higher_incarnation_though_it_lost_its_disk(federation):
     fed = formed(federation)
     fed.world.crash("c-us-1-1")
@@ -124,6 +133,7 @@ def test_a_restarted_node_is_back_with_a_higher_incarnation_though_it_lost_its_d
     assert hub.core.state.stacks["local:l-us-1"].table.member("c-us-1-1").incarnation > known
 
 
+@pytest.mark.slow
 def test_a_healed_partition_makes_every_pool_whole_without_an_operator(federation):
     fed = formed(federation)
     eu = [name for name in fed.world.nodes if "eu" in name]
@@ -141,6 +151,7 @@ def refusal(fed, node):
     return refused[0]
 
 
+@pytest.mark.slow
 def test_a_parent_of_the_wrong_tier_refuses_and_says_what_to_do(federation):
     fed = formed(federation)
     fed.add("c-lost", "cluster", "us", "r-us")
@@ -149,6 +160,7 @@ def test_a_parent_of_the_wrong_tier_refuses_and_says_what_to_do(federation):
     assert "one tier above" in refused.hint
 
 
+@pytest.mark.slow
 def test_a_full_hub_sends_the_node_to_its_sibling(federation):
     fed = formed(federation, settle_s=1, clusters=1, capacity=2)
     fed.add("c-2", "cluster", "us", "l-us-1")
@@ -184,6 +196,7 @@ def test_of_two_nodes_with_one_id_the_younger_steps_aside_when_two_halves_meet(f
     assert fed.world.run_until(lambda: younger.core.state.phase == "ready", 30) < 20, "the id is free again"
 
 
+@pytest.mark.slow
 def test_no_node_steps_aside_for_a_record_alone(federation):
     """Nobody listens at the address, or another node does."""
     fed = formed(federation, regions=("us",))
@@ -200,6 +213,7 @@ def test_no_node_steps_aside_for_a_record_alone(federation):
         assert not [event for node in fed.world.nodes.values() for event in events_of(node, NameConflict)]
 
 
+@pytest.mark.slow
 def test_garbage_is_dropped_and_counted_and_changes_nothing(federation):
     fed = formed(federation)
     node = fed.world.nodes["l-us-1"]
@@ -218,6 +232,7 @@ def test_garbage_is_dropped_and_counted_and_changes_nothing(federation):
     assert len([o for o in node.events if type(o.event).__name__ == "FrameDropped"]) <= len(reasons)
 
 
+@pytest.mark.slow
 def test_guests_are_not_asked_to_vote(federation):
     """They go together when their own hub comes back, and could take a majority along."""
     fed = formed(federation)
@@ -228,6 +243,7 @@ def test_guests_are_not_asked_to_vote(federation):
     assert host.stacks["local:l-us-2"].voters.ids == ("c-us-2-1", "l-us-2")
 
 
+@pytest.mark.slow
 def test_a_node_that_does_not_go_home_stays_with_the_hub_that_took_it_in(federation):
     fed = federation()
     fed.add("r", "regional", "us", None)
@@ -246,6 +262,7 @@ def test_a_node_that_does_not_go_home_stays_with_the_hub_that_took_it_in(federat
     }
 
 
+@pytest.mark.slow
 def test_global_hubs_that_start_apart_meet_although_most_others_stay_dead(federation, monkeypatch):
     """They ask a few of those that their pool lacks, in turn and not often."""
     fed = federation()
@@ -276,6 +293,7 @@ def test_global_hubs_that_start_apart_meet_although_most_others_stay_dead(federa
     assert fed.world.run_until(lambda: all(len(table) == 4 for table in tables), 300) < 100
 
 
+@pytest.mark.slow
 def test_a_global_hub_still_asks_its_seed_when_only_regional_hubs_have_joined_it(federation):
     fed = federation()
     fed.add("g2", "global", "us", None, seeds=(address_of("g1"),))

@@ -51,6 +51,7 @@ Keys = st.sampled_from([f"state/pool/{n}" for n in range(8)])
 Steps = st.lists(st.tuples(Keys, st.none() | st.sampled_from("xyz")))
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(Steps, Steps)
 def test_equal_roots_mean_equal_items_whatever_way_they_came(
@@ -87,6 +88,7 @@ def test_the_digests_of_a_level_are_the_exclusive_or_of_those_below() -> None:
     assert store.root() == root
 
 
+@pytest.mark.slow
 def test_keys_spread_over_the_leaves() -> None:
     store = holding(*(item(f"state/pool/key-{n}") for n in range(4_096)))
     used = sum(leaf != 0 for branch in range(DIGEST_FANOUT) for leaf in store.leaves(branch))
@@ -126,6 +128,7 @@ def test_a_message_is_news_once() -> None:
     assert store.root() == 0
 
 
+@pytest.mark.slow
 def test_messages_are_remembered_for_half_the_limit_and_never_above_it() -> None:
     store, half = ItemStore(any_item), SEEN_ITEMS_MAX // 2
     messages = [item("k", str(number), kept=False) for number in range(3 * half)]

@@ -197,6 +197,7 @@ def test_a_global_hub_joins_others_only_if_it_knows_some(federation):
     assert (first.state.phase, first.finish()) == ("joining", ["other"])
 
 
+@pytest.mark.slow
 def test_the_same_refusal_again_is_told_now_and_then_and_hurries_nobody(federation):
     seeker = Seeker(federation)
     assert seeker.joining.trouble() == ["next it tries home at home:2"]
@@ -231,6 +232,7 @@ def fed(federation):
     return formed(federation, settle_s=2, regions=("us",))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "why"),
     [
@@ -263,6 +265,7 @@ def test_a_node_that_loses_its_hub_says_why_and_what_it_does(fed, change, why):
     assert (core.uplink.is_moving(), core.uplink.is_stranded()) == (False, True)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("is_stood_in_for", [False, True])
 def test_a_node_whose_hub_is_gone_asks_others_at_once_unless_one_stands_by(fed, is_stood_in_for):
     core = fed.world.nodes["l-us-1"].core
@@ -279,6 +282,7 @@ def test_a_node_whose_hub_is_gone_asks_others_at_once_unless_one_stands_by(fed, 
         assert ("r-eu" in asked) is (not is_stood_in_for or waited_ns == STAND_IN_NS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("are_few", "wait_s"), [(True, 1.5), (False, 5)])
 def test_the_members_of_a_small_pool_ask_a_lost_hub_more_often(fed, monkeypatch, are_few, wait_s):
     """It may come back without a memory of them."""
@@ -294,6 +298,7 @@ def test_the_members_of_a_small_pool_ask_a_lost_hub_more_often(fed, monkeypatch,
     assert core.joining.due_ns - asked_ns == pytest.approx(wait_s * NS_PER_S, rel=0.21)
 
 
+@pytest.mark.slow
 def test_a_node_that_has_its_hub_back_says_so_and_is_moving_for_a_moment(fed):
     core = fed.world.nodes["c-us-1-1"].core
     entry = core.state.own_pool().table.get("l-us-1")
@@ -310,6 +315,7 @@ def test_a_node_that_has_its_hub_back_says_so_and_is_moving_for_a_moment(fed):
     assert not core.uplink.is_moving()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("member", "change", "is_hurried"),
     [
@@ -330,6 +336,7 @@ def test_a_node_looks_at_once_if_something_happens_to_its_hub(fed, member, chang
     assert (core.joining.due_ns == core.state.now_ns) is is_hurried
 
 
+@pytest.mark.slow
 def test_a_node_without_a_hub_looks_at_once_if_one_appears_in_its_pool(fed):
     core = fed.world.nodes["l-us-1"].core
     stack = core.state.stacks["regional:us"]
@@ -366,6 +373,7 @@ def test_a_global_hub_that_lacks_nobody_asks_nobody_and_looks_again_soon(federat
     assert core.joining.due_ns - core.state.now_ns <= 1.2 * CHECK_NS
 
 
+@pytest.mark.slow
 def test_a_node_that_moved_counts_as_moving_until_its_new_pool_has_told_it_what_it_knows(fed):
     core = fed.world.nodes["c-us-1-1"].core
     for change, hub_then in ((fed.world.crash, "l-us-2"), (fed.world.start, "l-us-1")):
@@ -376,6 +384,7 @@ def test_a_node_that_moved_counts_as_moving_until_its_new_pool_has_told_it_what_
         assert not core.uplink.is_moving()
 
 
+@pytest.mark.slow
 def test_a_guest_asks_its_home_hub_as_one_that_has_a_hub_and_others_for_the_way_only_now_and_then(fed):
     """So a home hub that knows nothing yet does not take it in."""
     fed.world.crash("l-us-1")
@@ -391,6 +400,7 @@ def test_a_guest_asks_its_home_hub_as_one_that_has_a_hub_and_others_for_the_way_
     assert (asked[0][0], len(asked[0]) > 1, asked[1]) == ("l-us-1", True, ["l-us-1"])
 
 
+@pytest.mark.slow
 def test_a_node_follows_another_hub_that_leads_its_pool_and_asks_nobody(fed):
     core = fed.world.nodes["l-us-1"].core
     table = core.state.stacks["regional:us"].table
@@ -404,6 +414,7 @@ def test_a_node_follows_another_hub_that_leads_its_pool_and_asks_nobody(fed):
     assert (core.uplink.hub, sent) == ("r-new", [])
 
 
+@pytest.mark.slow
 def test_a_hub_that_stands_by_stays_in_its_pool_and_asks_no_other_hubs(fed, monkeypatch):
     core = fed.world.nodes["l-us-1"].core
     core.joining._attempts = HOME_TRIES
@@ -412,6 +423,7 @@ def test_a_hub_that_stands_by_stays_in_its_pool_and_asks_no_other_hubs(fed, monk
     assert core.joining._others() == []
 
 
+@pytest.mark.slow
 def test_a_refusal_is_forgotten_once_a_hub_has_taken_the_node_in(federation):
     """If the node loses this hub, the old reason would mislead people."""
     fed = federation()
@@ -427,6 +439,7 @@ def test_a_refusal_is_forgotten_once_a_hub_has_taken_the_node_in(federation):
     assert "no_answer" not in " ".join(joining.trouble())
 
 
+@pytest.mark.slow
 def test_a_node_that_loses_its_hub_again_begins_with_the_best_other_one_again(fed):
     core = fed.world.nodes["c-us-1-1"].core
     entry = core.state.own_pool().table.get("l-us-1")
@@ -444,6 +457,7 @@ def test_a_node_that_loses_its_hub_again_begins_with_the_best_other_one_again(fe
     assert (again, nobody) == (first, set())
 
 
+@pytest.mark.slow
 def test_a_node_that_restarts_while_its_hub_is_gone_still_knows_the_others(federation):
     fed = formed(federation, settle_s=12, regions=("us",))
     for node in ("l-us-1", "c-us-1-1"):
@@ -452,6 +466,7 @@ def test_a_node_that_restarts_while_its_hub_is_gone_still_knows_the_others(feder
     assert fed.world.run_until(lambda: fed.world.nodes["c-us-1-1"].core.uplink.hub == "l-us-2", 30) < 30
 
 
+@pytest.mark.slow
 def test_a_node_that_has_left_asks_nobody_and_wakes_for_nothing(fed):
     core = fed.world.nodes["c-us-1-1"].core
     core.leave(fed.world.now_ns)

@@ -1,5 +1,6 @@
 """The kernel knows no feature: a node without any is a full member, and a feature that needs no other works alone."""
 
+import pytest
 from fleets import formed
 
 from mpreg_core.contracts.consensus import Proposal
@@ -28,6 +29,7 @@ def events(fed, node, kind):
     return [occurrence.event for occurrence in fed.world.nodes[node].events if isinstance(occurrence.event, kind)]
 
 
+@pytest.mark.slow
 def test_nodes_find_each_other_decide_and_notice_a_loss_without_other_features(federation):
     def make(settings, parts_of):
         core = Kernel(NodeState(settings, parts_of))
@@ -52,6 +54,7 @@ def test_nodes_find_each_other_decide_and_notice_a_loss_without_other_features(f
     assert fed.world.nodes["c-us-1-1"].core.state.parent == "l-us-2"
 
 
+@pytest.mark.slow
 def test_messages_need_no_other_feature_but_tables(federation):
     def make(settings, parts_of):
         core = Kernel(NodeState(settings, parts_of))
@@ -69,6 +72,7 @@ def test_messages_need_no_other_feature_but_tables(federation):
     assert [event.payload for event in events(fed, "c-eu-1-1", Published)] == [b"1"]
 
 
+@pytest.mark.slow
 def test_the_registry_needs_no_other_feature_but_tables(federation):
     def make(settings, parts_of):
         state = NodeState(settings, parts_of)

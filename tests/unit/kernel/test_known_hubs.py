@@ -70,11 +70,13 @@ def test_as_long_as_there_is_room_the_book_keeps_all_whatever_their_tier(alone):
     assert len(alone.remember()) == HUBS_REMEMBERED_MAX
 
 
+@pytest.mark.slow
 def test_a_restart_needs_the_hubs_that_the_pools_know(federation):
     fed = formed(federation, settle_s=2, regions=("us",))
     assert {"l-us-1", "l-us-2", "r-us", "g"} <= set(names(fed.world.nodes["c-us-1-1"].core.joining.book.remember()))
 
 
+@pytest.mark.slow
 def test_what_a_pool_says_of_a_hub_that_runs_beats_what_anybody_else_says(federation):
     fed = formed(federation, settle_s=2)
     hubs = fed.world.nodes["c-us-1-1"].core.joining.book
@@ -84,6 +86,7 @@ def test_what_a_pool_says_of_a_hub_that_runs_beats_what_anybody_else_says(federa
     assert found.address.host == "l-us-2"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "answer", [Refused("local", "full", "no room", hubs=(hub("l"),)), Welcome("local:l", (), hubs=(hub("l"),))]
 )
@@ -95,6 +98,7 @@ def test_hubs_that_are_named_by_a_node_that_was_not_asked_are_not_kept(federatio
     assert not len(core.joining.book)
 
 
+@pytest.mark.slow
 def test_hubs_that_are_named_by_a_hub_that_was_asked_are_kept(federation):
     fed = federation()
     fed.add("r", "regional", "us", None)
@@ -107,6 +111,7 @@ def test_hubs_that_are_named_by_a_hub_that_was_asked_are_kept(federation):
     assert names(hubs.to_join()) == ["other"]
 
 
+@pytest.mark.slow
 def test_of_a_hub_that_its_pool_has_lost_the_later_word_counts(federation):
     fed = formed(federation, settle_s=2, regions=("us",), clusters=0)
     core = fed.world.nodes["l-us-1"].core
@@ -173,6 +178,7 @@ def test_a_configured_hub_is_asked_where_it_was_configured_and_where_it_was_hear
     assert alone.addresses_of("home", None) == alone.addresses_of(None, configured) == ()
 
 
+@pytest.mark.slow
 def test_a_node_that_asks_is_told_of_its_home_hub_first_then_of_those_that_may_take_it_in(federation):
     fed = formed(federation, settle_s=2)
     book = fed.world.nodes["l-us-1"].core.joining.book

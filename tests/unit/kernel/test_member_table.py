@@ -298,6 +298,7 @@ def test_of_whom_one_connection_told_only_so_many_are_held_until_they_are_heard(
     assert [tells(liar, node) for node in "fg"] == [(True, "c"), (False, None)]
 
 
+@pytest.mark.slow
 def test_the_names_of_a_member_go_with_its_record():
     """Pods have a new name each time. Python 3.12.0 to 3.12.6 would keep them all, if they were interned."""
     before = sys.getallocatedblocks()

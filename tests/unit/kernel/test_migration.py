@@ -38,6 +38,7 @@ def other(stack, family):
     return replace(stack.leading(family).part, strategy="other", protocol="other")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("family", FAMILIES)
 def test_one_leads_and_both_are_told_of_members(fed, family):
     muted = []
@@ -53,6 +54,7 @@ def test_one_leads_and_both_are_told_of_members(fed, family):
     del fed.world.nodes["late"]
 
 
+@pytest.mark.slow
 def test_the_word_of_a_detector_that_does_not_lead_goes_nowhere(fed):
     muted = []
     step(fed, lambda beside, stack: beside.begin(stack, other(stack, "failure_detector"), muted.append))
@@ -68,6 +70,7 @@ def test_the_word_of_a_detector_that_does_not_lead_goes_nowhere(fed):
     assert fed.status("l-us-1", POOL, "c-us-1-1") == "failed"
 
 
+@pytest.mark.slow
 def test_datagrams_of_both_get_through_a_crowd(fed):
     step(fed, lambda beside, stack: beside.begin(stack, other(stack, "failure_detector"), lambda event: None))
     core = fed.world.nodes["l-us-1"].core
@@ -77,6 +80,7 @@ def test_datagrams_of_both_get_through_a_crowd(fed):
     assert core.sealing.screen(core.state.now_ns, "membership", crowd) == crowd
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("family", FAMILIES)
 def test_the_new_one_leads_and_the_old_one_ends(fed, family):
     before = {name: {*core.pools.channels} for name, core, _ in pools(fed)}

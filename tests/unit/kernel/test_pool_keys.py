@@ -26,12 +26,14 @@ def keys_of(fed, pool):
     return {node.core.state.stacks[pool].keys for node in fed.world.nodes.values() if pool in node.core.state.stacks}
 
 
+@pytest.mark.slow
 def test_a_pool_has_the_key_of_the_hub_that_began_it_and_each_pool_has_its_own(fed):
     pools = ("global", "regional:us", "regional:eu", "local:l-us-1")
     assert all(len(keys_of(fed, pool)) == 1 for pool in pools)
     assert len({keys for pool in pools for keys in keys_of(fed, pool)}) == len(pools)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", [LOW, HIGH], ids=["a lower one", "a higher one"])
 def test_members_with_different_keys_tell_each_other_and_use_the_highest(fed, key):
     """As after two parts of a pool began apart."""
@@ -45,6 +47,7 @@ def test_members_with_different_keys_tell_each_other_and_use_the_highest(fed, ke
     assert fed.complete()
 
 
+@pytest.mark.slow
 def test_a_hub_that_comes_back_without_its_disk_and_its_pool_agree_again(fed):
     fed.world.crash("l-us-1")
     fed.world.replace("l-us-1")
@@ -53,12 +56,14 @@ def test_a_hub_that_comes_back_without_its_disk_and_its_pool_agree_again(fed):
     assert len(keys_of(fed, "local:l-us-1")) == 1
 
 
+@pytest.mark.slow
 def test_a_pool_never_has_more_keys_than_its_bound(fed):
     stack = fed.world.nodes["g"].core.state.stacks["global"]
     stack.learn_keys(bytes([number]) * KEY_BYTES for number in range(50))
     assert len(stack.keys) == POOL_KEYS_MAX
 
 
+@pytest.mark.slow
 def test_datagrams_in_the_names_of_members_cost_a_bounded_number_of_answers(fed, monkeypatch):
     monkeypatch.setattr(sealing, "TOLD_MAX", 2)
     core = fed.world.nodes["r-us"].core
@@ -71,6 +76,7 @@ def test_datagrams_in_the_names_of_members_cost_a_bounded_number_of_answers(fed,
     assert all(action.lane == "stream" and action.to[0].host in fed.ids for action in sent)
 
 
+@pytest.mark.slow
 def test_a_datagram_does_not_decide_on_which_plane_the_member_is_told(fed):
     """Its source may be false: here the port of another plane than that on which it came."""
     core = fed.world.nodes["r-us"].core
@@ -97,6 +103,7 @@ def test_a_hub_asks_strangers_only_while_it_may_have_forgotten_its_members(feder
     assert asked == [[(Endpoint("x", 1),)], [(Endpoint("x", 1),)], []]
 
 
+@pytest.mark.slow
 def test_of_a_flood_with_another_seal_a_few_are_read_and_all_are_counted(fed, monkeypatch):
     core, read = fed.world.nodes["r-us"].core, []
     monkeypatch.setattr(intake, "decode_frame", lambda frame: read.append(frame) or decode_frame(frame))
@@ -121,6 +128,7 @@ def test_in_a_crowd_true_datagrams_are_taken_in_and_of_the_forged_ones_a_few(fed
     assert any(isinstance(action, Transmit) for action in actions), "a member with another key is told"
 
 
+@pytest.mark.slow
 def test_a_member_with_another_key_is_told_again_after_a_while(fed):
     core = fed.world.nodes["r-us"].core
     channel = core.state.stacks["global"].detector.channel
@@ -133,6 +141,7 @@ def test_a_member_with_another_key_is_told_again_after_a_while(fed):
     assert counts == [1, 0, 1, 0]
 
 
+@pytest.mark.slow
 def test_keys_are_answered_only_by_who_has_others(fed):
     core = fed.world.nodes["g"].core
     stack = core.state.own_pool()
@@ -150,6 +159,7 @@ def test_keys_are_answered_only_by_who_has_others(fed):
         assert (core.finish(), stack.keys) == ([], before)
 
 
+@pytest.mark.slow
 def test_a_datagram_counts_only_on_the_port_of_its_strategy(fed):
     core = fed.world.nodes["r-us"].core
     hosted = core.state.stacks["global"].detector

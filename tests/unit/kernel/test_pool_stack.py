@@ -54,6 +54,7 @@ def pool_of(fed, node):
 # what members serve
 
 
+@pytest.mark.slow
 def test_the_pool_follows_what_a_member_serves(fed):
     for act in (
         lambda core: core.registry.serve("pay"),
@@ -70,6 +71,7 @@ def test_the_pool_follows_what_a_member_serves(fed):
     assert changes == ["registered", "updated", "updated", "deregistered"]
 
 
+@pytest.mark.slow
 def test_of_two_records_of_what_a_member_serves_the_later_one_counts_in_whatever_order_they_come(fed):
     fed.world.command("c-us-1-1", lambda core: core.registry.serve("pay"))
     fed.world.run(1)
@@ -93,6 +95,7 @@ def test_of_two_records_of_what_a_member_serves_the_later_one_counts_in_whatever
 # leaving
 
 
+@pytest.mark.slow
 def test_a_good_bye_goes_straight_to_the_hub_and_to_those_who_were_there_first(fed):
     for number in range(3, 8):
         fed.add(f"c-us-1-{number}", "cluster", "us", "l-us-1")
@@ -106,6 +109,7 @@ def test_a_good_bye_goes_straight_to_the_hub_and_to_those_who_were_there_first(f
     }
 
 
+@pytest.mark.slow
 def test_a_good_bye_counts_only_from_the_member_itself_and_for_a_pool_that_both_are_in(fed):
     stack = pool_of(fed, "l-us-1")
     record = stack.table.member("c-us-1-1")
@@ -123,6 +127,7 @@ def test_a_good_bye_counts_only_from_the_member_itself_and_for_a_pool_that_both_
     assert "c-us-1-1" not in stack.voters.ids
 
 
+@pytest.mark.slow
 def test_who_left_is_told_so_if_it_still_sends_after_a_while_at_the_place_from_where_it_sends(fed):
     stack = pool_of(fed, "l-us-1")
     gone = replace(stack.table.member("c-us-1-1"), status="left")
@@ -149,6 +154,7 @@ def test_who_left_is_not_told_so_on_a_connection_for_consensus_where_nobody_list
     assert [each for each in actions if isinstance(each, Transmit) and each.plane == "membership"] == []
 
 
+@pytest.mark.slow
 def test_a_member_that_does_not_remember_that_it_left_is_told_so_where_it_is_now(fed):
     """It began anew without its disk, so its record is below the one of its good-bye."""
     stack = pool_of(fed, "l-us-1")
@@ -165,6 +171,7 @@ def test_a_member_that_does_not_remember_that_it_left_is_told_so_where_it_is_now
     assert told(fed, "l-us-1", lambda core: stack.take(old, "gossip")) == [], "an old record on its way"
 
 
+@pytest.mark.slow
 def test_a_node_that_left_does_not_refute_that_it_is_gone(fed):
     core, stack = fed.world.nodes["c-us-1-1"].core, pool_of(fed, "c-us-1-1")
     fed.world.command("c-us-1-1", lambda core: stack.say_goodbye())
@@ -175,6 +182,7 @@ def test_a_node_that_left_does_not_refute_that_it_is_gone(fed):
     assert core.state.incarnation == before
 
 
+@pytest.mark.slow
 def test_the_members_that_a_welcome_names_are_not_told_to_their_own_pool_again(fed):
     stack, published = pool_of(fed, "c-us-1-1"), []
     stack.gossip.machine.on_publish = lambda now_ns, item: published.append(item) or ()
@@ -186,6 +194,7 @@ def test_the_members_that_a_welcome_names_are_not_told_to_their_own_pool_again(f
 # verdicts
 
 
+@pytest.mark.slow
 def test_a_member_whose_id_appears_elsewhere_is_told_at_its_own_place(fed):
     stack = pool_of(fed, "l-us-1")
     held = stack.table.member("c-us-1-1")
@@ -211,6 +220,7 @@ def test_a_detector_that_accuses_an_incarnation_that_nobody_knows_begins_again_w
     assert [member.id for member in heard if member.id != "l-us-1"] == []
 
 
+@pytest.mark.slow
 def test_a_member_that_answers_though_it_is_held_for_dead_is_told_so_and_nobody_hears_a_verdict_twice(fed):
     stack, heard = pool_of(fed, "l-us-1"), []
     held = stack.table.member("c-us-1-1")
@@ -222,6 +232,7 @@ def test_a_member_that_answers_though_it_is_held_for_dead_is_told_so_and_nobody_
     assert (sent, [member.status for member in heard]) == ([[], [], ["c-us-1-1"]], ["failed"])
 
 
+@pytest.mark.slow
 def test_a_pool_counts_as_changed_if_members_come_or_go_and_not_if_they_change(fed):
     stack = pool_of(fed, "l-us-1")
     held = stack.table.member("c-us-1-1")
@@ -234,6 +245,7 @@ def test_a_pool_counts_as_changed_if_members_come_or_go_and_not_if_they_change(f
         assert (stack.changed_ns > before) is is_change
 
 
+@pytest.mark.slow
 def test_who_left_before_a_node_came_is_no_news_to_it(fed):
     fed.world.leave("c-us-1-1")
     fed.world.run(5)
@@ -245,6 +257,7 @@ def test_who_left_before_a_node_came_is_no_news_to_it(fed):
     assert "c-us-1-1" not in {member for member, _ in seen}
 
 
+@pytest.mark.slow
 def test_a_failure_is_counted_once_and_told_with_its_cause(fed):
     fed.world.crash("c-us-1-1")
     fed.world.run(10)
@@ -256,6 +269,7 @@ def test_a_failure_is_counted_once_and_told_with_its_cause(fed):
     assert "c-us-1-1" in state.own_pool().voters.ids, "failing does not make a pool smaller"
 
 
+@pytest.mark.slow
 def test_a_node_gets_above_what_is_said_of_it_in_all_its_pools(fed):
     core = fed.world.nodes["l-us-1"].core
     fed.world.command("l-us-1", lambda core: core.state.announce(above=40))
@@ -282,6 +296,7 @@ def test_a_member_is_spoken_to_again_when_it_speaks_a_version_that_both_know(fed
     fed.world.run(0.1)
 
 
+@pytest.mark.slow
 def test_a_protocol_that_differs_is_told_once(fed):
     stack = pool_of(fed, "l-us-1")
     for _ in range(3):
@@ -294,6 +309,7 @@ def test_a_protocol_that_differs_is_told_once(fed):
 # voters
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("node", "pool", "changes", "votes"),
     [

@@ -23,6 +23,7 @@ def fed(federation):
     return formed(federation, settle_s=2, regions=("us",))
 
 
+@pytest.mark.slow
 def test_a_node_counts_nothing_of_the_pools_that_it_has_left(fed):
     """It may see many in its life."""
     counters = lambda: fed.world.nodes["c-us-1-1"].core.state.counters  # noqa: E731
@@ -45,6 +46,7 @@ def welcomed(fed, node, by, pool, **more):
     return [(host, CONTROL.decode(frame.body)) for host, frame in frames if frame.channel == CONTROL_CHANNEL]
 
 
+@pytest.mark.slow
 def test_a_node_that_has_its_hub_declines_another_ones_welcome(fed):
     """The other hub must not count on it."""
     ((host, goodbye),) = welcomed(fed, "c-us-1-1", "l-us-2", "local:l-us-2")
@@ -54,6 +56,7 @@ def test_a_node_that_has_its_hub_declines_another_ones_welcome(fed):
     assert list(fed.world.nodes["c-us-1-1"].core.state.stacks) == ["local:l-us-1"]
 
 
+@pytest.mark.slow
 def test_a_late_welcome_does_not_bring_a_node_back_to_its_hub_that_drains(fed):
     node, home = (fed.world.nodes[name] for name in ("c-us-1-1", "l-us-1"))
     fed.world._do(home, home.core.drain(fed.world.now_ns))
@@ -62,6 +65,7 @@ def test_a_late_welcome_does_not_bring_a_node_back_to_its_hub_that_drains(fed):
     assert (goodbye.pool, node.core.uplink.hub) == ("local:l-us-1", "l-us-2")
 
 
+@pytest.mark.slow
 def test_a_node_declines_on_the_connection_of_the_welcome_wherever_the_welcome_says_that_its_sender_is(fed):
     core = fed.world.nodes["c-us-1-1"].core
     hub = fed.world.nodes["l-us-2"].core.state.own_record("local")
@@ -74,6 +78,7 @@ def test_a_node_declines_on_the_connection_of_the_welcome_wherever_the_welcome_s
     assert [each.to for each in sent] == [(sender,)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_hub", [True, False])
 def test_a_welcome_that_nobody_asked_for_is_not_answered_and_takes_nobody_in(fed, has_hub):
     core = fed.world.nodes["c-us-1-1"].core
@@ -85,6 +90,7 @@ def test_a_welcome_that_nobody_asked_for_is_not_answered_and_takes_nobody_in(fed
     assert list(core.state.stacks) == ["local:l-us-1"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("pool", "more"),
     [
@@ -105,6 +111,7 @@ def test_a_welcome_takes_nobody_in_if_it_only_tells_or_is_to_no_pool_of_the_tier
     assert list(fed.world.nodes["c-us-1-1"].core.state.stacks) == ["local:l-us-1"]
 
 
+@pytest.mark.slow
 def test_who_moves_to_another_pool_says_so_and_is_in_the_new_one_alone(fed):
     node = fed.world.nodes["c-us-1-1"]
     fed.world.command("c-us-1-1", lambda core: core.registry.serve("pay"))
@@ -121,6 +128,7 @@ def test_who_moves_to_another_pool_says_so_and_is_in_the_new_one_alone(fed):
     assert [each.sample for each in fed.world.nodes["l-us-2"].core.directory.groups("pay")] == ["c-us-1-1"]
 
 
+@pytest.mark.slow
 def test_a_guest_stays_with_its_hub_unless_its_home_hub_takes_it_in(fed):
     fed.add("l-us-3", "local", "us", "r-us")
     fed.world.crash("l-us-1")
@@ -133,6 +141,7 @@ def test_a_guest_stays_with_its_hub_unless_its_home_hub_takes_it_in(fed):
     assert (node.uplink.hub, list(node.state.stacks)) == ("l-us-1", ["local:l-us-1"])
 
 
+@pytest.mark.slow
 def test_a_pool_has_the_same_key_again_after_a_restart_of_its_hub(fed):
     def keys():
         return {pool: stack.keys for pool, stack in fed.world.nodes["r-us"].core.state.stacks.items()}
@@ -145,6 +154,7 @@ def test_a_pool_has_the_same_key_again_after_a_restart_of_its_hub(fed):
     assert keys() == {"regional:us": before["regional:us"]}
 
 
+@pytest.mark.slow
 def test_what_members_said_of_themselves_goes_with_them(fed, monkeypatch):
     """After a day in which nothing was heard of them."""
     fed.add("c-us-1-2", "cluster", "us", "l-us-1")  # so that a majority is left
@@ -172,6 +182,7 @@ def test_what_members_said_of_themselves_goes_with_them(fed, monkeypatch):
     assert stack.table.member("l-us-1").status == "alive"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("status", "age_s", "is_kept"), [
     ("alive", 90_000, True), ("suspect", 90_000, True), ("left", 90_000, False), ("failed", 90_000, False),
     ("left", 80_000, True),
@@ -199,6 +210,7 @@ def test_a_hub_is_known_for_as_long_as_it_is_a_member(fed):
     assert "l-us-2" not in stack.summaries
 
 
+@pytest.mark.slow
 def test_a_node_keeps_its_place_while_its_hub_is_suspected(fed):
     core = fed.world.nodes["c-us-1-1"].core
     stack = core.state.own_pool()
@@ -207,6 +219,7 @@ def test_a_node_keeps_its_place_while_its_hub_is_suspected(fed):
     assert core.uplink.hub == "l-us-1"
 
 
+@pytest.mark.slow
 def test_no_feature_keeps_anything_of_a_pool_that_the_node_has_left(federation):
     """A node whose hub dies finds another pool, and goes home later."""
     fed = formed(federation, regions=("us",), hubs=2)

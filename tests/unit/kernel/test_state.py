@@ -23,6 +23,7 @@ def set_status(state, pool, node, status):
     entry.member = replace(entry.member, status=status)
 
 
+@pytest.mark.slow
 def test_a_member_of_two_pools_is_seen_as_the_pool_says_in_which_it_is_better_off(fed):
     """Nodes move: the pool that one left holds it for gone."""
     state = fed.world.nodes["r-us"].core.state
@@ -37,6 +38,7 @@ def test_a_member_of_two_pools_is_seen_as_the_pool_says_in_which_it_is_better_of
     assert state.member("nobody") is None
 
 
+@pytest.mark.slow
 def test_who_was_in_the_pool_that_was_left_last_still_gets_an_answer(fed):
     state = fed.world.nodes["c-us-1-1"].core.state
     fed.world.command("c-us-1-1", lambda core: core.pools.withdraw(core.state.own_pool(), "test"))
@@ -45,6 +47,7 @@ def test_who_was_in_the_pool_that_was_left_last_still_gets_an_answer(fed):
     assert state.address_of("nobody") is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("below", "above", "is_member_above", "seen"),
     [
@@ -81,6 +84,7 @@ def test_a_message_over_the_limit_of_a_frame_is_dropped_and_counted(fed):
     assert state.counters[key] == 1
 
 
+@pytest.mark.slow
 def test_a_counter_is_one_in_whatever_order_its_labels_are_named(fed):
     state = fed.world.nodes["g"].core.state
     state.count("x", plane="p", code="c")
@@ -88,6 +92,7 @@ def test_a_counter_is_one_in_whatever_order_its_labels_are_named(fed):
     assert state.counters["x", (("code", "c"), ("plane", "p"))] == 3
 
 
+@pytest.mark.slow
 def test_a_life_that_does_not_change_is_not_told(fed):
     node = fed.world.nodes["g"]
     before = len(node.events)
@@ -99,6 +104,7 @@ def test_a_life_that_does_not_change_is_not_told(fed):
     assert told == ["draining", "ready"]
 
 
+@pytest.mark.slow
 def test_each_use_of_chance_has_a_stream_of_its_own_and_the_same_one_again(fed):
     state = fed.world.nodes["g"].core.state
     drawn = [state.stream(*names).random() for names in (("a",), ("b",), ("a", "b"), ("a",))]
@@ -107,6 +113,7 @@ def test_each_use_of_chance_has_a_stream_of_its_own_and_the_same_one_again(fed):
     assert fed.world.nodes["r-us"].core.state.stream("a").random() not in drawn
 
 
+@pytest.mark.slow
 def test_a_review_is_brought_forward_and_never_put_off(fed):
     state = fed.world.nodes["g"].core.state
     state.review_ns = 100
@@ -115,6 +122,7 @@ def test_a_review_is_brought_forward_and_never_put_off(fed):
         assert state.review_ns == review_ns
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("life", "new", "part_of_an_open_body"),
     [("joining", False, False), ("ready", False, False), ("draining", True, False), ("stopped", True, True)],
@@ -125,6 +133,7 @@ def test_a_node_that_drains_takes_nothing_new_and_finishes_bodies_until_it_stops
     assert (state.refuses("pay"), state.refuses(f"{PARTS}pay")) == (new, part_of_an_open_body)
 
 
+@pytest.mark.slow
 def test_renamed_attributes_and_methods_still_work_and_warn(federation):
     state = federation().add("g", "global", "us", None).core.state
     with pytest.warns(DeprecationWarning, match="NodeState.set_life is deprecated; use set_phase"):

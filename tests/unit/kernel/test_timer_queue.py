@@ -10,6 +10,7 @@ from mpreg_node.kernel.timers import STALE_MAX, TimerQueue
 Steps = st.lists(st.tuples(st.sampled_from("abc"), st.sampled_from(["plan", "drop", "wait"]), st.integers(0, 9)))
 
 
+@pytest.mark.slow
 @given(Steps)
 def test_a_timer_queue_agrees_with_a_plain_table(steps: list[tuple[str, str, int]]) -> None:
     timers, table, now = TimerQueue[str](list), dict[str, int](), 0
@@ -28,6 +29,7 @@ def test_a_timer_queue_agrees_with_a_plain_table(steps: list[tuple[str, str, int
         assert timers.due_ns <= min(table.values(), default=NEVER_NS)
 
 
+@pytest.mark.slow
 def test_the_longest_overdue_comes_first_and_equals_come_in_the_order_in_which_they_were_planned() -> None:
     timers = TimerQueue[str](list)
     for name, at_ns in (("late", 9), ("b", 5), ("a", 5), ("moved", 1), ("moved", 6), ("far", 10)):

@@ -39,6 +39,7 @@ def fed(federation):
     return formed(federation, settle_s=1, regions=("us",), hubs=1, clusters=2)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("record", [wishes, services])
 @pytest.mark.parametrize("are_members", [False, True])
 def test_records_of_nodes_that_do_not_exist_take_a_bounded_room(fed, record, are_members):
@@ -69,6 +70,7 @@ def test_records_of_nodes_that_do_not_exist_take_a_bounded_room(fed, record, are
     assert core.topics.is_news(stack, item), "if one of them is forgotten, there is room for another one"
 
 
+@pytest.mark.slow
 def test_only_the_hub_itself_tells_what_is_below_it(fed):
     """In a pool of which it is no member, others relay its summary without that."""
     core, life = fed.world.nodes["c-us-1-1"].core, fed.world.wall_ms

@@ -41,6 +41,7 @@ def test_the_way_up_leads_over_the_parent_unless_it_alone_is_suspected(fed, susp
     assert core.hierarchy.hub_of(stack) == way_up
 
 
+@pytest.mark.slow
 def test_a_hub_takes_in_nobody_who_has_a_hub_until_it_is_settled_itself(fed):
     fed.add("l", "local", "us", "r")
     core = fed.world.nodes["l"].core
@@ -57,6 +58,7 @@ def test_a_hub_takes_in_nobody_who_has_a_hub_until_it_is_settled_itself(fed):
     assert answers(has_hub=True)
 
 
+@pytest.mark.slow
 def test_pools_without_a_hub_do_not_pile_up(fed):
     """Any member may welcome a node to its pool, also if the pool has no hub."""
     fed.add("c", "cluster", "us", "nobody")

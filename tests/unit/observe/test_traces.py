@@ -123,6 +123,7 @@ async def test_a_node_that_stops_waits_for_a_silent_collector_for_a_moment_only(
     answers.set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("variables", "ratio", "services"),
     [

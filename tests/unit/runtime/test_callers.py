@@ -111,6 +111,7 @@ async def test_an_address_that_no_plugin_speaks_to_is_refused_when_its_applicati
     assert "no plugin on this hub can call bank:x" in await callers.check("bank:x", 5)
 
 
+@pytest.mark.slow
 async def test_hung_checks_fail_no_other_and_delay_it_only_once(callers):
     for timeout_s in (0.2, 600):
         with anyio.fail_after(30):

@@ -76,6 +76,7 @@ async def test_a_companion_that_fails_starts_again_and_gets_what_waits(monkeypat
     assert "service notary of pool p failed: ConnectionError: no route" in caplog.text
 
 
+@pytest.mark.slow_except_first
 async def test_a_companion_ends_with_its_engine_and_its_late_answers_are_dropped():
     heard, ended, lives = [], anyio.Event(), []
 

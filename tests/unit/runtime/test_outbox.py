@@ -181,6 +181,7 @@ async def test_a_frame_larger_than_a_batch_goes_alone():
     assert [frames for *_, frames in line.batches] == [[b"a", b"b"], [large], [b"c"]]
 
 
+@pytest.mark.slow
 async def test_a_node_that_stops_waits_until_its_last_frames_are_taken():
     line, events = Line(), []
     line.open = anyio.Event()

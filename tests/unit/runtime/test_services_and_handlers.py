@@ -105,7 +105,7 @@ async def test_a_service_nobody_serves_is_not_found_and_a_node_that_just_started
     assert [(code, delivered) for _, code, _, _, delivered in told] == [("unavailable", False), ("not_found", False)]
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 async def test_a_request_to_an_endpoint_took_no_effect_if_nobody_listens_and_may_have_if_its_time_is_up():
     told = {}
     with anyio.fail_after(10):

@@ -101,6 +101,7 @@ def test_a_refused_chain_is_told_what_is_missing(tmp_path, chain, authorities, c
         start(tmp_path, chain, authorities, crl)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("chain", "authorities"),
     [([DEEP_LEAF], [ROOT, MIDDLE, LOWER]), ([DEEP_LEAF, LOWER, MIDDLE, ROOT], [LOWER])],

@@ -48,6 +48,7 @@ def test_a_renewed_certificate_is_used_from_then_on(config, files):
     assert tls.ends_ms - ended_ms == 25 * DAY_MS
 
 
+@pytest.mark.slow
 def test_a_certificate_that_is_revoked_while_the_node_runs_is_refused_from_then_on(files, tmp_path):
     crl = files.revoked(tmp_path)
     config, _ = read_config(data={"node": {"id": "hub"}, "security": files.security(crl_file=crl)}, env={})

@@ -378,6 +378,7 @@ async def test_no_write_begins_while_a_node_stops_and_closing_writes_what_came_t
     await again.close()
 
 
+@pytest.mark.slow
 async def test_a_forked_child_neither_frees_nor_keeps_the_data_directory(tmp_path):
     first = JournalWriter(tmp_path / "n")
     first.load()
@@ -398,6 +399,7 @@ async def test_a_forked_child_neither_frees_nor_keeps_the_data_directory(tmp_pat
     os.waitpid(child, 0)
 
 
+@pytest.mark.slow_except_first
 async def test_a_data_directory_in_use_is_refused(tmp_path):
     first = JournalWriter(tmp_path / "n")
     first.load()

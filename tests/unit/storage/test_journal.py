@@ -28,6 +28,7 @@ def in_pool(federation, pool):
     return lambda: pool in federation.world.nodes[MEMBER].core.state.stacks
 
 
+@pytest.mark.slow
 def test_a_member_that_was_in_another_pool_meanwhile_finds_its_journal_again(federation):
     pools = formed(federation, regions=("us",), hubs=2)
     for number in range(3):
@@ -43,6 +44,7 @@ def test_a_member_that_was_in_another_pool_meanwhile_finds_its_journal_again(fed
     assert engine(pools).index == 3
 
 
+@pytest.mark.slow
 def test_who_waits_for_a_record_waits_for_all_before_it_and_no_longer():
     written, told = [], []
     journal = Journal("pool", (), written.append)
@@ -83,6 +85,7 @@ def test_a_checkpoint_replaces_what_is_held_until_a_feature_takes_it():
     assert journal.records() == ()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("durable", [True, False])
 def test_a_node_without_a_disk_waits_for_none(federation, durable):
     alone = federation(make_core=lambda settings, parts_of: NodeCore(replace(settings, durable=durable), parts_of))

@@ -74,6 +74,7 @@ STEPS = st.lists(
 """What happens, with what, and after how many bytes the disk is full."""
 
 
+@pytest.mark.slow
 @settings(max_examples=40, deadline=None)
 @given(STEPS)
 def test_no_power_cut_and_no_full_disk_loses_or_adds_a_record(steps):
@@ -159,6 +160,7 @@ def test_a_crash_during_a_checkpoint_leaves_the_older_records(tmp_path, monkeypa
 PAGE = 8
 
 
+@pytest.mark.slow
 @given(st.lists(RECORDS, max_size=3), RECORDS, st.sets(st.integers(0, 20)))
 def test_a_power_cut_may_take_any_page_of_the_last_write_and_nothing_else(acknowledged, last, missing):
     with TemporaryDirectory() as root, patch.object(module, "JOURNAL_AHEAD_BYTES", 100):
@@ -268,6 +270,7 @@ def test_a_damaged_checkpoint_refuses_to_start(tmp_path):
         reopened(tmp_path)
 
 
+@pytest.mark.slow
 def test_a_checkpoint_of_any_size_comes_back(tmp_path, monkeypatch):
     size, file = 65 * 1024 * 1024, tmp_path / "00000001.base.log"
     monkeypatch.setattr(module, "_checksum", lambda record: 0)

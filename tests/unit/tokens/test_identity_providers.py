@@ -95,6 +95,7 @@ def chain_of(key):
     return [b64encode(it).decode() for it in (certificate, *[bytes(1800)] * 3)]
 
 
+@pytest.mark.slow
 def test_a_header_may_have_a_certificate_chain_and_a_full_media_type_but_brings_no_key(issuer):
     issuer.documents["/keys"] = {"keys": [issuer.key.as_dict(private=False), PUBLIC]}
     verifier, stranger = Verifier(issuer), RSAKey.generate_key(2048)
@@ -220,6 +221,7 @@ def test_the_configuration_says_when_keys_are_fetched(issuer):
     assert issuer.requests == []
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_node_follows_its_provider(issuer, monkeypatch):

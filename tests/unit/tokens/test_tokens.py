@@ -108,6 +108,7 @@ def test_a_token_that_gives_no_role_is_forbidden(tokens, role):
         tokens.identify(signed(**role), NOW * 1000)
 
 
+@pytest.mark.slow
 def test_a_known_token_expires_too_and_what_is_remembered_is_bounded(tokens):
     token = signed()
     tokens.identify(token, NOW * 1000)

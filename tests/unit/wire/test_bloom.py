@@ -1,11 +1,13 @@
 """The filter of names: it never misses one, and it lets few strangers pass."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from mpreg_node.wire.bloom import Bloom
 
 
+@pytest.mark.slow
 @given(st.sets(st.text(max_size=9), max_size=20), st.sets(st.text(max_size=9), max_size=20))
 def test_a_filter_has_all_that_was_added_to_it_or_to_one_that_was_merged_in(ours: set[str], theirs: set[str]) -> None:
     one, other = Bloom(64), Bloom(64)
@@ -19,6 +21,7 @@ def test_a_filter_has_all_that_was_added_to_it_or_to_one_that_was_merged_in(ours
     assert all(name in sent for name in ours | theirs)
 
 
+@pytest.mark.slow
 def test_thirteen_bits_a_name_let_one_stranger_in_two_hundred_pass() -> None:
     names = Bloom(13 * 1_000 // 8)
     for number in range(1_000):

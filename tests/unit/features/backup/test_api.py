@@ -19,6 +19,7 @@ async def copied(node, pool):
     return [line async for line in node.feature("backup").copy(pool)]
 
 
+@pytest.mark.slow
 async def test_a_copy_ends_with_the_digest_of_its_lines(node):
     async with node("g", "global", "world") as g:
         await g.state.put("k", 1)
@@ -28,6 +29,7 @@ async def test_a_copy_ends_with_the_digest_of_its_lines(node):
         assert json.loads(end) == {"total": 1, "sha256": digest}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scope", ["federation", "pool"])
 async def test_a_copy_has_the_keys_that_gossip_has_not_brought_yet(node, monkeypatch, scope):
     async with (top := node("g", "global", "world")) as g, node("r", "regional", "us", above=top) as r:
@@ -39,6 +41,7 @@ async def test_a_copy_has_the_keys_that_gossip_has_not_brought_yet(node, monkeyp
         assert (json.loads(lines[0])["complete"], json.loads(lines[-1])["total"]) == (True, 1)
 
 
+@pytest.mark.slow
 async def test_a_copy_is_not_complete_if_a_live_member_does_not_give_its_keys(node, monkeypatch):
     top = node("g", "global", "world")
     async with top as g, node("r", "regional", "us", above=top) as r, node("s", "regional", "eu", above=top):
@@ -54,6 +57,7 @@ async def test_a_copy_is_not_complete_if_a_live_member_does_not_give_its_keys(no
         assert json.loads((await copied(r, "global"))[0])["complete"] is False
 
 
+@pytest.mark.slow
 async def test_a_node_without_a_quorum_gives_a_copy_only_if_it_has_keys(node, monkeypatch):
     async with node("g", "global", "world") as g:
         monkeypatch.setattr(Backup, "read", lambda backup, pool, answer: answer(NoQuorumError("no quorum")))
@@ -63,6 +67,7 @@ async def test_a_node_without_a_quorum_gives_a_copy_only_if_it_has_keys(node, mo
         assert json.loads((await copied(g, "global"))[0])["complete"] is False
 
 
+@pytest.mark.slow
 async def test_the_members_of_a_pool_are_compared(node):
     async with (top := node("g", "global", "world")) as g, node("r", "regional", "us", above=top) as r:
         await until(r.ready)
@@ -78,6 +83,7 @@ async def test_the_members_of_a_pool_are_compared(node):
         assert await backup.others("global") == {}
 
 
+@pytest.mark.slow
 async def test_a_node_reads_its_keys_again_only_if_they_have_changed(node, monkeypatch):
     read, digests = [], Copies.digests
     monkeypatch.setattr(Copies, "digests", lambda copies, pool: read.append(pool) or digests(copies, pool))
@@ -95,6 +101,7 @@ async def test_a_voter_that_has_not_been_here_since_the_start_is_away(node, monk
         assert await g.feature("backup").others("global") == {"lost": "failed"}
 
 
+@pytest.mark.slow
 async def test_a_member_that_knows_no_restores_is_named(node, monkeypatch):
     async with (top := node("g", "global", "world")) as g, node("r", "regional", "us", above=top) as r:
         await until(r.ready)
@@ -102,6 +109,7 @@ async def test_a_member_that_knows_no_restores_is_named(node, monkeypatch):
         assert await g.feature("backup").others("global") == {"r": "unable"}
 
 
+@pytest.mark.slow
 async def test_a_pool_that_decides_is_not_recovered(node):
     async with node("g", "global", "world") as g:
         backup = g.feature("backup")
@@ -114,6 +122,7 @@ async def test_a_pool_that_decides_is_not_recovered(node):
             await backup.recover("global")
 
 
+@pytest.mark.slow
 async def test_a_pool_that_something_outside_decides_for_is_not_recovered(node, monkeypatch):
     monkeypatch.setattr(PoolStack, "trouble", lambda _: "etcd at http://10.0.0.9:2379: it does not answer")
     async with node("g", "global", "world") as g:
@@ -123,6 +132,7 @@ async def test_a_pool_that_something_outside_decides_for_is_not_recovered(node, 
                 await call
 
 
+@pytest.mark.slow
 async def test_a_pool_of_others_is_not_found(node):
     async with node("g", "global", "world") as g:
         backup = g.feature("backup")

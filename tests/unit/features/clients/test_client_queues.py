@@ -71,6 +71,7 @@ def test_a_full_node_forgets_no_job_that_a_client_works_on(shop, monkeypatch):
     assert jobs(shop.passes(0.1)) == [(second, job)]
 
 
+@pytest.mark.slow
 def test_who_publishes_what_nobody_takes_leaves_room_for_the_messages_of_others(shop, monkeypatch):
     monkeypatch.setattr(kept, "CUSTODY_MESSAGES_MAX", 12)
     shop.core.clients.sessions[ME].identity = Identity("ops", "operator")
@@ -91,6 +92,7 @@ def test_who_publishes_what_nobody_takes_leaves_room_for_the_messages_of_others(
     assert not is_refused(ME)
 
 
+@pytest.mark.slow
 def test_a_job_goes_to_the_next_client_as_soon_as_the_first_one_goes_away(shop):
     first, second, job = publish(shop)
     shop.sent(shop.core.on_closed(shop.fed.world.now_ns, first))
@@ -98,6 +100,7 @@ def test_a_job_goes_to_the_next_client_as_soon_as_the_first_one_goes_away(shop):
     assert [entry.waiting for entry in shop.core.messages.custody.kept if entry.kept.group] == [{(CLIENT, str(second))}]
 
 
+@pytest.mark.slow
 def test_a_job_goes_to_the_next_client_if_the_first_one_leaves_the_group_and_not_if_it_leaves_another(shop):
     first, second, job = publish(shop)
     shop.hears(first, Subscribe(2, "bills.*", queue="x"), Subscribe(3, "bills.*", False, queue="x"))
@@ -106,6 +109,7 @@ def test_a_job_goes_to_the_next_client_if_the_first_one_leaves_the_group_and_not
     assert jobs(shop.passes(0.1)) == [(second, job)]
 
 
+@pytest.mark.slow
 def test_when_a_client_goes_away_its_hub_looks_through_its_messages_once_and_not_for_each_group(shop, monkeypatch):
     shop.hears(ME, *(Subscribe(number, "bills.*", queue=f"x{number}") for number in range(5)))
     looks = []
@@ -114,6 +118,7 @@ def test_when_a_client_goes_away_its_hub_looks_through_its_messages_once_and_not
     assert looks == [(str(ME),)]
 
 
+@pytest.mark.slow
 def test_a_job_that_comes_again_by_another_way_leaves_nothing_behind_at_the_client_that_had_it(shop):
     """The word that this hub took it on was lost, and another node sends it to the same group."""
     first, second, job = publish(shop)
@@ -127,6 +132,7 @@ def test_a_job_that_comes_again_by_another_way_leaves_nothing_behind_at_the_clie
     assert len(shop.core.messages.custody) == 0
 
 
+@pytest.mark.slow
 def test_a_client_that_is_in_a_group_and_also_subscribes_plainly_gets_a_message_once(shop):
     shop.hears(ME, Subscribe(2, "jobs.#"))
     for _ in range(2):
@@ -139,6 +145,7 @@ def test_a_client_that_is_in_a_group_and_also_subscribes_plainly_gets_a_message_
             assert not sent[0][1].plain
 
 
+@pytest.mark.slow
 def test_a_plain_subscriber_gets_a_job_once_whoever_of_the_group_has_it(shop):
     shop.hears(ME, Subscribe(2, "jobs.#"))
     for _ in range(2):
@@ -147,6 +154,7 @@ def test_a_plain_subscriber_gets_a_job_once_whoever_of_the_group_has_it(shop):
         assert [each.plain for _, each in sent if isinstance(each, QueueDelivery)] == [False]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["says so", "goes away"])
 def test_a_client_that_waits_no_longer_has_its_call_stopped(hub, how):
     hub.serves(OTHER, "slow")

@@ -42,6 +42,7 @@ FAR = Endpoint("10.0.0.9", 50_001)
 WELCOME = ClientWelcome("l-us-1", has_shortcuts=True, has_metadata=True, wall_ms=ANY, now_ns=ANY)
 
 
+@pytest.mark.slow
 def test_a_client_says_hello_and_asks(hub):
     assert hub.hears(ME, HELLO) == [(ME, WELCOME)]
     assert hub.hears(ME, Ping()) == [(ME, Pong())]
@@ -55,6 +56,7 @@ def test_who_did_not_say_hello_is_told_so_and_counted(hub, message):
     assert "s" not in hub.core.registry.served
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("source", "hello", "code"),
     [
@@ -134,6 +136,7 @@ def test_what_a_client_may_say_depends_on_its_role(guarded, role, message):
         assert guarded.core.state.counters["mpreg_clients_forbidden_total", ()] == 1
 
 
+@pytest.mark.slow
 def test_a_client_is_asked_to_connect_anew_before_its_token_expires_and_is_let_go_then(guarded):
     guarded.hears(ME, hello("operator:20"))
     guarded.hears(OTHER, hello("operator"))
@@ -146,6 +149,7 @@ def test_a_client_is_asked_to_connect_anew_before_its_token_expires_and_is_let_g
     assert len(guarded.core.clients) == 1
 
 
+@pytest.mark.slow
 def test_a_client_whose_access_is_revoked_is_let_go_within_a_second(guarded):
     guarded.hears(ME, hello("operator:60"))
     guarded.core.state.settings.authenticator.revoked.add("guest")
@@ -176,6 +180,7 @@ def listed(hub):
     return guests
 
 
+@pytest.mark.slow
 def test_sessions_are_checked_against_the_revocations_only_when_those_change(hub, listed):
     hub.hears(ME, hello("operator"))
     hub.passes(1.5)
@@ -198,6 +203,7 @@ def test_a_client_that_came_while_its_revocation_was_lifted_is_let_go(hub, liste
     assert len(hub.core.clients) == 0
 
 
+@pytest.mark.slow
 def test_a_token_expires_with_a_step_of_the_wall_clock(hub, listed):
     hub.hears(ME, hello("operator:3600"))
     hub.core.state.wall_offset_ns += 3600 * NS_PER_S
@@ -205,6 +211,7 @@ def test_a_token_expires_with_a_step_of_the_wall_clock(hub, listed):
     assert len(hub.core.clients) == 0
 
 
+@pytest.mark.slow
 def test_a_client_gets_no_message_from_the_moment_when_its_token_expires(guarded):
     guarded.passes(0.5)  # the hub looks at its clients once a second, and so not just then
     guarded.hears(OTHER, hello("operator"))
@@ -215,6 +222,7 @@ def test_a_client_gets_no_message_from_the_moment_when_its_token_expires(guarded
         assert (ME in told) == gets_it
 
 
+@pytest.mark.slow
 def test_a_client_that_comes_with_a_token_about_to_expire_is_not_sent_round_in_circles(guarded):
     assert guarded.hears(ME, hello("operator:3")) == [(ME, WELCOME)]
     assert guarded.passes(2.5) == []
@@ -237,6 +245,7 @@ def test_what_a_client_began_before_its_token_expired_may_end(guarded):
     assert [(type(message), message.code) for to, message in told if to == ME] == [(ClientWelcome, "unauthenticated")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("asks", [False, True], ids=["alone", "with a request"])
 def test_a_publish_that_began_before_the_token_expired_is_answered(guarded, asks):
     guarded.hears(OTHER, hello("operator"), Offer(1, "slow"))
@@ -268,6 +277,7 @@ def test_a_draining_node_begins_with_no_request_and_says_when_to_try_again(hub):
     assert (to, answer.code, answer.delivered, answer.retry_after_ms) == (OTHER, "unavailable", False, 1000)
 
 
+@pytest.mark.slow
 def test_a_draining_node_still_takes_the_parts_of_open_bodies(hub):
     hub.serves(ME, f"{PARTS}7")
     hub.sent(hub.core.drain(hub.fed.world.now_ns))
@@ -288,6 +298,7 @@ def test_what_clients_serve_the_node_serves_and_they_are_called_in_turn(hub):
     assert called == [ME, OTHER, ME, OTHER]
 
 
+@pytest.mark.slow
 def test_a_call_that_finds_no_room_goes_to_the_next_client(hub):
     hub.serves(ME, "double")
     hub.serves(OTHER, "double")
@@ -296,6 +307,7 @@ def test_a_call_that_finds_no_room_goes_to_the_next_client(hub):
     assert ({first, second}, again.call) == ({ME, OTHER}, call.call)
 
 
+@pytest.mark.slow
 def test_a_call_that_no_client_here_takes_goes_to_another_node(hub):
     hub.fed.world.nodes["c-us-1-1"].handlers["double"] = lambda invoke: ("", b'"there"')
     hub.fed.world.command("c-us-1-1", lambda core: core.registry.serve("double"))
@@ -327,6 +339,7 @@ def test_a_call_that_meets_the_withdrawal_of_its_service_goes_to_the_next_client
 FULL = ("overloaded", b"", "1000 handlers run", False)
 
 
+@pytest.mark.slow
 def test_what_a_full_client_refuses_goes_to_each_other_one_and_certainly_did_not_run(hub):
     hub.serves(ME, "double")
     hub.serves(OTHER, "double")
@@ -337,6 +350,7 @@ def test_what_a_full_client_refuses_goes_to_each_other_one_and_certainly_did_not
     assert (to, answer.code, answer.delivered) == (ME, "overloaded", False)
 
 
+@pytest.mark.slow
 def test_a_client_that_refused_a_call_and_went_does_not_end_the_call_at_the_next_one(hub):
     hub.serves(ME, "double")
     hub.serves(OTHER, "double")
@@ -366,6 +380,7 @@ def test_if_all_clients_are_full_the_nodes_own_handler_takes_the_call(hub):
     assert [action.service for action in actions if isinstance(action, Invoke)] == ["double"]
 
 
+@pytest.mark.slow
 def test_if_all_clients_are_full_the_call_goes_to_another_node(hub):
     world = hub.fed.world
     world.nodes["c-us-1-1"].handlers["double"] = lambda invoke: ("", b"2")
@@ -379,6 +394,7 @@ def test_if_all_clients_are_full_the_call_goes_to_another_node(hub):
     assert [endpoint.host for endpoint in sent.to] == ["c-us-1-1"]
 
 
+@pytest.mark.slow
 def test_a_client_whose_name_is_none_is_named_by_its_address(hub):
     hub.serves(ME, "double")  # it signs as "a client", with a space
     ((_, call),) = hub.ask(ME, "double")
@@ -386,6 +402,7 @@ def test_a_client_whose_name_is_none_is_named_by_its_address(hub):
     assert (call.client, answer.instance) == (str(ME), str(ME))
 
 
+@pytest.mark.slow
 def test_a_call_says_all_that_its_handler_may_want_to_know(hub):
     hub.serves(ME, "double")
     who = {"client": "bill", "trace": "00-1"}
@@ -400,6 +417,7 @@ def test_a_call_says_all_that_its_handler_may_want_to_know(hub):
     ]
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(("said", "hedge_ms"), [(50, 50), (0, 0), (-1, 0)])
 def test_a_request_goes_on_with_all_that_its_client_said(hub, said, hedge_ms):
     hub.hears(ME, HELLO)
@@ -416,6 +434,7 @@ def test_a_request_goes_on_with_all_that_its_client_said(hub, said, hedge_ms):
     )
 
 
+@pytest.mark.slow
 def test_a_client_may_send_the_largest_request_and_wait_for_the_longest_time(hub):
     hub.serves(OTHER, "double")
     hub.hears(ME, HELLO)
@@ -423,6 +442,7 @@ def test_a_client_may_send_the_largest_request_and_wait_for_the_longest_time(hub
     assert [to for to, _ in hub.hears(ME, ask)] == [OTHER]
 
 
+@pytest.mark.slow
 def test_a_client_serves_a_service_once_however_often_it_says_so_and_so_many_in_all(hub, monkeypatch):
     hub.serves(ME, "double")
     hub.serves(OTHER, "double")
@@ -433,6 +453,7 @@ def test_a_client_serves_a_service_once_however_often_it_says_so_and_so_many_in_
     assert [message.code for _, message in hub.hears(ME, Offer(3, "b"), Offer(4, "c"))] == ["", "overloaded"]
 
 
+@pytest.mark.slow
 def test_an_answer_that_no_frame_can_hold_is_counted(hub):
     hub.serves(ME, "double")
     ((_, call),) = hub.ask(ME, "double")
@@ -462,6 +483,7 @@ def test_the_end_of_a_connection_fails_its_calls_at_once_and_ends_its_offers(hub
     assert hub.sent(hub.core.on_closed(hub.fed.world.now_ns, ME)) == []
 
 
+@pytest.mark.slow
 def test_a_service_of_the_node_itself_outlives_a_client_that_served_it_too(hub):
     hub.core.registry.serve("double")
     hub.serves(ME, "double")
@@ -490,6 +512,7 @@ def test_a_call_that_nobody_waits_for_any_more_is_forgotten(hub):
     assert hub.sent(hub.core.on_closed(hub.fed.world.now_ns, ME)) == []
 
 
+@pytest.mark.slow
 def test_somebody_elses_call_cannot_be_answered(hub):
     hub.serves(ME, "double")
     hub.hears(OTHER, HELLO)
@@ -513,6 +536,7 @@ def test_a_message_comes_once_to_each_client_with_a_pattern_that_matches(hub):
         assert [to for to, each in sent if isinstance(each, Delivery)] == receivers, topic
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("again", "topics"), [(True, ["orders.1"]), (False, [])])
 def test_a_subscriber_from_another_hub_gets_what_was_published_while_it_moved(hub, again, topics):
     hub.hears(OTHER, HELLO, Subscribe(1, "#"))
@@ -545,6 +569,7 @@ def test_the_next_client_at_an_address_gets_nothing_that_the_last_one_wanted(hub
     assert [to for to, each in hub.hears(OTHER, Publish(2, "orders.1", b"1")) if isinstance(each, Delivery)] == []
 
 
+@pytest.mark.slow
 def test_a_message_that_is_to_arrive_at_least_once_is_answered_when_its_own_record_is_durable(hub):
     hub.hears(ME, HELLO, Subscribe(1, "jobs.#"))
     writes = []
@@ -566,17 +591,20 @@ def test_a_client_hears_that_nobody_waits_for_its_message(hub):
     assert (done.number, done.code, done.receivers) == (7, "no_receivers", None)
 
 
+@pytest.mark.slow
 def test_a_client_that_waits_for_less_hears_it_sooner(hub):
     hub.hears(ME, HELLO, Publish(7, "jobs.1", b"1", at_least_once=True, wait_ms=300))
     assert [done.code for _, done in hub.passes(0.31)] == ["no_receivers"]
 
 
+@pytest.mark.slow
 def test_a_client_that_says_hello_again_begins_anew(hub):
     hub.hears(ME, HELLO, Subscribe(1, "a"))
     assert hub.hears(ME, HELLO) == [(ME, WELCOME)]
     assert [type(message) for _, message in hub.hears(ME, Publish(2, "a", b"1"))] == [Done]
 
 
+@pytest.mark.slow
 def test_the_next_client_at_an_address_hears_nothing_of_what_the_last_one_published(hub):
     hub.hears(ME, HELLO, Publish(7, "jobs.1", b"1", at_least_once=True))
     hub.sent(hub.core.on_closed(hub.fed.world.now_ns, ME))
@@ -584,6 +612,7 @@ def test_the_next_client_at_an_address_hears_nothing_of_what_the_last_one_publis
     assert hub.passes(2 * WAIT_NS / NS_PER_S) == []
 
 
+@pytest.mark.slow
 def test_clients_that_went_leave_nothing_behind(hub):
     for client in (ME, OTHER):
         hub.hears(client, HELLO, Subscribe(1, "a.#"), Subscribe(2, "a.#", queue="w"), Offer(3, "double"))
@@ -600,6 +629,7 @@ def test_clients_that_went_leave_nothing_behind(hub):
     assert (len(hub.core.requests), len(hub.core.messages.fanout.local)) == (0, 0)
 
 
+@pytest.mark.slow
 def test_what_another_node_publishes_reaches_clients_too(hub):
     hub.hears(ME, HELLO, Subscribe(1, "orders.#"))
     hub.fed.world.command("g", lambda core: core.messages.publish("orders.eu", b"1"))
@@ -621,6 +651,7 @@ def test_a_client_that_says_nothing_for_long_is_forgotten_and_one_that_pings_is_
     assert "double" not in hub.core.registry.served
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("message", "code"),
     [
@@ -648,6 +679,7 @@ def test_what_is_out_of_bounds_is_refused_with_its_code(hub, message, code):
     assert len(hub.core.requests) == 0
 
 
+@pytest.mark.slow
 def test_a_client_holds_so_many_subscriptions_and_no_more(hub):
     hub.hears(ME, HELLO, *(Subscribe(1, f"t.{number}") for number in range(CLIENT_SUBSCRIPTIONS_MAX)))
     assert hub.hears(ME, Subscribe(2, "one.more"))[0][1].code == "overloaded"

@@ -34,6 +34,7 @@ def arrivals(fed, hub):
     return sorted(o.at_ns / 1e9 for o in told if isinstance(o.event, ParentChanged) and o.event.parent == hub)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("later_s", range(6))
 def test_a_node_goes_home_as_soon_as_its_home_hub_takes_it_in(federation, later_s):
     """Whenever it has asked last."""
@@ -56,6 +57,7 @@ def test_a_home_hub_that_comes_and_goes_does_not_pull_its_nodes_along(federation
     assert fed.world.run_until(lambda: at(fed, HOME), 300) < 130
 
 
+@pytest.mark.slow
 def test_a_home_hub_that_drains_before_it_restarts_has_its_nodes_back_at_once_however_often(federation):
     fed = formed(federation, settle_s=2, regions=("us",))
     for _ in range(3):
@@ -67,6 +69,7 @@ def test_a_home_hub_that_drains_before_it_restarts_has_its_nodes_back_at_once_ho
         assert fed.world.run_until(lambda: at(fed, HOME), 60) < 3
 
 
+@pytest.mark.slow
 def test_a_home_hub_that_was_steady_for_long_is_as_good_as_a_new_one(federation, monkeypatch):
     monkeypatch.setattr(homing, "CALM_NS", 20 * NS_PER_S)
     fed = away(federation)
@@ -79,6 +82,7 @@ def test_a_home_hub_that_was_steady_for_long_is_as_good_as_a_new_one(federation,
     assert took_s < 2
 
 
+@pytest.mark.slow
 def test_only_the_return_of_the_home_hub_brings_the_question_forward(federation):
     fed = away(federation)
     core = fed.world.nodes["c-us-1-1"].core
@@ -97,6 +101,7 @@ def test_only_the_return_of_the_home_hub_brings_the_question_forward(federation)
         assert (core.failback.due_ns != due_ns) is is_soon
 
 
+@pytest.mark.slow
 def test_however_often_the_home_hub_fails_its_nodes_wait_for_two_minutes_at_most(federation):
     core = away(federation).world.nodes["c-us-1-1"].core
     for _ in range(10):

@@ -51,6 +51,7 @@ def told(fed, name):
     return [(event.leads, event.reason) for event in found]
 
 
+@pytest.mark.slow
 def test_the_first_that_stands_by_leads_after_its_patience_until_the_hub_has_been_back_for_a_while(fed):
     assert fed.world.nodes["s-1"].core.state.own_pool().hub == "r"
     lose(fed)
@@ -76,6 +77,7 @@ def test_the_first_that_stands_by_leads_after_its_patience_until_the_hub_has_bee
     assert told(fed, "s-2") == []
 
 
+@pytest.mark.slow
 def test_if_the_next_hub_is_lost_as_well_the_second_leads(fed):
     lose(fed)
     fed.world.run_until(lambda: leading(fed) == ["s-1"], 5)
@@ -99,6 +101,7 @@ def test_a_hub_that_returns_for_moments_only_does_not_take_the_pool_to_and_fro(f
     assert told(fed, "s-1") == [(True, "r is gone")]
 
 
+@pytest.mark.slow
 def test_it_asks_for_its_hub_where_that_one_was_configured_though_nobody_else_would_tell_it(fed):
     """The hub left for good, so no detector asks for it. It comes back without its disk, and begins its pool anew."""
     fed.world.leave("r")
@@ -111,12 +114,14 @@ def test_it_asks_for_its_hub_where_that_one_was_configured_though_nobody_else_wo
     assert fed.world.run_until(lambda: not leading(fed), 30) < 20
 
 
+@pytest.mark.slow
 def test_it_leads_while_its_hub_drains(fed):
     hub = fed.world.nodes["r"]
     fed.world._do(hub, hub.core.drain(fed.world.now_ns))
     assert fed.world.run_until(lambda: leading(fed) == ["s-1"], 5) < 3 * FAILOVER_DELAY_S
 
 
+@pytest.mark.slow
 def test_one_that_drains_itself_does_not_take_over(fed):
     node = fed.world.nodes["s-1"]
     fed.world._do(node, node.core.drain(fed.world.now_ns))
@@ -125,6 +130,7 @@ def test_one_that_drains_itself_does_not_take_over(fed):
     assert leading(fed) == ["s-2"]
 
 
+@pytest.mark.slow
 def test_one_that_leaves_does_not_take_over_either(fed):
     """It may stay for a while, because its pool's engine needs its vote."""
     fed.world.nodes["s-1"].core.state.stacks[POOL].consensus.machine.may_leave = lambda: False
@@ -134,6 +140,7 @@ def test_one_that_leaves_does_not_take_over_either(fed):
     assert leading(fed) == ["s-2"]
 
 
+@pytest.mark.slow
 def test_each_time_it_waits_for_as_long(fed):
     hub = fed.world.nodes["r"]
     for _ in range(3):
@@ -144,6 +151,7 @@ def test_each_time_it_waits_for_as_long(fed):
     assert told(fed, "s-1") == []
 
 
+@pytest.mark.slow
 def test_half_of_a_pool_gets_no_new_hub(fed):
     """It has the voter who decides here, so only the number of its members holds it back."""
     fed.world.network.partition(["a-1", "a-2", "s-1"])
@@ -154,6 +162,7 @@ def test_half_of_a_pool_gets_no_new_hub(fed):
     assert leading(fed) == []
 
 
+@pytest.mark.slow
 def test_of_two_that_ask_at_once_the_one_that_loses_leads_nothing(fed):
     lose(fed)
     for name in ("s-1", "s-2"):
@@ -162,6 +171,7 @@ def test_of_two_that_ask_at_once_the_one_that_loses_leads_nothing(fed):
     assert len(leading(fed)) == 1
 
 
+@pytest.mark.slow
 def test_while_its_question_is_open_it_asks_no_second_time_and_afterwards_it_does(fed):
     """The voter who decides is away for a while."""
     asked = []
@@ -180,6 +190,7 @@ def test_while_its_question_is_open_it_asks_no_second_time_and_afterwards_it_doe
     assert len(leading(fed)) == 1
 
 
+@pytest.mark.slow
 def test_it_tries_again_if_its_engine_takes_no_proposal(fed):
     core = fed.world.nodes["s-1"].core
     fed.world.crash("s-2")
@@ -211,6 +222,7 @@ def test_a_young_pool_waits_for_a_hub_that_was_never_seen(federation):
     assert {fed.world.nodes[name].core.state.parent for name in LOCAL} == {"s-1"}
 
 
+@pytest.mark.slow
 def test_one_that_stands_by_for_a_global_hub_leads_the_federation(federation):
     fed = federation()
     fed.add("z", "global", "us", None)

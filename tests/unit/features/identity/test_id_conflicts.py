@@ -151,6 +151,7 @@ def test_a_member_has_moved_if_it_says_so_or_is_gone_from_where_it_was(node, hel
     assert (stack.table.member(held.id).home == "other") is counts
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("pool", "name", "change", "is_member"),
     [
@@ -180,6 +181,7 @@ def test_the_questions_at_a_time_are_bounded(node, monkeypatch):
     assert [len(said) for said in asked] == [1, 1, 1, 0, 0]
 
 
+@pytest.mark.slow
 def test_a_node_that_stops_neither_steps_aside_nor_refutes(node):
     token = node.asks(node.conflicts.on_seen, None, IdConflictSeen(node.older))
     node.does(node.core.leave, node.now_ns)

@@ -11,6 +11,7 @@ from mpreg_node.plugins.discovery import load_plugins
 pytestmark = [pytest.mark.anyio, pytest.mark.parametrize("anyio_backend", ["asyncio"])]
 
 
+@pytest.mark.slow
 async def test_a_renewal_that_was_not_decided_is_to_be_asked_for_again(node, monkeypatch):
     undecided = DecisionMade(Decided("p", "k", b"", "g", "timeout", {}), applied=False)
     async with node("g", "global", "us", recorder={"minutes": 0}) as g:

@@ -60,6 +60,7 @@ def ends_after_s(fed):
     return 0.5 + fed.world.run_until(lambda: holders(fed) == {None}, 60)
 
 
+@pytest.mark.slow
 def test_a_key_ends_everywhere_when_its_time_is_over_and_not_before(fed):
     entry = take(fed, "r-us", ttl=5)
     assert (entry.holder, entry.pool) == ("", "global")
@@ -67,12 +68,14 @@ def test_a_key_ends_everywhere_when_its_time_is_over_and_not_before(fed):
     assert 5 <= ends_after_s(fed) < 5.4
 
 
+@pytest.mark.slow
 def test_a_key_ends_in_time_though_its_writer_and_the_first_voter_are_gone(fed):
     take(fed, "r-us", ttl=5)
     fed.world.crash("r-us")
     assert 5 <= ends_after_s(fed) < 5 + TURN_S + SLACK_S
 
 
+@pytest.mark.slow
 def test_an_ephemeral_key_stays_while_its_node_lives_and_nobody_sees_it_renewed(fed):
     entry = take(fed, "r-us", ephemeral=True)
     revision = fed.world.nodes["c-eu-1-1"].core.replication.store.revision
@@ -85,12 +88,14 @@ def test_an_ephemeral_key_stays_while_its_node_lives_and_nobody_sees_it_renewed(
     assert SESSION_S * 2 / 3 - 1 <= ends_after_s(fed) < SESSION_S + TURN_S + SLACK_S
 
 
+@pytest.mark.slow
 def test_an_ephemeral_key_ends_soon_after_its_node_left(fed):
     take(fed, "r-us", ephemeral=True)
     fed.world.leave("r-us")
     assert ends_after_s(fed) < TURN_S + SLACK_S
 
 
+@pytest.mark.slow
 def test_an_ephemeral_key_does_not_outlive_a_restart(fed):
     take(fed, "r-us", ephemeral=True)
     fed.world.crash("r-us")
@@ -103,6 +108,7 @@ def test_an_ephemeral_key_with_a_time_ends_at_that_time(fed):
     assert 22 <= ends_after_s(fed) < 22 + SLACK_S
 
 
+@pytest.mark.slow
 def test_a_holder_that_lost_the_key_renews_it_no_more(fed):
     core = fed.world.nodes["r-us"].core
     entry = take(fed, "r-us", ephemeral=True)
@@ -122,7 +128,7 @@ RENEWED = DecisionMade(Decided("p", "lock", b"", "r-us", "committed", {}, 9), ap
 OVERTAKEN = DecisionMade(Decided("p", "lock", b"", "r-us", "rejected", {}, 9), applied=False)
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("answer", "wait_ns"),
     [(RENEWED, RENEW_NS), (OVERTAKEN, TRY_NS), (NoQuorumError(""), TRY_NS), (None, TRY_NS)],
@@ -143,6 +149,7 @@ def test_a_lease_is_renewed_at_leisure_and_sooner_if_the_last_try_failed(fed, mo
     assert all(wait_ns <= after - before <= wait_ns + CHECK_NS for before, after in pairwise(asked_ns))
 
 
+@pytest.mark.slow
 def test_a_node_below_the_pool_that_decides_renews_through_the_hubs_above(fed):
     asked = []
 
@@ -165,6 +172,7 @@ def test_a_node_below_the_pool_that_decides_renews_through_the_hubs_above(fed):
     assert ends_after_s(fed) < SESSION_S + TURN_S + SLACK_S
 
 
+@pytest.mark.slow
 def test_a_holder_that_writes_its_key_anew_keeps_it_whatever_the_answers_about_the_write_before_say(fed):
     me = fed.world.nodes["r-us"].core
     first, asked_ns = take(fed, "r-us", ephemeral=True), fed.world.now_ns
@@ -186,6 +194,7 @@ def test_a_key_ends_after_its_time_and_an_ephemeral_one_after_a_session_at_the_l
     assert term_ns(Lease("a", 1, pool=pool, ttl_ms=ttl_s * 1000)) == term_s * NS_PER_S
 
 
+@pytest.mark.slow
 def test_a_node_knows_the_keys_that_it_renews_and_who_holds_a_key(fed):
     cores = {node: fed.world.nodes[node].core for node in ("r-us", "r-eu")}
 
@@ -200,6 +209,7 @@ def test_a_node_knows_the_keys_that_it_renews_and_who_holds_a_key(fed):
     assert holders() == ["", ""]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("trouble", ["no answer", "full"])
 def test_the_end_of_a_key_is_proposed_again_until_it_is_decided(fed, monkeypatch, trouble):
     take(fed, "r-us", ttl=5)

@@ -65,6 +65,7 @@ def programs(federation):
     return Programs(fed)
 
 
+@pytest.mark.slow
 def test_each_program_in_the_line_gets_the_key_in_its_turn_by_one_decision(programs):
     programs.take("a", "b", "c", "d")
     tokens = []
@@ -78,6 +79,7 @@ def test_each_program_in_the_line_gets_the_key_in_its_turn_by_one_decision(progr
     assert programs.holder() is None
 
 
+@pytest.mark.slow
 def test_whoever_goes_away_loses_its_place(programs):
     programs.take("a", "b", "c").leave("b")
     programs.release()
@@ -85,6 +87,7 @@ def test_whoever_goes_away_loses_its_place(programs):
     assert programs.outcome("b") is None
 
 
+@pytest.mark.slow
 def test_whoever_waited_long_enough_hears_who_has_the_key_and_keeps_its_place_for_a_moment(programs):
     programs.take("a", "b", seconds=1).take("c")
     programs.fed.world.run(1)
@@ -120,12 +123,14 @@ def test_a_program_that_asks_again_has_one_place_and_only_its_last_question_coun
     assert renewed.decided.index > renewed.entry.index
 
 
+@pytest.mark.slow
 def test_a_key_that_ends_with_its_lease_goes_to_the_first_in_the_line(programs):
     programs.take("a", ttl_ms=2_000).take("b", "c", seconds=10)
     programs.fed.world.run(3)
     assert programs.holder() == "b"
 
 
+@pytest.mark.slow
 def test_a_key_that_was_given_to_a_program_that_is_gone_goes_on_to_the_next(programs):
     programs.take("a", "b", "c")
     programs.fed.world.ask("g", lambda core, answer: core.decisions.remove(answer, "federation", "lock", NS_PER_S))
@@ -134,6 +139,7 @@ def test_a_key_that_was_given_to_a_program_that_is_gone_goes_on_to_the_next(prog
     assert programs.holder() == "c"
 
 
+@pytest.mark.slow
 def test_if_another_hub_gives_the_key_away_whoever_waits_here_is_sent_there(programs):
     programs.take("a", "b")
     there = Programs(programs.fed, "r-us").take("c")
@@ -143,6 +149,7 @@ def test_if_another_hub_gives_the_key_away_whoever_waits_here_is_sent_there(prog
     assert there.outcome("c").message == "b holds it"
 
 
+@pytest.mark.slow
 def test_a_node_has_room_for_so_many_programs(programs, monkeypatch):
     monkeypatch.setattr(lines, "WAITING_MAX", 1)
     programs.take("a", "b")
@@ -150,6 +157,7 @@ def test_a_node_has_room_for_so_many_programs(programs, monkeypatch):
         programs.take("c")
 
 
+@pytest.mark.slow
 def test_while_the_pool_does_not_decide_nobody_is_said_to_have_the_key(programs, monkeypatch):
     monkeypatch.setattr(programs.node.core.decisions, "propose", lambda *arguments, **how: "g-0-1")
     programs.take("a", seconds=0.5)
@@ -157,6 +165,7 @@ def test_while_the_pool_does_not_decide_nobody_is_said_to_have_the_key(programs,
     assert isinstance(programs.outcome("a"), NoQuorumError)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("waits_for_room", [False, True])
 @pytest.mark.parametrize(("asks_again", "holder"), [(False, None), (True, "a")])
 def test_a_grant_that_is_committed_after_its_time_out_stays_only_if_its_waiter_asks_again(

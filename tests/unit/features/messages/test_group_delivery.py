@@ -79,6 +79,7 @@ def giver(desk):
     return Giver(desk)
 
 
+@pytest.mark.slow
 def test_a_message_is_sent_again_often_at_first_and_then_more_seldom(giver):
     begun_ns, times_s = giver.now_ns, []
     assert [to for to, _ in giver.publishes()] == ["a"]
@@ -88,6 +89,7 @@ def test_a_message_is_sent_again_often_at_first_and_then_more_seldom(giver):
     assert times_s == [0.5, 1, 1.5, 2, 3, 5, 10, 20, 30, 40]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("since_s", "kept_s"),
     [
@@ -109,6 +111,7 @@ def test_what_nobody_wants_is_kept_while_somebody_may_not_be_heard_of_yet(giver,
     assert (giver.now_ns - begun_ns) / NS_PER_S == kept_s
 
 
+@pytest.mark.slow
 def test_a_node_without_a_hub_keeps_its_messages_until_it_has_one_unless_it_needs_none(federation):
     """The hub above `l` does not answer; `g` leads the top; nobody is to be above `alone`."""
     fed = federation()
@@ -123,6 +126,7 @@ def test_a_node_without_a_hub_keeps_its_messages_until_it_has_one_unless_it_need
     assert kept == {"l": 1, "g": 0, "alone": 0}
 
 
+@pytest.mark.slow
 def test_only_who_was_asked_can_take_a_message_on(giver):
     ((_, given),) = giver.publishes()
     id = given.key.partition("/")[2]
@@ -141,6 +145,7 @@ def test_only_who_was_asked_can_take_a_message_on(giver):
     assert giver.custody.kept._bytes == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("node", "pool", "status", "is_kept"),
     [
@@ -163,6 +168,7 @@ def test_a_message_is_kept_for_a_failed_hub_and_not_for_a_node_whose_subscribers
     assert len(giver.custody) == is_kept
 
 
+@pytest.mark.slow
 def test_a_message_is_acknowledged_once_it_is_durable_and_again_if_it_comes_again(giver):
     took = ("r-us", TookCustody("regional:us", "x"))
     assert [to for to, _ in giver.gets()] == ["a"]
@@ -170,6 +176,7 @@ def test_a_message_is_acknowledged_once_it_is_durable_and_again_if_it_comes_agai
     assert giver.gets() == [took]
 
 
+@pytest.mark.slow
 def test_a_message_of_another_node_is_forgotten_as_soon_as_the_next_one_has_taken_it_on(giver):
     """Only the first node keeps it a moment longer."""
     giver.gets()
@@ -185,6 +192,7 @@ def test_a_message_for_a_pool_that_this_node_has_left_is_kept_no_longer(giver):
         assert giver.next() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("status", "places"), [("alive", {"a"}), ("failed", {"r-us"}), ("left", {"r-us"})])
 def test_if_a_receiver_is_gone_its_subscribers_are_also_looked_for_where_the_message_came_from(giver, status, places):
     giver.hears_of("r-us", "jobs.#")
@@ -193,6 +201,7 @@ def test_if_a_receiver_is_gone_its_subscribers_are_also_looked_for_where_the_mes
     assert {to for to, _ in giver.next() + giver.next()} == places
 
 
+@pytest.mark.slow
 def test_a_job_goes_back_to_where_it_came_from_if_nobody_else_takes_it_and_is_not_lost_if_it_comes_again(giver):
     """The hub above has a worker, too, and asked this hub first. The worker `a` does not answer."""
     for node in ("a", "r-us"):
@@ -206,6 +215,7 @@ def test_a_job_goes_back_to_where_it_came_from_if_nobody_else_takes_it_and_is_no
     assert len(giver.custody) == 1
 
 
+@pytest.mark.slow
 def test_a_message_of_its_own_that_comes_back_is_not_taken_for_a_new_one(giver):
     ((_, given),) = giver.publishes()
     back = Deliver("regional:us", given.key, given.payload, given.born_ms)
@@ -215,6 +225,7 @@ def test_a_message_of_its_own_that_comes_back_is_not_taken_for_a_new_one(giver):
     assert len(giver.custody) == 1
 
 
+@pytest.mark.slow
 def test_a_job_that_comes_again_because_the_receipt_was_lost_is_taken_on_once(giver):
     giver.hears_of("a", "jobs.#", "workers")
     assert [to for to, _ in giver.gets(group="workers")] == ["a"]
@@ -226,12 +237,14 @@ def test_a_job_that_comes_again_because_the_receipt_was_lost_is_taken_on_once(gi
     assert len(giver.custody) == 0
 
 
+@pytest.mark.slow
 def test_a_job_of_a_group_without_members_here_is_left_to_whoever_asked(giver):
     giver.hears_of("a", "jobs.#", "workers")
     assert giver.gets(group="strangers") == []
     assert len(giver.custody) == 0
 
 
+@pytest.mark.slow
 def test_a_full_node_acknowledges_nothing(giver, monkeypatch):
     monkeypatch.setattr(kept, "CUSTODY_BYTES_MAX", 2)
     giver.publishes()
@@ -250,6 +263,7 @@ def test_a_full_node_acknowledges_nothing(giver, monkeypatch):
     assert looked
 
 
+@pytest.mark.slow
 def test_a_job_goes_where_a_worker_is_and_not_to_a_failed_hub_that_had_some(federation):
     fed = formed(federation, regions=("us",), hubs=2, clusters=1)
     for node in ("r-us", "c-us-2-1"):

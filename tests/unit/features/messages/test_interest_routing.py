@@ -57,6 +57,7 @@ def wanting(desk, topic):
     return list(desk.core.messages.fanout.wanting(desk.core.state.stacks[POOL], topic, is_present))
 
 
+@pytest.mark.slow
 def test_of_a_members_records_the_newest_of_its_latest_life_counts(desk):
     for life, sequence, pattern, counts in (
         (5, 2, "one", True),
@@ -76,6 +77,7 @@ def test_of_a_members_records_the_newest_of_its_latest_life_counts(desk):
         desk.core.messages.fanout.propagation.items[INTEREST].take(desk.core.state.stacks[POOL], item)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("status", "plain", "group"),
     [("alive", 2, 2), ("suspect", 2, 2), ("failed", 1, 1), ("left", 0, 0)],
@@ -110,6 +112,7 @@ def test_a_hub_that_failed_long_ago_is_waited_for_no_longer(desk):
     assert core.messages.fanout.receivers("t") == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("direct_max", "age_ns", "is_straight"), [(2, FRESH_NS, True), (1, FRESH_NS, False), (2, FRESH_NS - 1, False)]
 )
@@ -129,6 +132,7 @@ def test_a_message_goes_straight_to_a_few_members_and_by_gossip_to_many_and_whil
     assert (sent, len(gossiped)) == ((["a", "b", "r-us"], 0) if is_straight else (["r-us"], 1))
 
 
+@pytest.mark.slow
 def test_each_queue_group_is_left_to_one_node_and_every_other_node_hears_that_it_is_served(desk):
     """The group `q` has members behind `a` and `b`, and `r` behind the hub above, which also wants all messages."""
     core, chosen = desk.core, set()
@@ -183,6 +187,7 @@ def test_a_message_that_comes_twice_is_shown_once_and_a_wrong_one_never(desk):
     assert rejected == {(("pool", ""),): 1, (("pool", POOL),): 2}, "no sender can make up a label"
 
 
+@pytest.mark.slow
 def test_who_wants_a_topic_is_remembered_and_of_a_bounded_number_of_topics(hub):
     hub.hears(ME, HELLO, Subscribe(1, "#"))
     for _ in range(2):
@@ -194,6 +199,7 @@ def test_who_wants_a_topic_is_remembered_and_of_a_bounded_number_of_topics(hub):
         assert (asked.maxsize, asked.hits > 0, asked.currsize > 0) == (TOPICS_REMEMBERED_MAX, True, True)
 
 
+@pytest.mark.slow
 def test_a_message_of_this_node_that_comes_back_is_not_shown_again(desk):
     core = desk.core
     for node in ("a", "b"):
@@ -229,6 +235,7 @@ def tells(desk, told):
     return told
 
 
+@pytest.mark.slow
 def test_subscriptions_that_follow_each_other_do_not_put_off_that_the_pools_hear_of_them(desk, told):
     core, begun_ns = desk.core, desk.now_ns
     for number in range(3):
@@ -243,6 +250,7 @@ def test_subscriptions_that_follow_each_other_do_not_put_off_that_the_pools_hear
     assert core.messages.fanout.propagation.due_ns == NEVER_NS
 
 
+@pytest.mark.slow
 def test_what_is_wanted_in_one_pool_is_told_in_the_other_until_the_member_is_gone(desk, told):
     core = desk.core
     says(desk, "a", 1, 1, "below")
@@ -253,6 +261,7 @@ def test_what_is_wanted_in_one_pool_is_told_in_the_other_until_the_member_is_gon
     assert tells(desk, told) == [("regional:us", ())]
 
 
+@pytest.mark.slow
 def test_a_hub_that_leaves_the_pool_above_takes_back_what_was_wanted_there(desk, told):
     core, upper = desk.core, desk.core.state.stacks["regional:us"]
     core.messages.fanout.propagation.items[INTEREST].take(

@@ -27,6 +27,7 @@ def subscribed(wishes):
     return local, {local.add(pattern, queue): (pattern, queue) for pattern, queue in wishes}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("named", [0, 64], ids=["as a filter", "by name"])
 @settings(max_examples=30)
 @given(here=subscribers, beyond=subscribers)
@@ -49,6 +50,7 @@ def test_whoever_hears_a_record_knows_who_wants_a_topic(named, here, beyond):
         assert not routes.wanting("nobody.wants", "")
 
 
+@pytest.mark.slow
 @settings(max_examples=50)
 @given(changes=st.lists(st.tuples(st.sampled_from("mn"), patterns, st.sampled_from(["", "q", "r s"])), max_size=30))
 def test_routes_follow_rows_that_come_and_go(changes):
@@ -84,6 +86,7 @@ def test_what_is_no_pattern_in_a_record_does_not_get_into_tables():
     }
 
 
+@pytest.mark.slow
 @settings(max_examples=30)
 @given(wishes=subscribers, leaving=st.randoms(use_true_random=False))
 def test_subscribers_that_go_leave_nothing_behind(wishes, leaving):

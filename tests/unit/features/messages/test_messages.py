@@ -39,6 +39,7 @@ def came(fed, node):
     return [o.event for o in fed.world.nodes[node].events if isinstance(o.event, Published)]
 
 
+@pytest.mark.slow
 def test_a_message_reaches_a_subscriber_in_another_region_and_no_place_without_one(fed):
     subscribe(fed, "c-eu-1-1", "orders.#")
     fed.world.run(0.5)
@@ -48,6 +49,7 @@ def test_a_message_reaches_a_subscriber_in_another_region_and_no_place_without_o
     assert reached == {"c-us-1-1", "l-us-1", "r-us", "r-eu", "l-eu-1", "c-eu-1-1"}, "r-us to r-eu, straight"
 
 
+@pytest.mark.slow
 def test_a_message_reaches_a_subscriber_with_more_patterns_than_a_record_names(fed):
     for number in range(INTEREST_PATTERNS_MAX + 1):
         subscribe(fed, "c-eu-1-1", f"orders.{number}")
@@ -56,6 +58,7 @@ def test_a_message_reaches_a_subscriber_with_more_patterns_than_a_record_names(f
     assert [event.topic for event in came(fed, "c-eu-1-1")] == ["orders.7"]
 
 
+@pytest.mark.slow
 def test_what_nobody_wants_goes_no_further_than_the_hub_of_its_leaf(fed):
     subscribe(fed, "c-eu-1-1", "orders.#")
     fed.world.run(0.5)
@@ -65,6 +68,7 @@ def test_what_nobody_wants_goes_no_further_than_the_hub_of_its_leaf(fed):
     assert fed.world.nodes["c-us-1-1"].frames_sent - before["c-us-1-1"] < 40
 
 
+@pytest.mark.slow
 def test_whoever_wants_no_more_gets_no_more(fed):
     token = subscribe(fed, "c-eu-1-1", "orders.#")
     fed.world.run(0.5)
@@ -74,6 +78,7 @@ def test_whoever_wants_no_more_gets_no_more(fed):
     assert {node for node in fed.ids if came(fed, node)} == {"c-us-1-1", "l-us-1"}
 
 
+@pytest.mark.slow
 def test_wishes_do_not_live_on_between_two_hubs_of_a_region(federation):
     fed = federation()
     fed.grow(hubs=2)
@@ -92,6 +97,7 @@ def test_wishes_do_not_live_on_between_two_hubs_of_a_region(federation):
             assert not core.messages.fanout.propagation.pools[stack.pool].routes.wanting("a.b", ""), node
 
 
+@pytest.mark.slow
 def test_messages_of_a_publisher_come_in_their_order(fed):
     subscribe(fed, "c-eu-2-2", "n")
     fed.world.run(0.5)
@@ -99,6 +105,7 @@ def test_messages_of_a_publisher_come_in_their_order(fed):
     assert [event.payload for event in came(fed, "c-eu-2-2")] == [b"%d" % number for number in range(200)]
 
 
+@pytest.mark.slow
 def test_where_many_want_it_gossip_brings_it_to_each_once(federation):
     fed = formed(federation, regions=("us",), hubs=1, clusters=DIRECT_MAX + 5)
     fed.world.run(SETTLED_S)
@@ -110,6 +117,7 @@ def test_where_many_want_it_gossip_brings_it_to_each_once(federation):
     assert {node: len(came(fed, node)) for node in nodes} == dict.fromkeys(nodes, 20)
 
 
+@pytest.mark.slow
 def test_a_node_that_has_just_come_reaches_all_that_want_its_messages(fed):
     subscribe(fed, "c-eu-1-1", "hello")
     fed.world.run(0.5)
@@ -123,6 +131,7 @@ def chosen(fed, node):
     return [event.payload for event in came(fed, node) if event.chosen]
 
 
+@pytest.mark.slow
 def test_a_queue_group_s_member_that_subscribed_before_it_had_joined_gets_messages(fed):
     fed.add("c-late", "cluster", "us", "l-late")
     subscribe(fed, "c-late", "jobs.*", "workers")
@@ -134,6 +143,7 @@ def test_a_queue_group_s_member_that_subscribed_before_it_had_joined_gets_messag
     assert chosen(fed, "c-late") == [b"0"]
 
 
+@pytest.mark.slow
 def test_of_a_queue_group_one_member_gets_each_message_wherever_they_are(fed):
     members = ["c-us-2-1", "c-eu-1-1", "c-eu-2-2"]
     for node in members:
@@ -147,6 +157,7 @@ def test_of_a_queue_group_one_member_gets_each_message_wherever_they_are(fed):
     assert len(came(fed, "c-us-2-2")) == 300
 
 
+@pytest.mark.slow
 def test_a_member_of_the_group_that_is_here_is_served_first_and_in_turn(fed):
     here = [subscribe(fed, "c-us-1-1", "jobs.*", "workers") for _ in range(2)]
     subscribe(fed, "c-eu-1-1", "jobs.*", "workers")
@@ -156,6 +167,7 @@ def test_a_member_of_the_group_that_is_here_is_served_first_and_in_turn(fed):
     assert not chosen(fed, "c-eu-1-1")
 
 
+@pytest.mark.slow
 def test_two_groups_and_a_plain_subscriber_get_a_message_each(fed):
     subscribe(fed, "c-eu-1-1", "jobs.*", "a")
     subscribe(fed, "c-eu-1-1", "jobs.#", "b")
@@ -166,6 +178,7 @@ def test_two_groups_and_a_plain_subscriber_get_a_message_each(fed):
     assert [event.chosen for event in came(fed, "c-eu-1-2")] == [()]
 
 
+@pytest.mark.slow
 def test_a_group_is_wanted_until_its_last_member_is_gone(fed):
     tokens = [subscribe(fed, node, "jobs.*", "w") for node in ("c-eu-1-1", "c-eu-1-1", "c-eu-2-1")]
     for node, token in zip(("c-eu-1-1", "c-eu-1-1", "c-eu-2-1"), tokens, strict=True):
@@ -176,6 +189,7 @@ def test_a_group_is_wanted_until_its_last_member_is_gone(fed):
     assert fed.world.nodes["l-us-1"].core.messages.fanout.groups("jobs.1") == set()
 
 
+@pytest.mark.slow
 def test_a_filter_stands_for_many_patterns_and_lets_few_others_pass():
     rng = Random(1)
     patterns = [f"orders.{rng.randrange(10**6)}.{n % 7}" + rng.choice(("", ".*", ".#")) for n in range(5_000)]

@@ -42,6 +42,7 @@ def journal():
     return Journal()
 
 
+@pytest.mark.slow
 def test_of_two_writes_that_overlap_each_is_waited_for(journal):
     for id in ("first", "second"):
         journal.take_on(id)
@@ -108,6 +109,7 @@ SMALL = 600
 changes = st.lists(st.tuples(st.sampled_from(["keep", "keep", "release"]), st.sampled_from("abcdef")), max_size=4)
 
 
+@pytest.mark.slow
 @settings(max_examples=60, phases=(Phase.generate,))  # to shrink a failure takes minutes
 @given(st.lists(st.tuples(changes, st.booleans()), max_size=60))
 def test_what_is_called_safe_is_on_the_disk_and_the_journal_stays_small(steps):
@@ -142,6 +144,7 @@ def test_what_is_called_safe_is_on_the_disk_and_the_journal_stays_small(steps):
     assert all(told)
 
 
+@pytest.mark.slow
 def test_a_message_that_ends_in_a_later_life_is_not_kept_in_the_next_one():
     records = []
     for life in ("it is taken on", "it has arrived", "nothing is left"):

@@ -9,6 +9,7 @@ from mpreg_node.features.operations.findings import shortened
 from mpreg_node.features.probes.health import _CHECKS, Observed, assess
 
 
+@pytest.mark.slow
 def test_a_pool_with_too_few_voters_is_one_finding_whoever_tells_of_it():
     quorum, reason = {"needed": 2, "reachable": 1}, "regional:eu: 1 of the voters can be reached, the quorum is 2"
 

@@ -28,6 +28,7 @@ def test_without_its_hub_a_node_counts_those_that_it_knows(federation):
     assert fed.world.nodes["c-us-1-1"].core.plugin_features["operations"].census.count() == (5, 3)
 
 
+@pytest.mark.slow
 def test_a_node_that_moved_from_one_pool_to_another_and_back_counts_as_well(federation):
     fed = formed(federation, hubs=1)
     fed.world.crash("r-us")

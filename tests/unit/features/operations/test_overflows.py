@@ -35,6 +35,7 @@ def found(fed, kind="limit_exceeded", at="c-eu-1-1"):
     return {each.where: each.what for each in views if each.kind == kind}
 
 
+@pytest.mark.slow
 def test_drops_add_up_in_one_finding_that_ends_when_they_are_long_over(fed, monkeypatch):
     assert (found(fed), found(fed, "unlisted_nodes")) == ({}, {})
     fed.world.command(HUB, lambda core: core.state.exceeded("QUESTIONS_MAX", 3))
@@ -121,7 +122,7 @@ def full_pool(fed, monkeypatch):
     monkeypatch.setattr(overflows, "MEMBERS_PER_POOL_MAX", 3)
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("provoke", "limit"),
     [
@@ -144,6 +145,7 @@ def test_a_bound_that_is_crossed_is_named_in_another_region(fed, monkeypatch, pr
     assert f"({limit}" in found(fed).get(HUB, "")
 
 
+@pytest.mark.slow
 def test_doctor_names_the_nodes_that_a_summary_leaves_out(federation, monkeypatch):
     monkeypatch.setattr("mpreg_core.limits.SUMMARY_NODES_BYTES_MAX", len(LEAF + SIBLING + HUB) + 3 * 2)
     fed = federation()
@@ -182,6 +184,7 @@ async def test_a_slow_subscriber_in_a_node_is_a_finding_and_a_line_in_the_log(no
     assert (line.levelno, line.event) == (logging.WARNING, "SlowConsumer")
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 @pytest.mark.usefixtures("quick")
 async def test_a_slow_listener_to_events_is_a_finding(node, monkeypatch):
@@ -192,6 +195,7 @@ async def test_a_slow_listener_to_events_is_a_finding(node, monkeypatch):
         await until(lambda: "(EVENT_QUEUE_MAX" in says(hub))
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_slow_client_tells_its_hub_of_each_drop_once(node, monkeypatch):
@@ -206,6 +210,7 @@ async def test_a_slow_client_tells_its_hub_of_each_drop_once(node, monkeypatch):
         assert says(hub).endswith("(EVENT_QUEUE_MAX, 5 times, last at client shop)")
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 @pytest.mark.usefixtures("quick")
 async def test_what_the_driver_drops_for_a_bound_is_a_finding(node):

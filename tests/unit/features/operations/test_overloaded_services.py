@@ -44,7 +44,7 @@ def shed(pay):
     return +counts
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["l-us-2", "l-us-1", "r-us", "c-1"])
 def test_each_request_counts_once(pay, at):
     pay.stream(at, 5, rate=160, timeout_s=2)
@@ -52,6 +52,7 @@ def test_each_request_counts_once(pay, at):
     assert shed(pay) == {"refused": pay.outcomes["overloaded"], "cross_region": abroad}
 
 
+@pytest.mark.slow
 def test_a_far_node_shows_the_overload_until_it_ends(pay):
     idle = listed(pay)
     assert (idle.traffic.concurrency, idle.traffic.overload) == (Concurrency("set", 8), None)
@@ -67,6 +68,7 @@ def test_a_far_node_shows_the_overload_until_it_ends(pay):
     assert pay.world.run_until(lambda: not operations(pay).findings.reports(), 60) < 60
 
 
+@pytest.mark.slow
 def test_a_service_that_fails_its_few_requests_is_degraded_everywhere(pay):
     degraded = "mpreg_services", (("scope", "federation"), ("status", "degraded"))
     pay.stream("l-us-1", 4, rate=1, payload=lambda _: b"0")

@@ -71,6 +71,7 @@ def test_a_hub_that_lies_fills_no_memory_and_its_word_does_not_stay_for_good():
     assert "regional:us" not in told, "the oldest makes room"
 
 
+@pytest.mark.slow
 async def test_a_node_knows_its_own_pools_better_than_others(federation):
     fed = formed(federation, regions=("us",), hubs=1, clusters=1)
 
@@ -81,7 +82,7 @@ async def test_a_node_knows_its_own_pools_better_than_others(federation):
     assert {pool.id: pool.seen_by for pool in found} == {"global": "r-us", "regional:us": "r-us"}
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 async def test_many_who_ask_at_once_cost_the_hubs_below_one_answer(federation):
     fed, asked = federation(), []
     fed.grow(regions=("us", "eu"), hubs=1, clusters=1)

@@ -36,6 +36,7 @@ def test_a_region_is_doubted_if_its_hub_is_in_another_part_of_the_world(federati
     assert [type(event) for event in says(far)] == [RegionDoubted]
 
 
+@pytest.mark.slow
 def test_a_rival_is_told_of_if_it_stays_and_again_if_it_comes_back(federation):
     fed = formed(federation, regions=("us",), hubs=1)
     state = fed.world.nodes["r-us"].core.state
@@ -51,6 +52,7 @@ def test_a_rival_is_told_of_if_it_stays_and_again_if_it_comes_back(federation):
     assert told == [[], [], [], ["r-us-2"], [], [], [], ["r-us-2"]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("place", "doubted"), [(Coordinates(39.9, -75.2), 0), (Coordinates(50.1, 8.7), 1)])
 def test_a_node_whose_place_does_not_go_with_its_region_says_so_once(federation, place, doubted):
     fed = formed(federation, regions=("us",), hubs=1, clusters=0)

@@ -58,6 +58,7 @@ def test_a_hub_that_restarts_knows_who_died_before_and_when(fed):
     assert dead(fed)["l-us-1"] == before
 
 
+@pytest.mark.slow
 def test_a_hub_without_a_disk_hears_from_its_nodes_who_died_though_they_were_elsewhere(fed):
     fed.world.crash("c-us-1-1")
     fed.world.run(10)
@@ -75,7 +76,7 @@ def start_under(fed, node, hub, region):
     fed.world.replace(node)
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("hub", "region", "leaves", "restarts"),
     [
@@ -113,6 +114,7 @@ def test_a_node_that_dies_where_it_has_moved_to_is_dead(fed):
     assert named(fed) == {("c-us-1-1",)}
 
 
+@pytest.mark.slow
 def test_a_hub_that_is_cut_off_from_its_pool_stays_dead_there_although_it_leads_those_below(fed):
     fed.world.network.partition(["l-us-1", "c-us-1-1", "c-us-1-2"])
     for _ in range(2):
@@ -120,6 +122,7 @@ def test_a_hub_that_is_cut_off_from_its_pool_stays_dead_there_although_it_leads_
         assert [node for node, _ in dead(fed)["g"]] == ["l-us-1"]
 
 
+@pytest.mark.slow
 def test_a_member_can_hide_a_dead_node_but_take_nothing_from_a_living_one(fed):
     """Until the dead node is back: then it is a member as before."""
     fed.world.crash("c-us-1-1")

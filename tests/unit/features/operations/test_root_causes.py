@@ -1,5 +1,7 @@
 """Causes that the simulator cannot inject, and findings that a cause must not absorb."""
 
+import pytest
+
 from mpreg_core import Address
 from mpreg_node.features.operations.causes import NO_REGION_SCOPE, Viewpoint, diagnose
 from mpreg_node.features.operations.findings import OTHER_SERVICES, Finding
@@ -26,6 +28,7 @@ def causes(findings, links=()):
     return [(it.kind, it.where, [each.kind for each in below]) for it, below in diagnose(findings, links, SEEN)]
 
 
+@pytest.mark.slow
 def test_silence_that_only_one_end_reports_is_no_dead_link():
     assert causes([], [silent("r-eu", "r-us"), silent("g-us", "g-eu")]) == []
 

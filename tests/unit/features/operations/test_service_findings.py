@@ -107,6 +107,7 @@ def test_a_single_hub_misses_a_lost_client_until_it_is_deregistered_and_hides_it
     until_all_know(fed)
 
 
+@pytest.mark.slow
 def test_a_takeover_and_a_short_failure_are_no_finding(fed):
     register(fed, "l-us-1", "a", "orders")
     register(fed, "l-eu-1", "b", "mail", status="unhealthy")
@@ -132,6 +133,7 @@ def test_an_application_that_is_deregistered_after_a_takeover_is_not_lost(fed):
     assert not found(fed, "g", ["lost_clusters"])
 
 
+@pytest.mark.slow
 def test_a_drain_is_never_critical(fed):
     register(fed, "l-us-1", "a", "orders")
     for name in ("l-us-1", "c-eu-1-1"):
@@ -143,6 +145,7 @@ def test_a_drain_is_never_critical(fed):
     until_all_know(fed, *(("service_degraded", name) for name in ("orders", "of-l-us-1", "of-c-eu-1-1")))
 
 
+@pytest.mark.slow
 def test_a_drain_degrades_no_service_that_has_a_healthy_instance_and_hides_no_other_cause(fed):
     register(fed, "l-us-1", "a", "orders", "mail")
     register(fed, "l-us-2", "b", "mail", status="degraded")
@@ -244,6 +247,7 @@ def test_the_breakers_of_many_nodes_are_summed_up_on_their_way(federation):
     assert any(it.what.startswith("at least 33 more services with an open circuit breaker") for it in findings)
 
 
+@pytest.mark.slow
 def test_healthy_services_cost_no_notice_and_a_change_is_counted_alone(fed, monkeypatch):
     register(fed, "l-us-1", "many", *(f"s-{number}" for number in range(100)))
     fed.world.run(5)

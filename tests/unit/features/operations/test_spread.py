@@ -1,5 +1,6 @@
 """Test messages: each member that should get one is counted once, and answers of others are not."""
 
+import pytest
 from fleets import formed
 
 from mpreg_core.contracts.events import Occurrence, SpreadMeasured
@@ -24,6 +25,7 @@ def test_the_answers_to_a_test_message_are_counted_and_timed(desk, monkeypatch):
     assert told == [SpreadMeasured(id, 1, 3, 10 * NS_PER_MS), SpreadMeasured(id, 2, 3, 60 * NS_PER_MS)]
 
 
+@pytest.mark.slow
 def test_a_test_message_counts_the_members_it_reached(federation):
     fed = formed(federation)
     seen = []

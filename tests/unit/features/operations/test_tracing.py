@@ -38,6 +38,7 @@ async def test_if_nobody_answers_in_time_the_last_node_says_where_the_time_went(
     assert (past.service, past.outcome, past.where) == ("hangs", "timeout", "g")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
 async def test_the_last_node_is_asked_also_if_one_on_the_way_gave_up_first(monkeypatch, above):
     admit = Requests.admit
@@ -52,6 +53,7 @@ async def test_the_last_node_is_asked_also_if_one_on_the_way_gave_up_first(monke
     assert (trace.outcome, trace.where) == ("timeout", "l")
 
 
+@pytest.mark.slow
 async def test_what_cannot_begin_is_an_error(above):
     with pytest.raises(InvalidInputError, match="expected a timeout over 0"):
         await above.trace("hangs", None, timeout=0)

@@ -26,6 +26,7 @@ def shop(fed, at="l-us-1", name="shop"):
     return next((each for each in fed.world.nodes[at].core.registry.instances() if each.id == name), None)
 
 
+@pytest.mark.slow
 def test_a_cluster_that_fails_its_checks_becomes_unhealthy_and_comes_back(fed):
     register(fed)
     fed.world.run(3)
@@ -41,6 +42,7 @@ def test_a_cluster_that_fails_its_checks_becomes_unhealthy_and_comes_back(fed):
     assert shop(fed).check_error == ""
 
 
+@pytest.mark.slow
 def test_a_passed_check_is_a_heartbeat_and_a_failed_one_is_none(fed):
     register(fed, ttl=15.0, check_interval=5.0)
     fed.world.run(60)
@@ -50,6 +52,7 @@ def test_a_passed_check_is_a_heartbeat_and_a_failed_one_is_none(fed):
     assert shop(fed) is None
 
 
+@pytest.mark.slow
 def test_checks_of_many_clusters_are_spread_over_time(fed):
     for number in range(100):
         register(fed, f"shop-{number}", check_interval=10.0)
@@ -69,6 +72,7 @@ def test_checks_of_many_clusters_are_spread_over_time(fed):
     assert busiest < 30
 
 
+@pytest.mark.slow
 def test_a_cluster_that_is_gone_or_registers_anew_is_asked_no_more_than_it_should(fed):
     register(fed)
     register(fed)
@@ -76,12 +80,14 @@ def test_a_cluster_that_is_gone_or_registers_anew_is_asked_no_more_than_it_shoul
     assert fed.world.nodes["l-us-1"].core.registrations.checks.due.due_ns == NEVER_NS
 
 
+@pytest.mark.slow
 def test_a_cluster_that_registers_anew_without_a_check_is_asked_no_more(fed):
     register(fed)
     fed.world.command("l-us-1", lambda core: core.registrations.register(replace(shop(fed), check="")))
     assert fed.world.nodes["l-us-1"].core.registrations.checks.due.due_ns == NEVER_NS
 
 
+@pytest.mark.slow
 def test_a_hub_runs_commands_for_others_only_if_its_operator_says_so(fed):
     cluster = Cluster(id="shop", services=("pay",), endpoints=("http://x/",), check="command:/bin/true")
     with pytest.raises(
@@ -90,6 +96,7 @@ def test_a_hub_runs_commands_for_others_only_if_its_operator_says_so(fed):
         fed.world.nodes["l-us-1"].core.registrations.register(cluster)
 
 
+@pytest.mark.slow
 def test_an_answer_about_a_cluster_that_is_gone_changes_nothing(fed):
     register(fed)
     checks = fed.world.nodes["l-us-1"].core.registrations.checks
@@ -111,6 +118,7 @@ def test_a_long_error_is_cut_and_each_answer_is_counted(fed):
     assert shop(fed).status == "degraded", "one that passed made it healthy"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("interval_s", "timeout_s"), [(2.0, 2.0), (60.0, 10.0)])
 def test_a_check_has_until_the_next_one_and_ten_seconds_at_most(fed, interval_s, timeout_s):
     register(fed, check_interval=interval_s)
@@ -125,6 +133,7 @@ def test_a_check_has_until_the_next_one_and_ten_seconds_at_most(fed, interval_s,
     assert all(0.9 * interval_s <= wait_s <= 1.1 * interval_s for wait_s in waits_s)
 
 
+@pytest.mark.slow
 def test_a_dead_cluster_stays_unhealthy_over_a_restart_of_its_hub(fed):
     register(fed, check_interval=5.0)
     fed.world.nodes["l-us-1"].checks["shop"] = "refused"

@@ -8,13 +8,14 @@ from mpreg_core.limits import REAP_AFTER_NS
 from mpreg_node.features.registry import registry
 from mpreg_node.features.registry.instances import LocalInstance
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def pay(federation):
     return Services(federation)
 
 
-@pytest.mark.slow
 def test_thousands_of_services_are_all_known_and_reached(pay):
     def register(core):
         for number in range(150):
@@ -68,7 +69,6 @@ def lost(pay):
     return sum(group.lost for group in pay.core("g").directory.groups("pay"))
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize("node", ["l-us-1", "c-1"])
 def test_a_service_that_has_lost_its_last_instance_is_missed_for_a_day(pay, node):
     serve(pay, node, "billing")
@@ -82,7 +82,6 @@ def test_a_service_that_has_lost_its_last_instance_is_missed_for_a_day(pay, node
     assert pay.core("g").directory.services() == set()
 
 
-@pytest.mark.slow
 def test_a_lost_instance_is_forgotten_when_its_region_has_another(pay):
     for node, name in (("l-us-1", "a"), ("l-eu-1", "far")):
         serve(pay, node, name)
@@ -102,7 +101,6 @@ def test_a_node_whose_clients_do_not_fit_into_its_record_still_names_its_service
     assert pay.core("c-1").state.counters["mpreg_service_records_cut_total", ()] > 0
 
 
-@pytest.mark.slow
 def test_a_hub_that_has_just_joined_waits_for_the_directory_before_it_refuses(federation):
     pay = Services(federation)
     pay.place("l-us-2")

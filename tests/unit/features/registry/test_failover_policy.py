@@ -20,12 +20,14 @@ def draws(seed):
     return lambda region: rng.random()
 
 
+@pytest.mark.slow
 def test_the_order_names_each_living_region_once_group_by_group() -> None:
     policy = FAILOVER.read({"groups": [{"local": 1, "us": 1}, {"us": 1, "eu": 2, "ap": 1}]}, KEY)
     for seed in range(50):
         assert policy.order({"us", "eu", "sa"}, "us", draws(seed)) == ["us", "eu"]
 
 
+@pytest.mark.slow
 def test_regions_of_a_group_are_first_in_proportion_to_their_weights() -> None:
     policy = FAILOVER.read({"groups": [{"us": 8, "eu": 1, "local": 1}]}, KEY)
     orders = [tuple(policy.order({"us", "eu", "ap"}, "ap", draws(seed))) for seed in range(3_000)]
@@ -35,6 +37,7 @@ def test_regions_of_a_group_are_first_in_proportion_to_their_weights() -> None:
     assert first["ap"] / 3_000 == pytest.approx(0.1, abs=0.03)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("value", "told"),
     [

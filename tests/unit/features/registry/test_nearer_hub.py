@@ -32,16 +32,19 @@ def test_a_cluster_that_is_nearer_to_another_hub_is_told_of(fed):
     assert told.distance_km > 6000 > 100 > told.hub_distance_km
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", [NEW_YORK, BOSTON, AT_SEA, None])
 def test_one_that_is_well_placed_is_not(fed, place):
     assert register(fed, "near", place) == []
 
 
+@pytest.mark.slow
 def test_a_few_kilometres_make_no_better_place(fed, monkeypatch):
     monkeypatch.setattr(registrations, "NEARER_KM", 7_000)
     assert register(fed, "far", FRANKFURT) == []
 
 
+@pytest.mark.slow
 def test_a_full_hub_names_others_with_room(fed):
     fed.add("l-us-2", "local", "us", "r-us", capacity=2)
     fed.world.run(3)

@@ -45,6 +45,7 @@ def pay(federation):
     return Registry(federation)
 
 
+@pytest.mark.slow
 def test_instance_fails_and_returns_with_its_owner(pay):
     pay.add(NODE, tags=TAGS)
     assert pay.is_served()
@@ -56,6 +57,7 @@ def test_instance_fails_and_returns_with_its_owner(pay):
     assert (pay.copies()[HUB].tags, pay.is_served()) == (TAGS, True)
 
 
+@pytest.mark.slow
 def test_no_hub_takes_over_what_a_hub_owns(pay):
     pay.add("l-us-2")
     pay.world.crash("l-us-2")
@@ -63,6 +65,7 @@ def test_no_hub_takes_over_what_a_hub_owns(pay):
     assert (pay.copies(), pay.is_served()) == ({}, False)
 
 
+@pytest.mark.slow
 def test_instance_follows_its_owner_to_the_next_hub_and_back(pay):
     pay.add(NODE, PORT)
     pay.world.crash(HUB)
@@ -74,6 +77,7 @@ def test_instance_follows_its_owner_to_the_next_hub_and_back(pay):
     assert not pay.copies()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_crashed", [True, False])
 def test_regional_hub_lists_instances_whose_owner_has_no_hub_left(pay, has_crashed):
     pay.add(NODE, tags=TAGS)
@@ -93,6 +97,7 @@ def test_regional_hub_lists_instances_whose_owner_has_no_hub_left(pay, has_crash
     assert pay.statuses() == ["healthy"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fields", [{"check": PORT.address}, {"checks": [PORT]}])
 def test_polled_instance_must_pass_after_a_restart_of_its_owner(pay, fields):
     pay.add(NODE, **fields)
@@ -103,6 +108,7 @@ def test_polled_instance_must_pass_after_a_restart_of_its_owner(pay, fields):
     assert pay.statuses() == ["healthy"]
 
 
+@pytest.mark.slow
 def test_regional_hub_reports_an_instance_that_it_cannot_list(pay):
     pay.add(NODE)
     pay.add("r-us")
@@ -112,6 +118,7 @@ def test_regional_hub_reports_an_instance_that_it_cannot_list(pay):
     assert [it.event.owner for it in pay.world.nodes["r-us"].events if isinstance(it.event, ClusterRefused)] == [NODE]
 
 
+@pytest.mark.slow
 def test_removed_instance_of_a_failed_owner_stays_removed(pay):
     pay.add(NODE)
     pay.world.crash(NODE)
@@ -121,6 +128,7 @@ def test_removed_instance_of_a_failed_owner_stays_removed(pay):
     assert not pay.copies()
 
 
+@pytest.mark.slow
 def test_only_the_owner_runs_checks_and_knows_their_headers(pay):
     pay.world.nodes[HUB].checks["app"] = "refused"
     pay.add(NODE, HealthCheck(id="web", address="http://localhost/", interval=1, headers=(("Authorization", "x"),)))
@@ -130,6 +138,7 @@ def test_only_the_owner_runs_checks_and_knows_their_headers(pay):
     assert pay.becomes("unhealthy") < 1.5
 
 
+@pytest.mark.slow
 def test_worst_check_decides_and_survives_a_new_registration(pay):
     pay.add(NODE, PORT, BEAT)
     pay.becomes("healthy")
@@ -145,6 +154,7 @@ def test_worst_check_decides_and_survives_a_new_registration(pay):
         pay.core(NODE).registrations.heartbeat("app", check="port")
 
 
+@pytest.mark.slow
 def test_thresholds_count_results_in_a_row(pay):
     limits = {"successes_before_healthy": 3, "failures_before_degraded": 2, "failures_before_unhealthy": 4}
     pay.add(NODE, HealthCheck(id="port", address=PORT.address, interval=1, **limits))
@@ -155,6 +165,7 @@ def test_thresholds_count_results_in_a_row(pay):
     assert round(pay.becomes("healthy")) == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("down_s", "status"), [(1, "healthy"), (25, "unhealthy")])
 def test_ttl_runs_on_while_its_owner_is_down(pay, down_s, status):
     pay.add(NODE, BEAT)
@@ -167,6 +178,7 @@ def test_ttl_runs_on_while_its_owner_is_down(pay, down_s, status):
     assert [it.status for it in pay.copies()[HUB].checks] == [status]
 
 
+@pytest.mark.slow
 def test_instance_is_removed_after_an_unbroken_unhealthy_time(pay):
     pay.add(NODE, HealthCheck(id="beat", ttl=2, deregister_after=5))
     pay.world.run(4)
@@ -174,6 +186,7 @@ def test_instance_is_removed_after_an_unbroken_unhealthy_time(pay):
     assert round(pay.becomes()) == 7
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("node", [NODE, HUB])
 def test_node_checks_count_for_all_its_instances(pay, node):
     pay.add(node)
@@ -188,6 +201,7 @@ def test_node_checks_count_for_all_its_instances(pay, node):
     assert pay.statuses() == ["healthy"]
 
 
+@pytest.mark.slow
 def test_maintenance_outlasts_checks_registrations_and_takeover(pay):
     hub, fields = "l-us-2", {"owner": "", "check": "tcp://app:80", "check_interval": 1, "tags": TAGS}
     pay.add(hub, **fields)
@@ -204,6 +218,7 @@ def test_maintenance_outlasts_checks_registrations_and_takeover(pay):
     assert list(pay.copies()) == [hub]
 
 
+@pytest.mark.slow
 def test_fixed_result_survives_a_takeover_and_an_older_copy(pay):
     hub, passed = "l-us-2", HealthCheck(id="ping", status="healthy", output="1 ms")
     pay.add(hub, passed, owner="")
@@ -214,6 +229,7 @@ def test_fixed_result_survives_a_takeover_and_an_older_copy(pay):
     assert pay.statuses() == ["unhealthy"]
 
 
+@pytest.mark.slow
 def test_owner_replaces_a_registration_without_one(pay):
     pay.add("l-us-2", owner="")
     pay.add(NODE)
@@ -222,6 +238,7 @@ def test_owner_replaces_a_registration_without_one(pay):
         pay.core(HUB).registrations.register(Cluster(id="app", services=("pay",), endpoints=("http://app",)))
 
 
+@pytest.mark.slow
 def test_taken_id_is_reported_once_and_listed_when_free(pay):
     pay.add(NODE)
     pay.add("c-2")
@@ -246,6 +263,7 @@ def sent(monkeypatch):
     return sizes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("node", "owner"), [(NODE, NODE), (HUB, HUB), (HUB, "")])
 def test_change_of_health_sends_no_tags(pay, sent, node, owner):
     pay.add(node, BEAT, tags=TAGS, owner=owner)

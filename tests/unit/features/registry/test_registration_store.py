@@ -132,6 +132,7 @@ def test_a_cluster_without_a_time_to_live_stays(hub: Registered) -> None:
     assert len(hub.registrations.known()) == 1
 
 
+@pytest.mark.slow
 def test_clusters_that_come_and_go_leave_nothing_behind() -> None:
     hub = Registered(capacity=10)
     for n in range(1_000):
@@ -148,6 +149,7 @@ Steps = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(Steps)
 def test_the_registry_agrees_with_a_plain_table(steps: list[tuple[str, str, int]]) -> None:
@@ -193,6 +195,7 @@ def test_a_check_changes_status_and_error_and_says_which(hub: Registered) -> Non
     assert hub.registrations.get("c1").check_error == "timeout"
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(Steps)
 def test_the_records_of_all_that_changed_bring_the_registry_back(steps: list[tuple[str, str, int]]) -> None:
@@ -217,6 +220,7 @@ def test_the_records_of_all_that_changed_bring_the_registry_back(steps: list[tup
     assert whole.known() == registry.known()
 
 
+@pytest.mark.slow
 def test_a_load_alone_is_not_worth_a_record_and_a_status_is(hub: Registered) -> None:
     hub.registrations.register(cluster("c1"))
     hub.registrations.unsaved.clear()
@@ -226,6 +230,7 @@ def test_a_load_alone_is_not_worth_a_record_and_a_status_is(hub: Registered) -> 
     assert list(hub.registrations.unsaved) == ["c1"]
 
 
+@pytest.mark.slow
 def test_a_time_to_live_begins_anew_over_a_restart(hub: Registered) -> None:
     hub.registrations.register(cluster("c1", ttl_ns=TTL_NS))
     again = Registered()

@@ -49,6 +49,7 @@ def test_a_cluster_stays_registered_until_it_is_deregistered(fed):
     fed.world.run(1)  # in which nothing expires that is gone
 
 
+@pytest.mark.slow
 def test_a_time_to_live_begins_anew_when_the_hub_is_back(fed):
     register(fed, ttl=10.0)
     restart(fed, away_s=60.0)
@@ -60,6 +61,7 @@ def test_a_time_to_live_begins_anew_when_the_hub_is_back(fed):
     assert registered(fed) == {}, "it expired before"
 
 
+@pytest.mark.slow
 def test_a_status_is_kept_and_the_checks_go_on_from_there(fed):
     hub = fed.world.nodes[HUB]
     hub.checks["shop"] = "connection refused"
@@ -74,6 +76,7 @@ def test_a_status_is_kept_and_the_checks_go_on_from_there(fed):
     assert registered(fed)["shop"].status == "healthy"
 
 
+@pytest.mark.slow
 def test_loads_are_not_worth_a_record(fed):
     register(fed)
     records = len(fed.world.nodes[HUB].disk.journals[REGISTRATIONS_JOURNAL])
@@ -93,6 +96,7 @@ def test_a_hub_that_runs_commands_no_more_runs_none_of_its_earlier_life(fed):
     assert fed.world.nodes[HUB].core.registrations.checks.due.due_ns == NEVER_NS
 
 
+@pytest.mark.slow
 def test_a_node_that_is_no_local_hub_any_more_has_no_clusters_of_its_earlier_life(fed):
     """They could neither be heard nor be deregistered there."""
     register(fed)
@@ -102,6 +106,7 @@ def test_a_node_that_is_no_local_hub_any_more_has_no_clusters_of_its_earlier_lif
     assert registered(fed) == {}
 
 
+@pytest.mark.slow
 def test_a_record_that_is_none_refuses_to_start_and_says_what_to_do(fed):
     fed.world.crash(HUB)
     fed.world.nodes[HUB].disk.journals[REGISTRATIONS_JOURNAL] = [b"\xc1"]

@@ -42,6 +42,7 @@ def shop(**more):
     return Cluster(**{"id": "shop", "services": ("pay",), "endpoints": ("http://shop/",), **more})
 
 
+@pytest.mark.slow
 def test_a_service_ends_when_neither_the_node_nor_its_clients_serve_it(fed):
     do(fed, NODE, "serve", "pay")
     do(fed, NODE, "serve", "pay", LocalInstance("host:1", "billing", "client"))
@@ -58,6 +59,7 @@ def test_a_service_ends_when_neither_the_node_nor_its_clients_serve_it(fed):
     assert registry(fed, NODE).own_instance() is None
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(("lives", "sequence"), [(0, 1_000), (9, 0)])
 def test_a_node_that_never_served_anything_corrects_whoever_says_that_it_does(fed, lives, sequence):
     life = fed.world.nodes[NODE].core.state.incarnation + lives
@@ -69,6 +71,7 @@ def test_a_node_that_never_served_anything_corrects_whoever_says_that_it_does(fe
     assert read_service_record(held.payload).instance is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("node", "bound", "value", "refusal"),
     [
@@ -93,6 +96,7 @@ def test_a_node_serves_named_services_up_to_a_bound(fed, monkeypatch, node, boun
     assert len(fed.world.nodes["r-eu"].core.directory.services()) == 200
 
 
+@pytest.mark.slow
 def test_a_cluster_is_known_where_it_registered_until_it_ends(fed):
     at_hub(fed, "register", shop(ttl=5.0))
     fed.world.run(4)
@@ -113,6 +117,7 @@ def test_a_cluster_is_known_where_it_registered_until_it_ends(fed):
     ]  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hub", ["g", "r-us", "r-eu", HUB])
 def test_clusters_register_with_a_hub_of_any_tier_and_are_reached_from_everywhere(fed, hub):
     fed.world.nodes[hub].handlers["pay"] = lambda invoke: ("", b"1")
@@ -126,6 +131,7 @@ def test_clusters_register_with_a_hub_of_any_tier_and_are_reached_from_everywher
         fed.world.nodes[NODE].core.registrations.register(shop())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "status"),
     [
@@ -146,6 +152,7 @@ def test_what_a_member_serves_is_as_well_as_the_member_is(fed, change, status):
     assert bool(live(fed)) == (status in ("healthy", "degraded"))
 
 
+@pytest.mark.slow
 def test_a_target_is_a_node_unless_a_cluster_that_is_no_node_has_that_name(fed):
     at_hub(fed, "register", shop())
     do(fed, NODE, "serve", "pay")
@@ -155,6 +162,7 @@ def test_a_target_is_a_node_unless_a_cluster_that_is_no_node_has_that_name(fed):
         assert found == [(None, None), (None, "shop"), (NODE, None), ("r-eu", None), ("nobody", None)], at
 
 
+@pytest.mark.slow
 def test_no_application_answers_in_the_name_of_a_node(fed):
     """Nodes ask each other what only a node may say, such as who is an admin."""
     for node in (NODE, "g"):
@@ -166,6 +174,7 @@ def test_no_application_answers_in_the_name_of_a_node(fed):
         at_hub(fed, "register", shop(services=("mpreg.recorder.is-wanted",)))
 
 
+@pytest.mark.slow
 def test_a_name_is_located_at_the_node_that_serves_it_or_below_its_hub(fed):
     at_hub(fed, "register", shop())
     do(fed, NODE, "serve", "bill")
@@ -184,6 +193,7 @@ def test_a_name_is_located_at_the_node_that_serves_it_or_below_its_hub(fed):
     assert way("r-eu", "pay") == (None, True)
 
 
+@pytest.mark.slow
 def test_a_hub_is_called_for_whichever_comes_first_an_expiry_or_a_check(fed):
     known = fed.world.nodes[HUB].core.registrations
 
@@ -201,6 +211,7 @@ def test_a_hub_is_called_for_whichever_comes_first_an_expiry_or_a_check(fed):
     fed.world.nodes[HUB].core.finish()
 
 
+@pytest.mark.slow
 def test_an_instance_is_in_the_zone_of_its_tag_or_else_of_its_node_or_hub(federation):
     fed = federation()
     fed.add("r", "regional", "us", None)
@@ -220,6 +231,7 @@ def test_an_instance_is_in_the_zone_of_its_tag_or_else_of_its_node_or_hub(federa
     assert zones == {"of-c": "b", "of-d": "a", "plain": "a", "own": "z"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("asker", ["g", "g2", "g3", "r-us", "l-us-1", NODE])
 def test_what_a_global_hub_serves_is_found_from_everywhere(federation, asker):
     fed = federation()

@@ -31,6 +31,7 @@ def test_distances_are_those_of_the_globe(a: Coordinates, b: Coordinates, km: fl
     assert great_circle_km(a, b) == pytest.approx(km, rel=0.006, abs=0.5)
 
 
+@pytest.mark.slow
 @given(Places, Places, Places)
 def test_distance_is_a_metric(a: Coordinates, b: Coordinates, c: Coordinates) -> None:
     assert great_circle_km(a, a) == 0

@@ -59,6 +59,7 @@ def test_a_service_that_has_lost_its_line_is_still_asked_for_at_the_right_hub(mo
         assert not any(told.may_have(f"stranger-{number}") for number in range(20))
 
 
+@pytest.mark.slow
 def test_the_longest_names_still_fit_in_one_item():
     group = InstanceGroup("r" * 63, sample="c" * 63, hub="h" * 63)
     rows = {f"s{number:063}": (group,) for number in range(2_500)}

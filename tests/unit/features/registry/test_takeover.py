@@ -30,7 +30,7 @@ def lose(pay, hub=HOME, name="app-0"):
     return successor
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("hub", "successors"),
     [(HOME, {"l-us-2", "l-us-3"}), ("r-us", {"l-us-1", "l-us-2", "l-us-3"}), ("g", {"r-us"})],
@@ -47,6 +47,7 @@ def test_one_other_hub_of_the_region_takes_over_checks_and_requests(pay, hub, su
     assert pay.core(successor).registrations.get("app-0").status == "unhealthy"
 
 
+@pytest.mark.slow
 def test_a_guest_from_another_region_is_the_last_resort(pay):
     (guest,) = pay.place("g")
     for node in pay.fed.ids:
@@ -60,6 +61,7 @@ def test_a_guest_from_another_region_is_the_last_resort(pay):
     assert [it.status for it in pay.core(successor).directory.instances.of("pay")] == ["healthy", "healthy"]
 
 
+@pytest.mark.slow
 def test_the_registrations_of_a_full_hub_are_spread_over_full_siblings(pay):
     names = pay.place(*[HOME] * 30)
     for hub in ("l-us-2", "l-us-3"):
@@ -72,7 +74,7 @@ def test_the_registrations_of_a_full_hub_are_spread_over_full_siblings(pay):
     assert min(found.count("l-us-2"), found.count("l-us-3")) > 5
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("away_s", [0.1, 20])
 @pytest.mark.parametrize("has_disk", [True, False])
 def test_a_registration_is_at_home_again_after_a_restart(pay, has_disk, away_s):
@@ -85,6 +87,7 @@ def test_a_registration_is_at_home_again_after_a_restart(pay, has_disk, away_s):
     assert pay.core(HOME).registrations.get("app-0").home == ""
 
 
+@pytest.mark.slow
 def test_a_registration_outlives_one_hub_after_the_other(pay):
     pay.place(HOME)
     assert lose(pay, lose(pay, lose(pay))) == "r-us"
@@ -106,7 +109,7 @@ def test_the_next_hub_takes_over_if_the_first_cannot(pay):
     assert regional.takeover.unclaimed(regional.state.own_pool(), HOME) == []
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("hub", [HOME, "r-us"])
 def test_nobody_misses_what_was_taken_over_and_then_deregistered(pay, hub):
     pay.place(hub)
@@ -126,7 +129,7 @@ def test_what_was_deregistered_while_its_hub_was_away_stays_so(pay):
     assert not any(node.core.registrations.tombstones for node in pay.world.nodes.values())
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["l-us-2", "l-us-3"])
 def test_what_was_registered_anew_while_its_hub_was_away_replaces_the_old(pay, at):
     pay.place(HOME)
@@ -183,6 +186,7 @@ def test_heartbeats_that_only_reached_the_successor_keep_a_registration(pay):
     assert pay.world.run_until(lambda: holders(pay) == [HOME], 7) < 7
 
 
+@pytest.mark.slow
 def test_a_hub_that_only_moves_to_another_regional_hub_keeps_its_registrations(pay):
     pay.place(HOME)
     pay.world.crash("r-us")
@@ -207,6 +211,7 @@ def test_a_loopback_address_stays_on_its_machine(address, holder, other, expecte
     assert is_reachable(Cluster(id="app", services=("pay",), **address), holder, other) is expected
 
 
+@pytest.mark.slow
 def test_no_hub_on_another_machine_takes_over_a_loopback_address(pay):
     pay.place(HOME, endpoints=("http://127.0.0.1:9000/",))
     pay.world.crash(HOME)

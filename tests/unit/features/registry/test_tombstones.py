@@ -55,6 +55,7 @@ def test_a_deregistration_outlives_the_hub_that_took_it(pay, hub):
     assert holders(pay) == []
 
 
+@pytest.mark.slow
 def test_a_deregistration_that_no_other_hub_heard_of_outlives_a_crash(pay):
     pay.place(HOME)
     pay.world.network.partition([HOME])
@@ -65,6 +66,7 @@ def test_a_deregistration_that_no_other_hub_heard_of_outlives_a_crash(pay):
     assert holders(pay) == []
 
 
+@pytest.mark.slow
 def test_a_deregistration_at_a_hub_that_has_not_rejoined_yet_is_final(pay):
     pay.place(HOME)
     lose(pay)
@@ -77,7 +79,7 @@ def test_a_deregistration_at_a_hub_that_has_not_rejoined_yet_is_final(pay):
     assert holders(pay) == []
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(("endpoint", "left"), [("http://app-0", []), ("http://other", [HOME])])
 def test_a_deregistration_removes_an_earlier_registration_that_its_hub_did_not_know(pay, endpoint, left):
     pay.world.network.partition([HOME])
@@ -93,6 +95,7 @@ def test_a_deregistration_removes_an_earlier_registration_that_its_hub_did_not_k
     assert holders(pay) == left
 
 
+@pytest.mark.slow
 def test_a_tombstone_outlives_a_restart_of_all_hubs_of_the_region(pay):
     pay.place(HOME)
     deregister(pay, lose(pay))
@@ -126,6 +129,7 @@ def test_a_guest_on_the_disk_of_a_dead_successor_is_not_revived(pay):
     assert holders(pay) == []
 
 
+@pytest.mark.slow
 def test_a_tombstone_spares_a_later_registration_also_after_a_restart(pay):
     pay.place(HOME)
     deregister(pay, lose(pay))
@@ -136,6 +140,7 @@ def test_a_tombstone_spares_a_later_registration_also_after_a_restart(pay):
     assert holders(pay) == [HOME]
 
 
+@pytest.mark.slow
 def test_a_journal_without_versions_opens():
     clusters = Registered().registrations
     clusters.restore(msgpack.encode([[Cluster(id="old", services=("pay",))], []]))
@@ -153,6 +158,7 @@ def test_an_application_that_registers_at_another_hub_of_the_region_moves(pay, h
     assert holders(pay) == []
 
 
+@pytest.mark.slow
 def test_another_application_with_the_id_is_refused_in_the_region_only(pay):
     pay.place(HOME)
     other = Cluster(id="app-0", services=("pay",), endpoints=("http://other",))
@@ -163,12 +169,14 @@ def test_another_application_with_the_id_is_refused_in_the_region_only(pay):
     assert holders(pay) == [HOME, "l-eu-1", "l-ap-1"]
 
 
+@pytest.mark.slow
 def test_a_loopback_address_on_another_machine_is_another_application(pay):
     pay.place(HOME, endpoints=("http://127.0.0.1:9000/",))
     with pytest.raises(ConflictError, match="on another machine"):
         pay.core("l-us-2").registrations.register(pay.core(HOME).registrations.get("app-0"))
 
 
+@pytest.mark.slow
 def test_of_two_registrations_on_both_sides_of_a_partition_the_later_stays(pay):
     pay.world.network.partition(["l-us-2"])
     pay.place(HOME)
@@ -178,6 +186,7 @@ def test_of_two_registrations_on_both_sides_of_a_partition_the_later_stays(pay):
     assert holders(pay) == ["l-us-2"]
 
 
+@pytest.mark.slow
 def test_a_time_to_live_begins_anew_after_a_stall(pay):
     pay.place("l-eu-1", endpoints=("http://127.0.0.1:9000/",), ttl=6.0)
     pay.world.pause("l-eu-1")
@@ -189,7 +198,7 @@ def test_a_time_to_live_begins_anew_after_a_stall(pay):
     assert holders(pay) == []
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("is_deregistered", [False, True])
 def test_a_status_that_only_reached_the_successor_goes_home_and_revives_nothing(pay, is_deregistered):
     pay.place(HOME)
@@ -204,6 +213,7 @@ def test_a_status_that_only_reached_the_successor_goes_home_and_revives_nothing(
     assert found == ({} if is_deregistered else {HOME: "unhealthy"})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("after_s", [0.0001, 2])
 def test_what_is_deregistered_at_a_draining_hub_is_gone_also_on_its_way(pay, after_s):
     pay.place(HOME)
@@ -280,6 +290,7 @@ def test_a_guest_in_another_region_goes_home(pay):
     assert holders(pay) == [HOME]
 
 
+@pytest.mark.slow
 def test_a_program_cannot_say_that_its_cluster_is_a_guest(pay):
     pay.place(HOME, home="l-us-2")
     assert (pay.core(HOME).registrations.get("app-0").home, pay.core(HOME).registrations.guests) == ("", set())

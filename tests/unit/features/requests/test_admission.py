@@ -28,6 +28,7 @@ def pending(id, host, **more):
     return PendingRequest(id, frame.flow(), frame.envelope(), frame.path, 0, 1_000, host=host)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("hosts", "taken"),
     [
@@ -81,6 +82,7 @@ def test_a_host_with_large_requests_leaves_as_many_bytes_free_as_it_takes_and_ge
     assert places._bytes == 0
 
 
+@pytest.mark.slow
 def test_a_neighbour_that_takes_all_it_can_leaves_room_for_others_and_gets_its_places_back(desk, monkeypatch):
     monkeypatch.setattr(room, "REQUESTS_PENDING_MAX", 4)
     for id in ("1", "2"):
@@ -95,6 +97,7 @@ def test_a_neighbour_that_takes_all_it_can_leaves_room_for_others_and_gets_its_p
     assert [frame.id for _, frame in desk.is_asked("liar", arriving("5"))] == ["5"]
 
 
+@pytest.mark.slow
 def test_a_neighbour_cannot_give_a_request_more_time_or_hops_than_a_caller_can(desk):
     ((_, sent),) = desk.is_asked("r-us", arriving(budget_ms=1 << 62, hops_left=1 << 62))
     assert sent.budget_ms == REQUEST_TIMEOUT_S_MAX * MS_PER_S - HOP_RESERVE_NS // NS_PER_MS
@@ -114,6 +117,7 @@ def test_requests_that_are_cancelled_at_once_leave_no_more_than_a_bound(monkeypa
     assert [each.id for each in places.due(1_000)] == ["5"]
 
 
+@pytest.mark.slow
 def test_a_request_under_an_id_that_another_host_guessed_takes_its_place(desk):
     guessed = desk.core.requests.new_id()[:-1] + "2"
     desk.is_asked("r-us", arriving(guessed), host="liar")
@@ -134,6 +138,7 @@ def test_a_second_way_after_the_end_of_a_request_is_not_waited_for():
     assert places.due_ns == NEVER_NS
 
 
+@pytest.mark.slow
 def test_a_request_in_flight_does_not_keep_a_dropped_node_alive(federation):
     desk = Desk(federation)
     desk.tell = lambda outcome, core=desk.core: None
@@ -144,6 +149,7 @@ def test_a_request_in_flight_does_not_keep_a_dropped_node_alive(federation):
     assert core() is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_it_admits_what_a_recount_of_all_requests_would(monkeypatch, seed):
     for limit, value in (("REQUESTS_PENDING_MAX", 12), ("REQUESTS_BYTES_MAX", 100), ("WATCHES_WAITING_MAX", 4)):
@@ -171,6 +177,7 @@ def fill(places, host, **more):
     return len(places) - before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 200_000])
 @pytest.mark.parametrize(
     "noise",
@@ -190,6 +197,7 @@ def test_hung_services_and_their_callers_leave_room_for_neighbours(noise, size):
     assert fill(places, "a", client="quiet", payload=bytes(1_000)) >= 100
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("host", ["a", ""])
 @pytest.mark.parametrize("other", [{"service": "login"}, {"client": "quiet"}, {"path": ("l-2", "r-us")}])
 def test_another_service_of_the_caller_and_another_caller_of_the_service_are_admitted(host, other):
@@ -198,6 +206,7 @@ def test_another_service_of_the_caller_and_another_caller_of_the_service_are_adm
     assert fill(places, host, **other) >= 500
 
 
+@pytest.mark.slow
 def test_a_host_is_bounded_under_any_names_and_still_renews_its_leases():
     places = AdmissionControl(list)
     for name in range(100):

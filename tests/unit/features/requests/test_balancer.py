@@ -19,7 +19,7 @@ def pay(federation):
     return Services(federation)
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("placement", PLACEMENTS.values(), ids=PLACEMENTS)
 def test_equal_instances_get_equal_shares_whoever_asks(pay, placement):
     names = pay.place(*placement)
@@ -37,12 +37,14 @@ def test_shares_follow_the_capacity_and_the_number_of_healthy_instances(pay):
     assert [shares[name] for name in (large, *small)] == pytest.approx([4 / 6, 0, 1 / 6, 1 / 6], abs=0.02)
 
 
+@pytest.mark.slow
 def test_the_endpoints_of_an_application_share_its_requests(pay):
     pay.place("l-us-1", endpoints=("http://first", "http://second"))
     (other,) = pay.place("l-us-1")
     assert pay.stream("l-us-2", 2) == pytest.approx({"first": 0.25, "second": 0.25, other: 0.5}, abs=0.02)
 
 
+@pytest.mark.slow
 def test_at_one_hub_the_application_with_less_load_gets_more(pay):
     (busy,), (idle,), (other,) = pay.place("l-us-1", load=0.8), pay.place("l-us-1"), pay.place("l-us-2")
     shares = pay.stream("r-us", 2)
@@ -50,13 +52,14 @@ def test_at_one_hub_the_application_with_less_load_gets_more(pay):
     assert shares[other] == pytest.approx(1 / 3, abs=0.02), "its hub gets no less for it"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["l-eu-1", "r-eu"])
 def test_the_nearest_region_serves_although_a_farther_one_has_less_load(pay, at):
     (near,), _ = pay.place("l-us-1", load=0.95), pay.place("l-ap-1", load=0.05)
     assert pay.stream(at, 1) == {near: 1}
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["c-4", "l-us-1", "l-us-3", "r-us"])
 @pytest.mark.parametrize(("unhealthy", "spilled"), [(2, 0), (3, 0.5), (4, 1)])
 def test_a_region_spills_when_less_than_half_of_its_capacity_is_left(pay, at, unhealthy, spilled):
@@ -67,13 +70,14 @@ def test_a_region_spills_when_less_than_half_of_its_capacity_is_left(pay, at, un
     assert (shares[far], shares[farther]) == (pytest.approx(spilled, abs=0.02), 0)
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(("load", "kept"), [(0.99, 1), (1.0, 0.5), (2.5, 0.25)])
 def test_a_full_region_keeps_a_part(pay, load, kept):
     (near,), _ = pay.place("l-us-1", load=load), pay.place("l-eu-1")
     assert pay.stream("l-us-2", 2)[near] == pytest.approx(kept, abs=0.02)
 
 
+@pytest.mark.slow
 def test_a_region_that_has_nowhere_to_spill_keeps_all(pay):
     names = pay.place("l-us-1", "l-us-2", load=3.0)
     went_up = []
@@ -82,6 +86,7 @@ def test_a_region_that_has_nowhere_to_spill_keeps_all(pay):
     assert went_up == []
 
 
+@pytest.mark.slow
 def test_a_degraded_instance_is_the_last_resort(pay):
     (degraded,), (far,) = pay.place("l-us-1", status="degraded"), pay.place("l-ap-1")
     assert pay.stream("l-us-1", 0.5) == {far: 1}
@@ -89,6 +94,7 @@ def test_a_degraded_instance_is_the_last_resort(pay):
     assert pay.stream("l-eu-1", 0.5) == {degraded: 1}
 
 
+@pytest.mark.slow
 def test_a_zone_keeps_its_requests_also_at_a_hub_that_has_instances_of_other_zones(federation):
     pay = Services(federation, **{"l-us-1": "a", "l-us-2": "b", "l-us-3": "b"})
     mine, others = pay.place("l-us-1") + pay.place("l-us-2", tags={"zone": "a"}), pay.place("l-us-2", "l-us-3")
@@ -97,6 +103,7 @@ def test_a_zone_keeps_its_requests_also_at_a_hub_that_has_instances_of_other_zon
     assert pay.stream("l-eu-1", 2) == pytest.approx(dict.fromkeys(mine + others, 0.25), abs=0.02)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("node", ["c-1", "l-us-2"])
 def test_a_nodes_own_handler_answers_its_own_program(pay, node):
     pay.place("l-us-1", "l-us-2")
@@ -105,6 +112,7 @@ def test_a_nodes_own_handler_answers_its_own_program(pay, node):
     assert pay.stream(node, 0.5) == {node: 1}
 
 
+@pytest.mark.slow
 def test_an_instance_with_many_requests_in_flight_gets_fewer(pay):
     slow, *fast = pay.place(*["l-us-1"] * 3)
     for name, seconds in ((slow, 0.29), (fast[0], 0.1), (fast[1], 0.1)):  # too fast to be ejected
@@ -130,6 +138,7 @@ def test_what_a_node_remembers_of_services_is_bounded_and_ends(pay, monkeypatch)
     assert (made._plans, made.breakers.services) == ({}, {})
 
 
+@pytest.mark.slow
 def test_the_plans_of_services_that_are_no_longer_called_are_freed_at_once(pay):
     pay.place("l-us-1")
     made = pay.core("l-us-1").requests.locator.planner
@@ -140,6 +149,7 @@ def test_the_plans_of_services_that_are_no_longer_called_are_freed_at_once(pay):
     assert list(made._plans) == ["pay"]
 
 
+@pytest.mark.slow
 def test_a_sweep_keeps_a_valid_plan_so_that_a_change_can_still_end_it(pay):
     pay.place("l-us-1")
     made = pay.core("l-us-1").requests.locator.planner

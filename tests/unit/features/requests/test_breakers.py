@@ -47,6 +47,7 @@ def test_a_sick_instance_gets_next_to_nothing_after_two_seconds_and_no_idempoten
     assert opened[0].reason.startswith(REASONS[how])
 
 
+@pytest.mark.slow
 def test_two_of_three_that_raise_are_ejected_without_any_retry(pay):
     *sick, well = pay.place("l-us-1", "l-us-2", "l-us-3")
     for name in sick:
@@ -56,7 +57,7 @@ def test_two_of_three_that_raise_are_ejected_without_any_retry(pay):
     assert len(pay.calls) == 200, "a request that is not idempotent runs once"
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("at", ["c-4", "l-us-1", "l-us-2", "r-us"])
 def test_the_only_near_instance_is_ejected_for_a_far_one_that_had_no_traffic(pay, at):
     near, far = pay.place("l-us-1", "l-eu-1")
@@ -65,6 +66,7 @@ def test_the_only_near_instance_is_ejected_for_a_far_one_that_had_no_traffic(pay
     assert pay.stream(at, 2)[far] > 0.97
 
 
+@pytest.mark.slow
 def test_a_node_whose_own_handler_fails_asks_others(pay):
     own, other = pay.place("c-1", "l-us-2")
     sicken(pay, own, "raises")
@@ -87,6 +89,7 @@ def test_an_instance_is_probed_less_and_less_often_and_comes_back_gradually(pay)
     assert [each.state for each in pay.breakers()][-4:] == ["open", "half_open", "recovering", "closed"]
 
 
+@pytest.mark.slow
 def test_a_breaker_closes_by_itself_if_no_request_comes_and_goes_with_its_instance(pay):
     names = pay.place(*["l-us-1"] * 3)
     for name in names[:2]:
@@ -102,7 +105,7 @@ def test_a_breaker_closes_by_itself_if_no_request_comes_and_goes_with_its_instan
     assert breakers.tripped() == []
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["raises", "is slow", "hangs"])
 @pytest.mark.parametrize("placement", PLACEMENTS.values(), ids=PLACEMENTS)
 def test_if_all_are_sick_nobody_is_ejected(pay, placement, how):
@@ -126,6 +129,7 @@ def test_instances_that_all_refuse_connections_still_get_requests_and_the_first_
     assert pay.outcomes == {"ok": 20}
 
 
+@pytest.mark.slow
 def test_no_more_than_half_are_ejected_for_being_slow(pay):
     names = pay.place(*["l-us-1"] * 4)
     for name, seconds in zip(names, (0.001, 0.02, 0.1, 0.5), strict=True):
@@ -149,7 +153,7 @@ def test_a_short_pause_ejects_nobody(pay):
     assert pay.breakers() == []
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("idempotent", [False, True])
 @pytest.mark.parametrize("bad", [0.1, 0.5, 0.9, 1.0])
 @pytest.mark.parametrize("placement", [*PLACEMENTS.values(), ("l-us-1", "l-eu-1")], ids=[*PLACEMENTS, "two regions"])
@@ -162,7 +166,7 @@ def test_a_caller_with_bad_payloads_ejects_nobody(pay, placement, bad, idempoten
     assert {reply.code for reply in good} == {""}
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("period", [2, 3, 5])
 @pytest.mark.parametrize("placement", [("l-us-1",) * 2, ("l-us-1", "l-eu-1")], ids=["one hub", "two regions"])
 def test_bad_payloads_that_come_in_a_rhythm_eject_nobody(pay, placement, period):
@@ -171,6 +175,7 @@ def test_bad_payloads_that_come_in_a_rhythm_eject_nobody(pay, placement, period)
     assert pay.breakers() == []
 
 
+@pytest.mark.slow
 def test_bad_payloads_for_a_named_instance_eject_nobody(pay):
     named, *_ = pay.place(*["l-us-1"] * 3)
     pay.start("l-us-1", 2, payload=lambda _: b"0", cluster=named)
@@ -195,6 +200,7 @@ def test_a_sick_instance_is_found_although_some_payloads_fail_everywhere(pay, pl
     assert {each.backend for each in pay.breakers()} <= {sick, pay.at[sick]}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("code", ["overloaded", "no_quorum", "invalid"])
 def test_an_instance_that_fails_at_once_does_not_make_the_others_look_slow(pay, code):
     sick, well = pay.place("l-us-1", "l-us-1")
@@ -204,6 +210,7 @@ def test_an_instance_that_fails_at_once_does_not_make_the_others_look_slow(pay, 
     assert {each.backend for each in pay.breakers()} == {sick}
 
 
+@pytest.mark.slow
 def test_a_request_runs_twice_at_most_whichever_hub_gets_it_first(pay):
     pay.place("l-us-1", "l-us-1", "l-us-2")
     pay.stream("r-us", 3, rate=3, payload=lambda _: b"0", idempotent=True)
@@ -218,6 +225,7 @@ def test_a_sick_instance_is_found_although_another_caller_fails_everywhere(pay):
     assert {each.backend for each in pay.breakers()} == {sick}
 
 
+@pytest.mark.slow
 def test_many_callers_with_one_request_each_show_an_outlier_together(pay):
     sick, *_ = pay.place(*["l-us-1"] * 3)
     sicken(pay, sick, "raises")
@@ -226,7 +234,7 @@ def test_many_callers_with_one_request_each_show_an_outlier_together(pay):
     assert {each.backend for each in pay.breakers()} == {sick}
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("code", ["invalid", "not_found", "card_declined"])
 def test_an_error_that_blames_the_request_is_neither_retried_nor_counted(pay, code):
     pay.codes = dict.fromkeys(pay.place(*["l-us-1"] * 3), code)
@@ -234,7 +242,7 @@ def test_an_error_that_blames_the_request_is_neither_retried_nor_counted(pay, co
     assert (pay.breakers(), len(pay.calls)) == ([], 100)
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("placement", [("l-us-1", "l-us-1", "l-us-2", "l-us-2", "l-ap-1"), ("l-us-1",)])
 def test_retries_stay_within_the_budget_and_the_caller_gets_the_handlers_error(pay, placement):
     pay.place(*placement)
@@ -245,6 +253,7 @@ def test_retries_stay_within_the_budget_and_the_caller_gets_the_handlers_error(p
     assert len(pay.calls) < 1_350
 
 
+@pytest.mark.slow
 def test_an_error_names_the_instances_that_are_unhealthy_and_why(pay):
     names = pay.place("l-us-1", "l-us-2", check="tcp://app:80", check_interval=1.0)
     for name in names:
@@ -258,6 +267,7 @@ def test_an_error_names_the_instances_that_are_unhealthy_and_why(pay):
         )
 
 
+@pytest.mark.slow
 def test_the_findings_of_each_second_visit_only_the_services_in_trouble(pay):
     class Unlisted(dict):
         def __iter__(self):
@@ -279,6 +289,7 @@ def test_the_findings_of_each_second_visit_only_the_services_in_trouble(pay):
     assert breakers.failing() == []
 
 
+@pytest.mark.slow
 def test_a_service_that_still_fails_stays_listed_after_a_sweep(pay):
     sicken(pay, *pay.place("l-us-1"), "raises")
     pay.stream("l-us-1", 0.3)

@@ -34,6 +34,7 @@ def open_requests(fed):
     return {name: len(node.core.requests) for name, node in fed.world.nodes.items() if len(node.core.requests)}
 
 
+@pytest.mark.slow
 def test_a_cancelled_request_ends_on_its_whole_way_and_its_handler_is_stopped(fed):
     abandoned = []
     rarer = fed.world._do_rarer
@@ -48,6 +49,7 @@ def test_a_cancelled_request_ends_on_its_whole_way_and_its_handler_is_stopped(fe
     assert abandoned == [("c-eu-1-1", request)]
 
 
+@pytest.mark.slow
 def test_only_who_handed_a_request_on_can_call_it_off(fed):
     request = begin(fed, "c-us-1-1")
     before = open_requests(fed)

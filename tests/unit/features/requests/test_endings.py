@@ -119,16 +119,19 @@ def test_each_row_has_its_test():
     assert set(PLAYS) | ELSEWHERE == set(endings.ENDINGS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("row", PLAYS, ids=lambda row: PLAYS[row].__name__)
 def test_an_error_is_definite_only_if_certainly_no_handler_began(fed, monkeypatch, row):
     error = error_in(PLAYS[row](fed, monkeypatch).reply, "")
     assert (error.code, error.definite) == (row.code, row.definite)
 
 
+@pytest.mark.slow
 def test_a_node_that_drains_says_when_to_try_again(fed, monkeypatch):
     assert error_in(draining(fed, monkeypatch).reply, "").retry_after_s == 1.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("code", sorted(endings.ERRORS))
 def test_no_error_that_a_handler_raises_is_definite(fed, code):
     """It may come from a call that the handler made after it had charged the card."""
@@ -137,6 +140,7 @@ def test_no_error_that_a_handler_raises_is_definite(fed, code):
     assert (error.code, error.definite) == (code, False)
 
 
+@pytest.mark.slow
 def test_the_page_for_users_has_the_table():
     page = PAGE.read_text()
     for row in endings.ENDINGS:

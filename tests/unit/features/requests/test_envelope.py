@@ -58,6 +58,7 @@ def carried(hub, attempt):
     return attempt.envelope()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("service", ["own", "pay", "mine"], ids=["client", "node", "handler"])
 @pytest.mark.parametrize("source", [from_program, from_client, from_client_shortcut, from_node, to_relay])
 def test_a_hub_passes_on_every_field_in_every_attempt(federation, source, service):
@@ -72,6 +73,7 @@ def test_a_hub_passes_on_every_field_in_every_attempt(federation, source, servic
     assert retries == 9 or service == "mine" or source is to_relay
 
 
+@pytest.mark.slow
 def test_a_hedged_request_has_every_field(federation):
     hub = RequestHub(federation)
     _, expected = from_client(hub, 1, "pay", idempotent=True, hedge_ms=5)
@@ -79,6 +81,7 @@ def test_a_hedged_request_has_every_field(federation):
     assert second.envelope() == structs.replace(expected, budget_ms=expected.budget_ms - 5)
 
 
+@pytest.mark.slow
 def test_an_application_in_another_region_gets_every_field_along_the_tree_and_by_shortcut():
     planet, calls = Services(with_defaults), []
     planet.place("l-eu-1")

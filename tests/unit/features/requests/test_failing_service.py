@@ -21,6 +21,7 @@ def listed(pay):
     return _service("pay", instances_here(pay.core("l-us-1"), "pay"), CatalogCall())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_mended", [True, False])
 def test_it_is_degraded_until_a_success_or_a_time_without_requests(pay, is_mended):
     pay.stream("r-us", 1, rate=10)
@@ -36,6 +37,7 @@ def test_it_is_degraded_until_a_success_or_a_time_without_requests(pay, is_mende
     assert listed(pay).status == "healthy"
 
 
+@pytest.mark.slow
 def test_rejections_and_the_bad_payloads_of_one_caller_leave_it_healthy(pay):
     pay.takes("app-0", 0.01)
     pay.takes("app-1", 0.01)

@@ -35,6 +35,7 @@ def lose(fed, node, at):
     fed.world.run_until(lambda: fed.world.nodes[at].core.state.member(node).status == "failed", 10)
 
 
+@pytest.mark.slow
 def test_a_request_from_below_a_lost_hub_waits_until_another_has_taken_its_children_in(fed):
     lose(fed, "r-us", at="l-us-1")
     assert fed.world.nodes["l-us-1"].core.state.parent == "r-us"
@@ -50,6 +51,7 @@ def test_a_request_for_what_lies_below_a_lost_hub_waits_if_it_was_answered_latel
     assert ask(fed, "c-eu-1-1", "of-c-us-1-1")[0] == ""
 
 
+@pytest.mark.slow
 def test_a_request_whose_way_does_not_come_ends_in_its_time_and_was_certainly_not_delivered(fed):
     assert ask(fed, "c-eu-1-1", "of-c-us-1-1")[0] == ""
     for node in ("r-us", "l-us-1", "c-us-1-1"):
@@ -64,6 +66,7 @@ def test_a_request_whose_way_does_not_come_ends_in_its_time_and_was_certainly_no
     assert took_s < 0.5
 
 
+@pytest.mark.slow
 def test_what_nobody_serves_is_refused_at_once_and_what_nobody_serves_any_more_within_a_second(fed):
     code, _, took_s = ask(fed, "c-eu-1-1", "no-such")
     assert (code, took_s < 0.5) == ("no_route", True)
@@ -75,6 +78,7 @@ def test_what_nobody_serves_is_refused_at_once_and_what_nobody_serves_any_more_w
     assert took_s < 1.5
 
 
+@pytest.mark.slow
 def test_a_second_hub_that_takes_a_node_in_is_told_that_it_is_not_needed(fed):
     lose(fed, "r-us", at="l-us-1")
     node = fed.world.nodes["l-us-1"].core
@@ -90,6 +94,7 @@ def test_a_second_hub_that_takes_a_node_in_is_told_that_it_is_not_needed(fed):
     assert pool.table.member("l-us-1").status == "left"
 
 
+@pytest.mark.slow
 def test_a_child_that_left_a_draining_hub_is_not_taken_in_again(fed):
     fed.world._do(fed.world.nodes["r-us"], fed.world.nodes["r-us"].core.drain(fed.world.now_ns))
     local = fed.world.nodes["l-us-1"].core
@@ -99,6 +104,7 @@ def test_a_child_that_left_a_draining_hub_is_not_taken_in_again(fed):
     assert ask(fed, "c-us-1-1", "of-c-eu-1-1")[0] == ""
 
 
+@pytest.mark.slow
 def test_what_may_be_asked_twice_goes_elsewhere_when_the_node_that_has_it_is_gone(fed):
     for node in ("c-us-1-1", "c-eu-1-1"):
         serve(fed, node, "pay")
@@ -117,6 +123,7 @@ def test_what_may_be_asked_twice_goes_elsewhere_when_the_node_that_has_it_is_gon
     assert (second.code, second.delivered) == ("timeout", True)
 
 
+@pytest.mark.slow
 def test_a_node_comes_home_when_its_hub_knows_the_way_to_what_it_asks_for(fed):
     local = fed.world.nodes["l-us-1"].core
     lose(fed, "r-us", at="l-us-1")
@@ -140,6 +147,7 @@ def test_a_member_that_is_listed_may_be_asked_though_the_routers_have_not_seen_i
     assert fed.request("r", "nobody").reply.code == "no_route"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_known_lost", [False, True])
 def test_a_service_whose_only_server_is_lost_is_waited_for_until_it_is_served_elsewhere(fed, is_known_lost):
     serve(fed, "r-us", "pay")
@@ -153,6 +161,7 @@ def test_a_service_whose_only_server_is_lost_is_waited_for_until_it_is_served_el
     assert (code, took_s > 1.4) == ("", True)
 
 
+@pytest.mark.slow
 def test_while_a_hub_drains_a_request_waits_a_second_for_a_service_that_its_node_has_never_asked(fed):
     """Programs that ask may come to this hub a moment before those that serve."""
     assert ask(fed, "l-us-1", "moves")[2] < 0.5
@@ -162,6 +171,7 @@ def test_while_a_hub_drains_a_request_waits_a_second_for_a_service_that_its_node
     assert (code, 1 <= took_s < 1.5) == ("no_route", True)
 
 
+@pytest.mark.slow
 def test_a_service_whose_only_server_drains_is_waited_for_until_it_is_served_elsewhere(fed):
     serve(fed, "r-us", "pay")
     fed.world.run(2)
@@ -171,6 +181,7 @@ def test_a_service_whose_only_server_drains_is_waited_for_until_it_is_served_els
     assert (code, took_s > 1.4) == ("", True)
 
 
+@pytest.mark.slow
 def test_a_service_that_its_program_withdrew_from_a_hub_that_left_is_waited_for(fed):
     serve(fed, "r-us", "pay")
     fed.world.run(2)

@@ -109,6 +109,7 @@ def test_what_it_remembers_is_bounded_and_frees_itself(core, policy):
     assert len(policy._gone) == LOST_NS // NS_PER_S
 
 
+@pytest.mark.slow
 def test_a_held_request_looks_for_a_way_again_and_again(desk, monkeypatch):
     id, first, _ = desk.asks()
     desk.hears(first, id)
@@ -123,6 +124,7 @@ def test_a_held_request_looks_for_a_way_again_and_again(desk, monkeypatch):
     assert looks_ms == [50, 150, 350, 550, 750]
 
 
+@pytest.mark.slow
 def test_a_request_that_was_held_may_go_where_it_was_before(desk):
     """Nobody else may serve it, and whoever was lost may be back."""
     _, first, other = desk.asks(idempotent=True)

@@ -16,6 +16,7 @@ def pool(costs="equal", **limit):
     return Model(COSTS[costs](4 / CAPACITY), 4, **limit)
 
 
+@pytest.mark.slow
 @each_limit
 @pytest.mark.parametrize("costs", ["equal", "exponential", "cached"])
 @pytest.mark.parametrize("times", [2, 3, 10])
@@ -30,6 +31,7 @@ def test_an_overloaded_instance_does_all_that_it_can_and_recovers(limit, costs, 
     assert model.limiter.limit == limit.get("concurrency", UNLIMITED)
 
 
+@pytest.mark.slow
 @each_limit
 def test_a_standing_queue_is_short_whatever_the_deadline(limit):
     model = pool(**limit)
@@ -38,6 +40,7 @@ def test_a_standing_queue_is_short_whatever_the_deadline(limit):
     assert max(it.took for it in calls if it.at > 7) < 1
 
 
+@pytest.mark.slow
 @each_limit
 def test_many_callers_together_overload_no_more_than_one(limit):
     model = pool(**limit)
@@ -48,6 +51,7 @@ def test_many_callers_together_overload_no_more_than_one(limit):
     assert share(model.calls, "timeout") < 0.01
 
 
+@pytest.mark.slow
 @each_limit
 @pytest.mark.parametrize("costs", COSTS)
 def test_nothing_is_refused_below_the_capacity(limit, costs):
@@ -57,6 +61,7 @@ def test_nothing_is_refused_below_the_capacity(limit, costs):
     assert share(model.calls, "ok") == 1
 
 
+@pytest.mark.slow
 @each_limit
 @pytest.mark.parametrize("rate", [100, 5000])
 def test_a_burst_that_finishes_in_time_is_refused_nothing(limit, rate):
@@ -67,6 +72,7 @@ def test_a_burst_that_finishes_in_time_is_refused_nothing(limit, rate):
     assert model.most <= limit.get("concurrency", UNLIMITED)
 
 
+@pytest.mark.slow
 @each_limit
 def test_workers_whose_requests_all_fit_are_refused_nothing(limit):
     model = pool(**limit)
@@ -86,6 +92,7 @@ def test_workers_that_start_one_by_one_do_not_stay_limited():
     assert limits[0] < 20 < limits[1] == UNLIMITED
 
 
+@pytest.mark.slow
 def test_long_polls_that_time_out_do_not_block_other_requests():
     model = Model(lambda rng, now: 0 if now % 0.25 == 0 else 60)
     for _ in range(50):
@@ -95,6 +102,7 @@ def test_long_polls_that_time_out_do_not_block_other_requests():
     assert share(others, "ok") == 1
 
 
+@pytest.mark.slow
 def test_a_limit_under_which_nothing_ends_is_doubled():
     model, limits = Model(lambda rng, now: 0.1 if now < 3 else 20, 4), []
     model.offer(120, 0, 6, 30)
@@ -114,6 +122,7 @@ def test_a_known_capacity_grows_and_is_forgotten():
     assert seen == [False, True, False, True, True, False]
 
 
+@pytest.mark.slow_except_first
 @each_limit
 def test_requests_with_short_deadlines_do_not_evict_a_burst_that_fits(limit):
     model = pool(**limit)
@@ -140,6 +149,7 @@ WITHOUT_QUEUE = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cost", WITHOUT_QUEUE.values(), ids=WITHOUT_QUEUE)
 @pytest.mark.parametrize("seed", range(3))
 def test_a_thousand_slow_handlers_at_once_are_refused_nothing(cost, seed):
@@ -150,6 +160,7 @@ def test_a_thousand_slow_handlers_at_once_are_refused_nothing(cost, seed):
     assert share(model.calls, "ok") == 1
 
 
+@pytest.mark.slow
 def test_a_limit_that_does_not_lower_the_latency_is_lifted():
     model = Model(lambda rng, now: min(2, 0.05 + now / 5))
     model.offer(100, 0, 25, 5)
@@ -157,6 +168,7 @@ def test_a_limit_that_does_not_lower_the_latency_is_lifted():
     assert share(model.calls, "ok") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("before", "after"), [(0.02, 0.3), (0.3, 0.02)])
 def test_the_limit_follows_a_change_of_the_capacity(before, after):
     model = Model(lambda rng, now: before if now < 10 else after, 4)
@@ -165,6 +177,7 @@ def test_the_limit_follows_a_change_of_the_capacity(before, after):
     assert model.goodput(20, 30) >= 0.9 * 4 / after
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(("workers", "cost"), [(1, 0.1), (4, 0.1), (20, 0.3)])
 @pytest.mark.parametrize("stall", [(0, 2), (0.15, 2), (3, 5), (3, 12)])
 @pytest.mark.parametrize("times", [0.8, 3])

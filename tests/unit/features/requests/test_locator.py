@@ -44,6 +44,7 @@ def candidates(world, at, flow):
     return found
 
 
+@pytest.mark.slow
 def test_the_hub_above_is_told_no_region(world):
     """Else it would take that for the choice of a failover policy, and not apply its own."""
     found = world.nodes["l-us-1"].core.requests.locator.candidates(asking(), None)

@@ -7,6 +7,8 @@ from services import Services
 
 from mpreg_node.api.discovery import instances_here, through
 
+pytestmark = pytest.mark.slow
+
 PLACEMENTS = {
     "one hub": ("l-us-1", ("l-us-1",) * 4),
     "three hubs": ("r-us", ("l-us-1", "l-us-1", "l-us-2", "l-us-3")),
@@ -21,7 +23,6 @@ def pay(federation):
     return Services(federation)
 
 
-@pytest.mark.slow_except_first
 @everywhere
 def test_an_instance_that_rejects_what_its_peers_answer_is_ejected_until_it_answers(pay, at, hubs):
     *others, broken = pay.place(*hubs)
@@ -39,7 +40,6 @@ def test_an_instance_that_rejects_what_its_peers_answer_is_ejected_until_it_answ
     assert pay.stream(at, 3, rate=40)[broken] > 0.2
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize("missing", [0.4, 0.9])
 @everywhere
 def test_rejections_by_all_instances_eject_nobody(pay, at, hubs, missing):
@@ -53,7 +53,6 @@ def test_rejections_by_all_instances_eject_nobody(pay, at, hubs, missing):
     assert pay.breakers() == []
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize("costly", [0.1, 0.3])
 @everywhere
 def test_requests_that_differ_in_cost_eject_nobody(pay, at, hubs, costly):
@@ -69,7 +68,6 @@ def test_requests_that_differ_in_cost_eject_nobody(pay, at, hubs, costly):
     assert pay.breakers() == []
 
 
-@pytest.mark.slow_except_first
 @everywhere
 def test_a_new_instance_starts_slowly(pay, at, hubs):
     pay.place(*hubs[:-1])
@@ -94,7 +92,6 @@ def test_the_only_instance_of_a_region_gets_all_its_requests_at_once(pay):
     assert pay.stream("l-us-2", 1) == {new: 1}
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize("timeout_s", [1, 5])
 @pytest.mark.parametrize("other", ["l-us-1", "l-us-2", "l-eu-1"])
 def test_a_frozen_instance_costs_a_rare_caller_few_timeouts_and_comes_back(pay, other, timeout_s):
@@ -107,7 +104,6 @@ def test_a_frozen_instance_costs_a_rare_caller_few_timeouts_and_comes_back(pay, 
     assert pay.stream("r-us", 40, rate=0.5)[frozen] > 0.2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_one_way", [False, True])
 def test_no_request_probes_a_link_that_is_down(federation, is_one_way):
     pay = Services(federation)

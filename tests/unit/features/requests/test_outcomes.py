@@ -27,6 +27,7 @@ def arriving(**more):
     return RequestFrame(**{**fields, **more})
 
 
+@pytest.mark.slow
 def test_a_request_says_on_its_way_all_that_its_caller_said(desk):
     said = {"idempotent": True, "client": "bill", "trace": "00-1-2-01"}
     ((to, frame),) = desk.does(
@@ -44,6 +45,7 @@ def test_a_request_says_on_its_way_all_that_its_caller_said(desk):
     assert (up, climbing.climb, climbing.node) == ("r-us", "global", None)
 
 
+@pytest.mark.slow
 def test_each_node_on_the_way_spends_a_hop_and_its_time(desk):
     frame = arriving(client="bill", trace="00-1-2-01", idempotent=True)
     ((to, sent),) = desk.is_asked("r-us", frame)
@@ -55,6 +57,7 @@ def test_each_node_on_the_way_spends_a_hop_and_its_time(desk):
     assert again == replace(expected, budget_ms=400 - reserve_ms, node=other)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("hops_left", "code"), [(1, ""), (0, "budget_spent")])
 def test_the_last_hop_may_be_spent(desk, hops_left, code):
     ((_, sent),) = desk.is_asked("r-us", arriving(hops_left=hops_left))
@@ -70,6 +73,7 @@ def outcomes(desk):
     return heard
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("is_well", "codes"),
     [
@@ -85,6 +89,7 @@ def test_the_router_hears_how_its_ways_did(desk, outcomes, is_well, codes):
         assert outcomes.pop() == (first, is_well, 30 * NS_PER_MS), code
 
 
+@pytest.mark.slow
 def test_the_router_hears_of_lost_and_silent_nodes(desk, outcomes):
     _, first, _ = desk.asks()
     desk.loses(first)
@@ -106,6 +111,7 @@ def test_only_what_was_sent_to_the_port_that_cannot_be_reached_is_lost(desk):
     assert (to, reply.code) == ("caller", "no_route")
 
 
+@pytest.mark.slow
 def test_who_waits_no_longer_calls_off_both_ways_of_a_request(desk):
     id, first, second = desk.asks(idempotent=True, hedge_ns=HEDGE_MS * NS_PER_MS)
     assert [to for to, _ in desk.later(HEDGE_MS)] == [second]
@@ -119,6 +125,7 @@ def test_who_waits_no_longer_calls_off_both_ways_of_a_request(desk):
     assert counted(desk, "mpreg_replies_unexpected_total") == 1
 
 
+@pytest.mark.slow
 def test_whoever_handed_a_request_on_calls_it_off_here_and_beyond(desk):
     ((to, _),) = desk.is_asked("r-us", arriving())
     desk.is_asked("r-us", arriving(id="y", service="mpreg.echo"))
@@ -131,6 +138,7 @@ def test_whoever_handed_a_request_on_calls_it_off_here_and_beyond(desk):
     assert (len(desk.core.requests), desk.core.requests.running) == (0, 0)
 
 
+@pytest.mark.slow
 def test_the_caller_hears_who_did_not_answer(desk):
     _, first, second = desk.asks(idempotent=True, hedge_ns=HEDGE_MS * NS_PER_MS)
     assert [to for to, _ in desk.later(HEDGE_MS)] == [second]
@@ -143,6 +151,7 @@ def test_the_caller_hears_who_did_not_answer(desk):
     assert reply.message == "timed out waiting for a reply from the handler"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", [("l-us-1", "a"), ("a",)], ids=["in a circle", "forged"])
 def test_a_request_of_its_own_that_comes_back_is_refused_and_the_answer_is_still_waited_for(desk, path):
     id, first, _ = desk.asks()
@@ -151,6 +160,7 @@ def test_a_request_of_its_own_that_comes_back_is_refused_and_the_answer_is_still
     assert [to for to, _ in desk.hears(first, id)] == ["caller"]
 
 
+@pytest.mark.slow
 def test_a_request_that_ran_in_a_circle_is_refused_and_whoever_sent_it_first_is_answered(desk):
     ((first, sent),) = desk.is_asked("r-us", arriving())
     back = replace(sent, path=(*sent.path, first))
@@ -159,6 +169,7 @@ def test_a_request_that_ran_in_a_circle_is_refused_and_whoever_sent_it_first_is_
     assert [(to, reply.payload) for to, reply in desk.hears(first, "x")] == [("r-us", b"2")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["is stopped", "raises"])
 def test_if_the_router_of_one_pool_has_failed_the_other_pool_has_a_way(desk, how):
     router = desk.core.state.stacks["local:l-us-1"].router
@@ -170,6 +181,7 @@ def test_if_the_router_of_one_pool_has_failed_the_other_pool_has_a_way(desk, how
     assert to == "r-us"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("named", ["r-us", "nobody"])
 def test_a_router_that_names_a_visited_or_unknown_node_is_counted_and_not_followed(desk, monkeypatch, named):
     stack = desk.core.state.stacks["local:l-us-1"]
@@ -179,6 +191,7 @@ def test_a_router_that_names_a_visited_or_unknown_node_is_counted_and_not_follow
     assert counted(desk, "mpreg_router_repeats_total", pool=stack.pool) == 2, "for a and b"
 
 
+@pytest.mark.slow
 def test_only_the_first_node_waits_for_a_lost_service_to_come_back(desk):
     """Any other node refuses at once, for the first one may know another way."""
     ((first, _),) = desk.is_asked("r-us", arriving(idempotent=True))
@@ -190,6 +203,7 @@ def test_only_the_first_node_waits_for_a_lost_service_to_come_back(desk):
     assert desk.core.requests.is_open(id)
 
 
+@pytest.mark.slow
 def test_a_node_that_was_restarted_uses_no_id_again(desk):
     """Else it would get the answer to an old request."""
     before, *_ = desk.asks()
@@ -199,12 +213,14 @@ def test_a_node_that_was_restarted_uses_no_id_again(desk):
     assert desk.core.requests.ask(desk.tell, "pay", b"1", NS_PER_S) != before
 
 
+@pytest.mark.slow
 def test_the_end_of_a_handler_says_nothing_of_a_request_that_is_at_another_node(desk):
     id, first, _ = desk.asks()
     assert desk.does(lambda requests: requests.on_handled(id, "", b"late", "")) == []
     assert [reply.payload for _, reply in desk.hears(first, id)] == [b"2"]
 
 
+@pytest.mark.slow
 def test_only_answers_of_handlers_that_began_are_remembered_and_only_for_other_nodes(desk):
     echo = arriving(service="mpreg.echo")
     for delivered, then in ((False, "handler"), (True, "r-us")):
@@ -218,6 +234,7 @@ def test_only_answers_of_handlers_that_began_are_remembered_and_only_for_other_n
     assert len(desk.core.requests.answered) == 1
 
 
+@pytest.mark.slow
 def test_a_node_that_drains_refuses_others_at_once_also_while_its_pools_change(desk, monkeypatch):
     """Whoever asks can still go elsewhere in time."""
     monkeypatch.setattr(desk.core.state, "phase", "draining")
@@ -228,6 +245,7 @@ def test_a_node_that_drains_refuses_others_at_once_also_while_its_pools_change(d
     assert to == "handler", "what its own programs ask for is still served"
 
 
+@pytest.mark.slow
 def test_requests_that_ended_leave_nothing_to_wait_for(desk):
     asked = [desk.asks() for _ in range(3)]
     id, first, _ = asked[1]
@@ -236,12 +254,14 @@ def test_requests_that_ended_leave_nothing_to_wait_for(desk):
     assert desk.core.requests.admission.due_ns == NEVER_NS
 
 
+@pytest.mark.slow
 def test_only_an_idempotent_request_goes_a_second_way(desk):
     desk.asks(hedge_ns=HEDGE_MS * NS_PER_MS)
     assert desk.later(HEDGE_MS) == []
     assert counted(desk, "mpreg_requests_hedged_total") == 0
 
 
+@pytest.mark.slow
 def test_an_end_is_counted_and_told_with_its_hops_and_its_time(desk):
     id, first, _ = desk.asks()
     desk.core.step(desk.now_ns + 30 * NS_PER_MS)
@@ -252,6 +272,7 @@ def test_an_end_is_counted_and_told_with_its_hops_and_its_time(desk):
     assert counted(desk, "mpreg_requests_total", outcome="ok") == 1
 
 
+@pytest.mark.slow
 def test_a_code_that_a_handler_invents_reaches_the_caller_and_no_metric(desk):
     """Else each new code is one more time series, for ever."""
     for code in ("card_declined", "x1", "x2"):
@@ -261,6 +282,7 @@ def test_a_code_that_a_handler_invents_reaches_the_caller_and_no_metric(desk):
     assert ended == {(("outcome", "handler_failed"),): 3}
 
 
+@pytest.mark.slow
 def test_a_full_node_says_for_how_long_its_requests_stay(desk, monkeypatch):
     desk.is_asked("r-us", replace(arriving(service="mpreg.echo", budget_ms=1_000), id="earlier"))
     desk.now_ns += 700 * NS_PER_MS
@@ -269,12 +291,14 @@ def test_a_full_node_says_for_how_long_its_requests_stay(desk, monkeypatch):
     assert (reply.code, reply.retry_after_ms) == ("overloaded", pytest.approx(700, abs=5))
 
 
+@pytest.mark.slow
 def test_a_node_that_is_in_no_pool_of_this_one_yet_gets_its_reply_on_the_connection_of_its_request(desk):
     desk.is_asked("newcomer", arriving(service="mpreg.echo"), host="192.0.2.7")
     ((to, reply),) = desk.does(lambda requests: requests.on_handled("x", "", b"2", ""))
     assert (to, reply.payload) == ("192.0.2.7", b"2")
 
 
+@pytest.mark.slow
 def test_a_reply_that_cannot_be_delivered_is_counted(desk):
     frame = FrameEncoder(REQUEST_CHANNEL, "l-us-1").encode(
         ReplyFrame(id="x", code="", payload=b"2", where="a", path=())
@@ -283,6 +307,7 @@ def test_a_reply_that_cannot_be_delivered_is_counted(desk):
     assert counted(desk, "mpreg_replies_lost_total") == 1
 
 
+@pytest.mark.slow
 def test_a_hub_with_more_ways_gets_the_time_to_go_the_second_one_itself(desk):
     """The hub above knows who serves `far`; if it is silent for long, nobody else is left to ask."""
     ((to, frame),) = desk.does(
@@ -293,6 +318,7 @@ def test_a_hub_with_more_ways_gets_the_time_to_go_the_second_one_itself(desk):
     assert pending.hedge_ns == desk.now_ns + HEDGE_HUBS * HEDGE_MS * NS_PER_MS
 
 
+@pytest.mark.slow
 def test_the_time_until_the_second_way_counts_from_the_beginning(desk):
     """The first node refuses the request soon: the next one has only what is left."""
     id, first, second = desk.asks(idempotent=True, hedge_ns=HEDGE_MS * NS_PER_MS)
@@ -301,6 +327,7 @@ def test_the_time_until_the_second_way_counts_from_the_beginning(desk):
     assert [to for to, _ in desk.later(10)] == ["r-us"]
 
 
+@pytest.mark.slow
 def test_a_request_that_was_held_goes_a_second_way_as_long_after_the_first_one(desk, monkeypatch):
     """Its hedge was due while it had no way at all."""
     id, first, _ = desk.asks()
@@ -319,12 +346,14 @@ def test_a_request_that_was_held_goes_a_second_way_as_long_after_the_first_one(d
     assert frame.is_hedge
 
 
+@pytest.mark.slow
 def test_a_second_way_that_would_begin_after_the_time_is_up_delays_no_end(desk):
     desk.asks(idempotent=True, hedge_ns=2 * NS_PER_S)
     ((_, reply),) = [sent for sent in desk.later(1_001) if sent[0] == "caller"]
     assert reply.code == "timeout"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("code", ["overloaded", "unavailable"])
 def test_a_refusal_at_the_end_of_a_climb_does_not_start_the_handler_again(desk, code):
     assert [to for to, _ in desk.is_asked("a", arriving(service="mpreg.state", path=("a",), climb="regional"))] == [

@@ -34,6 +34,7 @@ def served_by(fed, at, count=3):
 REGION_B = ("g", "r-b", "l-b-1", "c-b-1")
 
 
+@pytest.mark.slow
 def test_the_own_region_serves_also_after_the_loss_of_its_hub(fed):
     for at in REGION_B:
         assert served_by(fed, at) == {"c-b-2": 3}, at
@@ -68,6 +69,7 @@ def test_discover_lists_first_who_serves_the_next_request(fed):
         assert served_by(fed, at, 1) == {"c-a-2": 1}, at
 
 
+@pytest.mark.slow
 def test_a_node_without_a_hub_says_so_and_still_reaches_its_own_pool(fed):
     fed.add("c-b-3", "cluster", "b", "l-b-2")
     fed.world.run(3)
@@ -82,6 +84,7 @@ def test_a_node_without_a_hub_says_so_and_still_reaches_its_own_pool(fed):
         NodeViews(fed.world.nodes["c-b-1"].core, "tcp").route("pay", "optimal")
 
 
+@pytest.mark.slow
 def test_a_policy_reaches_each_of_many_regions(federation):
     made, regions = federation(), [f"region-{number}" for number in range(10, 22)]
     made.add("g", "global", "here", None)

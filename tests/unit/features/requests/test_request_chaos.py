@@ -92,6 +92,7 @@ class Observer:
             left_ms -= min(left_ms, next_ms)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("seed", range(6))
 def test_each_request_ends_once_and_in_time_and_no_caller_is_told_an_untruth(desk, seed):
     rng = Random(seed)

@@ -9,6 +9,7 @@ from mpreg_node.features.requests.frames import CancelFrame, ReplyFrame, Request
 from mpreg_node.features.requests.replies import OVERHEAD_BYTES, size_of
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", [0, 1], ids=["the first", "the second"])
 @pytest.mark.parametrize("how", ["unreachable", "gone", "refuses", "not_found", "budget_spent"])
 def test_when_one_way_of_a_hedged_request_fails_the_other_one_still_brings_the_answer(desk, lost, how):
@@ -28,6 +29,7 @@ def test_when_one_way_of_a_hedged_request_fails_the_other_one_still_brings_the_a
     assert len(desk.core.requests) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_run", [False, True])
 def test_a_request_goes_to_another_instance_if_the_chosen_one_no_longer_serves_it(desk, has_run):
     id, first, second = desk.asks()
@@ -35,6 +37,7 @@ def test_a_request_goes_to_another_instance_if_the_chosen_one_no_longer_serves_i
     assert to == ("caller" if has_run else second)
 
 
+@pytest.mark.slow
 def test_when_both_ways_failed_the_caller_is_told_once(desk):
     id, first, second = desk.asks(idempotent=True, hedge_ns=50 * NS_PER_MS)
     desk.later(60)
@@ -43,6 +46,7 @@ def test_when_both_ways_failed_the_caller_is_told_once(desk):
     assert (reply.code, reply.delivered) == ("no_route", True), "it may have run where the first way led"
 
 
+@pytest.mark.slow
 def test_a_caller_that_waits_no_longer_calls_off_both_ways_of_a_hedged_request(desk):
     id, *ways = desk.asks(idempotent=True, hedge_ns=50 * NS_PER_MS)
     desk.later(60)
@@ -58,6 +62,7 @@ def test_what_may_have_run_at_a_lost_node_is_not_called_undelivered_because_the_
     assert f"an earlier attempt may have run: {first} cannot be reached" in reply.message
 
 
+@pytest.mark.slow
 def test_a_caller_is_told_of_the_first_try_that_may_have_run(desk):
     _, first, second = desk.asks(idempotent=True)
     for node in (first, second, "r-us"):
@@ -66,6 +71,7 @@ def test_a_caller_is_told_of_the_first_try_that_may_have_run(desk):
     assert f"an earlier attempt may have run: {first} cannot be reached" in reply.message
 
 
+@pytest.mark.slow
 def test_what_certainly_did_not_run_goes_elsewhere_and_what_may_have_run_does_not(desk):
     id, first, second = desk.asks()
     assert [to for to, _ in desk.hears(first, id, "unavailable", delivered=False)] == [second]
@@ -73,6 +79,7 @@ def test_what_certainly_did_not_run_goes_elsewhere_and_what_may_have_run_does_no
     assert (to, reply.code, reply.delivered) == ("caller", "no_route", True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("code", ["unavailable", "overloaded"])
 def test_what_a_node_says_about_itself_is_told_at_once(desk, code):
     """A full hub refuses a cluster: nobody else can register it there, and it makes no sense to wait."""
@@ -103,6 +110,7 @@ def test_a_request_that_comes_again_while_it_runs_does_not_run_twice_and_who_ask
     assert [(to, reply.payload) for to, reply in again] == [("a", b"2")]
 
 
+@pytest.mark.slow
 def test_the_second_way_of_a_hedged_request_is_to_end_at_another_place(desk):
     desk.is_asked("a", arriving())
     refused = desk.is_asked("b", arriving(path=("b",), is_hedge=True))
@@ -110,6 +118,7 @@ def test_the_second_way_of_a_hedged_request_is_to_end_at_another_place(desk):
     assert [to for to, _ in desk.does(lambda requests: requests.on_handled("x", "", b"2", ""))] == ["a"]
 
 
+@pytest.mark.slow
 def test_the_second_way_says_that_it_is_one(desk):
     _, _, second = desk.asks(idempotent=True, hedge_ns=50 * NS_PER_MS)
     ((to, frame),) = desk.later(60)
@@ -132,6 +141,7 @@ def reply_of(number, size=0):
     return ReplyFrame(id=str(number), code="", payload=b"1" * size, where="a", path=("a",))
 
 
+@pytest.mark.slow
 def test_as_many_answers_are_remembered_as_the_limit_says(answered):
     for number in range(DEDUPE_IDS_MAX + 1):
         keep(answered, 0, reply_of(number), until_ns=NS_PER_S)
@@ -140,6 +150,7 @@ def test_as_many_answers_are_remembered_as_the_limit_says(answered):
     assert answered.get(0, "1") is not None
 
 
+@pytest.mark.slow
 def test_answers_are_remembered_until_their_time_is_up_and_within_a_bound_of_bytes(answered):
     keep(answered, 0, reply_of(1), until_ns=5)
     keep(answered, 4, reply_of(2), until_ns=9)
@@ -155,6 +166,7 @@ def test_answers_are_remembered_until_their_time_is_up_and_within_a_bound_of_byt
     )
 
 
+@pytest.mark.slow
 def test_a_node_that_nobody_asks_any_more_forgets_its_answers_all_the_same(desk, answered):
     desk.is_asked("a", arriving())
     desk.does(lambda requests: requests.on_handled("x", "", b"2", ""))
@@ -163,6 +175,7 @@ def test_a_node_that_nobody_asks_any_more_forgets_its_answers_all_the_same(desk,
     assert len(answered) == 0
 
 
+@pytest.mark.slow
 def test_the_texts_of_an_answer_count_as_its_payload_does(desk, answered):
     """Else a member could have a node remember far more than the bound says."""
     desk.is_asked("a", arriving(path=("p" * 200,) * 10))
@@ -172,6 +185,7 @@ def test_the_texts_of_an_answer_count_as_its_payload_does(desk, answered):
     assert answered._bytes == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tries", [1, 2])
 def test_a_message_that_is_too_long_for_a_frame_is_cut_and_reaches_the_caller(desk, tries):
     """The next node would drop the whole answer, and the caller would wait until the time is up."""
@@ -186,6 +200,7 @@ def test_a_message_that_is_too_long_for_a_frame_is_cut_and_reaches_the_caller(de
     assert refusal.code == "timeout"
 
 
+@pytest.mark.slow
 def test_an_answer_without_room_becomes_a_refusal_that_is_short_whatever_the_answer_held(desk):
     """Else an answer of a member that lies could be smaller than its refusal, and stop the node."""
     to = Endpoint("b", 8084)

@@ -35,6 +35,7 @@ def passed(fed, node):
     return [each.event for each in fed.world.nodes[node].events if isinstance(each.event, RequestPassed)]
 
 
+@pytest.mark.slow
 def test_each_node_notes_a_request_that_somebody_follows(fed):
     outcome = fed.request(WAY[0], "pay", trace=FOLLOWED)
     assert noted(outcome) == [*reversed(WAY)]
@@ -47,6 +48,7 @@ def test_each_node_notes_a_request_that_somebody_follows(fed):
     assert trace.hops[3].way_seconds > trace.hops[1].way_seconds  # over the ocean
 
 
+@pytest.mark.slow
 def test_nodes_that_hand_a_followed_request_on_tell_it_to_observers(fed):
     fed.request(WAY[0], "pay", trace=FOLLOWED)
     told = [event for node in WAY for event in passed(fed, node)]
@@ -56,6 +58,7 @@ def test_nodes_that_hand_a_followed_request_on_tell_it_to_observers(fed):
     )  # the one that asks and the handler have spans of their own
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("trace", ["", NOT_SAMPLED])
 def test_nobody_notes_a_quick_request_that_nobody_follows(fed, trace):
     assert noted(fed.request(WAY[0], "pay", trace=trace)) == []
@@ -63,6 +66,7 @@ def test_nobody_notes_a_quick_request_that_nobody_follows(fed, trace):
     assert list(fed.world.nodes[WAY[0]].core.requests.log.past) == []
 
 
+@pytest.mark.slow
 def test_a_slow_request_is_noted_where_it_was_slow_and_kept_where_it_began(fed, monkeypatch):
     """Here, the last node is quick, so it says nothing, and the time is that of the way to it."""
     quick = fed.request(WAY[0], "pay", trace=FOLLOWED).reply.hops
@@ -77,6 +81,7 @@ def test_a_slow_request_is_noted_where_it_was_slow_and_kept_where_it_began(fed, 
     assert last.way_seconds > 0
 
 
+@pytest.mark.slow
 def test_requests_that_fail_the_same_way_are_kept_once_a_second(desk):
     def fails(service):
         desk.does(lambda requests: requests.ask(desk.tell, service, b"1", 1000 * NS_PER_MS, node="gone"))
@@ -95,6 +100,7 @@ def test_requests_that_fail_the_same_way_are_kept_once_a_second(desk):
     assert (past[-1].service, past[-1].times) == ("x", 3)
 
 
+@pytest.mark.slow
 def test_a_request_that_waited_for_a_way_waited_here(desk):
     id, first, other = desk.asks(trace=FOLLOWED, idempotent=True)
     desk.now_ns += 30 * NS_PER_MS
@@ -116,6 +122,7 @@ def test_the_node_that_does_not_answer_is_the_last_hop_and_has_the_wait(desk):
     assert longest(to_builtins(trace)) == f"1000 ms without a response from {silent}"
 
 
+@pytest.mark.slow
 def test_earlier_tries_are_no_part_of_the_last_way_if_that_fails_too(desk):
     id, first, other = desk.asks(trace=FOLLOWED)
     desk.now_ns += 30 * NS_PER_MS
@@ -126,6 +133,7 @@ def test_earlier_tries_are_no_part_of_the_last_way_if_that_fails_too(desk):
     assert (hop.stay_us, hop.before_us, hop.to) == (40_000, 30_000, other)
 
 
+@pytest.mark.slow
 def test_a_slow_request_of_a_client_is_logged_with_its_hop_and_kept_for_no_previous_one(federation):
     hub = RequestHub(federation)
     ((server, call),) = hub.says(ME, ClientRequest(1, "own", b"1", 5000))

@@ -32,6 +32,7 @@ def ready(federation):
     return make
 
 
+@pytest.mark.slow
 def test_a_service_in_another_region_is_found_through_the_hubs(ready):
     fed = ready()
     runs = serve(fed, "c-eu-2-1", "orders")
@@ -43,6 +44,7 @@ def test_a_service_in_another_region_is_found_through_the_hubs(ready):
     assert runs[0].path == outcome.reply.path
 
 
+@pytest.mark.slow
 def test_a_request_climbs_no_higher_than_the_nearest_shared_pool(ready):
     fed = ready()
     serve(fed, "c-us-2-1", "orders")
@@ -50,6 +52,7 @@ def test_a_request_climbs_no_higher_than_the_nearest_shared_pool(ready):
     assert fed.request("c-us-1-1", "orders").reply.path == ("c-us-1-1", "l-us-1", "l-us-2", "c-us-2-1")
 
 
+@pytest.mark.slow
 def test_a_nearer_cluster_is_preferred_to_one_of_another_region(ready):
     fed = ready()
     for node in ("c-eu-1-1", "c-us-2-1"):
@@ -59,6 +62,7 @@ def test_a_nearer_cluster_is_preferred_to_one_of_another_region(ready):
     assert fed.request("c-eu-2-1", "orders").reply.where == "c-eu-1-1"
 
 
+@pytest.mark.slow
 def test_every_node_reaches_every_other_by_its_id(ready):
     fed = ready(hubs=2, clusters=1)
     fed.world.run(2)
@@ -69,6 +73,7 @@ def test_every_node_reaches_every_other_by_its_id(ready):
             assert len(reply.path) <= 6
 
 
+@pytest.mark.slow
 def test_an_unknown_service_fails_soon_and_certainly_once_the_global_hub_does_not_know_it(ready):
     fed = ready()
     outcome = fed.request("c-us-1-1", "nothing")
@@ -78,6 +83,7 @@ def test_an_unknown_service_fails_soon_and_certainly_once_the_global_hub_does_no
     assert outcome.duration_ns < 1e9
 
 
+@pytest.mark.slow
 def test_a_silent_handler_ends_in_a_timeout_in_time(ready):
     fed = ready()
     serve(fed, "c-us-2-1", "slow")
@@ -89,6 +95,7 @@ def test_a_silent_handler_ends_in_a_timeout_in_time(ready):
     assert outcome.reply.delivered
 
 
+@pytest.mark.slow
 def test_a_dead_cluster_is_passed_over_for_a_live_one(ready):
     fed = ready()
     serve(fed, "c-us-2-1", "orders")
@@ -99,6 +106,7 @@ def test_a_dead_cluster_is_passed_over_for_a_live_one(ready):
     assert (outcome.reply.code, outcome.reply.where) == ("", "c-eu-1-1")
 
 
+@pytest.mark.slow
 def test_what_may_have_been_delivered_is_not_sent_twice_unless_idempotent(ready):
     fed = ready()
     serve(fed, "c-us-2-1", "orders")
@@ -108,6 +116,7 @@ def test_what_may_have_been_delivered_is_not_sent_twice_unless_idempotent(ready)
     assert fed.request("c-us-1-1", "orders").reply.code == "no_route"
 
 
+@pytest.mark.slow
 def test_a_request_seen_twice_runs_once(ready):
     fed = ready()
     runs = serve(fed, "c-us-1-1", "orders")
@@ -123,6 +132,7 @@ def test_a_request_seen_twice_runs_once(ready):
     assert hub.core.state.counters[("mpreg_replies_unexpected_total", ())] == 1
 
 
+@pytest.mark.slow
 def test_a_router_that_loops_costs_hops_but_never_visits_a_node_twice(ready):
     fed = ready()
     for node in fed.world.nodes.values():
@@ -135,6 +145,7 @@ def test_a_router_that_loops_costs_hops_but_never_visits_a_node_twice(ready):
     assert len(set(reply.path)) == len(reply.path) <= HOPS_MAX + 1
 
 
+@pytest.mark.slow
 def test_a_router_that_raises_is_built_anew_and_the_request_gets_an_answer(ready):
     fed = ready()
     stack = fed.world.nodes["c-us-1-1"].core.state.stacks["local:l-us-1"]
@@ -148,6 +159,7 @@ def test_a_router_that_raises_is_built_anew_and_the_request_gets_an_answer(ready
     assert fed.request("c-us-1-1", "mpreg.echo", node="l-us-1").reply.code == ""
 
 
+@pytest.mark.slow
 def test_a_draining_node_takes_no_requests_and_others_are_served(ready):
     fed = ready()
     serve(fed, "c-us-2-1", "orders")
@@ -157,6 +169,7 @@ def test_a_draining_node_takes_no_requests_and_others_are_served(ready):
     assert fed.request("c-us-1-1", "orders").reply.where == "c-eu-1-1"
 
 
+@pytest.mark.slow
 def test_the_parts_of_an_open_body_pass_a_draining_node_until_it_leaves(ready):
     fed, parts = ready(), f"{PARTS}7"
     serve(fed, "c-us-2-1", parts)
@@ -183,6 +196,7 @@ def test_a_request_that_finds_no_room_goes_to_another_place_or_is_refused_at_onc
     assert fed.world.now_ns - begun_ns < NS_PER_S
 
 
+@pytest.mark.slow
 def test_a_request_that_never_left_goes_to_another_place_or_is_refused_at_once(ready):
     """The routing port of a node refuses connections, and all its other ports work. So no pool finds out."""
     fed = ready()
@@ -195,6 +209,7 @@ def test_a_request_that_never_left_goes_to_another_place_or_is_refused_at_once(r
     assert (reply.code, reply.delivered) == ("no_route", False)
 
 
+@pytest.mark.slow
 def test_each_request_ends_exactly_once_and_is_told(ready):
     fed = ready()
     serve(fed, "c-eu-2-1", "orders")
@@ -208,6 +223,7 @@ def test_each_request_ends_exactly_once_and_is_told(ready):
     assert all(len(each.core.requests) == 0 for each in fed.world.nodes.values())
 
 
+@pytest.mark.slow
 def test_a_registered_cluster_that_is_no_member_is_served_at_its_endpoint_by_its_hub(ready):
     fed = ready()
     runs = []
@@ -224,6 +240,7 @@ def test_a_registered_cluster_that_is_no_member_is_served_at_its_endpoint_by_its
     assert fed.request("c-us-1-1", "billing").reply.code == "no_route"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("idempotent", [True, False])
 def test_an_endpoint_that_takes_no_connection_costs_no_request_while_another_cluster_is_there(ready, idempotent):
     fed, posted = ready(), []
@@ -246,6 +263,7 @@ def test_an_endpoint_that_takes_no_connection_costs_no_request_while_another_clu
     assert posted.count("http://down/") == 4, "it is tried again"
 
 
+@pytest.mark.slow
 def test_a_cluster_without_heartbeat_expires_and_is_served_no_more(ready):
     fed = ready()
     fed.world.nodes["l-eu-1"].handlers["billing"] = lambda invoke: ("", b"1")

@@ -33,6 +33,7 @@ class NoCache(dict):
         pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_a_hub_sends_and_reports_the_same_with_and_without_it(federation, seed):
     cached, plain = Hub(federation), Hub(federation)
@@ -57,18 +58,21 @@ def answers(done):
     return {it.number: (it.code, it.delivered) for _, it in done if isinstance(it, Answer)}
 
 
+@pytest.mark.slow
 def test_a_request_ends_with_the_client_that_runs_it(federation):
     hub = Hub(federation)
     server, _ = hub.warm()
     assert answers(hub.seen(hub.core.on_closed(hub.now_ns, server)))[2] == ("unavailable", True)
 
 
+@pytest.mark.slow
 def test_a_request_ends_with_the_connection_to_its_next_hop(federation):
     hub = Hub(federation)
     to, _ = hub.warm("pay")
     assert answers(hub.loses(to.host))[2] == ("no_route", True)
 
 
+@pytest.mark.slow
 def test_a_request_that_was_never_sent_goes_elsewhere(federation):
     hub = Hub(federation)
     to, frame = hub.warm("pay")
@@ -78,6 +82,7 @@ def test_a_request_that_was_never_sent_goes_elsewhere(federation):
     assert other == endpoint_of(hub.core.state.address_of("a" if to.host == "b" else "b"), "routing")
 
 
+@pytest.mark.slow
 def test_only_the_client_that_was_called_can_answer(federation):
     hub = Hub(federation)
     server, call = hub.warm()
@@ -85,6 +90,7 @@ def test_only_the_client_that_was_called_can_answer(federation):
     assert answers(hub.says(server, Handled(call.call, "", b"2"))) == {2: ("", True)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("role", "expires_ms", "code"), [("viewer", 0, "forbidden"), ("operator", 1, "unauthenticated")]
 )
@@ -96,6 +102,7 @@ def test_a_cached_route_gives_no_access(federation, role, expires_ms, code):
     assert answers(hub.says(ME, ClientRequest(3, "own", b"1", 5000))) == {3: (code, False)}
 
 
+@pytest.mark.slow
 def test_a_hub_that_drains_finishes_its_requests_and_takes_no_more(federation):
     hub = Hub(federation)
     server, call = hub.warm()
@@ -105,6 +112,7 @@ def test_a_hub_that_drains_finishes_its_requests_and_takes_no_more(federation):
     assert answers(hub.says(server, Handled(call.call, "", b"2"))) == {2: ("", True)}
 
 
+@pytest.mark.slow
 def test_the_limit_of_a_host_counts_its_requests_too(federation, monkeypatch):
     monkeypatch.setattr("mpreg_node.features.requests.admission.REQUESTS_PENDING_MAX", 80)
     hub = Hub(federation)

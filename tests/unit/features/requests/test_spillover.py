@@ -22,7 +22,7 @@ def place(pay, *hubs, **more):
     return names
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @CALLERS
 def test_the_surplus_goes_to_the_next_region_and_comes_home(pay, at):
     home, _ = place(pay, "l-us-1", "l-eu-1")
@@ -35,6 +35,7 @@ def test_the_surplus_goes_to_the_next_region_and_comes_home(pay, at):
     assert pay.breakers() == []
 
 
+@pytest.mark.slow
 def test_the_surplus_fills_the_region_before_it_leaves(federation):
     pay = Services(federation, **{"l-us-1": "a", "l-us-2": "b"})
     zone, region, abroad = place(pay, "l-us-1", "l-us-2", "l-eu-1")
@@ -42,6 +43,7 @@ def test_the_surplus_fills_the_region_before_it_leaves(federation):
     assert shares[zone] > 0.6 > shares[region] > shares[abroad] == 0
 
 
+@pytest.mark.slow
 def test_most_of_the_surplus_does_not_visit_the_full_hub(pay, monkeypatch):
     place(pay, "l-us-1", *["l-eu-1"] * 6)
     requests, visits = pay.core("l-us-1").requests, []
@@ -52,7 +54,7 @@ def test_most_of_the_surplus_does_not_visit_the_full_hub(pay, monkeypatch):
     assert 200 <= len(visits) < 300
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @CALLERS
 def test_if_all_are_full_a_quiet_caller_keeps_its_share(pay, at):
     place(pay, "l-us-1", "l-us-3", "l-eu-1")
@@ -65,7 +67,7 @@ def test_if_all_are_full_a_quiet_caller_keeps_its_share(pay, at):
     assert pay.breakers() == []
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @CALLERS
 def test_a_burst_that_finds_no_short_wait_is_served(pay, at):
     place(pay, "l-us-1", "l-us-3", "l-eu-1")
@@ -73,6 +75,7 @@ def test_a_burst_that_finds_no_short_wait_is_served(pay, at):
     assert (pay.outcomes, len(pay.calls)) == ({"ok": 300}, 300)
 
 
+@pytest.mark.slow
 def test_the_surplus_keeps_to_the_failover_policy_and_to_healthy_instances(pay):
     home, degraded, _, allowed = place(pay, "l-us-1", "l-us-2", "l-eu-1", "l-ap-1")
     pay.report(degraded, status="degraded")
@@ -83,6 +86,7 @@ def test_the_surplus_keeps_to_the_failover_policy_and_to_healthy_instances(pay):
     assert pay.outcomes.keys() == {"ok", "overloaded"}
 
 
+@pytest.mark.slow
 def test_waiting_requests_leave_an_instance_that_is_gone(pay):
     (first,) = place(pay, "l-us-1")
     replies = pay.start("l-us-1", 0.1, rate=800, timeout_s=5)
@@ -94,6 +98,7 @@ def test_waiting_requests_leave_an_instance_that_is_gone(pay):
     assert (Counter(it.code for it in replies), pay.shares(since_ns)) == ({"": 80}, {second: 1})
 
 
+@pytest.mark.slow
 def test_a_cancelled_request_leaves_the_queue(pay):
     place(pay, "l-us-1")
 
@@ -106,6 +111,7 @@ def test_a_cancelled_request_leaves_the_queue(pay):
     assert (len(pay.calls), len(pay.core("l-us-1").requests)) == (5, 0)
 
 
+@pytest.mark.slow
 def test_the_surplus_probes_an_ejected_instance_abroad(pay):
     _, abroad = place(pay, "l-us-1", "l-eu-1")
     pay.codes[abroad] = "handler_failed"
@@ -117,6 +123,7 @@ def test_the_surplus_probes_an_ejected_instance_abroad(pay):
     assert pay.outcomes == {"ok": 280}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hub", ["l-us-1", "l-eu-1"])
 def test_waiting_requests_move_to_an_instance_that_has_room_later(pay, hub):
     pay.takes(*place(pay, "l-us-1"), 4)

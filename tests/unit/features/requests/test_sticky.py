@@ -37,6 +37,7 @@ def owners(pay, at, count=40):
     return [it.instance or it.where for _, it in sorted(replies.items())]
 
 
+@pytest.mark.slow
 def test_every_caller_reaches_the_same_instance_from_its_first_request(pay):
     pay.place(*TEN)
     first = owners(pay, "l-eu-1")
@@ -45,6 +46,7 @@ def test_every_caller_reaches_the_same_instance_from_its_first_request(pay):
         assert owners(pay, caller) == first, caller
 
 
+@pytest.mark.slow
 def test_only_the_keys_of_an_instance_that_goes_move_and_they_return_with_it(pay):
     names = pay.place(*TEN)
     before = owners(pay, "l-us-1", 400)
@@ -59,6 +61,7 @@ def test_only_the_keys_of_an_instance_that_goes_move_and_they_return_with_it(pay
     assert owners(pay, "l-us-2") == before[:40]
 
 
+@pytest.mark.slow
 def test_keys_follow_capacity_and_spread_over_the_endpoints_of_an_application(pay):
     pay.place("l-us-1")
     pay.place("l-us-2", capacity=3, endpoints=("http://a", "http://b", "http://c"))
@@ -66,6 +69,7 @@ def test_keys_follow_capacity_and_spread_over_the_endpoints_of_an_application(pa
     assert pay.shares() == pytest.approx(dict.fromkeys(("app-0", "a", "b", "c"), 0.25), abs=0.09)
 
 
+@pytest.mark.slow
 def test_a_key_stays_in_the_zone_and_region_of_its_caller(federation):
     pay = Services(federation, **{"l-us-1": "a", "l-us-2": "a", "l-us-3": "b"})
     a = pay.place("l-us-1", "l-us-2", "r-us", "g", tags={"zone": "a"})
@@ -74,6 +78,7 @@ def test_a_key_stays_in_the_zone_and_region_of_its_caller(federation):
     assert [set(owners(pay, at)) for at in ("c-1", "l-us-3", "l-eu-2")] == [set(a), set(b), set(far)]
 
 
+@pytest.mark.slow
 def test_a_key_keeps_its_region_under_a_failover_policy(pay):
     names = pay.place("l-eu-1", "l-eu-2", "l-ap-1")
     pay.put("mpreg.failover/pay", {"groups": [{"eu": 1, "ap": 1}]})
@@ -82,7 +87,7 @@ def test_a_key_keeps_its_region_under_a_failover_policy(pay):
     assert owners(pay, "l-eu-1") == owners(pay, "c-1") == first
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("hubs", [("l-us-1", "l-us-2", "l-us-2", "l-us-3"), ("l-us-1",) * 4, ("l-eu-1",) * 4])
 def test_a_hot_key_spreads_and_returns(pay, hubs):
     for name in pay.place(*hubs):
@@ -93,6 +98,7 @@ def test_a_hot_key_spreads_and_returns(pay, hubs):
     assert pay.stream("l-us-1", 1, rate=4, timeout_s=5, selector=keyed(7)) == {owner: 1}
 
 
+@pytest.mark.slow
 def test_a_node_that_owns_its_hot_key_passes_the_surplus_on(pay):
     pay.place("c-1", "l-us-2")
     pay.world.command("c-1", lambda core: core.registry.serve("pay", None, 1))
@@ -102,6 +108,7 @@ def test_a_node_that_owns_its_hot_key_passes_the_surplus_on(pay):
     assert pay.outcomes == {"ok": 100}
 
 
+@pytest.mark.slow
 def test_the_keys_of_a_failing_instance_move_until_it_has_recovered(pay):
     broken, peer, _ = pay.place("l-us-2", "l-us-2", "l-us-3")
     before = owners(pay, "l-us-1")
@@ -116,6 +123,7 @@ def test_the_keys_of_a_failing_instance_move_until_it_has_recovered(pay):
     assert owners(pay, "l-us-1") == before
 
 
+@pytest.mark.slow
 def test_a_key_stays_on_its_version_while_the_canary_grows(pay):
     pay.place("l-us-1", "c-1", tags={"version": "1"})
     canaries = pay.place("l-us-2", "c-2", tags={"version": "2"})

@@ -32,6 +32,7 @@ def test_every_tier_suggests_a_service_of_another_region_to_those_who_may_list_i
         assert message(pay, at, "shipping") == "no known instance of 'shipping'"
 
 
+@pytest.mark.slow
 def test_a_flood_of_wrong_names_causes_few_searches(pay, monkeypatch):
     monkeypatch.setattr(suggestions, "NS_PER_NAME", ns(3))
     assert [message(pay, "g") for _ in range(3)] == [HINTED, PLAIN, PLAIN]

@@ -28,6 +28,7 @@ def rows(pay):
     return {(it.state.id, member.id, key): row for it, (member, table) in tables for key, row in table.items()}
 
 
+@pytest.mark.slow
 def test_the_first_request_with_tags_finds_its_instance_anywhere(pay):
     pay.place("l-us-1", "l-eu-1", "c-1", tags=V1)
     for number, (caller, holder) in enumerate(
@@ -39,6 +40,7 @@ def test_the_first_request_with_tags_finds_its_instance_anywhere(pay):
         assert pay.outcomes == {"ok": 5}
 
 
+@pytest.mark.slow
 def test_tagged_requests_are_balanced_in_the_nearest_locality_and_take_shortcuts(pay):
     pay.place("l-us-1", "l-eu-1", "l-eu-2", tags=V1)
     names = pay.place("l-eu-1", "l-eu-1", "l-eu-2", tags=V2)
@@ -50,6 +52,7 @@ def test_tagged_requests_are_balanced_in_the_nearest_locality_and_take_shortcuts
     assert pay.stream("l-us-1", 0.1, **tagged(V2)) == {near: 1}
 
 
+@pytest.mark.slow
 def test_retries_hedges_and_the_surplus_keep_to_the_tags(pay):
     pay.place("l-us-1", "l-us-2", tags=V1)
     slow, failing = pay.place("l-us-2", "l-us-3", tags=V2, concurrency=1)
@@ -58,6 +61,7 @@ def test_retries_hedges_and_the_surplus_keep_to_the_tags(pay):
     assert pay.stream("l-us-1", 1, idempotent=True, hedge_ns=10**7, **tagged(V2)).keys() == {slow, failing}
 
 
+@pytest.mark.slow
 def test_tags_that_no_instance_has_fail_at_once_and_name_those_that_exist(pay):
     pay.place("l-us-1", tags=V1)
     pay.place("l-eu-1")
@@ -68,6 +72,7 @@ def test_tags_that_no_instance_has_fail_at_once_and_name_those_that_exist(pay):
     assert [(it.code, it.message) for it in replies] == [("no_route", message)] * 5
 
 
+@pytest.mark.slow
 def test_the_handler_of_a_node_has_the_tags_of_the_node(pay):
     pay.fed.add("c-5", "cluster", "eu", "l-eu-1", tags={"gpu": "yes"})
     pay.world.run(2)
@@ -90,6 +95,7 @@ def test_the_directory_has_only_the_tags_in_use_and_only_for_a_while(pay, monkey
     assert rows(pay) == before
 
 
+@pytest.mark.slow
 def test_many_names_of_tags_take_bounded_room(pay):
     (name,) = pay.place("l-eu-1", tags=V2)
     for number in range(2 * SELECTED_TAGS_MAX):
@@ -99,6 +105,7 @@ def test_many_names_of_tags_take_bounded_room(pay):
     assert pay.stream("r-us", 0.05, **tagged(V2)) == {name: 1}
 
 
+@pytest.mark.slow
 def test_without_room_for_breakdowns_a_request_searches_hub_by_hub(pay, monkeypatch):
     monkeypatch.setattr(directory, "BREAKDOWN_BYTES_MAX", 1)
     pay.place("l-us-2", "l-eu-1", tags=V1)
@@ -107,6 +114,7 @@ def test_without_room_for_breakdowns_a_request_searches_hub_by_hub(pay, monkeypa
     assert pay.core("l-eu-2").state.counters["mpreg_limit_exceeded_total", (("limit", "BREAKDOWN_BYTES_MAX"),)]
 
 
+@pytest.mark.slow
 def test_a_node_refuses_tags_that_its_record_cannot_carry(pay):
     tags = tuple((f"{it:0128}", "x" * 128) for it in range(16))
     for number in range(7):
@@ -115,6 +123,7 @@ def test_a_node_refuses_tags_that_its_record_cannot_carry(pay):
         pay.core("c-1").registry.serve("one-more", tags=tags)
 
 
+@pytest.mark.slow
 def test_a_split_has_its_share_from_every_caller_and_over_shortcuts(pay):
     pay.place("l-us-1", "l-eu-1", "c-1", tags=V1)
     (canary,) = pay.place("l-eu-1", tags=V2)
@@ -131,6 +140,7 @@ def test_a_split_has_its_share_from_every_caller_and_over_shortcuts(pay):
     assert pay.stream("l-eu-1", 0.5)[canary] == pytest.approx(0.5, abs=0.05)
 
 
+@pytest.mark.slow
 def test_the_routes_of_a_service_are_those_of_its_largest_share(pay):
     pay.place("l-us-2", tags=V2)
     pay.place("l-us-3", tags=V1)
@@ -139,6 +149,7 @@ def test_the_routes_of_a_service_are_those_of_its_largest_share(pay):
     assert [it.key for it, _ in routes if it.is_known] == ["l-us-3"]
 
 
+@pytest.mark.slow
 def test_a_split_applies_among_the_instances_with_other_tags(pay):
     pay.place("l-us-1", tags=V2)
     (old,), (new,) = (pay.place("l-us-2", tags={**it, "gpu": ""}) for it in (V1, V2))
@@ -146,6 +157,7 @@ def test_a_split_applies_among_the_instances_with_other_tags(pay):
     assert pay.stream("l-us-1", 1, **tagged({"gpu": ""})) == pytest.approx({old: 0.8, new: 0.2}, abs=0.021)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stable_at", ["l-eu-1", "c-1"])
 def test_the_largest_share_stands_in_for_one_without_a_healthy_instance(pay, stable_at):
     (stable,), (canary,) = pay.place(stable_at, tags=V1), pay.place("l-us-2", tags=V2)
@@ -157,7 +169,7 @@ def test_the_largest_share_stands_in_for_one_without_a_healthy_instance(pay, sta
         assert pay.outcomes == {"ok": 30}
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("hub", ["l-us-2", "l-us-3", "l-eu-1"])
 def test_a_failing_canary_is_ejected_and_returns(pay, hub):
     pay.place("l-us-2", tags=V1)
@@ -171,6 +183,7 @@ def test_a_failing_canary_is_ejected_and_returns(pay, hub):
     assert pay.stream("l-us-1", 1)[canary] == pytest.approx(0.3, abs=0.03)
 
 
+@pytest.mark.slow
 def test_the_surplus_of_one_share_spares_the_others(pay):
     (stable,) = pay.place("l-us-2", tags=V1, concurrency=1)
     pay.place("l-us-1", "l-us-2", "l-eu-1", tags=V2)

@@ -22,6 +22,7 @@ def fed(federation):
     return made
 
 
+@pytest.mark.slow
 def test_a_request_stays_in_its_zone_and_leaves_it_when_nobody_is_left_there(fed):
     assert fed.request("l-a", "pay").reply.where == "c-a"
     assert fed.request("l-b", "pay").reply.where == "c-b"
@@ -30,6 +31,7 @@ def test_a_request_stays_in_its_zone_and_leaves_it_when_nobody_is_left_there(fed
     assert fed.request("l-b", "pay").reply.where == "c-a"
 
 
+@pytest.mark.slow
 def test_hubs_of_the_own_zone_come_first_among_those_of_the_region(fed):
     fed.add("l-b2", "local", "us", "r", tags={"zone": "b"})
     fed.add("c-b2", "cluster", "us", "l-b2", tags={"zone": "b"})
@@ -40,6 +42,7 @@ def test_hubs_of_the_own_zone_come_first_among_those_of_the_region(fed):
     assert fed.world.nodes["c-b"].core.state.parent == "l-b2", "rather than l-a, which comes first by its name"
 
 
+@pytest.mark.slow
 def test_discover_says_which_are_in_this_zone(fed):
     found = discovered(fed.world.nodes["l-b"].core, "pay")
     assert [(each.cluster, "not in this zone" in each.why) for each in found] == [("c-b", False), ("c-a", True)]

@@ -61,6 +61,7 @@ def table_bytes(fed, act):
     return sum(sent)
 
 
+@pytest.mark.slow
 def test_a_change_costs_the_same_in_a_small_and_a_large_table_and_rest_costs_nothing(fed):
     costs = []
     for size in (10, 5_000):
@@ -73,6 +74,7 @@ def test_a_change_costs_the_same_in_a_small_and_a_large_table_and_rest_costs_not
     assert table_bytes(fed, lambda: put(fed, {"key-1": b"x", "absent": None})) == 0
 
 
+@pytest.mark.slow
 def test_a_subscriber_hears_what_each_row_was_before(fed):
     for row in (b"1", b"2", None):
         put(fed, {"key": row})
@@ -81,6 +83,7 @@ def test_a_subscriber_hears_what_each_row_was_before(fed):
     assert copy(fed) == {}
 
 
+@pytest.mark.slow
 def test_the_last_delta_is_repaired_if_it_was_lost(fed):
     put(fed, {"kept": b"1", "gone": b"1"})
     fed.world.run(0.1)
@@ -92,6 +95,7 @@ def test_the_last_delta_is_repaired_if_it_was_lost(fed):
     assert fed.world.nodes["b"].core.changes[-1] == ("a", {"gone": b"1", "new": None}), "only what differs"
 
 
+@pytest.mark.slow
 def test_a_new_member_gets_a_table_in_pages_while_it_keeps_changing(fed, monkeypatch):
     monkeypatch.setattr(tables, "FRAME_BYTES", 100)
     fed.world.network.faults.delay_s = 0.01
@@ -106,6 +110,7 @@ def test_a_new_member_gets_a_table_in_pages_while_it_keeps_changing(fed, monkeyp
     assert len(copy(fed, "d")) == 300
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarted", ["a", "b"])
 def test_a_copy_is_right_after_a_restart_of_either_side(fed, restarted):
     put(fed, {"key": b"1"})
@@ -117,6 +122,7 @@ def test_a_copy_is_right_after_a_restart_of_either_side(fed, restarted):
     assert (copy(fed) or {}) == ({"key": b"1"} if restarted == "b" else {})
 
 
+@pytest.mark.slow
 def test_a_false_snapshot_in_the_name_of_the_writer_is_corrected(fed):
     put(fed, {"key": b"1"})
     fed.world.run(1)
@@ -127,6 +133,7 @@ def test_a_false_snapshot_in_the_name_of_the_writer_is_corrected(fed):
     assert fed.world.run_until(lambda: copy(fed) == {"key": b"1"}, 5) < 2
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("rows", [{"key": b"bad"}, {"key": b"x" * 2_000}])
 def test_a_writer_knows_who_refuses_its_table(fed, monkeypatch, rows):
     monkeypatch.setattr(tables, "TABLE_BYTES_MAX", 1_000)

@@ -121,6 +121,7 @@ def test_the_outcome_tells_what_became_of_the_key(hub):
     assert counted(hub, "mpreg_proposals_total") == {"committed": 2}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("index", "overtaken"), [(7, True), (0, False)])
 def test_a_rejected_proposal_was_overtaken_if_another_decision_has_its_place(hub, index, overtaken):
     token, proposal = propose(hub)
@@ -254,6 +255,7 @@ def test_a_user_can_neither_write_nor_remove_what_the_federation_says_about_a_po
     assert hub.engines["global"].asked == []
 
 
+@pytest.mark.slow
 def test_a_proposal_without_an_answer_ends_a_moment_after_its_time_and_an_answered_one_is_not_waited_for(hub):
     decisions, world = hub.core.decisions, hub.fed.world
     _, answered = propose(hub)
@@ -296,6 +298,7 @@ def test_a_vote_goes_to_the_pool_that_knows_the_proposal(hub):
         hub.core.decisions.vote("x", yes=True)
 
 
+@pytest.mark.slow
 def test_an_engine_that_has_stopped_has_no_proposals_and_takes_none(hub):
     propose(hub, scope="region")
     stack = hub.state.stack_of("regional")
@@ -313,6 +316,7 @@ def test_a_node_below_the_pool_that_decides_cannot_propose_by_itself(federation)
         fed.world.nodes["l"].core.decisions.propose(1, "federation", "k", 1, NS_PER_S)
 
 
+@pytest.mark.slow
 def test_a_member_that_missed_decisions_has_them_from_a_snapshot_and_tells_them_on(federation):
     fed = formed(federation, hubs=1, clusters=0)
     hub = fed.world.nodes["g"].core

@@ -44,6 +44,7 @@ def journal(pools, node):
     return pools.world.nodes[node].disk.journals[STATE_JOURNAL]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scope", ["pool", "region", "federation"])
 def test_an_acknowledged_write_outlives_the_crash_of_all_nodes_at_once(pools, scope):
     node = pools.world.nodes["l-us-1"]
@@ -59,6 +60,7 @@ def test_an_acknowledged_write_outlives_the_crash_of_all_nodes_at_once(pools, sc
     assert value(pools, "c-us-1-1", "k", scope) == {"a": 1}
 
 
+@pytest.mark.slow
 def test_what_came_from_others_is_kept_too_and_a_removal_stays_one(pools):
     put(pools, "l-us-1", "k", 1)
     put(pools, "l-us-1", "gone", 1)
@@ -74,6 +76,7 @@ def test_what_came_from_others_is_kept_too_and_a_removal_stays_one(pools):
     }
 
 
+@pytest.mark.slow
 def test_an_engines_decisions_are_in_its_own_journal_alone(pools):
     world = pools.world
     world.ask("l-us-1", lambda core, answer: core.decisions.propose(answer, "pool", "d", 1, 5_000_000_000))
@@ -103,6 +106,7 @@ def test_a_disk_that_fails_acknowledges_when_it_is_mended(pools):
     assert node.results[token] == "written"
 
 
+@pytest.mark.slow
 def test_the_journal_is_written_anew_when_it_has_grown(pools, monkeypatch):
     monkeypatch.setattr(keeping, "CHECKPOINT_BYTES_MIN", 2_000)
     for number in range(100):
@@ -131,6 +135,7 @@ def test_a_record_that_is_none_refuses_to_start_and_says_what_to_do(pools):
     assert caught.value.where == "state, record 0"
 
 
+@pytest.mark.slow
 def test_revisions_go_on_above_those_of_the_life_before(pools):
     put(pools, "l-us-1", "k", 1)
     pools.world.run(1)
@@ -141,6 +146,7 @@ def test_revisions_go_on_above_those_of_the_life_before(pools):
     assert value(pools, "l-us-1", "k") == 2
 
 
+@pytest.mark.slow
 def test_who_asks_later_waits_for_all_that_was_written_before(pools):
     node = pools.world.nodes["l-us-1"]
     node.disk.faults.slow_s = 1.0
@@ -170,6 +176,7 @@ def test_a_journal_grows_to_twice_its_last_checkpoint_before_it_is_written_anew(
     assert checkpoints == [1, 5, 17, 52]
 
 
+@pytest.mark.slow
 def test_a_node_that_restarts_again_and_again_writes_its_journal_anew_too(pools, monkeypatch):
     """What earlier lives wrote counts."""
     monkeypatch.setattr(keeping, "CHECKPOINT_BYTES_MIN", 2_000)

@@ -45,6 +45,7 @@ def everywhere(fed, key="k", scope="federation"):
 entry_of = entry
 
 
+@pytest.mark.slow
 def test_a_key_ends_everywhere_when_its_time_is_over(fed):
     put(fed, "c-us-1-1", ttl=5)
     fed.world.run(2)
@@ -55,6 +56,7 @@ def test_a_key_ends_everywhere_when_its_time_is_over(fed):
     assert fed.world.run_until(lambda: everywhere(fed) == {None}, 10) < 1 + CHECK_S + 0.5
 
 
+@pytest.mark.slow
 def test_a_key_ends_no_earlier_because_another_nodes_clock_is_ahead(fed):
     fed.world.jump("c-eu-1-1", GRACE_S - 0.5)
     put(fed, "c-us-1-1", ttl=5)
@@ -62,6 +64,7 @@ def test_a_key_ends_no_earlier_because_another_nodes_clock_is_ahead(fed):
     assert everywhere(fed) == {1}
 
 
+@pytest.mark.slow
 def test_a_key_ends_in_time_though_its_writer_is_gone(fed):
     put(fed, "c-us-1-1", ttl=5)
     fed.world.run(1)
@@ -69,6 +72,7 @@ def test_a_key_ends_in_time_though_its_writer_is_gone(fed):
     assert fed.world.run_until(lambda: everywhere(fed) == {None}, 20) < 4 + GRACE_S + CHECK_S + 2
 
 
+@pytest.mark.slow
 def test_a_write_renews_and_one_without_a_time_keeps_for_good(fed):
     put(fed, "c-us-1-1", ttl=5)
     fed.world.run(4)
@@ -81,6 +85,7 @@ def test_a_write_renews_and_one_without_a_time_keeps_for_good(fed):
     assert entry(fed, "g").expires is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["crash", "leave"])
 def test_an_ephemeral_key_ends_with_its_node(fed, end):
     put(fed, "c-us-1-1", ephemeral=True)
@@ -91,6 +96,7 @@ def test_an_ephemeral_key_ends_with_its_node(fed, end):
     assert fed.world.run_until(lambda: everywhere(fed) == {None}, 30) < NOTICED_S + CHECK_S + 2
 
 
+@pytest.mark.slow
 def test_an_ephemeral_key_with_a_time_ends_at_that_time_for_good(fed):
     put(fed, "c-us-1-1", ttl=5, ephemeral=True)
     fed.world.run(4)
@@ -101,6 +107,7 @@ def test_an_ephemeral_key_with_a_time_ends_at_that_time_for_good(fed):
         assert everywhere(fed) == {None}
 
 
+@pytest.mark.slow
 def test_a_key_that_its_holder_writes_again_ends_at_the_time_that_it_had(fed):
     put(fed, "c-us-1-1", ttl=60, ephemeral=True)
     fed.world.run(2)
@@ -112,6 +119,7 @@ def test_a_key_that_its_holder_writes_again_ends_at_the_time_that_it_had(fed):
     assert (entry(fed, "l-us-1").expires, entry(fed, "l-us-1").holder) == (ends, "c-us-1-1")
 
 
+@pytest.mark.slow
 def test_an_ephemeral_key_does_not_outlive_a_restart(fed):
     put(fed, "c-us-1-1", ephemeral=True)
     fed.world.run(2)
@@ -121,6 +129,7 @@ def test_an_ephemeral_key_does_not_outlive_a_restart(fed):
     assert everywhere(fed) == {None}
 
 
+@pytest.mark.slow
 def test_a_holder_that_was_cut_off_writes_its_keys_again(fed):
     put(fed, "c-us-1-1", ephemeral=True)
     fed.world.run(2)
@@ -132,6 +141,7 @@ def test_a_holder_that_was_cut_off_writes_its_keys_again(fed):
     assert everywhere(fed) == {1}
 
 
+@pytest.mark.slow
 def test_what_was_removed_or_written_by_hand_is_not_written_again(fed):
     put(fed, "c-us-1-1", ephemeral=True)
     put(fed, "c-us-1-1", key="other", ephemeral=True)
@@ -144,6 +154,7 @@ def test_what_was_removed_or_written_by_hand_is_not_written_again(fed):
     assert fed.world.nodes["c-us-1-1"].core.leases.timed[0].due_ns == NEVER_NS
 
 
+@pytest.mark.slow
 def test_a_lease_goes_with_the_last_write_only_and_has_bounds(fed):
     core = fed.world.nodes["g"].core
     for ttl in (0, 0.5, float("nan"), 1e9):
@@ -153,6 +164,7 @@ def test_a_lease_goes_with_the_last_write_only_and_has_bounds(fed):
         core.replication.put("s", {"add": [1]}, "pool", "set", None, core.leases.lease(5, ephemeral=False))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("ttl", "ephemeral", "ends_ms", "pool"),
     [
@@ -177,6 +189,7 @@ def test_without_a_lease_none_is_made_and_without_a_pool_no_life_can_be_watched(
         core.leases.lease(None, ephemeral=True)
 
 
+@pytest.mark.slow
 def test_a_holder_that_is_taken_for_dead_again_and_again_writes_its_key_ever_more_seldom(federation):
     """Two parts of a federation that disagree must not fill it with writes."""
     fed = federation()

@@ -35,6 +35,7 @@ def changes_told(fed, node):
     return [(event.key, event.scope, event.deleted) for event in events if isinstance(event, StateChanged)]
 
 
+@pytest.mark.slow
 def test_each_change_is_told_once_at_each_node_of_its_domain_by_the_name_its_user_gave_it(fed):
     put(fed, "c-us-1-1", "a/b", 1)
     fed.world.run(3)
@@ -46,6 +47,7 @@ def test_each_change_is_told_once_at_each_node_of_its_domain_by_the_name_its_use
     assert {node: changes_told(fed, node) for node in fed.ids} == dict.fromkeys(fed.ids, told)
 
 
+@pytest.mark.slow
 def test_a_write_that_changes_nothing_is_not_told(fed):
     put(fed, "g", "k", "first", policy="first_write_wins")
     put(fed, "g", "k", "second")
@@ -61,6 +63,7 @@ def test_the_end_of_a_lease_is_told_as_a_removal(fed):
     assert {node: changes_told(fed, node) for node in fed.ids} == dict.fromkeys(fed.ids, told)
 
 
+@pytest.mark.slow
 def test_a_write_is_published_once_in_each_pool_on_its_way(fed):
     """Else hubs that sit in two pools would send it to and fro."""
     published = Counter()
@@ -104,6 +107,7 @@ def test_the_longest_key_fits_into_an_item_of_the_longest_domain(federation, sco
                 write()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("key", "scope", "text"),
     [
@@ -118,6 +122,7 @@ def test_a_bad_key_or_scope_is_refused_and_named(fed, key, scope, text):
     assert len(replication(fed, "g").store) == 0
 
 
+@pytest.mark.slow
 def test_a_list_has_the_keys_of_the_nodes_own_domains_by_name(fed):
     for scope in ("region", "pool", "federation"):
         put(fed, "l-us-1", "b", scope, scope)
@@ -165,6 +170,7 @@ def test_changes_are_those_after_a_revision_in_the_nodes_own_domains(fed):
         seen(start - 1)
 
 
+@pytest.mark.slow
 def test_before_it_is_in_a_pool_a_node_lists_what_it_has_of_the_other_scopes(federation):
     fed = federation()
     fed.add("c", "cluster", "us", "nobody")
@@ -173,6 +179,7 @@ def test_before_it_is_in_a_pool_a_node_lists_what_it_has_of_the_other_scopes(fed
     assert replication(fed, "c").list("", "pool") == []
 
 
+@pytest.mark.slow
 def test_a_removed_key_is_no_hint_where_to_look(fed):
     for scope in ("region", "federation"):
         put(fed, "l-us-1", "k", 1, scope)
@@ -181,6 +188,7 @@ def test_a_removed_key_is_no_hint_where_to_look(fed):
         replication(fed, "l-us-1").get("k", "region")
 
 
+@pytest.mark.slow
 def test_a_decided_removal_is_told_on_by_a_hub_that_never_had_the_key(fed):
     """Those below it may have the key from the hub before."""
     put(fed, "c-us-1-1", "k", 1)
@@ -223,6 +231,7 @@ def test_a_version_that_does_not_fit_into_the_store_is_counted_and_not_taken(fed
     assert [entry.key for entry in hub.replication.list("", None)] == ["k"]
 
 
+@pytest.mark.slow
 def test_one_writer_fills_no_node_and_a_removal_gives_room_back_everywhere(fed, monkeypatch):
     monkeypatch.setattr(limits, "STATE_BYTES_MAX", 10_000)
     for number in range(9):

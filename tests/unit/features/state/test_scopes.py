@@ -18,6 +18,7 @@ def core(fed, node):
     return fed.world.nodes[node].core
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("node", "scope", "pool", "above"),
     [
@@ -41,6 +42,7 @@ def test_a_scope_means_one_pool_which_decides_here_or_above(fed, node, scope, po
     assert core(fed, node).replication.get("k", scope).pool == pool
 
 
+@pytest.mark.slow
 def test_a_global_hub_refuses_the_scope_region_on_every_way(fed):
     replication, decisions = core(fed, "g").replication, core(fed, "g").decisions
     for act in (
@@ -56,6 +58,7 @@ def test_a_global_hub_refuses_the_scope_region_on_every_way(fed):
         assert (refused.value.retryable, refused.value.definite) == (False, True)
 
 
+@pytest.mark.slow
 def test_without_any_hub_above_nobody_can_decide_for_the_federation(federation):
     alone = federation()
     alone.add("l", "local", "eu", None)
@@ -71,6 +74,7 @@ def test_a_node_whose_hub_is_not_there_yet_would_ask_above_all_the_same(federati
     assert core(waiting, "l").replication.scopes.above("federation") == "global"
 
 
+@pytest.mark.slow
 def test_a_guest_in_another_region_does_not_decide_for_that_one(fed):
     fed.add("l-eu-3", "local", "eu", "r-us")
     assert fed.world.run_until(lambda: core(fed, "l-eu-3").state.parent == "r-us", 10) < 10
@@ -78,6 +82,7 @@ def test_a_guest_in_another_region_does_not_decide_for_that_one(fed):
         core(fed, "l-eu-3").replication.scopes.above("region")
 
 
+@pytest.mark.slow
 def test_a_key_that_is_not_there_is_said_to_be_where_it_is_known(fed):
     fed.world.command("l-eu-1", lambda core: core.replication.put("k", 1, "pool", None, None))
     fed.world.command("l-eu-1", lambda core: core.replication.put("k", 2, "region", None, None))
@@ -95,6 +100,7 @@ def test_a_key_that_is_not_there_is_said_to_be_where_it_is_known(fed):
         core(fed, "g").replication.delete("k", "pool", None)
 
 
+@pytest.mark.slow
 def test_a_node_knows_which_scopes_are_cut_off_by_the_loss_of_hubs_above_it(fed):
     """Without `r-eu` the nodes below it are guests of `r-us`, which is in another region's pool."""
     fed.add("lost", "local", "eu", "nobody")
@@ -120,7 +126,7 @@ def test_a_node_knows_which_scopes_are_cut_off_by_the_loss_of_hubs_above_it(fed)
     assert found() == {"pool": [], "region": ["l-eu-1", "c-eu-1-1", "lost"], "federation": ["lost"]}
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("scope", "domain", "pools"),
     [
@@ -138,6 +144,7 @@ def test_the_keys_of_a_domain_are_held_in_the_pools_that_are_part_of_it(fed, sco
     assert [stack.pool for stack in stacks if scopes.belongs(stack, full_key(scope, domain, "k"))] == pools
 
 
+@pytest.mark.slow
 def test_a_node_holds_the_keys_of_its_pools_its_region_and_the_federation(fed):
     def domains(node):
         return [(full.scope, full.domain) for full in core(fed, node).replication.scopes.everywhere("k")]

@@ -40,12 +40,14 @@ def is_at_rest(fed):
     return all(len(roots) == 1 for roots in held.values())
 
 
+@pytest.mark.slow
 def test_a_federation_key_written_below_one_region_is_read_everywhere(ready):
     fed = ready()
     put(fed, "c-us-1-1", "limits/max", 5)
     assert fed.world.run_until(lambda: all(value_at(fed, n, "limits/max") == 5 for n in fed.ids), 10) < 2
 
 
+@pytest.mark.slow
 def test_the_later_of_two_writes_holds_everywhere(ready):
     fed = ready()
     put(fed, "c-us-1-1", "k", "old")
@@ -55,6 +57,7 @@ def test_the_later_of_two_writes_holds_everywhere(ready):
     assert {value_at(fed, node, "k") for node in fed.ids} == {"new"}
 
 
+@pytest.mark.slow
 def test_counters_added_to_on_both_sides_of_a_partition_count_each_once(ready):
     fed = ready()
     put(fed, "g", "hits", 1, policy="counter")
@@ -69,6 +72,7 @@ def test_counters_added_to_on_both_sides_of_a_partition_count_each_once(ready):
     assert is_at_rest(fed), "else their pools compare the key for ever"
 
 
+@pytest.mark.slow
 def test_a_region_key_stays_in_its_region_and_a_pool_key_in_its_pool(ready):
     fed = ready()
     put(fed, "c-us-1-1", "k", 1, scope="region")
@@ -82,6 +86,7 @@ def test_a_region_key_stays_in_its_region_and_a_pool_key_in_its_pool(ready):
     assert value_at(fed, "r-us", "p", "pool") is None
 
 
+@pytest.mark.slow
 def test_a_removed_key_stays_removed(ready):
     fed = ready()
     put(fed, "g", "k", 1)
@@ -91,6 +96,7 @@ def test_a_removed_key_stays_removed(ready):
     assert {value_at(fed, node, "k") for node in fed.ids} == {None}
 
 
+@pytest.mark.slow
 def test_a_node_that_joins_later_gets_what_there_is(ready):
     fed = ready()
     put(fed, "c-us-1-1", "k", 1)
@@ -99,6 +105,7 @@ def test_a_node_that_joins_later_gets_what_there_is(ready):
     assert fed.world.run_until(lambda: value_at(fed, "c-late", "k") == 1, 10) < 5
 
 
+@pytest.mark.slow
 def test_writing_against_an_old_version_is_a_conflict_and_changes_nothing(ready):
     fed = ready()
     put(fed, "g", "k", 1)
@@ -120,6 +127,7 @@ def propose(fed, node, key, value, scope="pool", **more):
     return results[token]
 
 
+@pytest.mark.slow
 def test_a_decision_is_applied_at_every_member_and_told_to_the_rest_of_its_domain(ready):
     fed = ready()
     made = propose(fed, "r-eu", "max_load", 0.8, scope="federation")
@@ -130,6 +138,7 @@ def test_a_decision_is_applied_at_every_member_and_told_to_the_rest_of_its_domai
     assert entry.policy == "consensus"
 
 
+@pytest.mark.slow
 def test_of_two_compare_and_sets_read_at_the_same_decision_only_the_next_one_counts(ready):
     fed = ready()
     propose(fed, "r-eu", "k", 1, scope="federation")
@@ -162,6 +171,7 @@ def test_a_write_that_the_store_does_not_take_is_an_error_though_it_was_committe
     assert not caught.value.definite
 
 
+@pytest.mark.slow
 def test_an_engine_that_decides_below_what_the_store_holds_changes_nothing_and_says_so(ready, monkeypatch):
     fed = ready()
     propose(fed, "r-eu", "k", 1, scope="federation")
@@ -173,6 +183,7 @@ def test_an_engine_that_decides_below_what_the_store_holds_changes_nothing_and_s
     assert {value_at(fed, node, "k") for node in fed.ids} == {1}
 
 
+@pytest.mark.slow
 def test_a_published_message_reaches_every_node_of_the_federation_once(ready):
     fed = ready()
     fed.world.command("c-us-1-1", lambda core: core.messages.publish("orders.eu", b"1"))
@@ -181,6 +192,7 @@ def test_a_published_message_reaches_every_node_of_the_federation_once(ready):
         assert len([o for o in node.events if isinstance(o.event, Published)]) == 1, node.id
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scope", ["pool", "federation"])
 def test_what_is_wrong_with_a_key_is_told_by_the_name_its_user_gave_it(ready, scope):
     state = ready().world.nodes["g"].core.replication

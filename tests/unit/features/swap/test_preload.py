@@ -22,6 +22,7 @@ def look_for_a_module():
         __import__("mpreg_has_no_such_module")
 
 
+@pytest.mark.slow
 def test_an_import_rests_longer_than_it_works(rests):
     def work():
         began_s = time.thread_time()

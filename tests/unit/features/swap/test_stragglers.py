@@ -32,6 +32,7 @@ def answers(fed, source, known, times=1):
     return sent
 
 
+@pytest.mark.slow
 def test_a_flood_of_questions_gets_one_answer(fed):
     assert len(answers(fed, "c-us-1-1", KnownIndex(POOL, 7), times=100)) == 1
     assert answers(fed, "c-us-1-1", KnownIndex(POOL, 7)) == []
@@ -39,12 +40,14 @@ def test_a_flood_of_questions_gets_one_answer(fed):
     assert len(answers(fed, "c-us-1-1", KnownIndex(POOL, 7))) == 1
 
 
+@pytest.mark.slow
 def test_a_member_that_knows_as_much_hears_who_answers(fed):
     """It may have missed a record of this node, whose gossip it does not understand."""
     (sent,) = answers(fed, "c-us-1-1", KnownIndex(POOL, 0))
     assert (sent.to[0].host, sent.lane) == ("c-us-1-1", "stream")
 
 
+@pytest.mark.slow
 def test_strangers_get_no_answer(fed):
     assert answers(fed, "nobody", KnownIndex(POOL, 7)) == []
     assert answers(fed, "c-us-1-1", KnownIndex("local:other", 7)) == []

@@ -30,6 +30,7 @@ def hubs(world, node, pool):
     return world.nodes[node].core.state.stacks[pool].summaries
 
 
+@pytest.mark.slow
 def test_a_hub_sums_up_what_is_below_it(world):
     summary = hubs(world, "g", "global")["r-us"]
     assert (summary.tier, summary.region, summary.zone, summary.status) == ("regional", "us", "a", "alive")
@@ -39,12 +40,14 @@ def test_a_hub_sums_up_what_is_below_it(world):
     assert summary.coordinates == world.nodes["r-us"].settings.coordinates
 
 
+@pytest.mark.slow
 def test_the_ids_in_a_summary_are_the_first_of_a_bounded_number(world, monkeypatch):
     monkeypatch.setattr("mpreg_core.limits.SUMMARY_NODES_BYTES_MAX", len("c-us-1-1") + 2)
     core = world.nodes["r-us"].core
     assert core.hierarchy.summary(core.state.stacks["regional:us"]).ids == ("c-us-1-1",)
 
 
+@pytest.mark.slow
 def test_it_tells_its_pool_of_the_hubs_above_without_what_is_below_them(world):
     known = hubs(world, "c-us-1-1", "local:l-us-1")
     assert set(known) == {"g", "r-us", "r-eu"}
@@ -60,6 +63,7 @@ def test_a_router_sees_the_members_the_round_trips_and_what_is_below_each(world)
     assert upper.rtts_ns == {"g": pytest.approx(500_000, rel=0.2), "r-eu": pytest.approx(60_000_000, rel=0.2)}
 
 
+@pytest.mark.slow
 def test_a_router_sees_how_full_the_hubs_below_are(world):
     core = world.nodes["r-us"].core
     pool = core.state.stacks["regional:us"]
@@ -86,10 +90,12 @@ def published(world, seconds):
     return found
 
 
+@pytest.mark.slow
 def test_a_summary_that_does_not_change_is_not_published(world):
     assert published(world, 30) == []
 
 
+@pytest.mark.slow
 def test_a_change_below_a_hub_is_told_upwards_and_across_within_a_second(world):
     world.command("c-us-1-1", lambda core: core.registry.serve("new"))
     assert published(world, 1.5) == [], "services are in the directory"
@@ -119,6 +125,7 @@ def test_a_global_hub_hands_nothing_down_to_the_pool_that_it_is_in(world, monkey
     assert known["r-eu"].status == "suspect"
 
 
+@pytest.mark.slow
 def test_a_hub_that_the_pool_above_has_forgotten_is_taken_back_below(federation):
     """A hub that moved brings the hubs of its old pool along, and nobody above corrects it."""
     fed = formed(federation, settle_s=1, regions=("us",), hubs=1)
@@ -133,6 +140,7 @@ def test_a_hub_that_the_pool_above_has_forgotten_is_taken_back_below(federation)
     }  # fmt: skip
 
 
+@pytest.mark.slow
 def test_a_hub_that_moves_goes_on_telling_of_hubs_that_its_new_pool_has_not_named_yet(federation):
     fed = formed(federation, settle_s=3, regions=("us", "eu", "ap"), hubs=1)
     living = {"g", "r-eu", "r-ap"}
@@ -143,6 +151,7 @@ def test_a_hub_that_moves_goes_on_telling_of_hubs_that_its_new_pool_has_not_name
     assert not missed
 
 
+@pytest.mark.slow
 def test_a_router_sees_no_round_trip_of_a_member_that_left(federation):
     fed = formed(federation, settle_s=3, regions=("us",), hubs=1)
     core = fed.world.nodes["l-us-1"].core
@@ -159,6 +168,7 @@ def small(federation):
     return fed.world
 
 
+@pytest.mark.slow
 def test_a_router_gets_no_new_view_of_a_pool_that_does_not_change(small):
     router, views = small.nodes["l-us-1"].core.state.own_pool().router.machine, []
     on_view = type(router).on_view.__get__(router)
@@ -167,6 +177,7 @@ def test_a_router_gets_no_new_view_of_a_pool_that_does_not_change(small):
     assert 2 <= len(views) <= 4, "now and then, for the round trips"
 
 
+@pytest.mark.slow
 def test_only_a_newer_summary_is_news_and_a_hub_that_was_not_known_only_if_there_is_room(small, monkeypatch):
     stack = small.nodes["l-us-1"].core.state.own_pool()
     held = stack.summaries["g"]
@@ -205,6 +216,7 @@ def test_a_hub_takes_back_what_another_says_of_it_in_the_pool_that_it_leads(smal
     assert (told.zone, told.incarnation) == ("", lie.incarnation + 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_settled", [False, True])
 def test_a_hub_has_the_last_word_on_other_hubs_below_it_as_soon_as_it_knows_them(small, is_settled):
     core = small.nodes["l-us-1"].core
@@ -217,6 +229,7 @@ def test_a_hub_has_the_last_word_on_other_hubs_below_it_as_soon_as_it_knows_them
     )
 
 
+@pytest.mark.slow
 def test_a_hub_tells_nothing_again_that_is_known_below_in_a_newer_version(small):
     core = small.nodes["l-us-1"].core
     stack = core.state.own_pool()
@@ -226,6 +239,7 @@ def test_a_hub_tells_nothing_again_that_is_known_below_in_a_newer_version(small)
     assert stack.summaries["g"] == newer
 
 
+@pytest.mark.slow
 def test_a_hub_that_fails_and_comes_back_without_a_new_summary_is_alive_again_below(small):
     """The word of the hub that relays the summary counts within one version, and a newer version counts as it is."""
     core = small.nodes["l-us-1"].core
@@ -241,6 +255,7 @@ def test_a_hub_that_fails_and_comes_back_without_a_new_summary_is_alive_again_be
     assert seen == [("failed", 0, 0, true.word + 1), ("alive", 0, 0, true.word + 2), ("alive", 0, 1, true.word)]
 
 
+@pytest.mark.slow
 def test_a_hub_names_the_nodes_that_failed_below_it(small):
     small.crash("c-us-1-1")
     small.run(20)
@@ -252,6 +267,7 @@ def test_a_hub_names_the_nodes_that_failed_below_it(small):
     assert (hubs(small, "g", "global")["r-us"].ids, hubs(small, "g", "global")["r-us"].failed) == ((), ())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("status", "left_below"), [("failed", ("b",)), ("suspect", ("a", "b"))])
 def test_a_node_that_leaves_the_hub_that_took_it_in_did_not_fail_below_the_hub_before(small, status, left_below):
     stack = small.nodes["l-us-1"].core.state.own_pool()
@@ -264,6 +280,7 @@ def test_a_node_that_leaves_the_hub_that_took_it_in_did_not_fail_below_the_hub_b
     assert (stack.summaries["after"].ids, stack.summaries["before"].ids) == ((), left_below)
 
 
+@pytest.mark.slow
 def test_only_a_hub_that_is_long_gone_is_forgotten(small):
     core = small.nodes["l-us-1"].core
     stack, now_ms = core.state.own_pool(), core.state.wall_ms
@@ -282,6 +299,7 @@ def test_only_a_hub_that_is_long_gone_is_forgotten(small):
     assert [name for name in known if stack.items.get(f"h/{name}")] == ["new", "alive"]
 
 
+@pytest.mark.slow
 def test_a_hub_wakes_for_its_routers_only_if_a_pool_has_changed_and_looks_again_in_a_second(small):
     state, hierarchy_ = small.nodes["l-us-1"].core.state, small.nodes["l-us-1"].core.hierarchy
     for _ in range(30):

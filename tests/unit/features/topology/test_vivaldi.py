@@ -139,6 +139,7 @@ def test_coordinates_out_of_bounds_are_no_record(values):
 # in a node
 
 
+@pytest.mark.slow
 def test_a_round_trip_counts_as_the_shorter_of_the_last_two(federation, monkeypatch):
     """One alone may have met a queue."""
     fed, sampled = federation(), []
@@ -155,6 +156,7 @@ def test_a_round_trip_counts_as_the_shorter_of_the_last_two(federation, monkeypa
     assert (sampled, stack.table.get("c-us-1-1").rtt_ns) == ([20, 20, 50], 60)
 
 
+@pytest.mark.slow
 def test_members_hear_where_a_node_lies_by_its_round_trips(federation):
     """The network brings the two regions together, though their places say otherwise."""
     fed = federation()

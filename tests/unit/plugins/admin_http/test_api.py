@@ -389,6 +389,7 @@ def test_scopes_are_kept_apart(client):
     assert client.get("/api/state/k?scope=pool").json()["scope"] == "pool"
 
 
+@pytest.mark.slow
 def test_each_answer_about_a_key_names_its_pool(client):
     for query, place in (
         ("", {"scope": "federation", "pool": "global"}),
@@ -405,6 +406,7 @@ def test_a_key_is_created_only_if_it_is_absent(client):
     assert (refused.status_code, refused.json()["error"]["code"]) == (409, "exists")
 
 
+@pytest.mark.slow
 def test_a_long_list_is_read_page_by_page(client):
     for name in ("a", "b", "b?scope=pool", "c"):
         client.put(f"/api/state/{name}", json={"value": 1})
@@ -415,6 +417,7 @@ def test_a_long_list_is_read_page_by_page(client):
     assert rest["next"] is None
 
 
+@pytest.mark.slow
 def test_a_page_of_a_list_has_a_bounded_size(client, monkeypatch):
     monkeypatch.setattr("mpreg_admin_http.routes_state.PAGE_BYTES_MAX", 2_500)
     for name in "abcd":
@@ -466,6 +469,7 @@ def test_a_request_continues_the_trace_of_its_caller(client, node, told, trace):
     assert node.traced == trace
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("kind", ["locks", "queues"])
 def test_locks_and_queues_are_filtered_by_prefix_and_paged_by_name(node, client, kind):
     node.feature = lambda _: named("b/3", "a", "b/1", "b/2", "b/2", "c")

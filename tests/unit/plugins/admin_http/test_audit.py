@@ -89,6 +89,7 @@ def test_each_write_and_each_refusal_is_one_line(audited, audit, lines, file, me
     assert SECRET not in file.read_text()
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("character", ["a", "\x01", "\N{SNOWMAN}", "\N{GRINNING FACE}"])
 def test_a_line_has_a_bound_whatever_the_caller_writes(audited, audit, lines, file, character):
     assert audited.get(f"/api/state/{quote(character) * 5_000}").status_code == 401
@@ -117,6 +118,7 @@ def test_a_file_that_cannot_be_written_is_told_at_the_start_and_once_later(audit
     assert caplog.text.count("the audit log cannot be written") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 @pytest.mark.usefixtures("virtual_clock")
 async def test_the_service_writes_at_once_and_misses_no_answer_when_it_stops(node, service, file):

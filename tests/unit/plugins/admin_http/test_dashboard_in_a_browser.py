@@ -36,6 +36,7 @@ pytestmark = [
     pytest.mark.skipif(not is_installed(), reason="needs chromium and chromedriver"),
     pytest.mark.xdist_group("browser"),
     pytest.mark.timeout(180),
+    pytest.mark.slow,
 ]
 
 HOSTILE = "<img src=x onerror=alert(1)>"
@@ -246,7 +247,6 @@ def test_it_shows_the_services_below_other_hubs_and_tells_two_places_of_a_region
         assert {"b +1", "d +1"} <= set(labels)
 
 
-@pytest.mark.slow
 def test_it_shows_requests_decisions_and_clusters(node, served, page, monkeypatch):
     monkeypatch.setattr("mpreg_admin_http.traffic.STEP_S", 0.5)
     votes = {"a": True, "b": False}
@@ -264,7 +264,6 @@ def test_it_shows_requests_decisions_and_clusters(node, served, page, monkeypatc
         assert page.complaints() == []
 
 
-@pytest.mark.slow
 def test_it_says_since_when_it_cannot_reach_the_node_and_goes_on_when_it_can(node, served, page):
     with served() as running:
         page.open(running.url)
@@ -320,7 +319,6 @@ def click(page, selector):
     page.run("document.querySelector(arguments[0]).click()", selector)
 
 
-@pytest.mark.slow
 def test_of_thousands_of_services_the_sick_ones_come_first_and_the_others_by_page_or_search(node, served, page):
     show(node)
     node.instances = [instance(f"s{number:04}", f"i{number}") for number in range(5_000)]
@@ -342,7 +340,6 @@ def test_of_thousands_of_services_the_sick_ones_come_first_and_the_others_by_pag
         page.wait(f"{SERVICES}.join() === 'zoo' && document.querySelector('#services .instance b').innerText === 'z'")
 
 
-@pytest.mark.slow
 def test_a_service_shows_its_traffic_checks_and_breakers_as_text(node, served, page):
     show(node)
     busy = Traffic(12.0, 1.5, 2.2, 2.2, ((44, 50), (68, 2)), Concurrency("adaptive", None, 3, 0, 40.0))
@@ -372,7 +369,6 @@ def test_a_service_shows_its_traffic_checks_and_breakers_as_text(node, served, p
         assert not page.text("#trouble"), "the rest of the page goes on"
 
 
-@pytest.mark.slow
 def test_a_service_has_a_url_that_opens_it(node, served, page):
     show(node)
     node.instances = [instance(HOSTILE, "odd"), *(instance(f"s{number:02}", f"i{number}") for number in range(40))]

@@ -20,6 +20,7 @@ def anyio_backend():
     return "asyncio"
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(60)
 async def test_a_global_hub_learns_once_that_a_node_joined_and_left_a_pool_below(node):
     top = node("g", "global", "us")

@@ -114,6 +114,7 @@ async def test_a_handshake_that_failed_takes_no_memory(node, service, config, mo
                 await anyio.lowlevel.checkpoint()
 
 
+@pytest.mark.slow
 async def test_both_ports_speak_https_and_nothing_else(node, service, files, config):
     async with service(node, tls=certificates_of(config)) as running:
         for endpoint, path, status in ((running.http, "/livez", 200), (running.metrics, "/metrics", 401)):
@@ -124,6 +125,7 @@ async def test_both_ports_speak_https_and_nothing_else(node, service, files, con
                     await client.get(f"http://{endpoint}{path}")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "role", "status"), [("bill", "viewer", 200), ("bill", "operator", 200), ("thief", "viewer", 401)]
 )
@@ -138,6 +140,7 @@ async def test_a_client_may_show_a_certificate_instead_of_a_token(node, service,
         assert (await client.get("/api/status", headers={"authorization": "Bearer x"})).status_code == 401
 
 
+@pytest.mark.slow
 async def test_the_certificate_of_a_node_opens_nothing(node, service, files, config):
     async with (
         service(node, tls=certificates_of(config)) as running,
@@ -146,6 +149,7 @@ async def test_the_certificate_of_a_node_opens_nothing(node, service, files, con
         assert (await client.get("/api/status")).status_code == 401
 
 
+@pytest.mark.slow
 async def test_a_renewed_certificate_is_shown_without_a_restart(node, service, files, config):
     tls = certificates_of(config)
 
@@ -165,6 +169,7 @@ async def test_a_renewed_certificate_is_shown_without_a_restart(node, service, f
         assert await shown(running.http.port) != before
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
 async def test_an_authority_that_counts_no_more_opens_nothing_on_an_open_connection(
     node, service, files, others, config, tmp_path, monkeypatch
@@ -187,6 +192,7 @@ async def test_an_authority_that_counts_no_more_opens_nothing_on_an_open_connect
         assert (await client.get("/api/status")).status_code == 403
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
 async def test_who_does_not_finish_the_handshake_gives_the_place_back(node, service, config, monkeypatch):
     monkeypatch.setattr(bounds, "HEAD_S", 0.2)

@@ -148,6 +148,7 @@ def test_an_event_is_measured(metrics, event, sample, value):
     assert scrape(metrics)[0][sample] == pytest.approx(value)
 
 
+@pytest.mark.slow
 def test_what_a_pool_knew_before_this_node_came_is_no_slow_news(node, metrics):
     def count():
         return scrape(metrics)[0]["gossip_message_latency_count", ()]
@@ -226,6 +227,7 @@ def test_the_node_and_its_place_are_told(node, metrics):
     assert scrape(metrics)[0]["mpreg_attached", ()] == 0
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool is not installed")
 def test_promtool_finds_nothing_in_our_own_names(node, metrics):
     node.counted = {("mpreg_frames_in_total", (("plane", "gossip"),)): 3, ("mpreg_outbox_bytes", ()): 12}

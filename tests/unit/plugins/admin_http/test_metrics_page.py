@@ -9,6 +9,7 @@ from mpreg_core import RoundTrip
 pytestmark = pytest.mark.anyio
 
 
+@pytest.mark.slow
 async def test_the_page_shows_what_happened_and_nothing_else_is_served(node, service):
     async with service(node) as running, httpx2.AsyncClient(base_url=f"http://{running.metrics}") as client:
         with anyio.fail_after(5):

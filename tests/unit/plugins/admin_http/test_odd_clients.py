@@ -54,6 +54,7 @@ async def all_of(stream):
     return data
 
 
+@pytest.mark.slow
 async def test_requests_that_come_early_wait_in_the_network_and_are_all_answered(node, service, connections):
     waiting, many = [], 500
 
@@ -111,6 +112,7 @@ async def test_a_connection_that_broke_the_protocol_does_not_break_the_end_of_th
         assert (await all_of(client)).count(b"HTTP/1.1 400 ") == 1
 
 
+@pytest.mark.slow_except_first
 async def test_an_answer_that_never_left_is_no_error_in_the_log(node, service, connections, caplog):
     async with service(node) as running, await anyio.connect_tcp(*running.http) as client:
         await client.send(LIVEZ)

@@ -25,16 +25,19 @@ def operations(document):
     return [(path, method, op) for path, ops in document["paths"].items() for method, op in ops.items()]
 
 
+@pytest.mark.slow
 def test_the_document_is_openapi_3_1(document):
     assert document["openapi"] == "3.1.0"
     assert set(document["info"]) >= {"title", "version"}
 
 
+@pytest.mark.slow
 def test_every_route_but_the_page_is_described(document):
     described = {(method.upper(), path) for path, method, _ in operations(document)}
     assert described == {(route.method, route.path.replace(":path}", "}")) for route in ROUTES if route not in PAGE}
 
 
+@pytest.mark.slow
 def test_an_operation_says_what_it_takes_and_gives(document):
     heartbeat = document["paths"]["/api/registry/clusters/{id}/heartbeat"]["put"]
     assert (heartbeat["operationId"], heartbeat["tags"]) == ("put_api_registry_clusters_id_heartbeat", ["registry"])
@@ -44,17 +47,20 @@ def test_an_operation_says_what_it_takes_and_gives(document):
     assert all("requestBody" not in op for _, method, op in operations(document) if method == "get")
 
 
+@pytest.mark.slow
 def test_a_stream_says_what_each_event_has(document):
     event = document["paths"]["/api/events"]["get"]["responses"]["200"]["content"]["text/event-stream"]["schema"]
     assert (event["type"], event["required"], set(event["properties"])) == ("object", ["data"], {"data", "event", "id"})
 
 
+@pytest.mark.slow
 def test_every_reference_leads_somewhere(document):
     refs = {node["$ref"] for node in walk(document) if isinstance(node, dict) and "$ref" in node}
     assert refs
     assert refs <= {f"#/components/schemas/{name}" for name in document["components"]["schemas"]}
 
 
+@pytest.mark.slow
 def test_every_path_parameter_is_declared_and_operation_ids_are_unique(document):
     ids = [op["operationId"] for _, _, op in operations(document)]
     assert len(set(ids)) == len(ids)
@@ -71,6 +77,7 @@ def test_every_operation_says_its_role_its_answer_and_its_errors(document):
         assert any(status.startswith("2") for status in op["responses"])
 
 
+@pytest.mark.slow
 def test_streams_alone_can_be_resumed(document):
     resumed = {
         path: parameter["required"]
@@ -82,6 +89,7 @@ def test_streams_alone_can_be_resumed(document):
     assert resumed.keys() == {"/api/events", "/api/messages/stream", "/api/state/{key}/watch"}
 
 
+@pytest.mark.slow
 def test_nothing_that_changes_the_node_is_open_to_viewers(document):
     for path, method, op in operations(document):
         has_secrets = path in ("/api/backup", "/api/traces", "/admin/recording", "/api/queues/{name}/jobs")
@@ -90,6 +98,7 @@ def test_nothing_that_changes_the_node_is_open_to_viewers(document):
         assert path.startswith("/admin/") == (op["x-mpreg-role"] == "admin"), path
 
 
+@pytest.mark.slow
 def test_bounds_and_choices_are_in_the_document(document):
     discover = document["paths"]["/api/registry/discover"]["get"]["parameters"]
     limit = next(parameter for parameter in discover if parameter["name"] == "limit")

@@ -132,6 +132,7 @@ async def test_all_who_wait_are_woken_by_one_event():
     assert sorted(woken) == ["x", "y"]
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_the_more_readers_there_are_the_longer_each_gathers_what_comes(monkeypatch):
     ring, rests = filled(1), []

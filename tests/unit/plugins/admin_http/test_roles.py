@@ -44,6 +44,7 @@ def call(client, route, headers):
     return client.request(method, path, params={name: query[name] for name in known}, headers=headers)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("role", ORDER)
 @pytest.mark.parametrize("route", ROUTES, ids=lambda route: f"{route.method} {route.path}")
 def test_every_route_is_open_to_its_role_and_those_above_alone(client, route, role):
@@ -95,6 +96,7 @@ def test_whoever_may_not_call_learns_nothing_of_the_arguments(client):
     assert client.get("/no/such/endpoint").status_code == 404
 
 
+@pytest.mark.slow
 def test_a_stream_ends_when_its_token_does(client, monkeypatch):
     monkeypatch.setattr(Guests, "looks", 0)
     begun = time.monotonic()

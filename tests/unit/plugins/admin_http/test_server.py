@@ -99,6 +99,7 @@ async def streaming(endpoint, path, last_event_id=""):
         yield lines
 
 
+@pytest.mark.slow
 async def test_it_serves_the_api_and_the_metrics_page(node, service):
     async with service(node) as running, client_of(running.http) as client, client_of(running.metrics) as scraper:
         assert (await client.get("/api/status")).json()["node"]["id"] == "a"
@@ -106,6 +107,7 @@ async def test_it_serves_the_api_and_the_metrics_page(node, service):
         assert "mpreg_build_info" in (await scraper.get("/metrics")).text
 
 
+@pytest.mark.slow
 async def test_the_loggers_of_a_program_with_its_own_uvicorn_stay_as_they_are(node, service, caplog):
     loggers = [logging.getLogger(f"uvicorn.{name}") for name in ("access", "error", "asgi")]
     handler = logging.NullHandler()
@@ -123,6 +125,7 @@ async def test_the_loggers_of_a_program_with_its_own_uvicorn_stay_as_they_are(no
     assert said == ["the program's own server says something"]
 
 
+@pytest.mark.slow
 async def test_both_ports_are_free_again_within_a_second_of_its_cancellation(node, service, monkeypatch):
     monkeypatch.setattr(bounds, "STOP_S", 30)  # idle connections hold up nothing
     async with service(node) as running, client_of(running.http) as client, client_of(running.metrics) as scraper:
@@ -141,7 +144,7 @@ async def test_an_open_stream_ends_with_drain_when_the_service_stops(node, servi
         assert (await stream.rest())[-3:] == ["event: drain", "data: {}", ""]
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 async def test_a_stream_whose_client_does_not_read_cannot_hold_up_the_end(node, service):
     with socket.socket() as client:
         client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1024)
@@ -157,7 +160,7 @@ async def test_a_stream_whose_client_does_not_read_cannot_hold_up_the_end(node, 
             assert await running.stop() < 1.5
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 async def test_a_request_that_does_not_end_is_answered_503_when_the_service_stops(node, service):
     node.hangs = True
     async with service(node) as running, client_of(running.http) as client:
@@ -201,6 +204,7 @@ async def test_a_host_that_is_not_ours_is_told_before_it_starts(node, service):
     assert "192.0.2.1" in error.message
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "told", [{"insecure": True}, {"security": {"authentication": {"method": "none"}}}], ids=["option", "no method"]
 )
@@ -263,6 +267,7 @@ def test_on_loopback_only_local_names_are_served_and_elsewhere_any():
     assert allowed_hosts(Endpoint("::1", 80), "::1") >= {"[::1]"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("host", ["localhost", "::1"])
 async def test_it_listens_on_a_name_and_on_ipv6(node, service, host):
     if host == "::1" and not socket.has_ipv6:
@@ -271,6 +276,7 @@ async def test_it_listens_on_a_name_and_on_ipv6(node, service, host):
         assert (await client.get("/livez")).status_code == 200
 
 
+@pytest.mark.slow
 async def test_names_that_point_here_are_not_enough_on_either_port(node, service):
     async with service(node) as running:
         for endpoint in (running.http, running.metrics):
@@ -279,12 +285,14 @@ async def test_names_that_point_here_are_not_enough_on_either_port(node, service
                 assert answer.status_code == 421
 
 
+@pytest.mark.slow
 async def test_a_node_is_called_by_its_id_too_because_hosts_often_have_the_names_of_their_nodes(node, service):
     async with service(node) as running, client_of(running.http) as client:
         answer = await client.get("/api/status", headers={"host": f"{node.status().node.id.upper()}:8080"})
         assert answer.status_code == 200
 
 
+@pytest.mark.slow
 async def test_a_body_over_the_limit_is_413_on_the_wire(node, service):
     async with service(node) as running, client_of(running.http) as client:
         answer = await client.post("/api/requests", content=b" " * (HTTP_BODY_BYTES_MAX + 1))
@@ -304,6 +312,7 @@ async def test_a_body_that_does_not_come_is_given_up(node, service, monkeypatch)
     assert b"connection: close" in answer.lower()
 
 
+@pytest.mark.slow
 async def test_garbage_on_the_port_is_refused_and_harms_nobody(node, service):
     async with service(node) as running, client_of(running.http) as client:
         for garbage in (
@@ -336,6 +345,7 @@ async def test_broken_requests_do_not_fill_the_log(node, service, monkeypatch, c
     assert [line.event for line in caplog.records if "Invalid HTTP request" in line.message] == ["HttpBroke"]
 
 
+@pytest.mark.slow
 async def test_an_error_that_only_the_server_sees_has_an_event(node, service, monkeypatch, caplog, anyio_backend_name):
     monkeypatch.setattr("mpreg_admin_http.guard.is_foreign", lambda *_: 1 // 0)
     async with service(node) as running, client_of(running.http) as client:
@@ -343,6 +353,7 @@ async def test_an_error_that_only_the_server_sees_has_an_event(node, service, mo
     assert [line.event for line in caplog.records if line.exc_info] == ["HttpBroke"]
 
 
+@pytest.mark.slow
 async def test_junk_after_a_request_leaves_no_traceback_in_the_log(node, service, caplog, anyio_backend_name):
     async with service(node) as running:
         for _ in range(50):
@@ -370,7 +381,7 @@ def test_a_warning_is_logged_again_after_a_minute_and_an_exception_always():
     assert passed == [("WARNING", 0), ("WARNING", 60), ("ERROR", 61), ("ERROR", 61)]
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 async def test_many_requests_at_once_are_all_answered(node, service):
     async with service(node) as running, client_of(running.http) as client:
         statuses = []
@@ -441,6 +452,7 @@ async def test_a_watch_goes_on_from_a_revision_with_every_change_since(node, ser
             assert [(await stream.event())["id"] for _ in range(2)] == ["3", "4"]
 
 
+@pytest.mark.slow_except_first
 async def test_a_watch_that_breaks_in_its_first_listing_gets_all_keys_when_it_resumes(node, service):
     for key in ("old", "a/1", "a/2", "a/3"):
         await node.state.put(key, 1)
@@ -456,6 +468,7 @@ async def test_a_watch_that_breaks_in_its_first_listing_gets_all_keys_when_it_re
             assert json.loads((await stream.event())["data"])["key"] == "a/4"
 
 
+@pytest.mark.slow
 async def test_a_watch_of_changes_that_are_forgotten_says_so(node, service):
     for value in range(1, 4):
         await node.state.put("k", value)
@@ -473,6 +486,7 @@ async def test_a_watch_of_changes_that_are_forgotten_says_so(node, service):
             assert '"value":3' in now["data"]
 
 
+@pytest.mark.slow
 async def test_published_messages_reach_a_stream(node, service):
     async with (
         service(node) as running,
@@ -484,6 +498,7 @@ async def test_published_messages_reach_a_stream(node, service):
         assert await stream.event() == {"data": data}
 
 
+@pytest.mark.slow
 async def test_a_subscription_that_is_refused_is_an_error_and_not_a_stream(node, service):
     node.fail_with = OverloadedError("too many subscriptions")
     async with service(node) as running, client_of(running.http) as client:
@@ -530,6 +545,7 @@ async def test_a_quiet_stream_shows_that_it_is_alive(node, service, monkeypatch)
         assert await stream.line() == ": alive"
 
 
+@pytest.mark.slow
 async def test_health_checks_are_answered_although_one_caller_takes_all_it_can_get(node, service, monkeypatch):
     monkeypatch.setattr("mpreg_admin_http.backend.requests_max", lambda: 2)
     async with service(node) as running, client_of(running.http) as client:
@@ -566,6 +582,7 @@ async def test_a_health_check_is_answered_before_requests_that_came_earlier(
     assert asked == ["health", "status", "status", "status"]
 
 
+@pytest.mark.slow
 async def test_silent_connections_keep_nobody_out(node, service, monkeypatch):
     monkeypatch.setattr("mpreg_admin_http.guard.connections_max", lambda at_most: 8)
     async with service(node) as running, AsyncExitStack() as silent, streaming(running.http, "/api/events") as stream:
@@ -579,6 +596,7 @@ async def test_silent_connections_keep_nobody_out(node, service, monkeypatch):
         assert "StateChanged" in (await stream.event())["data"]
 
 
+@pytest.mark.slow
 async def test_connections_that_read_nothing_make_room(node, service, monkeypatch):
     monkeypatch.setattr("mpreg_admin_http.guard.connections_max", lambda at_most: 3)
     async with service(node) as running, AsyncExitStack() as unread:
@@ -650,6 +668,7 @@ async def test_the_head_of_a_later_request_must_come_in_time_too(node, service, 
             await slow.receive()
 
 
+@pytest.mark.slow
 async def test_a_connection_that_sends_no_request_gives_its_place_back(node, service, monkeypatch, anyio_backend_name):
     if anyio_backend_name == "trio":
         pytest.skip("hypercorn closes it after the time for idle connections")
@@ -679,6 +698,7 @@ async def test_a_connection_ends_if_it_is_idle_for_long_and_counts_from_its_last
         assert anyio.current_time() > asked_at + 0.8
 
 
+@pytest.mark.slow
 async def test_a_stream_after_a_short_request_is_not_taken_for_an_idle_connection(node, service, monkeypatch):
     monkeypatch.setattr(bounds, "KEEP_ALIVE_S", 0.5)
     async with service(node) as running, await anyio.connect_tcp(*running.http) as client:
@@ -721,7 +741,7 @@ async def test_a_client_may_send_requests_of_any_form_over_one_connection(node, 
         assert b'"value":3' in await answer()
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 async def test_a_request_waits_until_the_one_before_is_answered(node, service):
     node.hangs = True
     ask = b"POST /api/requests HTTP/1.1\r\nhost: localhost\r\ncontent-length: 15\r\n\r\n" + b'{"service":"s"}'

@@ -111,6 +111,7 @@ async def watching(service, node, path):
         yield event
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_a_watch_of_all_sends_each_service_and_then_only_those_that_change(node, service):
     async with watching(service, node, "/api/services/watch") as event:
@@ -122,6 +123,7 @@ async def test_a_watch_of_all_sends_each_service_and_then_only_those_that_change
         assert await event() == ("s3", "unknown", 0)
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_a_watch_of_one_service_waits_until_it_is_there(node, service):
     async with watching(service, node, "/api/services/new/watch") as event:

@@ -87,12 +87,14 @@ async def test_where_nobody_listens_the_reason_is_told(kind):
             assert "ConnectError: " in await made.check(f"{kind}://{place}", 2)
 
 
+@pytest.mark.slow
 async def test_whoever_does_not_answer_in_time_fails():
     async with serving(silent) as place, checker() as made:
         assert await made.check(f"http://{place}/", 0.1) == "no response within 0.1 s"
         assert await made.check(f"grpc://{place}", 0.1) == "no response within 0.1 s"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("code", "timeout_s", "error"),
     [
@@ -110,6 +112,7 @@ async def test_a_command_passes_with_exit_code_0(code, timeout_s, error):
     gc.collect()  # a process or a pipe that was left open gives a ResourceWarning
 
 
+@pytest.mark.slow_except_first
 async def test_a_command_that_talks_without_end_does_not_fill_the_memory():
     code = "import sys; [sys.stdout.write(8192 * chr(46)) for _ in range(4000)]; sys.exit(3)"
     tracemalloc.start()
@@ -184,6 +187,7 @@ async def test_grpc_passes_with_a_service_that_serves(message, error):
         assert await made.check(f"grpc://{place}/shop.Pay", 2) == error
 
 
+@pytest.mark.slow
 async def test_a_service_that_hangs_does_not_keep_grpc_from_asking_another_there():
     async with serving(health({"shop.Pay": SERVING}, [])) as place, checker() as made:
         assert await made.check(f"grpc://{place}/shop.Pay", 2) == ""
@@ -209,6 +213,7 @@ async def test_grpc_is_told_from_what_is_none():
         assert await made.check(f"grpc://{place}", 2) != ""
 
 
+@pytest.mark.slow
 async def test_grpcs_trusts_whom_the_operating_system_trusts(monkeypatch, tmp_path):
     authority = trustme.CA()
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
@@ -259,6 +264,7 @@ async def test_an_error_is_told_in_its_own_words_and_without_any_in_those_of_its
     assert reason_of(ConnectError("")) == "ConnectError"
 
 
+@pytest.mark.slow
 async def test_the_hubs_own_start_does_not_count_against_the_first_check(monkeypatch):
     class Passing:
         async def check(self, address):
@@ -315,6 +321,7 @@ async def test_redirect_to_another_host_drops_credentials():
     assert all(it.startswith("post") and it.endswith("\nb") and it.count("x-a") == 2 for it in requests)
 
 
+@pytest.mark.slow_except_first
 async def test_certificate_is_verified_unless_the_check_skips_it():
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     trustme.CA().issue_cert("other.test").configure_cert(tls)

@@ -67,7 +67,7 @@ async def until(condition):
         await anyio.sleep(0.01)
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 async def test_a_slow_application_keeps_no_other_waiting_and_too_many_requests_are_refused(monkeypatch):
     monkeypatch.setattr(caller, "CONNECTIONS_MAX", 110)
     async with application() as app:
@@ -96,6 +96,7 @@ async def test_a_request_that_breaks_a_new_connection_is_not_sent_again():
         assert app.requests == 1
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
 async def test_idle_connections_expire_also_those_of_an_application_that_gets_no_more_requests(monkeypatch):
     monkeypatch.setattr(caller, "IDLE_S", 0.1)
@@ -108,6 +109,7 @@ async def test_idle_connections_expire_also_those_of_an_application_that_gets_no
         await until(lambda: app.open == 1)
 
 
+@pytest.mark.slow
 async def test_tls_contexts_are_made_once_and_off_the_event_loop(monkeypatch):
     threads, authority = [], trustme.CA()
     client, server = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -124,6 +126,7 @@ async def test_tls_contexts_are_made_once_and_off_the_event_loop(monkeypatch):
     assert threading.current_thread() not in threads
 
 
+@pytest.mark.slow
 async def test_hung_applications_leave_connections_for_others(monkeypatch):
     monkeypatch.setattr(caller, "connections_max", lambda _: 16)
     async with application() as app:

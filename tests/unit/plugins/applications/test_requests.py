@@ -145,6 +145,7 @@ async def test_an_endpoint_where_nobody_listens_is_unavailable_at_once():
     assert place in message
 
 
+@pytest.mark.slow
 async def test_a_silent_endpoint_ends_in_a_timeout():
     async with server(silent=True) as (url, _):
         assert (await post(url, 0.5))[0] == "timeout"
@@ -259,6 +260,7 @@ async def test_credentials_queries_interim_responses_and_compression_work():
     assert b"Authorization: Basic YTpiQA==" in received[0]
 
 
+@pytest.mark.slow
 def test_the_first_request_imports_no_large_library():
     code = "import sys, mpreg_applications.caller; assert not {'httpcore2', 'h2', 'trio'} & {*sys.modules}"
     subprocess.run([sys.executable, "-c", code], check=True)
@@ -294,6 +296,7 @@ async def test_every_content_coding_is_undone(codings, body):
     assert await post_for_encoded(codings, body) == ("", b"[1]", "")
 
 
+@pytest.mark.slow
 async def test_a_compressed_response_that_is_corrupt_or_too_large_is_an_error():
     assert "expected a body in gzip" in (await post_for_encoded([b"gzip"], b"[1]"))[2]
     large = gzip.compress(gzip.compress(bytes(4 * REQUEST_BYTES_MAX), compresslevel=0))

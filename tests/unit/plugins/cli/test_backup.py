@@ -18,6 +18,7 @@ def copy(ask, tmp_path):
     return file
 
 
+@pytest.mark.slow
 def test_a_restore_warns_of_a_copy_that_was_taken_without_a_quorum(ask, copy):
     *lines, end = copy.read_text().replace('"complete": true', '"complete": false').splitlines(keepends=True)
     digest = sha256("".join(lines).encode()).hexdigest()
@@ -67,6 +68,7 @@ def test_jobs_go_back_into_their_queues(ask, copy, tmp_path, jobs):
     assert held() == before + len(jobs)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("part", "complaint"),
     [
@@ -86,6 +88,7 @@ def test_nothing_changes_if_the_last_line_cannot_be_restored(ask, copy, part, co
     assert json.loads(ask("state", "get", "copied", "--scope", "pool").stdout)["value"] == 2
 
 
+@pytest.mark.slow
 def test_nothing_changes_if_the_pool_lacks_the_room(ask, copy, monkeypatch):
     assert ask("state", "delete", "copied", "--scope", "pool").exit_code == 0
     monkeypatch.setattr("mpreg_core.limits.STATE_KEYS_MAX", 0)
@@ -93,6 +96,7 @@ def test_nothing_changes_if_the_pool_lacks_the_room(ask, copy, monkeypatch):
     assert f"{POOL} has room for 0 more keys, and the backup needs 1" in refused.stderr
 
 
+@pytest.mark.slow
 def test_nothing_changes_if_a_member_knows_no_restores(ask, copy, monkeypatch):
     monkeypatch.setattr("mpreg_node.builtin.backup.api.BackupApi.others", others_of({"old": "unable"}))
     assert ask("state", "put", "copied", "2", "--scope", "pool").exit_code == 0
@@ -102,6 +106,7 @@ def test_nothing_changes_if_a_member_knows_no_restores(ask, copy, monkeypatch):
     assert json.loads(ask("state", "get", "copied", "--scope", "pool").stdout)["value"] == 2
 
 
+@pytest.mark.slow
 def test_a_restore_says_first_who_is_away_and_that_no_majority_answers(ask, copy, monkeypatch):
     async def has_no_quorum(self, pool):
         return False
@@ -137,6 +142,7 @@ def test_the_highest_pool_is_copied_unless_another_is_named(ask, tmp_path):
     assert json.loads(ask("backup", str(tmp_path / "copy")).stdout)["pool"] == "regional:eu"
 
 
+@pytest.mark.slow
 def test_a_copy_that_fails_leaves_the_one_before(ask, copy):
     before = copy.read_bytes()
     assert ask("backup", str(copy), "--pool", "local:other").exit_code == 1
@@ -144,6 +150,7 @@ def test_a_copy_that_fails_leaves_the_one_before(ask, copy):
     assert [*copy.parent.iterdir()] == [copy]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "complaint"),
     [
@@ -162,6 +169,7 @@ def test_a_file_that_is_no_whole_copy_changes_nothing(ask, copy, change, complai
     assert complaint in refused.stderr
 
 
+@pytest.mark.slow
 def test_a_pool_that_decides_is_left_alone(ask):
     told = ask("recover", "--yes", "--pool", POOL)
     assert (told.exit_code, told.stderr) == (0, f"mpreg: {POOL} has a quorum, so there is nothing to recover\n")

@@ -20,6 +20,7 @@ def completed(line):
     return result.stdout.split()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "names"),
     [
@@ -49,6 +50,7 @@ def test_names_that_the_node_knows_are_completed(ask, line, names, monkeypatch):
     assert completed(line) == names
 
 
+@pytest.mark.slow
 def test_without_an_answer_there_are_no_names_soon(monkeypatch):
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
@@ -61,6 +63,7 @@ def test_without_an_answer_there_are_no_names_soon(monkeypatch):
     assert completed("mpreg state get k") == []
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(("hubs_answer", "names"), [(True, ["far", "near"]), (False, ["near"])])
 def test_nodes_of_other_pools_are_completed_if_the_hubs_answer_in_time(hubs_answer, names, monkeypatch):
     def call(self, method, path, *, timeout_s, **query):

@@ -11,6 +11,8 @@ import time
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 DEADLINE_S = 15.0
 INTERRUPTED = 130
 
@@ -75,7 +77,6 @@ def test_messages_are_printed_as_they_come(start, ask):
     assert subscriber.interrupt() == (INTERRUPTED, "")
 
 
-@pytest.mark.slow
 def test_events_are_followed(start, ask):
     follower = start("events", "--follow")
     marker = json.dumps("follow me")
@@ -95,7 +96,6 @@ def test_a_watch_prints_a_line_for_each_change(start, ask):
     assert watch.interrupt() == (INTERRUPTED, "")
 
 
-@pytest.mark.slow
 def test_a_watch_prints_nothing_while_nothing_changes(start, canned):
     url, asked = canned(200, {"members": []})
     watch = start("members", "--watch", "0.1", url=url)
@@ -108,7 +108,6 @@ def test_a_watch_prints_nothing_while_nothing_changes(start, canned):
     assert watch.rest == b""
 
 
-@pytest.mark.slow
 def test_a_stream_that_broke_goes_on_where_it_ended(start, canned):
     happened = {"at": 0, "node": "n", "pool": "", "event": {"type": "Published"}}
     url, asked = canned(200, *(f"id: e-{number}\ndata: {json.dumps(happened)}\n\n" for number in (1, 2)))
@@ -121,7 +120,6 @@ def test_a_stream_that_broke_goes_on_where_it_ended(start, canned):
     assert "the node closed the stream; retrying for 30 s more" in words
 
 
-@pytest.mark.slow
 def test_a_reader_that_goes_away_ends_the_verb(start, ask):
     follower = start("events", "--follow")
     follower.line(lambda: ask("state", "put", "noise", "1"))
@@ -134,7 +132,6 @@ def test_a_reader_that_goes_away_ends_the_verb(start, ask):
     assert follower.process.stderr.read() == b""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "args",
     [

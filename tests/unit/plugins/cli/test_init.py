@@ -33,6 +33,7 @@ def config_of(node):
     return load_config(OUT / node / "node.yaml", env={})
 
 
+@pytest.mark.slow
 def test_three_hosts_become_three_global_hubs_that_wait_for_each_other(init):
     printed = init(THREE).stdout
     for number, region in enumerate(("us", "eu", "ap"), 1):
@@ -41,6 +42,7 @@ def test_three_hosts_become_three_global_hubs_that_wait_for_each_other(init):
         assert (config.node.hub_tier, config.federation.bootstrap_expect, len(config.seeds())) == ("global", 3, 2)
 
 
+@pytest.mark.slow
 def test_all_nodes_get_the_same_engine(init):
     init(THREE + "consensus: raft")
     assert "consensus: expected raft, as ap-global has, got quorum" in init(THREE + "  sa: [10.0.4.1]").stderr
@@ -48,6 +50,7 @@ def test_all_nodes_get_the_same_engine(init):
     assert {config_of(f"{region}-global").consensus.strategy for region in ("us", "sa")} == {"raft"}
 
 
+@pytest.mark.slow
 def test_the_directory_of_each_role_is_valid_at_any_path(init, cli):
     hosts = "Hub.example.com., 'fd00::0002', {host: 10.0.1.3, zone: b}, 10.0.1.4, db_5"
     assert init(THREE.replace("10.0.1.1", hosts) + "dns_allow: [10.0.0.0/8]").exit_code == 0
@@ -60,6 +63,7 @@ def test_the_directory_of_each_role_is_valid_at_any_path(init, cli):
         assert load_config(moved / "node.yaml").node.data_dir == str(moved.absolute() / "data")
 
 
+@pytest.mark.slow
 def test_only_the_owner_reads_secrets_and_none_is_printed(init):
     printed, security = init(THREE).output, config_of("us-global").security
     secrets = ("PRIVATE KEY", security.gossip_keys[0], security.authentication.secret_key)
@@ -68,6 +72,7 @@ def test_only_the_owner_reads_secrets_and_none_is_printed(init):
     assert not any(secret in printed for secret in secrets)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "added"),
     [(THREE.replace("[10.0.1.1", "[10.0.1.9, 10.0.1.1"), "us-regional"), (THREE + "  sa: [10.0.4.1]", "sa-global")],
@@ -87,6 +92,7 @@ def test_a_second_run_adds_only_the_new_host(init, cli, text, added):
     assert cli("tls", "cert", "revoke", "--node", added, "--dir", "federation/ca").exit_code == 0
 
 
+@pytest.mark.slow
 def test_a_new_host_takes_the_role_of_one_that_is_gone(init):
     init(THREE.replace("10.0.1.1", "10.0.1.1, 10.0.1.2"))
     shutil.rmtree(OUT / "us-global")
@@ -94,6 +100,7 @@ def test_a_new_host_takes_the_role_of_one_that_is_gone(init):
     assert config_of("us-global").network.advertise_host == "10.0.1.3"
 
 
+@pytest.mark.slow
 def test_a_region_gets_a_standby_only_with_a_third_voter_to_elect_it(init):
     init(THREE.replace("10.0.1.1", "10.0.1.1, 10.0.1.2, 10.0.1.3"))
     assert sorted(it.name for it in OUT.glob("us-*")) == ["us-global", "us-local-1", "us-regional"]
@@ -101,6 +108,7 @@ def test_a_region_gets_a_standby_only_with_a_third_voter_to_elect_it(init):
     assert config_of("us-standby").network.advertise_host == "10.0.1.4"
 
 
+@pytest.mark.slow
 def test_a_new_host_gets_the_rotated_keys(init):
     init(THREE)
     secrets = yaml.safe_load((OUT / "ca/secrets.yaml").read_text())
@@ -110,6 +118,7 @@ def test_a_new_host_gets_the_rotated_keys(init):
     assert yaml.safe_load(files()["sa-global/node.yaml"])["security"]["gossip_keys"] == ["${KEY}"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["no", "1e3", "007", "1.10"])
 def test_a_region_that_looks_like_a_number_or_a_boolean_keeps_its_name(init, name):
     assert init(THREE.replace("eu:", f"{name}:")).exit_code == 0
@@ -140,6 +149,7 @@ def test_an_invalid_list_is_refused_with_its_line_and_nothing_is_written(init, o
     assert (refused.exit_code, OUT.exists()) == (1, False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("old", "new", "error"),
     [
@@ -171,6 +181,7 @@ def test_a_directory_in_the_way_is_kept(init):
     assert files()["us-global/node.key"] == b"mine"
 
 
+@pytest.mark.slow
 def test_a_run_that_failed_can_be_repeated(init, monkeypatch):
     def full_disk(*_):
         raise OSError(errno.ENOSPC, "No space left on device")

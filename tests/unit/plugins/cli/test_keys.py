@@ -28,6 +28,7 @@ def test_each_step_of_a_change_accepts_the_key_that_others_still_use(cli, tmp_pa
     assert steps == [(old, new), (new, old), (new,)]
 
 
+@pytest.mark.slow
 def test_nodes_are_compared_by_fingerprints_that_tell_no_key(cli, tmp_path):
     files = [tmp_path / name for name in ("a.yaml", "b.yaml")]
     files[0].write_text(cli("keys", "generate").stdout)

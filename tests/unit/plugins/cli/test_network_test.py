@@ -21,6 +21,7 @@ def ports(cli, api):
     return next(member["ports"] for member in members if member["id"] == "hub")
 
 
+@pytest.mark.slow
 def test_it_finds_out_which_node_listens_and_reaches_all_its_planes(cli, ports):
     for plane in ("gossip", "membership"):
         result = cli("network-test", "--target", f"127.0.0.1:{ports[plane]}")
@@ -46,6 +47,7 @@ def test_a_person_gets_a_table(cli, ports):
     assert "ROUND TRIP" in shown
 
 
+@pytest.mark.slow
 def test_an_http_port_is_told_apart(cli, api):
     result = cli("network-test", "--target", api.removeprefix("http://"))
     assert result.exit_code == 1
@@ -75,6 +77,7 @@ def listening(answer):
         thread.join()
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("answer", "problem"),
     [(b"SSH-2.0-x\r\n", "its response is not that of an mpreg node"), (None, "no mpreg node responds there")],
@@ -92,6 +95,7 @@ def test_a_port_without_a_listener_ends_with_3(cli):
     assert (result.exit_code, result.stderr) == (3, f"mpreg: cannot reach {target}: connection refused\n")
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("target", ["host", "host:", ":8081", "host:0", "host:http"])
 def test_a_target_is_a_host_and_a_port(cli, target):
     result = cli("network-test", "--target", target)
@@ -118,6 +122,7 @@ def test_a_node_with_tls_answers_those_who_show_a_certificate(cli, node, files):
     assert (member["tls"], member["node"]["id"], results[1].exit_code) == ("TLSv1.3", "hub", 0)
 
 
+@pytest.mark.slow
 def test_a_node_with_keys_answers_those_who_have_them(cli, node, tmp_path):
     security = {"gossip_keys": ["a" * 43 + "="]}
     config = tmp_path / "other.yaml"

@@ -69,6 +69,7 @@ def steps(page):
                 yield "command", variable, line
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     "name", [name for name, page in PAGES.items() if name not in {*reader.PAGES, DEPLOYMENT} and any(steps(page))]
 )
@@ -110,6 +111,7 @@ def test_a_command_in_running_text_has_the_options_that_it_names(line):
     assert {arg for arg in args[: args.index("--") if "--" in args else None] if arg.startswith("--")} <= known
 
 
+@pytest.mark.slow
 def test_every_file_that_a_page_names_is_there():
     missing = []
     for name, page in PAGES.items():

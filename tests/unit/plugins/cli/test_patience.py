@@ -130,6 +130,7 @@ def test_lost_events_and_a_stream_that_ends_too_soon_are_said(cli, canned):
     )
 
 
+@pytest.mark.slow
 def test_events_are_listed_although_the_node_responds_later_than_a_stream_may_be_quiet(cli, canned, monkeypatch):
     send_response = BaseHTTPRequestHandler.send_response
     monkeypatch.setattr(BaseHTTPRequestHandler, "send_response", lambda *it: time.sleep(0.7) or send_response(*it))

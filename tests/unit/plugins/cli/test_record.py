@@ -41,6 +41,7 @@ def test_a_saved_recording_replays_exactly(recording):
     assert "attached to the hub region" in {line["says"] for line in found["events"]}
 
 
+@pytest.mark.slow
 def test_the_recordings_of_a_pool_are_collected(ask, federation, tmp_path):
     ended = ask("record", "collect", "--api", federation["region"], str(tmp_path / "incident"))
     found = json.loads(ended.stdout)
@@ -62,6 +63,7 @@ def test_a_hub_gives_its_recording_to_no_hub_below(ask, tmp_path):
     assert "only to hubs of its own tier or above: run `mpreg record save` there" in found["missing"]["region"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("status", "code"), [("left", 0), ("failed", 1)])
 def test_a_node_that_has_left_the_pool_is_named_and_is_no_error(ask, monkeypatch, tmp_path, status, code):
     """A pool remembers for long who was in it."""
@@ -91,6 +93,7 @@ def test_recordings_of_several_nodes_share_one_time_line(ask, federation, tmp_pa
     assert (ended.returncode, "several files need --until" in ended.stderr) == (2, True)
 
 
+@pytest.mark.slow
 def test_a_member_that_gives_no_recording_is_named(ask, tmp_path, monkeypatch):
     lines_of = record._lines
 
@@ -106,6 +109,7 @@ def test_a_member_that_gives_no_recording_is_named(ask, tmp_path, monkeypatch):
     assert [file.name for file in tmp_path.iterdir()] == ["hub.rec"]
 
 
+@pytest.mark.slow
 def test_a_hub_that_lies_writes_no_file_outside_the_folder(ask, tmp_path, monkeypatch):
     get = record.NodeHttp.get
 
@@ -217,7 +221,7 @@ def test_a_copy_without_payloads_replays_exactly(ask, recording, tmp_path):
     assert (ended.returncode, f"{copy}: cannot write the copy: File exists" in ended.stderr) == (1, True)
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "error"),
     [
@@ -231,6 +235,7 @@ def test_a_test_that_cannot_be_written_is_refused_at_once(words, error):
     assert (ended.returncode, error in ended.stderr) == (2, True)
 
 
+@pytest.mark.slow
 def test_a_recording_of_other_code_says_so(recording):
     head, rest = recording.read_text().split("\n", 1)
     changed = json.loads(head)

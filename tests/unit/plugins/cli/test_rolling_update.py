@@ -102,6 +102,7 @@ def test_a_slow_response_does_not_pass_for_a_restart(cli, nodes, slow_path):
     assert "a: after 0.3 s, the command has not restarted it" in done.stderr
 
 
+@pytest.mark.slow
 def test_each_node_is_drained_restarted_and_waited_for(cli, nodes, capfd):
     done = cli("rolling-update", nodes.file())
     assert done.exit_code == 0, done.stderr
@@ -112,6 +113,7 @@ def test_each_node_is_drained_restarted_and_waited_for(cli, nodes, capfd):
     assert not nodes.restarts.with_name("update.yaml.progress").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("left", "code", "said"),
     [({"requests": 2}, 1, "it timed out with 2 requests"), ({"clients": 1}, 0, "nothing took over 1 client")],
@@ -128,6 +130,7 @@ def test_an_incomplete_drain_is_reported(cli, nodes, monkeypatch, left, code, sa
     assert ("the drain of b did not end within 0.3 s" in done.stderr) == bool(code)
 
 
+@pytest.mark.slow
 def test_it_stops_at_the_first_problem_and_the_same_command_goes_on(cli, nodes):
     failing = cli("rolling-update", nodes.file('test "$NODE" != b && echo "$NODE" >> restarts'))
     assert failing.exit_code == 1
@@ -141,6 +144,7 @@ def test_it_stops_at_the_first_problem_and_the_same_command_goes_on(cli, nodes):
     assert nodes.order() == ["a", "b", "c"]
 
 
+@pytest.mark.slow
 def test_an_update_that_was_killed_goes_on_with_the_node_at_which_it_was(cli, nodes):
     """A shell runs the command, so its parent is the update."""
     file = nodes.file('test "$NODE" != b || { kill -9 $PPID; exit; }; echo "$NODE" >> restarts')
@@ -151,6 +155,7 @@ def test_an_update_that_was_killed_goes_on_with_the_node_at_which_it_was(cli, no
     assert nodes.order() == ["a", "b", "c"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_down", [False, True])
 def test_an_update_that_goes_on_restarts_a_node_that_is_down_and_none_that_its_pool_needs(cli, nodes, is_down):
     nodes.restarts.with_name("update.yaml.progress").write_text('{"node": "a", "step": "begun", "at": 1}\n')
@@ -179,6 +184,7 @@ def test_two_updates_do_not_use_one_file_at_once(cli, nodes):
     assert "another rolling update is using" in done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "command", "why"),
     [

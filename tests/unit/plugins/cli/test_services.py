@@ -39,7 +39,7 @@ def elsewhere(ask, federation):
         ask("clusters", "deregister", name)
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("args", "code", "ids", "words"),
     [
@@ -61,6 +61,7 @@ def test_instances_and_exit_codes(elsewhere, args, code, ids, words):
     assert words in result.stderr
 
 
+@pytest.mark.slow
 def test_the_verbs_find_an_application_of_another_hub(elsewhere, federation):
     assert "cat.pay" in json.loads(elsewhere("discover", *JSON).stdout)["services"]
     assert "http://127.0.0.1:9/cat-1" in elsewhere("discover", "cat-1", "--output", "table").stdout
@@ -128,6 +129,7 @@ def test_versions_are_compared_by_their_errors_and_latency():
     assert (len(versions_of(instances, [])), versions_of(instances[:2], [])) == (2, [])
 
 
+@pytest.mark.slow
 def test_the_tags_of_a_split_decide_what_is_compared(elsewhere):
     key = ("mpreg.policy/cat.pay", "--scope", "federation")
     assert elsewhere("state", "put", *key, '{"split": [{"tags": {"v": "2"}, "percent": 5}]}').exit_code == 0
@@ -137,6 +139,7 @@ def test_the_tags_of_a_split_decide_what_is_compared(elsewhere):
     assert found == [({"v": "1"}, None, 1), ({"v": "2"}, 5, 0)]
 
 
+@pytest.mark.slow
 def test_a_watch_outlives_its_service():
     class Node:
         def get(self, path):
@@ -148,6 +151,7 @@ def test_a_watch_outlives_its_service():
     assert [len(read(Node())["instances"]) for _ in range(2)] == [1, 0]
 
 
+@pytest.mark.slow
 def test_an_instance_that_fails_all_its_requests_is_not_shown_as_healthy():
     failing = {"status": "healthy", "is_failing": True}
     assert services.state_of(failing) == "degraded"

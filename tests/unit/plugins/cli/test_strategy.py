@@ -16,6 +16,7 @@ DEADLINE_S = 10.0
 INTERRUPTED = 130
 
 
+@pytest.mark.slow
 def test_a_pool_gets_another_strategy_and_the_old_one_back(ask, tmp_path):
     options = tmp_path / "options.yaml"
     options.write_text("threshold: 9.0\nprobe_timeout: 500ms\n")
@@ -82,6 +83,7 @@ def at_once(monkeypatch):
 SHADOW = ("strategy", "swap", "--pool", "regional:eu", "membership=phi", "--shadow", "10m")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 def test_a_shadow_ends_with_the_command(ask, at_once, number):
     at_once(lambda: signal.raise_signal(number))
@@ -100,6 +102,7 @@ def test_who_watches_a_shadow_hears_that_another_swap_has_ended_it(ask, at_once)
     assert "another swap in regional:eu ended this shadow run early" in seen.stderr
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("arguments", "complaint"),
     [

@@ -21,6 +21,7 @@ def folder(cli, tmp_path):
     return tmp_path
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "who", [("--node", "hub-1"), ("--node", "hub-1", "--hub-tier", "local"), ("--client", "hub-1", "--role", "viewer")]
 )
@@ -37,6 +38,7 @@ def test_a_certificate_and_its_key_go_together_and_the_key_is_its_owners(cli, fo
     assert [stat.S_IMODE((path).stat().st_mode) for path in (folder / "ca.key", out / "hub-1.key")] == [0o600] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("args", "code", "says"),
     [
@@ -67,6 +69,7 @@ def created(cli, folder, *args):
     return [Path(line) for line in result.stdout.split()]
 
 
+@pytest.mark.slow
 def test_a_renewed_certificate_lasts_longer_and_belongs_to_the_same_owner_and_key(cli, folder):
     pairs = [created(cli, folder, *who, "--days", "2") for who in (("--node", "a"), ("--client", "b"))]
     before = [x509.load_pem_x509_certificate(cert.read_bytes()) for cert, _ in pairs]
@@ -90,6 +93,7 @@ def revoked(folder):
     return {entry.serial_number for entry in x509.load_pem_x509_crl((folder / "revoked.pem").read_bytes())}
 
 
+@pytest.mark.slow
 def test_all_certificates_of_an_owner_are_revoked_also_those_that_were_replaced(cli, folder):
     assert revoked(folder) == set()
     certs = [created(cli, folder, *who)[0] for who in (("--node", "a"), ("--node", "a.b"), ("--client", "a.c"))]
@@ -106,6 +110,7 @@ def test_all_certificates_of_an_owner_are_revoked_also_those_that_were_replaced(
     assert revoked(folder) == {first[0], renewed, first[2]}
 
 
+@pytest.mark.slow
 def test_revocations_at_the_same_time_all_count(cli, folder):
     authority, now = load_authority(folder / "ca.pem", folder / "ca.key"), datetime.now(UTC)
     names = [created(cli, folder, "--node", f"n{number}")[0].stem for number in range(16)]
@@ -183,6 +188,7 @@ def test_nothing_that_is_there_is_replaced(cli, folder):
     }
 
 
+@pytest.mark.slow
 def test_a_certificate_has_the_names_by_which_https_finds_its_node_also_after_a_renewal(cli, folder):
     (cert, _), (client, _) = (
         created(cli, folder, "--node", "a", "--host", "10.0.0.7"),

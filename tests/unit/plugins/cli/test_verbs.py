@@ -39,6 +39,7 @@ def data(result):
     return json.loads(result.stdout)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("verb", READS)
 def test_a_reading_verb_prints_a_table_when_told_to(ask, verb):
     command, word, before = READS[verb]
@@ -51,6 +52,7 @@ def test_a_reading_verb_prints_a_table_when_told_to(ask, verb):
     assert all(line == line.rstrip() for line in result.stdout.splitlines())
 
 
+@pytest.mark.slow
 def test_the_members_can_be_chosen_by_pool_and_status(ask):
     everyone = data(ask("members", *JSON))["members"]
     assert {(member["id"], member["pool"]) for member in everyone} == {
@@ -74,6 +76,7 @@ def test_a_member_that_drains_is_found_by_that_word_and_is_also_alive(status, na
     assert [member["id"] for member in having(status, members)] == names
 
 
+@pytest.mark.slow
 def test_the_members_of_all_tiers_are_listed_with_who_saw_them(ask):
     everyone = data(ask("members", "--federation", *JSON))["members"]
     assert {(member["id"], member["pool"]) for member in everyone} == {
@@ -112,6 +115,7 @@ def test_without_a_terminal_the_answer_is_json(ask):
     assert data(ask("status"))["node"]["id"] == "hub"
 
 
+@pytest.mark.slow
 def test_a_key_is_written_read_listed_and_deleted(ask):
     written = data(ask("state", "put", "rates/eu", '{"requests": 5}', *JSON))
     assert data(ask("state", "get", "rates/eu", *JSON)) == written
@@ -135,10 +139,12 @@ def test_a_value_is_json_where_it_can_be_read_as_json(ask, text, value):
     assert data(ask("state", "put", "value", text))["value"] == value
 
 
+@pytest.mark.slow
 def test_a_value_that_begins_with_a_hyphen_follows_two(ask):
     assert data(ask("state", "put", "value", "--", "-5"))["value"] == -5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", ["with space", "a/b/c", "..", "ключ", "a?b=c#d", "%2F"])
 def test_any_key_can_be_named(ask, key):
     assert data(ask("state", "put", key, "1"))["key"] == key
@@ -153,6 +159,7 @@ def test_a_key_is_only_written_over_the_version_that_was_named(ask):
     assert refused.stderr.startswith("mpreg: conflict: ")
 
 
+@pytest.mark.slow
 def test_a_scope_has_keys_of_its_own(ask):
     assert data(ask("state", "put", "near", "1", "--scope", "pool"))["pool"] == "local:hub"
     missing = ask("state", "get", "near")
@@ -161,6 +168,7 @@ def test_a_scope_has_keys_of_its_own(ask):
     assert data(ask("state", "get", "near", "--scope", "pool"))["scope"] == "pool"
 
 
+@pytest.mark.slow
 def test_a_lock_is_taken_once(ask):
     taken = ask("state", "put", "leader", "me", "--if-absent", "--ttl", "60", *TABLE).stdout
     assert all(word in taken for word in ("index", "expires", "global", "consensus"))
@@ -175,6 +183,7 @@ def test_a_key_whose_end_is_taken_for_a_stream_is_refused_before_it_is_asked_for
     assert "use: mpreg state list a/watch" in refused.stderr
 
 
+@pytest.mark.slow
 def test_a_proposal_is_committed_and_listed(ask):
     decided = data(ask("propose", "max_load", "0.8", "--scope", "pool", *JSON))
     assert (decided["status"], decided["value"]) == ("committed", 0.8)
@@ -189,6 +198,7 @@ def test_a_vote_on_an_unknown_proposal_is_refused(ask):
     assert "not_found: no proposal 'nobody-1'" in refused.stderr
 
 
+@pytest.mark.slow
 def test_a_cluster_is_registered_found_heard_and_removed(ask):
     registered = data(
         ask(
@@ -215,6 +225,7 @@ def test_a_cluster_is_registered_found_heard_and_removed(ask):
         assert ask("clusters", verb, "shop").exit_code == 1
 
 
+@pytest.mark.slow
 def test_a_table_shortens_large_tags_and_says_so(ask):
     data(ask("clusters", "register", "tagged-1", "--service", "tagged", "--tag", f"rule={'z' * 9000}"))
     table, whole = (ask("services", "tagged", "--output", form).stdout for form in ("table", "json"))
@@ -256,18 +267,21 @@ def test_a_service_that_no_way_leads_to_is_1(ask, monkeypatch, statuses, code):
     assert (result.exit_code, "no route to an instance of 'pay'" in result.stderr) == (code, bool(code))
 
 
+@pytest.mark.slow
 def test_a_request_is_answered_with_its_path(ask):
     answer = data(ask("request", "mpreg.echo", '{"hi": 1}', *JSON))
     assert (answer["payload"], answer["path"]) == ({"hi": 1}, ["hub"])
     assert data(ask("request", "mpreg.echo", "hi", "--target", "region", *JSON))["path"] == ["hub", "region"]
 
 
+@pytest.mark.slow
 def test_a_request_to_a_service_that_is_nowhere_is_refused(ask):
     refused = ask("request", "nowhere", "1")
     assert (refused.exit_code, refused.stdout) == (1, "")
     assert refused.stderr.startswith("mpreg: no_route: ")
 
 
+@pytest.mark.slow
 def test_a_route_is_drawn_and_there_is_none_to_what_nobody_knows(ask):
     assert data(ask("routes", "region"))["path"] == ["hub", "region"]
     assert "path          hub -> region" in ask("routes", "region", *TABLE).stdout
@@ -316,6 +330,7 @@ def test_a_file_that_cannot_be_read_is_said(ask):
     )
 
 
+@pytest.mark.slow
 def test_events_list_what_happened_oldest_first(ask):
     for value in (1, 2):
         data(ask("state", "put", "told", str(value)))
@@ -325,6 +340,7 @@ def test_events_list_what_happened_oldest_first(ask):
     assert "local:hub  StateChanged  key=told scope=federation" in ask("events", *TABLE).stdout
 
 
+@pytest.mark.slow
 def test_a_drained_node_is_unhealthy_until_it_resumes(ask):
     done = ask("drain")
     assert (done.exit_code, json.loads(done.stdout)) == (0, {"state": "draining", "left": {}})
@@ -338,6 +354,7 @@ def test_a_drained_node_is_unhealthy_until_it_resumes(ask):
     assert ask("health").exit_code == 0
 
 
+@pytest.mark.slow
 def test_a_request_is_followed_to_the_node_that_answers(ask):
     trace = data(ask("trace", "mpreg.echo", "--target", "world", *JSON))
     assert [hop["node"] for hop in trace["hops"]] == ["hub", "region", "world"]
@@ -371,6 +388,7 @@ def test_the_queues_are_listed_with_what_waits(ask):
     assert all({"name", "pool", "waiting", "working"} <= each.keys() for each in found)
 
 
+@pytest.mark.slow
 def test_locks_are_found_where_programs_make_them(ask):
     made = {LOCKS: "lock", LEADERS: "leader", SEMAPHORES: "semaphore", BARRIERS: "barrier"}
     assert {f"{prefix}/": kind for prefix, kind in KINDS.items()} == made

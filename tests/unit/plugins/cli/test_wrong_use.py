@@ -133,6 +133,7 @@ def test_a_server_that_is_no_node_is_3(cli, stranger, args):
     assert "expected the response of an mpreg node, got status 200 with text/html" in result.stderr
 
 
+@pytest.mark.slow
 def test_the_url_may_come_from_the_environment_and_a_flag_is_stronger(cli, api, stranger, monkeypatch):
     monkeypatch.setenv("MPREG_API", stranger)
     assert cli("status").exit_code == 3
@@ -140,6 +141,7 @@ def test_the_url_may_come_from_the_environment_and_a_flag_is_stronger(cli, api, 
     assert cli("status", "--api", f"{api}/").exit_code == 0
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("scheme", "reply", "reason"),
     [("http", b"", "the connection broke"), ("https", b"HTTP/1.1 400 Bad Request\r\n\r\n", "does not speak TLS")],

@@ -66,6 +66,7 @@ class Website(BaseHTTPRequestHandler):
         pass
 
 
+@pytest.mark.slow
 async def test_an_endpoint_that_is_no_etcd_is_told():
     with HTTPServer(("127.0.0.1", 0), Website) as server:
         Thread(target=server.serve_forever, daemon=True).start()

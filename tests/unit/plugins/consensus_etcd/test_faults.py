@@ -99,6 +99,7 @@ async def test_a_restore_is_detected_although_the_revision_has_grown_again(tmp_p
             assert first == HistoryLost()
 
 
+@pytest.mark.slow
 async def test_a_restart_is_not_taken_for_a_restore(tmp_path):
     with Etcd(tmp_path) as servers:
         servers.wait()
@@ -167,6 +168,7 @@ async def test_a_watch_that_is_dropped_without_a_reset_is_opened_again(etcd, mon
         await poll(behind, "a", revision, has(second))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("gap_s", "outcome"), [(0.2, Changes), (60, HistoryCompacted)])
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_slow_backlog_is_awaited_while_it_arrives_and_else_loaded(etcd, gap_s, outcome):
@@ -186,6 +188,7 @@ def test_a_password_in_an_endpoint_is_not_shown():
     assert EtcdOptions(endpoints=("https://me:secret@etcd:2379/",)).urls() == ["https://etcd:2379"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_another", [False, True])
 @pytest.mark.usefixtures("virtual_clock")
 async def test_an_endpoint_whose_watches_are_silent_is_reported_or_left(etcd, monkeypatch, has_another):
@@ -266,6 +269,7 @@ async def test_any_failure_of_an_endpoint_moves_on_to_the_next(etcd, status, bod
             assert gateway.at == 1
 
 
+@pytest.mark.slow
 async def test_each_endpoint_is_named_with_its_own_cause(etcd):
     with responding(502, b"") as proxy_url:
         with_tls = etcd.endpoints[0].replace("http:", "https:")
@@ -302,6 +306,7 @@ def login(tmp_path):
     return {"username": "root", "password_file": str(tmp_path / "password")}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tokens", ["jwt", "simple"])
 async def test_writes_go_on_while_authentication_is_enabled_changed_and_disabled(tmp_path, login, tokens):
     if tokens == "jwt":
@@ -328,6 +333,7 @@ async def test_writes_go_on_while_authentication_is_enabled_changed_and_disabled
             await write(members, "a", "disabled")
 
 
+@pytest.mark.slow
 async def test_a_client_certificate_with_a_common_name_is_refused_with_the_remedy(tmp_path, login):
     authority, files = trustme.CA(), {name: str(tmp_path / f"{name}.pem") for name in ("ca", "etcd", "node")}
     authority.cert_pem.write_to_path(files["ca"])
@@ -348,6 +354,7 @@ async def test_a_client_certificate_with_a_common_name_is_refused_with_the_remed
             await read(gateway)
 
 
+@pytest.mark.slow
 async def test_mistakes_in_tls_are_named(tmp_path):
     authority, files = trustme.CA(), {name: str(tmp_path / f"{name}.pem") for name in ("ca", "etcd", "node")}
     authority.cert_pem.write_to_path(files["ca"])
@@ -370,6 +377,7 @@ async def test_mistakes_in_tls_are_named(tmp_path):
                     await anyio.sleep(0.05)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_gateway", [False, True])
 async def test_an_etcd_with_a_config_file_needs_its_gateway_enabled(tmp_path, has_gateway):
     ports = free_ports(2)

@@ -103,6 +103,7 @@ async def test_an_empty_pool_is_one_empty_page(outside):
         assert (page.cursor, page.entries, page.next) == ("", (), "")
 
 
+@pytest.mark.slow_except_first
 async def test_history_that_was_compacted_is_lost_and_what_came_later_is_not(outside):
     async with outside() as members:
         await members.follow("a")
@@ -132,6 +133,7 @@ async def test_a_member_that_has_written_alone_for_a_while_still_hears_of_others
                 pass
 
 
+@pytest.mark.slow_except_first
 async def test_nothing_is_written_after_the_end(outside):
     async with outside() as members:
         await members.follow("a")

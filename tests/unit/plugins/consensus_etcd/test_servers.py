@@ -53,6 +53,7 @@ async def test_if_a_member_of_etcd_fails_another_one_is_asked(tmp_path):
                             break
 
 
+@pytest.mark.slow
 async def test_an_etcd_without_space_says_what_to_do_and_goes_on_when_it_has_some(tmp_path, monkeypatch):
     monkeypatch.setattr(companion, "RETRY_S", Backoff(0.001, companion.RETRY_S.limit))
     with Etcd(tmp_path, options=["--quota-backend-bytes", "200000"]) as servers:
@@ -110,6 +111,7 @@ async def test_users_and_their_rights(tmp_path):
             assert "it rejected the user name or password" in (await told(members)).why
 
 
+@pytest.mark.slow
 async def test_tls_with_certificates_on_both_sides(tmp_path, files):  # noqa: F811
     cert, key = files.node("etcd")
     flags = ["--cert-file", cert, "--key-file", key, "--client-cert-auth", "--trusted-ca-file", files.ca]
@@ -130,6 +132,7 @@ async def test_tls_with_certificates_on_both_sides(tmp_path, files):  # noqa: F8
             assert "certificate verify failed" in (await told(members)).why
 
 
+@pytest.mark.slow
 async def test_a_tombstone_is_deleted_only_if_it_is_unchanged_and_a_new_key_needs_the_last_horizon(tmp_path):
     with Etcd(tmp_path) as servers:
         servers.wait()

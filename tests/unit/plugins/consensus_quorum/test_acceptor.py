@@ -267,6 +267,7 @@ def test_a_full_disk_queue_refuses_work(make_solo: Any) -> None:
     assert [e.event.status for e in effects if isinstance(e, Emit)] == ["rejected"]
 
 
+@pytest.mark.slow
 def test_a_voter_without_room_keeps_silent(make_solo: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "HELD_BYTES_MAX", 16 * 1024 * 1024)
     solo = make_solo()
@@ -434,6 +435,7 @@ RECORDS = (
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(st.lists(RECORDS, max_size=20))
 def test_a_ledger_counts_the_bytes_that_it_holds_and_forgets_the_oldest_decisions(records: list[Any]) -> None:
@@ -454,6 +456,7 @@ def test_a_ledger_counts_the_bytes_that_it_holds_and_forgets_the_oldest_decision
             assert len(ledger.manual_votes) <= 4
 
 
+@pytest.mark.slow
 def test_a_checkpoint_keeps_the_journal_short_and_loses_nothing(make_solo: Any) -> None:
     solo = make_solo()
     for number in range(1_000):
@@ -471,6 +474,7 @@ def test_a_checkpoint_keeps_the_journal_short_and_loses_nothing(make_solo: Any) 
     assert solo.engine._state.ledger.held_bytes == own_bytes + 7 * (1_000 + 128 + 2) + 128 + 4
 
 
+@pytest.mark.slow
 def test_decisions_are_told_again_in_bounded_steps(make_solo: Any) -> None:
     solo = make_solo()
     for number in range(2_500):

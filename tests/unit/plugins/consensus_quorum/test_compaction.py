@@ -202,7 +202,7 @@ def test_a_restart_keeps_the_horizon(make_pool):
     assert clients.indexes[clients.decide("n1", "order/0")] > removed
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 2, 3])
 def test_proposals_go_on_through_a_compaction_without_a_retry(make_pool, size):
     pool = make_pool(size)

@@ -95,7 +95,7 @@ def has_answer(pool: Any, read: str) -> bool:
     return pool.read_done(read) is not None
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("block", seeds(2, 10))
 def test_no_fault_makes_members_disagree_and_all_go_on_when_faults_end(make_pool: Any, block: int) -> None:
     for seed in range(30 * block, 30 * block + 30):
@@ -155,6 +155,7 @@ def test_all_who_find_a_decision_find_the_same(make_pool: Any) -> None:
     assert found > 30
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.planted
 @pytest.mark.parametrize("forgotten", [(Voted, Promised), (Voted,)], ids=["all", "votes"])
 def test_a_voter_that_forgets_is_caught(make_pool: Any, forgotten: tuple[type, ...]) -> None:

@@ -12,6 +12,7 @@ from mpreg_core import Decided
 MANUAL = QuorumOptions(voting="manual")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dead", [(), ("n2",)], ids=["all there", "one dead"])
 @pytest.mark.parametrize("leavers", [(), ("n1",), ("n1", "n2")], ids=str)
 def test_a_rejected_proposal_is_never_committed_by_the_next_voters(make_pool: Any, leavers: Any, dead: Any) -> None:
@@ -57,6 +58,7 @@ def test_a_proposal_waits_for_its_operators_also_if_the_voters_change(make_pool:
     pool.check()
 
 
+@pytest.mark.slow
 def test_whatever_fails_and_whoever_votes_a_rejected_proposal_is_not_committed(make_pool: Any) -> None:
     """Voters come, go and crash, and operators say yes or no. The pool's checker knows what was rejected."""
     ends = Counter[str]()

@@ -3,6 +3,7 @@
 from typing import Any
 from unittest.mock import patch
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -22,6 +23,7 @@ def proposal(key: str, size: int = 0, name: str = "p") -> Proposal:
     return Proposal(name, key, bytes(size), "a", 0, 1)
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(st.lists(STEPS, max_size=40))
 def test_a_reader_that_asks_page_by_page_what_changed_knows_all(steps: list[tuple[str, str, int]]) -> None:
@@ -85,6 +87,7 @@ def test_the_last_decisions_are_kept_while_they_are_few_and_small(steps: list[tu
 NAMES = st.sampled_from("abcdefg")
 
 
+@pytest.mark.slow
 @settings(max_examples=100)
 @given(st.lists(st.tuples(NAMES, st.sampled_from(["add", "yes", "no", "committed", "timeout"])), max_size=30))
 def test_open_proposals_stay_and_the_oldest_ended_ones_make_place(steps: list[tuple[str, str]]) -> None:

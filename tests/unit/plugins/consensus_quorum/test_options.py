@@ -25,6 +25,7 @@ def test_the_votes_needed_are_the_share_rounded_up_and_more_than_half(threshold:
     assert [votes_needed(voters, threshold) for voters in range(1, 11)] == needed
 
 
+@pytest.mark.slow
 def test_the_count_is_exact_where_floats_are_not() -> None:
     assert 0.7 * 10 > 7 - 1e-12
     assert votes_needed(10, 0.7) == 7

@@ -75,6 +75,7 @@ def test_reads_that_come_together_share_a_round(make_pool: Any) -> None:
     assert pool.messages - before == 16  # the first read's round and one for all others
 
 
+@pytest.mark.slow
 def test_too_many_reads_are_refused(make_pool: Any) -> None:
     pool = make_pool(3)
     pool.partition(["n0"], ["n1", "n2"])

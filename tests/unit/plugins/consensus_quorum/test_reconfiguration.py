@@ -134,6 +134,7 @@ def test_the_voters_follow_whom_the_node_wants(make_pool: Any) -> None:
     pool.check()
 
 
+@pytest.mark.slow
 def test_a_crowd_that_comes_later_waits_and_one_that_forms_a_pool_does_not(make_pool: Any) -> None:
     pool = make_pool(9, formed=False)
     first, early = ["n0", "n1", "n2"], ["n0", "n1", "n2", "n3"]
@@ -249,6 +250,7 @@ def wipe(pool: Any, name: str) -> None:
     pool.start(name)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [2, 3, 5])
 def test_a_voter_that_lost_its_memory_votes_again_in_the_next_list(make_pool: Any, size: int) -> None:
     pool = make_pool(size)
@@ -265,6 +267,7 @@ def test_a_voter_that_lost_its_memory_votes_again_in_the_next_list(make_pool: An
     pool.check()
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(("size", "lost", "goes_on"), [(4, 2, True), (5, 3, False)])
 def test_those_that_remember_make_the_next_list_unless_those_that_forgot_may_have_made_another(
     make_pool: Any, size: int, lost: int, goes_on: bool
@@ -378,6 +381,7 @@ def test_whoever_votes_when_members_agree_and_all_go_on(make_pool: Any, block: i
     assert changes > 100
 
 
+@pytest.mark.slow
 @pytest.mark.planted
 def test_voters_that_forget_are_caught(make_pool: Any) -> None:
     def keeps(record: object) -> bool:
@@ -394,6 +398,7 @@ def test_voters_that_do_not_wait_for_those_before_are_caught(make_pool: Any, mon
     assert any(churned(make_pool, seed).checker.complaints for seed in range(200))
 
 
+@pytest.mark.slow
 def test_a_voter_tells_the_next_ones_only_once_it_votes_no_more_in_its_own_list(make_solo: Any) -> None:
     solo = make_solo()
     heir = StateTransferRequest(ConfigId(3, CLUSTER), 0, 0)

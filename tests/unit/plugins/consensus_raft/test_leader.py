@@ -451,6 +451,7 @@ def test_voters_change_in_two_steps_that_follow_each_other_at_once() -> None:
     assert [each.config for each in found.entries] == [Config(("n0", "n1"))]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("minute")
 def test_a_newcomer_votes_after_a_minute_if_it_has_the_log() -> None:
     lone, five = settled(), (*VOTERS, "n3", "n4")
@@ -487,6 +488,7 @@ def test_a_pool_with_few_voters_takes_newcomers_at_once() -> None:
     assert live(lone, 1.4, "n1", "n3", "n4") == ("n0", "n1", "n3"), "three are enough for now"
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("minute")
 def test_a_voter_that_is_dead_for_a_minute_makes_place_for_a_member_that_lives() -> None:
     lone, five = settled(voters_max=3), (*VOTERS, "n3", "n4")
@@ -502,6 +504,7 @@ def test_a_voter_that_is_dead_for_a_minute_makes_place_for_a_member_that_lives()
     assert live(lone, 30, "n1", "n3", "n4") == ("n0", "n1", "n3")
 
 
+@pytest.mark.slow
 def test_a_dead_voter_keeps_its_vote_if_nobody_can_take_it() -> None:
     lone = settled(voters_max=3)
     tell(lone, *VOTERS, failed=("n2",))

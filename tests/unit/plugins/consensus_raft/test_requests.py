@@ -49,6 +49,7 @@ def heartbeat(term: int, commit: int = 0, at: int = 1) -> AppendEntries:
     return AppendEntries(LOG, term, at, 1, commit, 0)
 
 
+@pytest.mark.slow
 def test_a_proposal_goes_to_the_leader_again_and_again_until_its_time_is_up() -> None:
     lone = Lone(election_timeout=60)
     lone.follow(1)

@@ -411,6 +411,7 @@ def test_a_journal_of_another_engine_is_refused() -> None:
         Lone((b"\x93\x09\x01\x02",))
 
 
+@pytest.mark.slow
 def test_who_is_no_member_or_has_this_nodes_name_is_not_heard_and_nobody_while_the_disk_is_full() -> None:
     lone = Lone()
     assert lone.hear("x", ClusterQuery()) == lone.hear("n0", ClusterQuery()) == []
@@ -463,6 +464,7 @@ PROPOSALS = st.builds(
 )  # fmt: skip
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(st.lists(PROPOSALS, max_size=20))
 def test_a_full_state_takes_whatever_adds_nothing_and_what_shrinks_makes_room(proposals: list[Proposal]) -> None:

@@ -21,7 +21,7 @@ KINDS: dict[str, tuple[int, dict[str, Any]]] = {
 }
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("kind", KINDS)
 def test_no_fault_breaks_a_promise_and_all_go_on_when_faults_end(kind: str) -> None:
@@ -128,6 +128,7 @@ def test_a_leader_that_leaves_hands_over() -> None:
     assert pool.now_ns - begun_ns < 100_000_000
 
 
+@pytest.mark.slow
 def test_a_node_that_was_cut_off_does_not_depose_the_leader() -> None:
     pool = Pool(3, seed=4)
     assert pool.run(5, until=lambda: bool(pool.leader()))
@@ -157,6 +158,7 @@ def test_a_leader_without_a_majority_retires_and_answers_nothing() -> None:
     assert pool.leader() not in ("", old)
 
 
+@pytest.mark.slow
 def test_a_follower_far_behind_gets_a_snapshot() -> None:
     pool = Pool(3, seed=6, snapshot_after=16)
     assert pool.run(5, until=lambda: bool(pool.leader()))

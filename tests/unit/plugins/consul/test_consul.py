@@ -30,6 +30,7 @@ def statuses(node):
     return [cluster.status for cluster in node.clusters()]
 
 
+@pytest.mark.slow
 async def test_a_registration_comes_back_whole_and_can_move(serving):
     async with serving() as it:
         await it.put("agent/service/register", {**WEB, "meta": {"k": ""}, "Weights": {"Passing": 5, "Warning": 2}})
@@ -47,6 +48,7 @@ async def test_a_registration_comes_back_whole_and_can_move(serving):
         assert (await it.get("agent/services"), it.node.clusters()) == ({}, [])
 
 
+@pytest.mark.slow
 async def test_without_dc_a_query_fails_over_and_two_agents_may_use_one_id(serving):
     async with serving() as eu, serving("r", "regional", "us", above=eu.runner) as us:
         cache = eu.node.catalog_cache
@@ -72,6 +74,7 @@ async def test_without_dc_a_query_fails_over_and_two_agents_may_use_one_id(servi
         assert await eu.get("health/state/critical?dc=us") == []
 
 
+@pytest.mark.slow
 async def test_an_instance_without_an_address_is_not_listed_beside_one_that_has_one(serving):
     async with serving() as it:
         await it.node.register(Cluster(id="bare", services=("web",)))
@@ -81,6 +84,7 @@ async def test_an_instance_without_an_address_is_not_listed_beside_one_that_has_
             assert await it.ids(query) == ["web:1"]
 
 
+@pytest.mark.slow
 async def test_the_case_of_a_service_name_does_not_matter_also_to_a_blocking_query(serving):
     async with serving() as it:
         await it.put("agent/service/register", {**WEB, "Name": "Web"})
@@ -107,6 +111,7 @@ async def test_a_node_below_a_hub_reads_its_own_writes(serving, node):
         assert (found["Node"]["Node"], statuses(local)) == ("c", ["healthy"])
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_ttl_check_expires_stays_registered_and_is_reaped(serving, monkeypatch):
     monkeypatch.setattr(checks, "DEREGISTER_S_MIN", 0.05)
@@ -130,6 +135,7 @@ async def test_a_ttl_check_expires_stays_registered_and_is_reaped(serving, monke
         await until(lambda: not it.node.clusters())
 
 
+@pytest.mark.slow
 async def test_a_ttl_check_still_expires_after_the_listener_restarts(serving):
     async with serving() as it:
         await it.put("agent/service/register", {**WEB, "Check": {"TTL": "500ms", "Status": "passing"}})
@@ -137,6 +143,7 @@ async def test_a_ttl_check_still_expires_after_the_listener_restarts(serving):
         await until(lambda: statuses(it.node) == ["unhealthy"])
 
 
+@pytest.mark.slow
 async def test_prometheus_gets_the_tags_and_meta_and_no_internal_tag(serving):
     async with serving() as it:
         service = {**WEB, "Tags": ["a=1", "b"], "Meta": {"team-id": "pay"}, "Check": {"TTL": "1h"}}
@@ -146,6 +153,7 @@ async def test_prometheus_gets_the_tags_and_meta_and_no_internal_tag(serving):
         assert labels == {"service": "web", "region": "eu", "tag_a": "1", "tag_b": "true", "meta_team_id": "pay"}
 
 
+@pytest.mark.slow
 async def test_a_change_of_another_listener_does_not_end_a_blocking_query(serving):
     def change_dns(port):
         config = it.runner._config
@@ -166,6 +174,7 @@ async def test_a_change_of_another_listener_does_not_end_a_blocking_query(servin
         await it.put("agent/service/register", WEB)
 
 
+@pytest.mark.slow
 async def test_blocking_queries_share_one_rendering_and_wake_only_for_their_own_change(
     serving, monkeypatch, anyio_backend_name
 ):
@@ -193,6 +202,7 @@ async def test_blocking_queries_share_one_rendering_and_wake_only_for_their_own_
         assert (set(got), len(rendered)) == ({("health/service/web", True, 2)}, 1)
 
 
+@pytest.mark.slow
 async def test_a_change_that_a_filter_hides_keeps_the_index(serving):
     async def index(query):
         return (await it.http.get(f"health/service/web?{query}")).headers["x-consul-index"]
@@ -204,6 +214,7 @@ async def test_a_change_that_a_filter_hides_keeps_the_index(serving):
         assert (await index("tag=b") == before[0], await index("") == before[1]) == (True, False)
 
 
+@pytest.mark.slow
 async def test_a_blocking_query_ends_with_its_wait_or_its_connection(serving):
     async with serving() as it:
         index = (await it.http.get("health/service/web")).headers["x-consul-index"]
@@ -217,6 +228,7 @@ async def test_a_blocking_query_ends_with_its_wait_or_its_connection(serving):
         await until(lambda: waiting(it.node) == 0)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("header", ["keep-alive", "close"])
 async def test_a_woken_query_gets_exactly_one_response(serving, header, anyio_backend_name):
     async with serving() as it, await anyio.connect_tcp("127.0.0.1", it.port) as stream:
@@ -231,6 +243,7 @@ async def test_a_woken_query_gets_exactly_one_response(serving, header, anyio_ba
         assert [each.partition(b"\r\n\r\n")[2] for each in others] == [b'["eu"]'] * (header != "close")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
 async def test_a_token_that_is_revoked_during_the_wait_gets_no_answer(serving, monkeypatch):
     async def watch():
@@ -246,6 +259,7 @@ async def test_a_token_that_is_revoked_during_the_wait_gets_no_answer(serving, m
         await it.node.register(Cluster(id="one", services=["web"]))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_stale_catalog_is_an_error_unless_the_client_allows_it(serving, monkeypatch):
     async def watch():
@@ -324,6 +338,7 @@ async def test_what_is_not_supported_or_not_valid_is_refused_by_name(serving):
         assert it.node.clusters() == []
 
 
+@pytest.mark.slow
 async def test_tokens_roles_and_the_audit_log_are_those_of_the_node(serving, tmp_path):
     def token(role):
         return it.node.plan.authenticator.issue(role, role, int(time.time()), 600)
@@ -354,6 +369,7 @@ ODD = (None, -1, 2**70, 1.5, True, "", "x" * 300, "\0", "a b", "[", ":", "1s", [
 FIELDS = ("Name", "ID", "Tags", "Meta", "Address", "Port", "Weights", "Check", "Checks", "TaggedAddresses")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(2, 100))
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
 async def test_malformed_requests_are_refused_and_counted(serving, seed):

@@ -20,6 +20,7 @@ async def checks(it, service="web"):
     return {check["CheckID"]: check["Status"] for check in entry["Checks"] if check["CheckID"] != "serfHealth"}
 
 
+@pytest.mark.slow
 async def test_registering_again_keeps_checks_and_maintenance_unless_they_are_replaced(serving):
     async with serving() as it:
         await it.put(REGISTER, {"Name": "web", "Check": PASSING, "Checks": [PASSING]})
@@ -33,6 +34,7 @@ async def test_registering_again_keeps_checks_and_maintenance_unless_they_are_re
         assert (await checks(it), await it.ids("web?passing")) == ({"service:web": "passing"}, ["web"])
 
 
+@pytest.mark.slow
 async def test_concurrent_checks_are_all_kept(serving):
     async with serving(durable=True) as it:
         await it.put(REGISTER, {"Name": "web"})
@@ -44,6 +46,7 @@ async def test_concurrent_checks_are_all_kept(serving):
         assert len(await checks(it)) == 10
 
 
+@pytest.mark.slow
 async def test_each_field_of_a_check_reaches_the_registry(serving):
     check = {
         "CheckID": "c", "Name": "n", "Notes": "o", "Interval": "10ms", "Timeout": "3s",
@@ -87,6 +90,7 @@ async def test_the_checks_of_a_node_count_for_its_services(serving):
         assert (moved["ServiceID"], moved["Status"], len(it.node.clusters())) == ("web", "passing", 1)
 
 
+@pytest.mark.slow
 async def test_a_far_node_shows_tags_in_their_order_and_the_meta_of_their_node(serving, node):
     tags = ["z", "", "consul.agent=x", "z", "a=2", "a=1", *(f"rule{n}={'Host(`a`) || ' * 40}" for n in range(60))]
     service = {"Name": "web", "Meta": {f"{n:0128}": "v" * 512 for n in range(64)}}
@@ -120,6 +124,7 @@ async def test_only_tags_with_override_change_through_the_catalog(serving):
         assert (await it.http.put("catalog/deregister", json={"Node": "g", "ServiceID": "web"})).status_code == 409
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tiers", [("global", "regional", "local"), ("regional", "local", "cluster")])
 async def test_an_external_node_is_written_through_any_node_of_its_region(serving, tiers):
     async with (
@@ -150,6 +155,7 @@ async def test_an_external_node_is_written_through_any_node_of_its_region(servin
         assert await other.get("catalog/node/rds") is None
 
 
+@pytest.mark.slow
 async def test_the_result_of_a_check_keeps_the_index_of_the_catalog(serving):
     async def index(api):
         return (await it.http.get(f"{api}/service/web")).headers["x-consul-index"]
@@ -161,6 +167,7 @@ async def test_the_result_of_a_check_keeps_the_index_of_the_catalog(serving):
         assert (await index("catalog") == before[0], await index("health") == before[1]) == (True, False)
 
 
+@pytest.mark.slow
 async def test_a_blocking_query_is_refused_when_its_filter_becomes_too_costly(serving, monkeypatch):
     async def watch():
         response = await it.http.get(f"{path}&index={2**60}")
@@ -177,6 +184,7 @@ async def test_a_blocking_query_is_refused_when_its_filter_becomes_too_costly(se
         assert await it.get(path) == {"web": []}
 
 
+@pytest.mark.slow
 async def test_an_external_service_stays_in_maintenance_when_its_address_changes(serving):
     async with serving() as it:
         await it.put("catalog/register", DB)
@@ -185,12 +193,14 @@ async def test_an_external_service_stays_in_maintenance_when_its_address_changes
         assert await checks(it, "db") == {"_service_maintenance:db": "critical"}
 
 
+@pytest.mark.slow
 async def test_the_root_and_the_leader_show_that_the_agent_is_up(serving):
     async with serving() as it:
         assert (await it.http.get(f"http://127.0.0.1:{it.port}/")).status_code == 200
         assert [(await it.get("agent/self"))["Stats"]["consul"]["leader_addr"]] == await it.get("status/peers")
 
 
+@pytest.mark.slow
 async def test_a_service_may_have_a_name_that_the_registry_does_not_take(serving):
     async with serving() as it:
         await it.put(REGISTER, {"Name": "Shop: cart/v1", "ID": "1", "Check": PASSING})

@@ -73,6 +73,7 @@ def test_the_deepest_filter_fits_the_stack():
     assert parse_filter(f"{'not (' * 32}Node.Node matches `{'(' * 32}n{')*' * 32}`{')' * 32}", HEALTH)(ENTRY)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("seed", seeds(2, 100))
 def test_a_damaged_filter_is_evaluated_or_refused(seed):
     rng = random.Random(seed)
@@ -83,6 +84,7 @@ def test_a_damaged_filter_is_evaluated_or_refused(seed):
             assert parse_filter("".join(text), HEALTH)(ENTRY) in (True, False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(2, 100))
 def test_patterns_agree_with_those_of_python(seed):
     def part(depth):

@@ -21,6 +21,7 @@ async def until_passing(it, service):
     await until(lambda: all(each.is_available for each in it.node.catalog_cache.services[service].instances))
 
 
+@pytest.mark.slow
 async def test_spring_cloud_consul(serving, port):
     """It reads OUT_OF_SERVICE from the name of a check."""
     check = {"HTTP": f"http://localhost:{port}/actuator/health", "Interval": "1s", "Header": {}, "TLSSkipVerify": True}
@@ -65,6 +66,7 @@ async def test_nomad(serving, port):
         assert await it.get("agent/checks") == {}
 
 
+@pytest.mark.slow
 async def test_registrator(serving, port):
     """Each resync registers a container again, with the initial status of its check."""
     check = {
@@ -82,6 +84,7 @@ async def test_registrator(serving, port):
         assert await it.ids("nginx-80?passing") == [*await it.get("agent/services")] == [service["ID"]]
 
 
+@pytest.mark.slow
 async def test_fabio(serving, port):
     """It puts any IP address in brackets, and builds its routes from the ids of all checks."""
     checks = [

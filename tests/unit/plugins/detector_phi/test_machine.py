@@ -468,6 +468,7 @@ def test_who_is_not_watched_any_more_is_not_measured_any_more(make_member: MakeM
     assert len(measured) == 5
 
 
+@pytest.mark.slow
 def test_the_watched_change_with_the_pool_and_leave_nothing_behind(make_member: MakeMember) -> None:
     lone = Lone(make_member, others=3)
     for i in range(1000):
@@ -499,6 +500,7 @@ def test_a_deadline_that_comes_early_twice_or_hours_late_does_bounded_work(lone:
         assert deadline_ns > ns(36_000)
 
 
+@pytest.mark.slow
 def test_random_messages_neither_raise_nor_pile_up(lone: Lone) -> None:
     rng = Random(5)
     names = [*(f"n{i}" for i in range(4)), "me", "ghost"]

@@ -14,7 +14,7 @@ GOSSIP_S = 0.5
 Net = Callable[..., Any]
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [3, 10, 20])
 def test_a_crash_is_known_to_all_within_the_bound(network: Net, seed: int, nodes: int) -> None:
     net = network(SPEC, PhiOptions(), nodes, seed=seed)
@@ -32,6 +32,7 @@ def test_a_single_watcher_lets_the_whole_suspicion_pass(network: Net, seed: int)
     assert failed_s > 6
 
 
+@pytest.mark.slow
 def test_the_guides_options_convict_too(network: Net, seed: int) -> None:
     net = network(SPEC, GUIDE, 7, seed=seed)
     net.run(200)
@@ -50,6 +51,7 @@ def test_a_member_that_dies_with_all_its_watchers_is_failed_too(network: Net, se
     assert {v.peer for v in net.verdicts("failed")} == {"n1", *watchers}
 
 
+@pytest.mark.slow
 def test_a_refused_port_is_known_to_all_as_soon_as_the_news_travels(network: Net, seed: int) -> None:
     net = network(SPEC, PhiOptions(), 30, seed=seed)
     net.refuses = True
@@ -65,12 +67,14 @@ def test_nobody_is_accused_in_a_quarter_of_an_hour_with_five_percent_loss(networ
     assert net.verdicts("suspect") == []
 
 
+@pytest.mark.slow
 def test_nobody_fails_when_all_datagrams_are_lost_as_streams_answer(network: Net) -> None:
     net = network(SPEC, PhiOptions(), 6, seed=1, loss=1.0)
     net.run(300)
     assert net.verdicts("suspect") == []
 
 
+@pytest.mark.slow
 def test_answers_that_take_longer_than_the_interval_accuse_nobody(network: Net) -> None:
     net = network(SPEC, GUIDE, 6, seed=2, delay=(1.9, 2.4))
     net.run(600)
@@ -101,6 +105,7 @@ def test_a_process_that_was_paused_accuses_nobody_when_it_resumes(network: Net, 
     assert net.nodes["n3"].machine.snapshot().counts["pauses"] == 4
 
 
+@pytest.mark.slow
 def test_a_restarted_process_is_alive_again_and_watched_again(network: Net, seed: int) -> None:
     net = network(SPEC, PhiOptions(), 8, seed=seed)
     for _ in range(2):
@@ -113,7 +118,7 @@ def test_a_restarted_process_is_alive_again_and_watched_again(network: Net, seed
     assert net.all_alive()
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 def test_a_partition_is_seen_and_heals_by_itself(network: Net, seed: int) -> None:
     net = network(SPEC, PhiOptions(), 16, seed=seed)
     net.anti_entropy(1.0)
@@ -128,6 +133,7 @@ def test_a_partition_is_seen_and_heals_by_itself(network: Net, seed: int) -> Non
     net.run(15, until=net.all_alive)
 
 
+@pytest.mark.slow
 def test_the_same_seed_gives_the_same_trace_and_another_seed_another(network: Net) -> None:
     def trace(seed: int) -> Any:
         net = network(SPEC, PhiOptions(), 10, seed=seed, loss=0.1)

@@ -765,6 +765,7 @@ def test_a_node_that_leaves_stops_probing_and_still_answers(lone: Lone) -> None:
 # hostile input
 
 
+@pytest.mark.slow
 def test_random_messages_from_members_and_strangers_neither_raise_nor_pile_up(lone: Lone) -> None:
     rng = Random(5)
     names = [*(f"n{i}" for i in range(4)), "me", "ghost", "x" * 63]

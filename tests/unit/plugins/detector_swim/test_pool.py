@@ -68,6 +68,7 @@ def test_nobody_is_accused_in_an_hour_with_five_percent_loss(network: Net) -> No
     assert net.verdicts("failed") == []
 
 
+@pytest.mark.slow
 def test_nobody_fails_when_all_datagrams_are_lost_as_streams_answer(network: Net) -> None:
     net = network(SPEC, SwimOptions(), 10, seed=1, loss=1.0)
     net.run(300)
@@ -75,6 +76,7 @@ def test_nobody_fails_when_all_datagrams_are_lost_as_streams_answer(network: Net
     assert net.nodes["n0"].machine.snapshot().counts["acks_by_stream"] > 100
 
 
+@pytest.mark.slow
 def test_probes_that_take_longer_than_the_interval_accuse_nobody(network: Net) -> None:
     net = network(SPEC, GUIDE, 8, seed=2, delay=(1.9, 2.4))
     net.run(600)
@@ -82,6 +84,7 @@ def test_probes_that_take_longer_than_the_interval_accuse_nobody(network: Net) -
     assert net.round_trips > 8 * 100
 
 
+@pytest.mark.slow
 def test_a_member_reached_by_helpers_alone_is_not_suspected(network: Net, seed: int) -> None:
     net = network(SPEC, SwimOptions(), 6, seed=seed)
     net.blocked = lambda source, to, lane: lane != "gossip" and {source, to} == {"n0", "n1"}
@@ -127,6 +130,7 @@ def test_members_that_stop_and_go_get_no_healthy_member_convicted(network: Net, 
     net.run(40, until=net.all_alive)
 
 
+@pytest.mark.slow
 def test_a_restarted_process_is_alive_again_and_probed_again(network: Net, seed: int) -> None:
     net = network(SPEC, SwimOptions(), 8, seed=seed)
     for refuses in (True, False):
@@ -161,6 +165,7 @@ def test_a_partition_is_seen_and_heals_by_itself(network: Net, seed: int) -> Non
     net.run(10, until=net.all_alive)
 
 
+@pytest.mark.slow
 def test_a_partition_heals_without_anything_but_probes(network: Net, seed: int) -> None:
     net = network(SPEC, SwimOptions(), 6, seed=seed)
     net.run(10)
@@ -171,6 +176,7 @@ def test_a_partition_heals_without_anything_but_probes(network: Net, seed: int) 
     net.run(60, until=net.all_alive)
 
 
+@pytest.mark.slow
 def test_the_same_seed_gives_the_same_trace_and_another_seed_another(network: Net) -> None:
     def trace(seed: int) -> Any:
         net = network(SPEC, SwimOptions(), 12, seed=seed, loss=0.1)

@@ -116,6 +116,7 @@ def counted(node, name="mpreg_dns_queries_total"):
     return {labels[0][1]: value for (each, labels), value in node.counters().items() if each == name and value}
 
 
+@pytest.mark.slow
 async def test_each_name_has_its_answer_by_udp_by_tcp_and_from_the_cache(serving):
     async with serving(ttl=7) as it:
         for name, kind, expected in ANSWERS:
@@ -132,6 +133,7 @@ async def test_each_name_has_its_answer_by_udp_by_tcp_and_from_the_cache(serving
         assert (await it.ask("web.service.mpreg", rdclass="CH")).rcode() == dns.rcode.REFUSED
 
 
+@pytest.mark.slow
 async def test_cached_answers_rotate_and_follow_each_kind_of_change(serving):
     async def addresses(name):
         await it.node.catalog_cache.sweep()
@@ -148,6 +150,7 @@ async def test_cached_answers_rotate_and_follow_each_kind_of_change(serving):
         assert await addresses("new.service.consul") == ["10.0.3.1"]
 
 
+@pytest.mark.slow
 async def test_answers_rotate_for_clients_with_a_new_cookie_in_each_query(serving):
     async with serving() as it:
         for n in range(4):
@@ -204,6 +207,7 @@ async def test_the_fields_of_a_consul_registration_count_and_wrong_ones_do_not(s
         assert await answer("consul.service") == []
 
 
+@pytest.mark.slow
 async def test_without_a_region_the_nearest_healthy_one_answers(serving, node):
     async with serving() as it, node("r", "regional", "us", above=it.runner) as r:
         cache = it.node.catalog_cache
@@ -218,6 +222,7 @@ async def test_without_a_region_the_nearest_healthy_one_answers(serving, node):
         assert texts((await it.ask("billing.service.eu.west.mpreg")).answer) == []
 
 
+@pytest.mark.slow
 async def test_a_node_outside_the_pools_is_fetched(serving, node, monkeypatch):
     monkeypatch.setattr(remote_nodes, "CACHE_S", 600)
 
@@ -244,6 +249,7 @@ async def test_a_node_outside_the_pools_is_fetched(serving, node, monkeypatch):
                 assert (await answer("leaf.1.node.mpreg"), await answer("x.node.mpreg")) == (["127.0.0.1"], "SERVFAIL")
 
 
+@pytest.mark.slow
 async def test_an_answer_fits_its_transport(serving):
     async with serving([app(f"a{n}", "big", f"10.0.0.{n}:80") for n in range(100)]) as it:
         for kind in ("A", "SRV"):
@@ -278,7 +284,7 @@ async def test_an_uncertain_or_stale_answer_is_a_server_failure(serving, monkeyp
             assert (await it.ask("web.service.mpreg", tcp=tcp)).rcode() == dns.rcode.SERVFAIL
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("frozen", ["r", "l"])
 async def test_an_application_behind_a_frozen_hub_is_the_last_resort(serving, node, monkeypatch, frozen):
     monkeypatch.setattr(catalog_cache, "MOVING_S", 0)
@@ -330,6 +336,7 @@ def damaged(rng):
     return rng.randbytes(rng.randrange(60)), True
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("seed", seeds(2, 100))
 async def test_malformed_queries_are_refused_and_counted(serving, seed):
     rng, queries = random.Random(seed), 400
@@ -362,6 +369,7 @@ async def test_malformed_queries_are_refused_and_counted(serving, seed):
         assert it.node.health().checks["dns"].status == "healthy"
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
 async def test_idle_connections_are_evicted_and_time_out(serving, monkeypatch):
     monkeypatch.setattr(server, "connections_max", lambda at_most: 2)
@@ -392,6 +400,7 @@ async def test_other_machines_need_to_be_allowed(serving, monkeypatch):
         assert counted(it.node) == {"refused": 2}
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has more loopback addresses than one")
 async def test_on_all_addresses_the_response_comes_from_the_one_that_was_queried(serving):
     async with serving(host="0.0.0.0", allow=["127.0.0.0/8"]) as it:
@@ -406,6 +415,7 @@ def test_a_wrong_option_is_refused(options):
         DnsOptions(**options)
 
 
+@pytest.mark.slow
 async def test_an_id_adds_no_address_to_a_node_or_to_an_id_in_lower_case(serving):
     apps = (app("db-1", "db", "10.0.0.1:80"), app("DB-1", "blog", "10.0.0.2:80"), app("G", "blog", "10.0.0.2:80"))
     async with serving(apps) as it:

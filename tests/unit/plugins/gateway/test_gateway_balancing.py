@@ -21,6 +21,7 @@ async def instances(it, service="web"):
     return {instance.id: instance for instance in found.instances}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["own", "direct"])
 async def test_weights_hold_and_an_outlier_is_ejected_in_the_catalog(site, path):
     async with site(path) as it:
@@ -39,6 +40,7 @@ async def test_weights_hold_and_an_outlier_is_ejected_in_the_catalog(site, path)
             await client.ask()
 
 
+@pytest.mark.slow
 @PATHS
 async def test_the_gateway_follows_a_split_and_outlives_its_canary(site, path):
     async def served(count):
@@ -56,6 +58,7 @@ async def test_the_gateway_follows_a_split_and_outlives_its_canary(site, path):
         assert await served(40) == {b"web-1": 40}
 
 
+@pytest.mark.slow_except_first
 @PATHS
 async def test_a_request_goes_to_another_instance_if_it_was_not_delivered(site, path):
     async with site(path) as it:
@@ -72,6 +75,7 @@ async def test_a_request_goes_to_another_instance_if_it_was_not_delivered(site, 
         assert (got.status, b"connection refused" in got.body) == (502, True)
 
 
+@pytest.mark.slow
 @PATHS
 async def test_only_an_idempotent_request_is_repeated_after_it_was_delivered(site, path):
     async def hang_up(peer, request):
@@ -90,6 +94,7 @@ async def test_only_an_idempotent_request_is_repeated_after_it_was_delivered(sit
             assert len(it.app.requests) - before == seen.count(200)
 
 
+@pytest.mark.slow
 @PATHS
 async def test_a_connection_that_the_application_has_closed_costs_no_request(site, path):
     async def once(peer, request):
@@ -106,6 +111,7 @@ async def test_a_connection_that_the_application_has_closed_costs_no_request(sit
         assert len(it.app.requests) == 3
 
 
+@pytest.mark.slow
 async def test_traffic_moves_to_another_region_within_3_s_of_the_failed_check_and_returns(site):
     async with site() as it:
         top = await it.node("g", "global", "eu")
@@ -130,6 +136,7 @@ async def test_traffic_moves_to_another_region_within_3_s_of_the_failed_check_an
             await anyio.sleep(0.02)
 
 
+@pytest.mark.slow
 async def test_a_request_is_held_while_its_instance_moves_to_another_hub(site, monkeypatch):
     monkeypatch.setattr(load_balancer, "GONE_NS", load_balancer.LOST_NS)  # a loaded machine may need longer
     async with site("direct") as it:
@@ -142,6 +149,7 @@ async def test_a_request_is_held_while_its_instance_moves_to_another_hub(site, m
         assert (await client.read()).body == b"web-2"
 
 
+@pytest.mark.slow
 async def test_a_hub_that_does_not_respond_is_passed_over_and_ejected(site, monkeypatch):
     monkeypatch.setattr(tickets.Resolver.fetch, "__defaults__", ((), 1.5))
     async with site() as it:
@@ -163,6 +171,7 @@ async def test_a_hub_that_does_not_respond_is_passed_over_and_ejected(site, monk
                     requests.start_soon(served)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
 async def test_an_instance_that_does_not_accept_the_gateway_is_reached_through_the_hubs(site, monkeypatch):
     async def refuse(endpoint, allows, **more):
@@ -180,6 +189,7 @@ async def test_an_instance_that_does_not_accept_the_gateway_is_reached_through_t
             assert (await it.ask()).body == b"web-1"
 
 
+@pytest.mark.slow
 async def test_names_base_urls_and_services_without_an_http_instance(site):
     async def handler(request):
         return 1
@@ -205,6 +215,7 @@ async def test_names_base_urls_and_services_without_an_http_instance(site):
         assert (await client.ask("loop")).status == 508
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["own", "hubs"])
 async def test_a_drain_waits_for_the_requests_in_flight_and_takes_no_new_ones(site, path):
     may_respond = anyio.Event()

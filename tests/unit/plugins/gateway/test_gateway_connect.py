@@ -60,6 +60,7 @@ def echoing(monkeypatch):
     monkeypatch.setattr(Application, "on_connection", echo)
 
 
+@pytest.mark.slow_except_first
 @PATHS
 async def test_bytes_pass_with_early_data_half_close_and_reset_whoever_speaks_first(site, path, echoing):
     async def upload(client, data):
@@ -80,6 +81,7 @@ async def test_bytes_pass_with_early_data_half_close_and_reset_whoever_speaks_fi
             await client.stream.receive()
 
 
+@pytest.mark.slow
 @PATHS
 async def test_tunnels_are_balanced_and_avoid_a_dead_instance(site, path, echoing):
     async def instance():
@@ -98,6 +100,7 @@ async def test_tunnels_are_balanced_and_avoid_a_dead_instance(site, path, echoin
         await connect(it, "mpreg.echo", status=421)
 
 
+@pytest.mark.slow_except_first
 @PATHS
 async def test_http_in_a_tunnel_cannot_choose_its_address_service_or_base_url(site, path):
     raw = b"\r\nPURGE /a HTTP/1.1\r\nHost: based.service.mpreg\r\nX-Forwarded-For: forged\r\n\r\n"
@@ -114,6 +117,7 @@ async def test_http_in_a_tunnel_cannot_choose_its_address_service_or_base_url(si
         assert [each.head.target for each in based.requests] == [b"/v1/a"]
 
 
+@pytest.mark.slow
 async def test_a_line_that_a_lenient_server_takes_for_http_carries_no_forwarded_header(site, echoing, monkeypatch):
     monkeypatch.setattr(relay, "HEAD_BYTES_MAX", 100)
     async with site("own") as it:
@@ -148,6 +152,7 @@ async def test_the_first_request_takes_the_tunnels_slot_and_no_slot_is_lost(site
         await connect(it, "one", "X-Mpreg-Timeout-Ms: 100\r\n", status=503)
 
 
+@pytest.mark.slow
 @PATHS
 async def test_an_https_instance_gets_the_clients_tls_or_else_the_gateways(site, path, tmp_path, monkeypatch):
     files, context = Files(tmp_path / "certificates"), ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
@@ -189,6 +194,7 @@ async def test_a_tunnel_needs_an_operator_for_as_long_as_it_lasts(site, tmp_path
     }
 
 
+@pytest.mark.slow
 async def test_tunnels_keep_the_networks_the_idle_timeout_and_the_limit_of_connections(site, monkeypatch):
     async with site("direct", hubs={"application_networks": ["192.0.2.0/24"]}) as it:
         await connect(it, status=502)

@@ -17,6 +17,7 @@ FORGED = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["own", "hubs"])
 async def test_a_clients_own_values_are_replaced_in_requests_upgrades_and_trailers(site, path):
     async with site(path, gateway={"trusted_proxies": ["192.0.2.0/24"]}) as it:
@@ -29,6 +30,7 @@ async def test_a_clients_own_values_are_replaced_in_requests_upgrades_and_traile
         assert seen == [["127.0.0.1", "http"]] * 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["own", "hubs"])
 async def test_a_trusted_proxys_values_are_kept_and_a_loop_still_ends(site, path):
     own = 'for=127.0.0.1;host="web.service.mpreg";proto=http;by=_mpreg'

@@ -87,6 +87,7 @@ def errors(it):
     return sum(it.count("errors", code=code) for code in STATUS_OF)
 
 
+@pytest.mark.slow
 async def test_smuggling_and_other_malformed_requests_are_refused_and_counted(site):
     async with site("own") as it:
         for raw, code in REFUSED:
@@ -100,6 +101,7 @@ async def test_smuggling_and_other_malformed_requests_are_refused_and_counted(si
         assert it.count("errors", code="wrong_host") == 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(2, 50))
 async def test_a_mutated_request_is_refused_and_counted_or_arrives_well_formed(site, seed, caplog):
     rng, refused = Random(seed), 0
@@ -188,6 +190,7 @@ async def test_tls_on_the_port_and_to_the_application(site, tmp_path, monkeypatc
         assert (got.status, b"certificate verify failed" in got.body) == (502, True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["own", "direct"])
 async def test_the_networks_of_the_instances_hub_hold_on_every_path(site, path):
     async with site(path, hubs={"application_networks": ["192.0.2.0/24"]}) as it:
@@ -211,6 +214,7 @@ def test_loopback_at_the_hub_of_another_machine_is_not_called_directly(address, 
     assert made._allows(Ticket("web", "web-1", "", "hub", hub_host), address) is is_direct
 
 
+@pytest.mark.slow
 async def test_a_tunnel_leads_to_a_registered_instance_and_belongs_to_its_node(site):
     async with site("direct") as it:
 
@@ -226,6 +230,7 @@ async def test_a_tunnel_leads_to_a_registered_instance_and_belongs_to_its_node(s
                 await client.request("mpreg.gateway.tunnel", encode(Open("web", "web-1", 1)), target="g")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["own", "hubs"])
 async def test_a_recording_replays_exactly_and_is_not_filled_by_bodies(site, path):
     async with site(path) as it:
@@ -285,6 +290,7 @@ async def test_connections_and_slow_clients_are_bounded(site, monkeypatch):
         await until(lambda: it.count("connections_dropped") and it.count("errors", code="overloaded"))
 
 
+@pytest.mark.slow
 async def test_a_listener_that_died_shows_in_the_health_until_it_is_back(site, monkeypatch):
     def break_down(self, connection, peer):
         connection.close()
@@ -304,6 +310,7 @@ async def test_without_authentication_it_stays_on_loopback(site):
             await it.node("g", "global", "eu", gateway={"host": "0.0.0.0"})
 
 
+@pytest.mark.slow
 def test_a_node_without_the_port_imports_none_of_the_proxy():
     code = (
         "import sys, mpreg_gateway.plugin as it; it.mpreg_services(); it.mpreg_features();"

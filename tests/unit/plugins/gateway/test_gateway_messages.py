@@ -27,6 +27,7 @@ def answering(raw, then=None):
     return handle
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["own", "direct", "hubs"])
 async def test_only_hop_by_hop_and_forwarded_fields_change(site, path):
     async with site(path) as it:
@@ -55,6 +56,7 @@ async def test_only_hop_by_hop_and_forwarded_fields_change(site, path):
         await until(lambda: it.count("requests", path="hubs" if path == "hubs" else "direct") == 9)
 
 
+@pytest.mark.slow_except_first
 @PATHS
 async def test_each_framing_of_a_response_keeps_the_connection_in_step(site, path):
     trailers = b"3\r\nabc\r\n2;x=y\r\nde\r\n0\r\nX-Sum: 5\r\n\r\n"
@@ -81,6 +83,7 @@ async def test_each_framing_of_a_response_keeps_the_connection_in_step(site, pat
         assert (got.body, got.values("transfer-encoding"), await client.is_closed()) == (b"abcde", [], True)
 
 
+@pytest.mark.slow
 async def test_pipelined_requests_are_answered_in_order_however_they_are_split(site):
     chunks = CHUNKS + b"6\r\n\r\n\r\n\n\r\r\n1;e\r\nx\r\n0\r\nX-Sum: 7\r\n\r\n"
     raw = chunks + b"PUT /2 HTTP/1.1\r\n" + HOST + b"Content-Length: 2\r\n\r\nhi" + CHUNKS + b"0\r\n\r\n"
@@ -98,6 +101,7 @@ async def test_pipelined_requests_are_answered_in_order_however_they_are_split(s
             assert [(await client.read()).body for _ in range(3)] == [b"\r\n\r\n\n\rx7", b"hi", b""], cut
 
 
+@pytest.mark.slow
 @PATHS
 async def test_bodies_stream_in_both_directions_at_the_same_time(site, path):
     async def echo(peer, request):
@@ -120,6 +124,7 @@ async def test_bodies_stream_in_both_directions_at_the_same_time(site, path):
         assert (await client.ask()).body == b"web-1"
 
 
+@pytest.mark.slow
 @PATHS
 @pytest.mark.parametrize("direction", ["up", "down"])
 async def test_a_reader_that_waits_holds_back_the_writer_and_loses_nothing(site, path, direction):
@@ -162,6 +167,7 @@ async def test_a_reader_that_waits_holds_back_the_writer_and_loses_nothing(site,
         assert digests == [sha256(block * blocks).digest()]
 
 
+@pytest.mark.slow
 @PATHS
 async def test_the_application_decides_about_expect_100_continue(site, path):
     async def handle(peer, request):
@@ -189,6 +195,7 @@ async def test_the_application_decides_about_expect_100_continue(site, path):
         )
 
 
+@pytest.mark.slow
 @PATHS
 async def test_a_client_that_leaves_closes_the_connection_to_the_application(site, path):
     async def handle(peer, request):
@@ -209,6 +216,7 @@ async def test_a_client_that_leaves_closes_the_connection_to_the_application(sit
         await until(lambda: not it.gateway.api.feature("gateway").in_flight)
 
 
+@pytest.mark.slow_except_first
 @PATHS
 async def test_a_websocket_passes_and_an_upgrade_to_http2_is_ignored(site, path):
     async def echo(peer, request):
@@ -235,6 +243,7 @@ async def test_a_websocket_passes_and_an_upgrade_to_http2_is_ignored(site, path)
         assert (await it.ask()).status == 502, "a switch that nobody asked for"
 
 
+@pytest.mark.slow
 @PATHS
 async def test_a_broken_response_is_never_passed_off_as_whole(site, path):
     invalid = [

@@ -42,6 +42,7 @@ async def send(it, target="/"):
     return client
 
 
+@pytest.mark.slow
 @PATHS
 async def test_a_request_waits_for_a_slot_until_its_deadline_or_its_disconnect(site, path):
     async with site(path) as it:
@@ -63,6 +64,7 @@ async def test_a_request_waits_for_a_slot_until_its_deadline_or_its_disconnect(s
         assert replay.differs_ns is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_at_hub", [True, False])
 async def test_the_surplus_goes_to_another_region(site, is_at_hub):
     async with site() as it:
@@ -78,6 +80,7 @@ async def test_the_surplus_goes_to_another_region(site, is_at_hub):
         assert len(app.requests) == 1
 
 
+@pytest.mark.slow
 async def test_a_streamed_response_holds_no_slot(site):
     async def stream(peer, request):
         await peer.send(b"HTTP/1.1 200 X\r\nTransfer-Encoding: chunked\r\n\r\n")
@@ -87,6 +90,7 @@ async def test_a_streamed_response_holds_no_slot(site):
         assert [(await (await send(it)).head()).status for _ in range(3)] == [200] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("path", "status"), [("own", 429), ("direct", 503)])
 async def test_a_refusal_is_relayed_and_diverts_later_requests_without_an_ejection(site, path, status):
     async def refuse(peer, request):
@@ -101,6 +105,7 @@ async def test_a_refusal_is_relayed_and_diverts_later_requests_without_an_ejecti
         assert not any(count for (name, _), count in it.hub.api.counters().items() if "ejections" in name)
 
 
+@pytest.mark.slow
 @PATHS
 async def test_a_stated_timeout_is_kept_and_passed_on(site, path):
     async with site(path) as it:
@@ -112,6 +117,7 @@ async def test_a_stated_timeout_is_kept_and_passed_on(site, path):
         assert (await it.ask("slow", fields="X-Mpreg-Timeout-Ms: 100\r\n")).status == 504
 
 
+@pytest.mark.slow
 async def test_clients_that_disconnect_shorten_the_queue(site):
     async with site("own") as it:
         await blocked(it, concurrency=1)
@@ -134,6 +140,7 @@ def test_an_estimate_spares_other_callers_and_ends():
     assert timeouts.timeout_ns("web", "a") == NEVER_NS
 
 
+@pytest.mark.slow
 async def test_a_hung_service_leaves_connections_for_others(site, monkeypatch):
     monkeypatch.setattr(server, "connections_max", lambda at_most: 18)
     async with site("own") as it:

@@ -22,6 +22,7 @@ def listed(it):
     return [(each.node, each.status) for each in service.instances] if service is not None else []
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("hubs", [{}, ELSEWHERE], ids=["direct", "hubs"])
 @pytest.mark.parametrize("holder", ["r", "l"], ids=["at it", "below it"])
 async def test_a_draining_hub_that_nobody_can_replace_still_serves(site, holder, hubs):
@@ -37,6 +38,7 @@ async def test_a_draining_hub_that_nobody_can_replace_still_serves(site, holder,
         assert ((await it.ask()).status, listed(it)) == (200, [(holder, "healthy")])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("successor", ["g", "r2"], ids=["global", "second regional"])
 async def test_a_regional_hub_hands_its_applications_to_a_hub_of_its_region_in_the_global_pool(site, successor):
     async with site() as it:
@@ -55,6 +57,7 @@ async def test_a_regional_hub_hands_its_applications_to_a_hub_of_its_region_in_t
         assert ((await it.ask()).status, statuses) == (200, {("healthy",)})
 
 
+@pytest.mark.slow
 async def test_a_request_is_held_longer_after_a_hub_has_left(site, monkeypatch):
     monkeypatch.setattr(load_balancer, "GONE_NS", 0)
     monkeypatch.setattr(load_balancer, "LOST_NS", 600 * 10**9)
@@ -74,6 +77,7 @@ async def test_a_request_is_held_longer_after_a_hub_has_left(site, monkeypatch):
         assert (await client.read()).body == b"web-2"
 
 
+@pytest.mark.slow
 async def test_a_reload_of_another_listener_keeps_the_requests_in_flight(site):
     may_respond = anyio.Event()
 

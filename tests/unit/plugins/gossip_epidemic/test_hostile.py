@@ -53,6 +53,7 @@ def test_unsound_items_are_dropped_and_counted_and_those_at_the_bounds_taken(m):
     assert m.snapshot().counters["malformed"] == len(unsound) + 1
 
 
+@pytest.mark.slow
 def test_one_unsound_item_does_not_take_the_others_with_it(m, item):
     effects = m.on_message(0, "x", News((Carried(item("", 1), 1), Carried(item("k"), 1))))
     assert [effect.event.key for effect in effects if isinstance(effect, Emit)] == ["k"]
@@ -141,6 +142,7 @@ def test_random_messages_never_raise_and_leave_nothing_unbounded(m, item):
     assert m.snapshot().waiting < 100
 
 
+@pytest.mark.slow
 def test_a_flood_of_messages_is_bounded_in_memory(machine, member, item):
     m = machine("hybrid", member("me"), max_gossip_messages=500)
     with patch.object(recent, "SEEN_ITEMS_MAX", 3000):

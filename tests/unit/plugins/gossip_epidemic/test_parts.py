@@ -74,6 +74,7 @@ def test_compressed_news_come_out_as_they_went_in(item):
     assert unpack(message) == News(tuple(items), True)
 
 
+@pytest.mark.slow
 def test_a_bomb_is_not_unpacked(item):
     huge = News((Carried(item("k", size=20 * UNPACKED_BYTES_MAX), 1),))
     bomb = zlib.compress(msgspec.msgpack.encode(huge))
@@ -145,6 +146,7 @@ def test_a_full_queue_drops_the_least_urgent_and_counts(item):
     assert (taken.count(URGENT), taken.count(BULK)) == (20, 0)
 
 
+@pytest.mark.slow
 def test_the_queue_is_bounded_in_bytes_and_empty_when_emptied(item):
     queue = PushQueue()
     for i in range(100):
@@ -166,6 +168,7 @@ AGAIN = Item("a", 1, bytes(30), "n0", 0, URGENT, True)
 FULL = [Item("a", 1, bytes(82), "n0", 0, NORMAL, False), Item("b", 1, bytes(82), "n0", 0, NORMAL, False)]  # 250 bytes
 
 
+@pytest.mark.slow
 @example(FULL)
 @settings(max_examples=40)
 @given(st.lists(ITEMS | st.integers(1, 200), max_size=20))
@@ -192,6 +195,7 @@ def test_the_queue_holds_what_was_put_in_and_not_replaced_taken_or_dropped(steps
 # memory of what passed
 
 
+@pytest.mark.slow
 def test_seen_remembers_half_of_its_bound_and_never_holds_more():
     seen = Seen()
     for i in range(3 * SEEN_ITEMS_MAX):
@@ -255,6 +259,7 @@ def test_messages_are_held_for_their_time_and_then_dropped(item):
     assert (len(recent), recent.slices(99 * S)) == (0, ())
 
 
+@pytest.mark.slow
 def test_messages_held_are_bounded_in_number_and_bytes_whatever_their_time_of_birth(item):
     recent = Recent(10 * S)
     for i in range(2 * MESSAGES_MAX):

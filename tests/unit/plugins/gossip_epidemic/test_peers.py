@@ -30,6 +30,7 @@ def ring(members):
     return sorted((crc32(member.id.encode()), member.id) for member in members)
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(st.lists(st.lists(RECORDS, max_size=5) | MEASURED, max_size=25))
 def test_the_view_is_what_a_slow_twin_makes_of_the_last_records(steps):

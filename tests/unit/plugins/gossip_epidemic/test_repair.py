@@ -15,6 +15,7 @@ from mpreg_gossip_epidemic.repair_limits import CHUNK_BYTES_MAX, REPAIR_BYTES_PE
 THREE = {"ap": (1.3, 103.8), "eu": (50.0, 8.0), "us": (40.0, -75.0)}
 
 
+@pytest.mark.slow
 def test_ten_thousand_keys_of_which_five_differ_cost_five_items_and_few_bytes(pool, item):
     p = pool("random", 2)
     for name in p.nodes:
@@ -34,6 +35,7 @@ VERSIONS = st.dictionaries(st.sampled_from([f"k{number}" for number in range(12)
 HEARD = st.sets(st.integers(0, 20))
 
 
+@pytest.mark.slow
 @settings(max_examples=40)
 @given(VERSIONS, VERSIONS, HEARD, HEARD)
 def test_two_that_compare_hold_the_newest_of_everything_soon_and_then_say_no_more(ours, theirs, our_heard, their_heard):
@@ -73,6 +75,7 @@ def test_a_missed_message_is_delivered_within_two_intervals_exactly_once(pool, i
     assert {count for node in p.nodes.values() for count in node.got.values()} == {1}
 
 
+@pytest.mark.slow
 def test_a_message_that_one_node_missed_altogether_is_pulled(pool, item):
     p = pool("random", 20)
     p.run(20)
@@ -144,6 +147,7 @@ def test_a_hundred_joiners_at_once_are_in_sync_soon_and_overload_nobody(pool, it
     assert sum(p.bytes.values()) / 100 < 120_000, "serf: 66 to 120 kB an agent"
 
 
+@pytest.mark.slow
 def test_a_pool_at_rest_costs_next_to_nothing(pool, item, strategy):
     p = pool(strategy, 30, regions=THREE)
     p.publish("n0", item("k"))
@@ -164,6 +168,7 @@ def test_a_digest_that_is_equal_needs_no_answer(machine, member):
     assert m.snapshot().counters["in_sync"] == 1
 
 
+@pytest.mark.slow
 def test_a_healed_partition_is_in_sync_within_a_few_intervals(pool, item):
     p = pool("random", 30, interval=0.2)
     half = {f"n{i}" for i in range(15)}
@@ -254,6 +259,7 @@ def test_a_kept_item_that_was_lost_after_it_was_seen_is_taken_again_from_repair_
     assert emit.event.key == "k"
 
 
+@pytest.mark.slow
 def test_who_misses_much_gets_a_bounded_part_and_asks_again(pool, item):
     p = pool("random", 2)
     p.hold("n0", [item(f"key/{i}", size=4000) for i in range(500)])
@@ -300,6 +306,7 @@ def test_the_rest_is_given_as_the_member_takes_it_in_and_is_forgotten_after_a_se
     assert isinstance(again.message, Branches)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("quiet_s", [0, 3600])
 def test_a_node_gives_no_more_than_its_budget_also_after_a_quiet_hour(machine, member, replica, item, quiet_s):
     held = replica()

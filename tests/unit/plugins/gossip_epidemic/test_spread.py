@@ -8,6 +8,7 @@ from mpreg_gossip_epidemic.messages import News
 THREE = {"ap": (1.3, 103.8), "eu": (50.0, 8.0), "us": (40.0, -75.0)}
 
 
+@pytest.mark.slow
 def test_an_item_reaches_all_of_300_nodes_by_push_alone(pool, item):
     p = pool("random", 300, interval=60.0)
     p.run(0.1)
@@ -17,6 +18,7 @@ def test_an_item_reaches_all_of_300_nodes_by_push_alone(pool, item):
     assert 3 * 300 <= p.items < 3.03 * 300
 
 
+@pytest.mark.slow
 def test_an_item_reaches_all_regions_whatever_the_selection(pool, strategy, item):
     p = pool(strategy, 60, regions=THREE)
     p.run(1)
@@ -61,6 +63,7 @@ def test_items_in_quick_succession_leave_together(machine, member, item):
     assert [carried.item.key for carried in pushed.items] == ["k9"]
 
 
+@pytest.mark.slow
 def test_each_node_pushes_an_item_once_to_fanout_members_and_not_back(pool, item):
     p = pool("random", 50, fanout=4)
     p.run(30)
@@ -93,6 +96,7 @@ def test_the_newer_of_two_versions_wins_everywhere(pool, strategy, item):
     p.run(1, p.in_sync)
 
 
+@pytest.mark.slow
 def test_hops_count_from_the_origin(pool, item):
     p = pool("random", 100)
     version = p.publish("n0", item("k"))
@@ -111,6 +115,7 @@ def test_a_version_published_again_is_not_pushed_again(machine, member, item):
     assert not m.on_publish(10**9, news)
 
 
+@pytest.mark.slow
 def test_a_large_item_is_offered_and_goes_to_each_member_once(pool, item):
     p = pool("random", 30)
     p.run(1)
@@ -120,6 +125,7 @@ def test_a_large_item_is_offered_and_goes_to_each_member_once(pool, item):
     assert p.items == 29, "one copy for each member"
 
 
+@pytest.mark.slow
 def test_a_large_message_is_offered_and_delivered_once(pool, item):
     p = pool("random", 30)
     p.run(1)
@@ -157,6 +163,7 @@ def test_members_that_left_or_failed_are_not_told(machine, member, item):
     assert sorted(m.on_publish(10**9, item("k2"))[0].to) == ["a", "c", "d"]
 
 
+@pytest.mark.slow
 def test_the_same_seed_gives_the_same_run(pool, strategy, item):
     def run(seed):
         p = pool(strategy, 20, regions=THREE, loss=0.05, seed=seed)

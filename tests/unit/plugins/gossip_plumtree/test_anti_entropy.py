@@ -4,6 +4,7 @@ from random import Random
 from unittest.mock import patch
 
 import msgspec
+import pytest
 from gossip_items import BORN_MS, MemoryReplica, make_item, make_member, version_of
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -83,6 +84,7 @@ VERSIONS = st.dictionaries(st.sampled_from([f"k{number}" for number in range(12)
 HEARD = st.sets(st.integers(0, 11))
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(VERSIONS, VERSIONS, HEARD, HEARD)
 def test_after_one_comparison_both_hold_the_newest_of_everything(ours, theirs, our_heard, their_heard):
@@ -116,6 +118,7 @@ def test_much_that_is_missing_comes_in_bounded_parts():
     assert parts == 4
 
 
+@pytest.mark.slow
 def test_a_joiner_gets_thousands_of_keys_with_long_names():
     one, other = pair([], [make_item(f"{number:0500}") for number in range(5000)])
     for _ in range(20):
@@ -123,6 +126,7 @@ def test_a_joiner_gets_thousands_of_keys_with_long_names():
     assert one.replica.root() == other.replica.root()
 
 
+@pytest.mark.slow
 def test_keys_that_one_message_cannot_list_are_compared_in_turns():
     everything = [make_item(f"key/{number}") for number in range(1000)]
     one, other = pair(everything[::2], everything[1::2])
@@ -159,6 +163,7 @@ def test_seen_ids_are_remembered_for_long_and_never_without_end():
             assert sum(id_ in seen for id_ in range(number + 1)) <= 10
 
 
+@pytest.mark.slow
 @settings(max_examples=60)
 @given(st.lists(st.tuples(st.integers(0, 12), st.integers(0, 60), st.booleans(), st.integers(0, 12)), max_size=30))
 def test_items_are_held_within_their_bounds_the_last_ones_longest(steps):

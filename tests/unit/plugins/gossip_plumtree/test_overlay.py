@@ -11,6 +11,7 @@ from mpreg_gossip_plumtree.messages import Disconnect, Neighbor, NeighborRespons
 from mpreg_gossip_plumtree.overlay import ActiveView
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2])
 def test_two_hundred_that_join_at_once_are_one_component(grove, seed):
     pool = grove(200, seed)
@@ -18,6 +19,7 @@ def test_two_hundred_that_join_at_once_are_one_component(grove, seed):
     assert pool.component() == set(pool.nodes)
 
 
+@pytest.mark.slow
 def test_links_are_known_at_both_ends_and_bounded(grove):
     pool = grove(200)
     pool.run(100)

@@ -19,6 +19,7 @@ def settled(grove, nodes, **more):
     return pool
 
 
+@pytest.mark.slow
 def test_a_settled_tree_brings_each_member_about_one_copy(grove):
     pool = settled(grove, 100)
     before = pool.total("duplicates")
@@ -29,7 +30,7 @@ def test_a_settled_tree_brings_each_member_about_one_copy(grove):
     assert (pool.total("duplicates") - before) / (10 * 100) < 0.15
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("loss", [0.01, 0.05, 0.2])
 def test_losses_are_made_up_for_within_seconds(grove, loss):
     pool = settled(grove, 50, loss=loss)
@@ -37,6 +38,7 @@ def test_losses_are_made_up_for_within_seconds(grove, loss):
     pool.run(5, lambda: all(map(pool.all_have, versions)))
 
 
+@pytest.mark.slow
 def test_a_third_that_dies_unnoticed_holds_an_item_up_for_a_second(grove):
     pool = settled(grove, 60)
     for number in range(20, 40):
@@ -46,6 +48,7 @@ def test_a_third_that_dies_unnoticed_holds_an_item_up_for_a_second(grove):
     assert pool.total("grafts") > 0
 
 
+@pytest.mark.slow
 def test_a_burst_from_several_members_reaches_all(grove):
     pool = settled(grove, 50)
     for number in range(200):
@@ -56,6 +59,7 @@ def test_a_burst_from_several_members_reaches_all(grove):
     assert pool.total("missing") == pool.total("waiting") == pool.total("dropped") == 0
 
 
+@pytest.mark.slow
 def test_frames_for_each_member_do_not_grow_with_the_pool(grove):
     rates = []
     for nodes in (20, 200):
@@ -109,6 +113,7 @@ def test_a_link_that_brings_nothing_new_is_pruned_once():
     assert "a" in tree.eager
 
 
+@pytest.mark.slow
 def test_announcements_are_collected_and_do_not_go_back():
     tree = linked("a", "b", "c")
     tree.on_prune("a")

@@ -38,6 +38,7 @@ async def test_a_loop_until_the_queue_is_empty_ends_when_no_job_is_free(node):
             await held.ack()
 
 
+@pytest.mark.slow
 async def test_a_hub_that_drains_does_not_say_that_the_queue_is_empty(node):
     async with node("hub", "local", "us") as hub:
         broker, said = hub.feature("queues")._queues.brokers["local:hub"], []
@@ -62,6 +63,7 @@ async def test_an_ack_that_comes_after_the_job_became_a_dead_letter_is_an_error(
         assert await done(hub.queue("mail.dead", scope="pool").work(until_empty=True)) == [("a", 1), ("b", 1)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("who", ["node", "client"])
 async def test_jobs_that_were_got_ahead_go_back_if_the_loop_ends(node, who):
     async with (hub := node("hub", "local", "us")) as running, Client(port_of(hub)) as client:
@@ -77,6 +79,7 @@ async def test_jobs_that_were_got_ahead_go_back_if_the_loop_ends(node, who):
                 await job.ack()
 
 
+@pytest.mark.slow
 async def test_jobs_that_were_got_ahead_go_back_if_the_program_ends(node):
     async with (hub := node("hub", "local", "us")) as running:
         mail = running.queue("mail", scope="pool")
@@ -156,6 +159,7 @@ async def test_a_loop_until_the_queue_is_empty_waits_for_jobs_that_were_lost_on_
             assert await done(mail.work(ahead=2, within=1.0, until_empty=True)) == [(3, 1), (1, 2), (2, 1)]
 
 
+@pytest.mark.slow
 async def test_after_the_context_of_a_loop_another_client_gets_the_jobs_that_were_got_ahead(node):
     async with node("hub", "local", "us") as hub, Client(hub.status().node.routing) as client:
         mail = hub.queue("mail", scope="pool")

@@ -43,6 +43,7 @@ async def test_a_call_that_no_client_of_ours_makes_is_refused_and_the_hub_goes_o
         await job.ack()
 
 
+@pytest.mark.slow
 async def test_a_hub_remembers_no_queue_without_jobs(node):
     async with node("hub", "local", "us") as hub:
         broker = hub.feature("queues")._queues.brokers["local:hub"]

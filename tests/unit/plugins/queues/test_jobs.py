@@ -61,6 +61,7 @@ async def test_jobs_wait_for_a_worker_and_are_done_once(node):
         assert counted(running) == {"put": 3, "given": 3, "done": 3}
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_job_that_is_given_back_or_forgotten_comes_again_and_then_goes_to_the_dead_letters(node):
     async with node("hub", "local", "us") as hub:
@@ -85,6 +86,7 @@ async def test_a_job_that_is_given_back_or_forgotten_comes_again_and_then_goes_t
         assert counted(hub) == {"put": 2, "given": 4, "dead": 1, "done": 2}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["raft", "etcd"])
 async def test_each_engine_keeps_jobs(node, engine, request):
     options = {"strategy": engine}
@@ -101,6 +103,7 @@ async def test_each_engine_keeps_jobs(node, engine, request):
         assert counted(hub) == {"put": 2, "given": 2, "done": 2}
 
 
+@pytest.mark.slow
 async def test_many_tasks_put_and_acknowledge_at_once(node):
     async with node("hub", "local", "us") as hub:
         queue, done = hub.queue("mail", scope="pool"), []
@@ -163,6 +166,7 @@ async def test_a_queue_of_letters_gives_letters_and_other_jobs_go_to_the_dead_le
     assert "skipped a job, in attempt 1: mail: expected a value of type Letter, got b'ann'" in caplog.text
 
 
+@pytest.mark.slow
 async def test_a_job_that_its_type_or_nobody_can_read_costs_no_other_job(node, caplog):
     async with node("hub", "local", "us") as hub:
         anything, posts = hub.queue("mail", scope="pool"), hub.queue("mail", Post, scope="pool")
@@ -181,7 +185,7 @@ async def test_a_job_that_its_type_or_nobody_can_read_costs_no_other_job(node, c
         assert "in attempt 1: expected JSON, got b'no JSON'" in caplog.text
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [object(), "Letter", NoLetter, list[NoLetter]])
 async def test_a_type_that_nothing_can_have_costs_no_job(node, kind):
     async with node("hub", "local", "us") as hub:
@@ -213,6 +217,7 @@ async def test_programs_below_ask_the_pool_that_decides_for_the_federation(node)
             assert await h.feature("queues").all() == []
 
 
+@pytest.mark.slow
 async def test_a_worker_that_waits_no_longer_takes_no_job_with_it(node):
     async with (hub := node("hub", "local", "us")) as running, Client(port_of(hub)) as client:
         for who in (running, client):
@@ -225,6 +230,7 @@ async def test_a_worker_that_waits_no_longer_takes_no_job_with_it(node):
         assert (job.payload, job.attempt) == ("a", 1)
 
 
+@pytest.mark.slow
 async def test_a_queue_that_is_full_says_so(node):
     bounds = {"options": {"queues": {"max_jobs": 3, "max_bytes": 100}}}
     async with (hub := node("hub", "local", "us", **bounds)), Client(port_of(hub)) as client:
@@ -237,6 +243,7 @@ async def test_a_queue_that_is_full_says_so(node):
             await client.queue("other", scope="pool").put(b"x" * 100)
 
 
+@pytest.mark.slow
 async def test_a_node_that_drains_sends_its_workers_elsewhere(node):
     async with (top := node("top", "global", "us")) as first, node("region", "regional", "us", above=top) as second:
         await until(second.ready)
@@ -250,6 +257,7 @@ async def test_a_node_that_drains_sends_its_workers_elsewhere(node):
         assert first.ready()
 
 
+@pytest.mark.slow
 async def test_jobs_that_a_slow_worker_got_ahead_go_back_and_no_attempt_counts(node):
     async with node("hub", "local", "us") as hub:
         mail = hub.queue("mail", scope="pool")
@@ -276,6 +284,7 @@ async def test_extend_begins_the_time_for_a_job_anew(node):
         assert 15 < job.left_s <= 30
 
 
+@pytest.mark.slow
 async def test_a_job_that_does_not_fit_is_free_again_after_5_seconds(node, monkeypatch):
     async with node("hub", "local", "us") as hub:
         await hub.queue("mail", scope="pool").put("no letter")
@@ -285,6 +294,7 @@ async def test_a_job_that_does_not_fit_is_free_again_after_5_seconds(node, monke
         assert [(end.attempt, end.free_ms) for end in back] == [(1, 5000)]
 
 
+@pytest.mark.slow
 async def test_a_wait_that_is_cancelled_when_its_job_comes_counts_no_attempt(node):
     async with node("hub", "local", "us") as hub:
         await hub.queue("mail", scope="pool").put("a")
@@ -298,6 +308,7 @@ async def test_a_wait_that_is_cancelled_when_its_job_comes_counts_no_attempt(nod
             assert (await anext(hub.queue("mail", scope="pool").work(attempts=1))).attempt == 1
 
 
+@pytest.mark.slow
 async def test_an_ack_is_repeated_until_the_time_for_the_job_is_over(node, monkeypatch):
     async with node("hub", "local", "us") as hub:
         mail, asked = hub.queue("mail", scope="pool"), []

@@ -6,7 +6,7 @@ import anyio
 import pytest
 from real_nodes import port_of
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
 KILLED = """
 import os, signal, sys
@@ -31,7 +31,6 @@ async def attempts(queue, count):
     return seen
 
 
-@pytest.mark.slow
 async def test_a_job_in_the_middle_that_kills_its_worker_is_charged(node):
     runner = node("hub", "local", "us")
     async with runner as hub:

@@ -47,6 +47,7 @@ def findings(hub):
     return {it.kind: it.what for it in hub.findings() if it.kind in ("dead_letters", "queue_without_worker")}
 
 
+@pytest.mark.slow
 @each_kind
 async def test_a_job_has_its_id_its_delay_and_its_headers_also_as_a_dead_letter(it):
     began = anyio.current_time()
@@ -61,6 +62,7 @@ async def test_a_job_has_its_id_its_delay_and_its_headers_also_as_a_dead_letter(
     assert (dead.headers, dead.failure) == (TENANT, JobFailure("no route", 1))
 
 
+@pytest.mark.slow
 async def test_wrong_arguments_store_nothing(hub):
     wrong = [{"id": each} for each in ("", 7, "x" * 999, "\ud800")] + [{"headers": {"a": "b\r\nc"}}]
     for how in wrong + [{"delay": each} for each in (-1, 1e9, "1", float("nan"))]:
@@ -73,6 +75,7 @@ async def test_wrong_arguments_store_nothing(hub):
     assert await shown(hub, "mail") == ()
 
 
+@pytest.mark.slow
 async def test_headers_make_no_batch_too_large(hub):
     await hub.queue("mail").put(*range(400), headers={"baggage": "a" * 3000})
     assert (await hub.feature("queues").seen())[0].waiting == 400
@@ -81,6 +84,7 @@ async def test_headers_make_no_batch_too_large(hub):
     assert not caught.value.definite
 
 
+@pytest.mark.slow
 async def test_each_dead_letter_has_its_cause_and_a_forgotten_job_is_logged(hub, caplog):
     for reason in ("", "ö" * 999):
         await hub.queue("mail").put(1)
@@ -98,6 +102,7 @@ async def test_each_dead_letter_has_its_cause_and_a_forgotten_job_is_logged(hub,
     assert causes == [(REJECTED, 3), ("ö" * 126 + "...", 3), (TIMED_OUT, 1)]
 
 
+@pytest.mark.slow
 async def test_the_age_of_a_delayed_job_counts_from_the_end_of_its_delay(node):
     async with node("hub", "global", "us", options={"queues": {"max_age": 0.3}}) as hub:
         await hub.queue("mail").put(1, delay=0.3)
@@ -110,6 +115,7 @@ async def test_the_age_of_a_delayed_job_counts_from_the_end_of_its_delay(node):
         assert len(await shown(hub, "mail")) == 1
 
 
+@pytest.mark.slow
 async def test_a_purge_leaves_only_what_workers_have(hub):
     mail = hub.queue("mail")
     await mail.put(1, 2, 3)
@@ -218,6 +224,7 @@ async def test_the_recipe_for_results(hub):
         tasks.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_the_recipe_for_cron_runs_each_tick_once(hub):
     schedule, ticks = runpy.run_path(str(PROGRAMS / "cron.py"))["schedule"], []
     schedule.__globals__["time"] = SimpleNamespace(time=anyio.current_time)

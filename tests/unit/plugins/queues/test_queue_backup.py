@@ -34,6 +34,7 @@ async def done(hub, *queues):
     return found
 
 
+@pytest.mark.slow
 async def test_a_pool_that_lost_its_disks_gets_all_jobs_back_in_order(node, monkeypatch):
     monkeypatch.setattr(backup, "PART_BYTES", 250)
     async with node("hub", "local", "us") as hub:
@@ -57,6 +58,7 @@ async def test_a_pool_that_lost_its_disks_gets_all_jobs_back_in_order(node, monk
         assert [payload for _, payload, key in found if key] == [1, 3, 5]
 
 
+@pytest.mark.slow
 async def test_jobs_that_were_done_after_the_copy_do_not_come_again(node):
     async with node("hub", "local", "us", durable=True) as hub:
         await hub.queue("mail", scope="pool").put("a", "b")
@@ -84,6 +86,7 @@ async def test_a_pool_that_was_recovered_does_not_rely_on_what_it_knows(node):
         assert await done(hub, "mail") == [("mail", "a", "")]
 
 
+@pytest.mark.slow
 async def test_a_pool_of_others_is_not_found(node):
     async with node("hub", "local", "us") as hub:
         with pytest.raises(NotFoundError, match="this node is not in pool local:x"):
@@ -103,6 +106,7 @@ async def test_a_check_counts_only_the_jobs_that_are_missing(node):
         assert [queue.waiting for queue in await hub.feature("queues").seen("pool")] == [1]
 
 
+@pytest.mark.slow
 async def test_a_backup_without_a_history_id_does_not_rely_on_the_slots_of_a_new_pool(node):
     async with node("hub", "local", "us") as hub:
         await hub.queue("new", scope="pool").put(0)
@@ -110,6 +114,7 @@ async def test_a_backup_without_a_history_id_does_not_rely_on_the_slots_of_a_new
         assert [queue.waiting for queue in await hub.feature("queues").seen("pool")] == [300, 1]
 
 
+@pytest.mark.slow
 async def test_a_queue_that_was_over_its_limits_is_restored_with_the_same_settings(node):
     async with node("hub", "local", "us", options={"queues": {"max_jobs": 3, "max_bytes": 3}}) as hub:
         await hub.feature("backup").put_jobs_back("local:hub", "", jobs_of(["mail"] * 6))

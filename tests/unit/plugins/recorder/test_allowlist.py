@@ -76,6 +76,7 @@ def frozen():
     return serialization.freeze(fleet.world.nodes["global-1"].core)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "entry",
     [
@@ -92,6 +93,7 @@ def test_a_step_calls_only_what_programs_can_call(frozen, entry):
         Replay(frozen).run([Segment(0, msgpack.encode([entry]), 0)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("strategies", [(), ("raft", "phi", "plumtree", "graph"), ("etcd",)])
 def test_all_that_a_node_consists_of_may_be_in_a_recording(strategies):
     """If this fails for a new module, the module can reach outside: let the part of a node be in another one."""
@@ -121,6 +123,7 @@ def tried(kept):
     return [act for act in acts if act not in refused]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wall", ["both", "the kernel alone", "Python alone"])
 def test_a_confined_process_reads_and_computes_but_changes_nothing_outside(tmp_path, monkeypatch, wall):
     """Code can get around the wall of Python, so the kernel has one of its own."""
@@ -134,6 +137,7 @@ def test_a_confined_process_reads_and_computes_but_changes_nothing_outside(tmp_p
     kept.write_text("z")
 
 
+@pytest.mark.slow
 def test_what_ends_the_process_of_a_replay_ends_the_program(capsys):
     def end():
         print("mpreg: it is no recording\x1b[2J", file=sys.stderr)

@@ -70,6 +70,7 @@ def test_the_oldest_recordings_go(save, tmp_path, monkeypatch):
     assert sorted(tmp_path.iterdir()) == [files[-1], latest]
 
 
+@pytest.mark.slow
 def test_a_reason_that_comes_again_and_again_is_saved_now_and_then(save, tmp_path):
     assert Saver("n", tmp_path).is_due("hub-lost")
     save("hub-lost", 0)

@@ -53,6 +53,7 @@ def test_a_call_with_a_large_value_is_packed_at_the_end_of_its_step(log, segment
     assert counts(segments) == [1]
 
 
+@pytest.mark.slow
 def test_a_segment_takes_no_more_memory_than_the_ring_counts_for_it(log, segments):
     tracemalloc.start()
     try:

@@ -31,6 +31,7 @@ async def echo(request):
     return request.payload
 
 
+@pytest.mark.slow
 async def test_a_recording_of_a_running_node_replays_exactly(node):
     async with (top := node("g", "global", "world")) as g, node("r", "regional", "us", above=top) as r:
         await until(r.ready)
@@ -50,6 +51,7 @@ async def test_a_recording_of_a_running_node_replays_exactly(node):
             assert (entry.value, replay.core.state.id) == (1, each.status().node.id)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seals", [None, SimpleNamespace(screen=lambda plane, datagrams: datagrams)])
 async def test_what_the_driver_says_after_a_crowd_of_datagrams_is_recorded(node, monkeypatch, seals):
     async with node("g", "global", "world") as g:
@@ -69,6 +71,7 @@ async def test_a_node_that_records_nothing_says_so(node):
             await recorded(g)
 
 
+@pytest.mark.slow
 async def test_a_worker_that_gave_up_and_other_options_are_in_a_recording(node):
     async with (top := node("g", "global", "world")) as g:
         jobs = g.queue("jobs")
@@ -88,6 +91,7 @@ async def test_a_worker_that_gave_up_and_other_options_are_in_a_recording(node):
         assert (replay.differs_ns, stack.gossip.machine._options.fanout) == (None, 7)
 
 
+@pytest.mark.slow
 async def test_what_a_restore_does_to_the_queues_of_a_pool_is_in_a_recording(node):
     async with node("g", "global", "world") as g:
         await until(lambda: len(g.consensus_status()["pools"][0]["voters"]) == 1)
@@ -118,6 +122,7 @@ async def test_a_node_gives_its_recording_only_to_a_node_that_wants_it(node):
                 pass
 
 
+@pytest.mark.slow
 async def test_a_node_that_nobody_knows_has_no_recording_and_one_that_is_gone_cannot_be_reached(node):
     async with (top := node("g", "global", "world")) as g:
         async with node("r", "regional", "us", above=top) as r:
@@ -166,6 +171,7 @@ def kept_bytes(node):
     return sum(interval.bytes for interval in unwrap(node.feature("recorder")._recorder).ring._intervals)
 
 
+@pytest.mark.slow
 async def test_a_file_that_is_not_whole_is_refused(node):
     async with node("g", "global", "world") as g:
         lines = await recorded(g)
@@ -202,6 +208,7 @@ async def test_a_replay_starts_from_a_snapshot_of_the_running_node(node, monkeyp
         assert (replay.differs_ns, replay.core.state.phase) == (None, "ready")
 
 
+@pytest.mark.slow
 async def test_no_value_of_a_program_ends_the_recording(node):
     deep = []
     for _ in range(1_000):
@@ -217,7 +224,7 @@ async def test_no_value_of_a_program_ends_the_recording(node):
     assert (replay.differs_ns, replay.core.replication.get("k", "federation").value) == (None, 1 << 70)
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("place", [(os, "fork"), (os, "wait4"), (snapshots, "mkstemp"), (input_log, "freeze")])
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_node_goes_on_without_its_recorder_if_that_raises(node, monkeypatch, caplog, place):

@@ -16,6 +16,8 @@ from mpreg_recorder.redaction import redact
 from mpreg_recorder.replay import Replay
 from mpreg_recorder.serialization import freeze
 
+pytestmark = pytest.mark.slow
+
 PLANTED = "PLANTED"
 """Part of every value that the programs of these tests use. No name of a node, a service or a key has it."""
 
@@ -107,7 +109,6 @@ def secrets_of(recording):
     return {key for stack in replay.core.state.lowest_first() for key in stack.keys}
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.anyio
 async def test_a_copy_has_no_secret_and_no_payload_and_replays(recordings):
     for recording in recordings:
@@ -124,7 +125,6 @@ async def test_a_copy_has_no_secret_and_no_payload_and_replays(recordings):
     assert replay.core.replication.store.entry(full_key("federation", "", "by-client")) is not None
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.anyio
 @pytest.mark.parametrize("error", [ValueError, DeclinedError, InvalidInputError])
 async def test_no_snapshot_has_the_error_of_a_handler_or_a_quote_of_it(node, error):

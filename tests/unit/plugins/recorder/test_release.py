@@ -36,6 +36,7 @@ def replay(*words):
     return ended
 
 
+@pytest.mark.slow
 def test_an_old_recording_shows_its_contents_and_names_the_release_that_replays_it(old):
     ended = replay(old)
     found = json.loads(ended.stdout)
@@ -47,6 +48,7 @@ def test_an_old_recording_shows_its_contents_and_names_the_release_that_replays_
     assert (sender["node"], found["begun"] <= sender["first"] < sender["last"]) == ("region", True)
 
 
+@pytest.mark.slow
 def test_nothing_that_needs_a_replay_is_written_for_an_old_recording(old, tmp_path):
     wanted = ("--until", "ready", "--report", tmp_path, "--redact", tmp_path, "--to-test", tmp_path / "test_a.py")
     ended = replay(old, *wanted, "--output", "table")
@@ -56,12 +58,14 @@ def test_nothing_that_needs_a_replay_is_written_for_an_old_recording(old, tmp_pa
     assert ended.stdout.endswith("not replayed, which needs mpreg 0.1.0 (commit 2c48a603)\n")
 
 
+@pytest.mark.slow
 def test_a_test_that_was_made_from_an_old_recording_does_not_pass_in_silence(old):
     with pytest.raises(BadRecordingError) as caught:
         first_event(old, "no such event")
     assert caught.value.message.endswith(HINT)
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_old_and_new_recordings_of_a_rolling_update_are_shown_together(old, node, tmp_path):
     new = tmp_path / "new.rec"
@@ -75,6 +79,7 @@ async def test_old_and_new_recordings_of_a_rolling_update_are_shown_together(old
     assert (found["same"], {line["node"] for line in found["events"]}) == (False, {"g"})
 
 
+@pytest.mark.slow
 def test_a_recording_of_another_build_that_cannot_run_names_that_build(old, tmp_path):
     head, rest = old.read_text().split("\n", 1)
     other = tmp_path / "other.rec"
@@ -106,6 +111,7 @@ def test_the_commit_is_that_of_the_git_url(monkeypatch, origin, commit):
     assert release.installed_commit.__wrapped__() == commit
 
 
+@pytest.mark.slow
 def test_a_recording_that_lacks_its_latest_inputs_shows_the_span_that_it_has(old):
     whole = read(old.read_text().splitlines())
     late = structs.replace(whole, head=structs.replace(whole.head, taken_ms=whole.head.taken_ms + 60_000))

@@ -42,7 +42,7 @@ def receive(kb_per_s, took_s):
         yield (clock[0] - begun_ns) / NS_PER_S, (clock[0] - end_ns) / NS_PER_S
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kb_per_s", "took_s", "least_s", "missing_s"),
     [

@@ -4,6 +4,8 @@ import importlib
 import sys
 from random import Random
 
+import pytest
+
 from mpreg_recorder import allowlist, serialization
 from mpreg_testkit import Fleet, installed_parts
 
@@ -34,6 +36,7 @@ def test_a_frozen_function_is_found_again_in_changed_code(tmp_path, monkeypatch)
     assert serialization.thaw(frozen)() == "good day you"
 
 
+@pytest.mark.slow
 def test_a_node_can_be_frozen_while_it_gives_a_newcomer_all_its_values():
     fleet = Fleet.of_shape(installed_parts(), 1, 0, 0)
     fleet.world.run(5)

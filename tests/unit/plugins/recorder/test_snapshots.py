@@ -34,6 +34,7 @@ def other_child():
     os.waitpid(child, 0)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("place", [(os, "fork"), (snapshots, "mkstemp")])
 def test_a_copy_that_cannot_begin_ends_no_process(place, other_child, monkeypatch):
     killed = []
@@ -53,6 +54,7 @@ def wait_for(snapshot):
         pass
 
 
+@pytest.mark.slow
 def test_a_copy_that_failed_says_why(monkeypatch):
     with pytest.raises(OSError, match="could not be copied: TypeError"):
         wait_for(Snapshot(Lock()))
@@ -64,6 +66,7 @@ def test_a_copy_that_failed_says_why(monkeypatch):
         wait_for(Snapshot("a node"))
 
 
+@pytest.mark.slow
 def test_a_program_that_ends_before_its_first_poll_says_nothing():
     program = "import time, mpreg_recorder.snapshots as s; kept = s.Snapshot('a node'); time.sleep(0.3)"
     ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
@@ -82,6 +85,7 @@ def delay_children(monkeypatch, delay):
     monkeypatch.setattr(os, "fork", delayed)
 
 
+@pytest.mark.slow
 def test_a_port_that_is_closed_after_a_snapshot_is_free_although_the_child_starts_late(monkeypatch):
     delay_children(monkeypatch, lambda: time.sleep(0.2))
     monkeypatch.setattr(snapshots, "CLOSE_S", 60)
@@ -92,6 +96,7 @@ def test_a_port_that_is_closed_after_a_snapshot_is_free_although_the_child_start
     wait_for(snapshot)
 
 
+@pytest.mark.slow
 def test_a_child_that_does_not_start_holds_up_no_node_and_may_still_finish(monkeypatch):
     ours, theirs = socket.socketpair()
     with ours, theirs:
@@ -103,6 +108,7 @@ def test_a_child_that_does_not_start_holds_up_no_node_and_may_still_finish(monke
     assert b"a node" in snapshot.read(0, 100)
 
 
+@pytest.mark.slow
 def test_the_node_does_not_wait_for_its_child_to_detach_each_socket_but_other_children_still_do_that():
     class Kind:
         def __reduce__(self):

@@ -731,6 +731,7 @@ def test_with_the_same_knowledge_no_request_loops_even_if_nobody_is_avoided(data
                         path.append(route.next_hop)
 
 
+@pytest.mark.slow
 @given(st.data())
 @settings(max_examples=40, deadline=None)
 def test_with_differing_knowledge_a_request_still_arrives_and_visits_nobody_twice(data: st.DataObject) -> None:

@@ -43,6 +43,7 @@ some_links = st.dictionaries(st.sampled_from(NAMES), st.integers(1, 9), max_size
 changes = st.lists(st.tuples(st.sampled_from(NAMES), some_links), min_size=1, max_size=30)
 
 
+@pytest.mark.slow
 @given(changes, st.integers(0, 3))
 def test_after_any_change_of_links_all_distances_and_paths_are_exact(
     news: list[tuple[str, dict[str, int]]], ask_every: int
@@ -56,6 +57,7 @@ def test_after_any_change_of_links_all_distances_and_paths_are_exact(
     assert_exact(paths, links)
 
 
+@pytest.mark.slow
 @given(changes)
 def test_no_change_said_means_that_every_path_is_still_a_shortest(news: list[tuple[str, dict[str, int]]]) -> None:
     paths, links = ShortestPaths("n0"), Links()
@@ -67,6 +69,7 @@ def test_no_change_said_means_that_every_path_is_still_a_shortest(news: list[tup
             assert {name: paths.path(name) for name in NAMES} == before
 
 
+@pytest.mark.slow
 @given(changes)
 def test_disjoint_paths_share_no_member_and_are_real(news: list[tuple[str, dict[str, int]]]) -> None:
     paths, links = ShortestPaths("n0"), Links()
@@ -87,6 +90,7 @@ def test_disjoint_paths_share_no_member_and_are_real(news: list[tuple[str, dict[
             assert found[0][0] == paths.distance(goal)
 
 
+@pytest.mark.slow
 def test_many_links_changed_at_once_are_right_too() -> None:
     paths = ShortestPaths("n0")
     hub = {f"x{number}": 10 for number in range(2 * REPAIR_LINKS_MAX)}

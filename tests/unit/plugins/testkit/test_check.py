@@ -22,6 +22,7 @@ def check(*args, path=""):
     return subprocess.run([*CHECK, *args], capture_output=True, text=True, check=False, env=env, timeout=120)
 
 
+@pytest.mark.slow
 def test_a_strategy_that_conforms_is_0():
     done = check("mpreg-transport-tcp", "--output", "json")  # its checks are the fastest
     assert done.returncode == 0, done.stdout + done.stderr
@@ -48,6 +49,7 @@ SPEC = replace(STRAIGHT, name="waits", create=create)
 """
 
 
+@pytest.mark.slow
 def test_a_check_that_is_told_to_end_leaves_nothing_running(tmp_path):
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
@@ -81,6 +83,7 @@ def test_one_that_eats_the_memory_is_1_and_says_which_check_and_how_to_see_it_ag
     assert "again: mpreg plugins check bad:SPEC" in done.stdout
 
 
+@pytest.mark.slow
 def test_one_that_ends_the_process_is_named_with_the_reason_in_json_too(tmp_path):
     (tmp_path / "bad.py").write_text(BAD.format(body="__import__('os')._exit(3)"))
     done = check("bad:SPEC", "--output", "json", path=tmp_path)
@@ -90,7 +93,7 @@ def test_one_that_ends_the_process_is_named_with_the_reason_in_json_too(tmp_path
     assert finding["detail"] == "the checks could not be run: the process exited with 3"
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("source", "words"),
     [
@@ -110,6 +113,7 @@ def targets():
     return [strategy.spec for strategy in load_plugins().strategies.values()]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("spec", targets(), ids=lambda spec: f"{spec.family}-{spec.name}")
 def test_the_command_of_a_report_finds_the_strategy_again(spec):
     for name in (name_of(spec), *(known for known, found in specs_of(spec.name) if found is spec)):

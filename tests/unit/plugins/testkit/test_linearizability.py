@@ -83,6 +83,7 @@ def brute_force(history):
     return False
 
 
+@pytest.mark.slow
 def test_it_agrees_with_brute_force():
     rng, found = Random(1), set()
     for _ in range(3000):

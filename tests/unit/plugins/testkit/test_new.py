@@ -16,7 +16,7 @@ def mpreg(*args, path=""):
     return subprocess.run([*MPREG, *args], capture_output=True, text=True, check=False, env=env, timeout=120)
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("family", TEMPLATES)
 def test_the_project_of_each_family_conforms(tmp_path, family):
     folder = tmp_path / "mpreg-mine"
@@ -48,6 +48,7 @@ def test_the_folder_that_one_is_in_gives_the_name(cli, tmp_path, monkeypatch):
     assert "a failure_detector strategy 'here'" in done.stdout, done.stderr
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("args", "code", "words"),
     [

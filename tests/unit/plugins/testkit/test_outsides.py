@@ -57,6 +57,7 @@ def test_the_digest_covers_what_was_asked():
     assert len(digests) == 2
 
 
+@pytest.mark.slow
 def test_nobody_counts_voters_if_something_outside_decides(pool):
     for node in ("n01", "n02"):
         pool.world.crash(node)
@@ -77,6 +78,7 @@ def test_a_companion_ends_if_the_node_leaves_the_pool_or_the_engine_breaks(pool)
     assert AskOutside(POOL, None) in core.finish()
 
 
+@pytest.mark.slow
 def test_an_engine_without_a_companion_may_not_ask():
     core = Subject(DICTATOR, NoOptions()).pool(1, 1).world.nodes[HUB].core
     core.state.stacks[POOL].consensus.apply([Ask(Bring(None))])

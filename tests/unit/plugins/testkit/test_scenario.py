@@ -100,6 +100,7 @@ def test_a_broken_promise_is_found_by_its_checker_alone(seen, name):
     assert [found for found, _ in violations(seen)] == [name]
 
 
+@pytest.mark.slow
 def test_an_answer_that_comes_too_late_is_found(seen):
     seen.asked.append(asked())
     seen.outcomes["us-east", 1, 7] = (6.0, answer("us-east"))

@@ -6,6 +6,8 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 pytest.importorskip("pytest_asyncio")
 
 TESTS = """
@@ -49,7 +51,6 @@ asyncio_default_fixture_loop_scope = {scope}
 """
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("mode", "scope", "passed"),
     [("auto", "function", 3), ("auto", "session", 3), ("strict", "function", 4)],

@@ -23,6 +23,7 @@ def lost(net, source="a", target="b", count=20_000):
     return sum(not net.datagram(0, source, target) for _ in range(count)) / count
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("burst", [1.0, 10.0])
 def test_so_many_datagrams_are_lost_alone_or_in_bursts(burst):
     assert lost(network(loss=0.1, burst=burst)) == pytest.approx(0.1, abs=0.03)
@@ -56,6 +57,7 @@ def test_reordered_datagrams_are_overtaken_and_streams_never():
     assert streams == sorted(streams)
 
 
+@pytest.mark.slow
 def test_a_disk_that_fails_for_a_while_keeps_the_order_of_its_records(fleet):
     world = fleet().world
     node = world.nodes["us-east-1"]
@@ -70,6 +72,7 @@ def test_a_disk_that_fails_for_a_while_keeps_the_order_of_its_records(fleet):
     assert any(type(each.event).__name__ == "StorageFailed" for each in node.events)
 
 
+@pytest.mark.slow
 def test_a_crash_loses_what_was_not_yet_durable(fleet):
     world = fleet().world
     node = world.nodes["us-east-1"]
@@ -80,6 +83,7 @@ def test_a_crash_loses_what_was_not_yet_durable(fleet):
     assert "j" not in node.disk.journals
 
 
+@pytest.mark.slow
 def test_a_drifting_clock_goes_its_own_pace_without_a_step(fleet):
     world = fleet().world
     node = world.nodes["us-east-1"]
@@ -111,6 +115,7 @@ def _fields(spec):
     return {name: getattr(spec, name) for name in ("summary", "options", "messages", "api", "wire", "protocol")}
 
 
+@pytest.mark.slow
 def test_a_replaced_node_starts_with_nothing(fleet):
     world = fleet().world
     node = world.nodes["us-east-1"]
@@ -120,6 +125,7 @@ def test_a_replaced_node_starts_with_nothing(fleet):
     assert not node.core.state.settings.records
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", ["", "1x2", "0x1x1", "1xax1", "1x2x2x2x2", "9x99x99x9"])
 def test_what_is_no_shape_is_told(text):
     with pytest.raises(ValueError, match="expected"):

@@ -100,12 +100,14 @@ async def test_if_the_server_is_away_nobody_is_failed_and_all_are_back_soon_afte
             assert federation.failed == []
 
 
+@pytest.mark.slow
 async def test_a_join_drops_no_frame_as_forged(node, nats_server, caplog):
     async with Federation(node, nats_server) as federation:
         await federation.until_it_answers()
     assert [line for line in caplog.messages if "forged" in line] == []
 
 
+@pytest.mark.slow
 async def test_health_and_the_doctor_name_a_permission_that_is_withdrawn(node, tmp_path):
     file = tmp_path / "server.conf"
     config = "no_auth_user: me\nauthorization: {users: [{user: me, password: open, permissions: {publish: '%s'}}]}"

@@ -58,6 +58,7 @@ async def serving(url, listen=HERE, **options):
         await made.close()
 
 
+@pytest.mark.slow
 async def test_a_peer_that_hangs_is_waited_for_and_then_given_up(nats_server, monkeypatch):
     monkeypatch.setattr(transport, "ACK_TIMEOUT_S", 0.2)
     async with serving(nats_server.url) as (sender, sink):
@@ -141,6 +142,7 @@ async def test_a_server_that_hangs_is_noticed(monkeypatch):
                 await node.send(THERE["gossip"], "gossip", [b"x"])
 
 
+@pytest.mark.slow
 async def test_a_client_that_raises_while_it_ends_does_not_end_the_node(monkeypatch):
     """uvloop raises this if the client writes to a connection that is closed."""
     close = link.Client.close
@@ -159,6 +161,7 @@ async def test_a_client_that_raises_while_it_ends_does_not_end_the_node(monkeypa
             await until(lambda: sink.links[-1] == "up")
 
 
+@pytest.mark.slow
 async def test_a_node_proves_itself_by_its_nkey_over_tls(tmp_path):
     authority = trustme.CA()
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
@@ -176,6 +179,7 @@ async def test_a_node_proves_itself_by_its_nkey_over_tls(tmp_path):
             assert "certificate" in sink.links[0]
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(("subjects", "link_is"), [("mpreg.f.>", "up"), ("other.>", "permissions violation")])
 async def test_a_node_needs_only_the_subjects_of_its_federation(tmp_path, subjects, link_is):
     allowed = f'{{publish: "{subjects}", subscribe: "{subjects}"}}'
@@ -197,7 +201,7 @@ def permit(file, publish='"mpreg.>"', subscribe='"mpreg.>"', password="open"):
     return f"--config={file}"
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "cause"),
     [
@@ -230,6 +234,7 @@ async def test_a_permission_that_is_withdrawn_is_reported_until_it_is_back(tmp_p
             await until(lambda: after_a_datagram(lambda: receiver.frames), 20)
 
 
+@pytest.mark.slow
 async def test_a_rule_that_drops_messages_without_an_error_is_reported(tmp_path, monkeypatch):
     monkeypatch.setattr(transport, "CONNECT_S", 0.2)
     with NatsServer(permit(tmp_path / "server.conf", subscribe='{deny: "mpreg.f.10%2E0%2E0%2E5:7100.*.*"}')) as server:
@@ -257,6 +262,7 @@ async def test_a_bad_file_is_reported_and_does_not_end_the_node(tmp_path, option
             assert option in sink.links[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["tls://", "ca_file"])
 async def test_no_credentials_go_to_a_server_without_tls_if_tls_is_configured(tmp_path, how):
     trustme.CA().cert_pem.write_to_path(tmp_path / "ca.pem")

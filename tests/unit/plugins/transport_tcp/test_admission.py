@@ -52,6 +52,7 @@ def test_a_guest_that_leaves_makes_room_once() -> None:
     assert is_refused(admission, "a")
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.sampled_from("abc"), st.booleans()), max_size=40), st.integers(1, 9), st.integers(1, 4))
 def test_who_is_let_in_depends_on_the_guests_there_are_alone(
     steps: list[tuple[str, bool]], places: int, share: int

@@ -63,6 +63,7 @@ async def test_a_frame_cut_short_is_counted(serve: Any) -> None:
         await assert_served(good, node)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_slow_sender_is_cut_off(serve: Any) -> None:
     async with serve(connection_timeout=0.2) as node, serve() as good, raw_client(node.gossip) as client:
@@ -73,6 +74,7 @@ async def test_a_slow_sender_is_cut_off(serve: Any) -> None:
         await assert_served(good, node)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_connection_that_never_speaks_is_cut_off(serve: Any) -> None:
     async with serve(connection_timeout=0.2) as node, serve() as good, raw_client(node.gossip) as client:
@@ -148,6 +150,7 @@ async def test_connections_that_end_give_their_places_back(serve: Any, monkeypat
         assert node.sink.drops == []
 
 
+@pytest.mark.slow_except_first
 async def test_without_file_descriptors_connections_wait_and_are_served_later(serve: Any) -> None:
     resource = pytest.importorskip("resource")
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

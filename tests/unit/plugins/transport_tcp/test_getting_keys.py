@@ -56,7 +56,7 @@ CERTIFICATES_ALONE: list[dict[str, Any]] = [{}, {"tls_enabled": True, "tls_optio
 NEW_KEY: list[dict[str, Any]] = [{"gossip_keys": keys} for keys in ([KEY], [KEY, OTHER], [OTHER, KEY], [OTHER])]
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "way", [STEPS, CERTIFICATES_ALONE, NEW_KEY], ids=["keys first", "certificates alone", "new key"]
 )

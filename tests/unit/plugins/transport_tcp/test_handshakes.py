@@ -8,6 +8,7 @@ from mpreg_core.sockets import network_of
 from mpreg_transport_tcp.handshakes import Handshakes, InboundConnection
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_host_that_ends_no_handshake_keeps_only_itself_waiting(monkeypatch: pytest.MonkeyPatch) -> None:

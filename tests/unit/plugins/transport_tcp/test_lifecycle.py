@@ -155,6 +155,7 @@ async def test_a_connection_that_breaks_as_soon_as_it_is_made_leaves_no_socket_o
         assert open_sockets() == before
 
 
+@pytest.mark.slow
 async def test_close_delivers_what_was_sent_ends_serve_and_is_idempotent(
     serve: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -176,7 +177,7 @@ async def test_close_delivers_what_was_sent_ends_serve_and_is_idempotent(
         assert two.sink.reasons == []
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 async def test_close_does_not_wait_for_a_peer_that_takes_nothing_in(serve: Any, wait_until: Any) -> None:
     with socket.socket() as stopped:
         stopped.bind(LOCAL)

@@ -198,6 +198,7 @@ async def test_an_unused_connection_is_ended_by_the_end_that_opened_it(serve: An
         assert "connections_idle" not in two.transport.stats()
 
 
+@pytest.mark.slow
 async def test_a_sender_waits_for_a_slow_reader(serve: Any) -> None:
     with socket.socket() as slow:
         slow.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 64 * 1024)
@@ -328,7 +329,7 @@ async def test_sends_that_find_room_do_not_keep_others_waiting(serve: Any) -> No
         assert turns >= 40
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_peer_that_takes_nothing_in_is_unreachable_after_the_timeout(serve: Any) -> None:
     with socket.socket() as stopped:
@@ -342,6 +343,7 @@ async def test_a_peer_that_takes_nothing_in_is_unreachable_after_the_timeout(ser
             assert {kind for _, kind in one.sink.evidence} <= {"unreachable"}
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_connection_attempt_without_an_answer_times_out_as_unreachable(serve: Any) -> None:
     with socket.socket() as full:
@@ -373,6 +375,7 @@ async def test_an_endpoint_that_cannot_be_is_a_transport_error_and_no_evidence(
         assert one.sink.evidence == []
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
 async def test_without_pooling_an_idle_connection_closes_and_the_next_frame_opens_another(
     serve: Any, monkeypatch: pytest.MonkeyPatch
@@ -456,6 +459,7 @@ async def test_with_every_place_taken_the_connection_unused_for_longest_makes_ro
         await first.sink.until(lambda: first.sink.bodies == [b"x", b"y"])
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_sweep_closes_an_idle_connection_beyond_its_first_slice(
     serve: Any, monkeypatch: pytest.MonkeyPatch

@@ -40,6 +40,7 @@ def secured(serve: Any, files: Any) -> Any:
     return serving
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_collector")
 @pytest.mark.parametrize("has_tls", [False, True])
 async def test_a_connection_that_has_ended_takes_no_memory(serve: Any, secured: Any, has_tls: bool) -> None:
@@ -56,6 +57,7 @@ async def test_a_connection_that_has_ended_takes_no_memory(serve: Any, secured: 
                 await anyio.lowlevel.checkpoint()
 
 
+@pytest.mark.slow_except_first
 async def test_frames_arrive_in_order_and_are_answered(secured: Any) -> None:
     frames = [b"%064d" % index for index in range(2_000)] + [bytes(FRAME_BYTES_MAX), b"x"]
     async with secured() as one, secured() as two:
@@ -113,6 +115,7 @@ async def all_closed(node: Any) -> bool:
     return node.transport.stats()["connections_open"] == 0
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
 async def test_without_pooling_a_burst_has_one_handshake(secured: Any, wait_until: Any, monkeypatch: Any) -> None:
     monkeypatch.setattr("mpreg_transport_tcp.transport.IDLE_UNPOOLED_S", 0.2)
@@ -213,6 +216,7 @@ def looks_often(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mpreg_transport_tcp.transport.CHECK_PERIOD_S_MAX", 0.02)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("looks_often")
 @pytest.mark.parametrize("opened_by", ["hub", "thief"])
 async def test_a_revoked_certificate_ends_the_connections_that_are_open(
@@ -240,6 +244,7 @@ async def test_a_revoked_certificate_ends_the_connections_that_are_open(
         assert friend.transport.stats()["connections_open"] == 1
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.usefixtures("looks_often")
 @pytest.mark.parametrize("opened_by", ["hub", "thief"])
 async def test_an_authority_that_counts_no_more_ends_the_connections_that_are_open(
@@ -264,6 +269,7 @@ async def test_an_authority_that_counts_no_more_ends_the_connections_that_are_op
         assert friend.transport.stats()["connections_open"] == 1
 
 
+@pytest.mark.slow_except_first
 async def test_who_shows_no_certificate_is_no_node(secured: Any) -> None:
     async with secured() as one, secured() as two:
         one.transport._tls.identify = lambda certificate: None
@@ -284,6 +290,7 @@ async def test_a_node_hears_that_its_own_certificate_is_refused(secured: Any, fi
         assert node.sink.details == ["it refuses our certificate: certificate expired"]
 
 
+@pytest.mark.slow
 async def test_on_the_routing_plane_each_says_who_it_is(secured: Any, files: Any) -> None:
     async with secured(ROUTING) as hub:
         port, hello = hub.at["routing"].port, b"".join(stream_batches([b"hello"]))
@@ -322,6 +329,7 @@ async def test_junk_ends_its_own_connection_alone(secured: Any, junk: bytes) -> 
         await two.sink.until(lambda: two.sink.bodies == [b"well"])
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_handshake_that_does_not_end_is_given_up(secured: Any) -> None:
     async with secured(connection_timeout=0.1) as hub:
@@ -352,6 +360,7 @@ async def test_a_connection_without_a_handshake_ends_with_the_transport(secured:
             assert silent.recv(1) == b""
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.usefixtures("virtual_clock")
 async def test_handshakes_that_do_not_go_on_make_room_for_the_next_one(
     secured: Any, wait_until: Any, monkeypatch: pytest.MonkeyPatch
@@ -372,6 +381,7 @@ async def test_handshakes_that_do_not_go_on_make_room_for_the_next_one(
             assert hub.sink.reasons == ["tls"]
 
 
+@pytest.mark.slow
 async def test_a_connection_without_a_handshake_makes_room_for_a_member(
     secured: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -383,6 +393,7 @@ async def test_a_connection_without_a_handshake_makes_room_for_a_member(
             assert hub.sink.drops[0] == ("gossip", "too_many_connections", Endpoint(*first.getsockname()), 1)
 
 
+@pytest.mark.slow_except_first
 async def test_clients_leave_places_for_nodes(secured: Any, files: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mpreg_transport_tcp.transport.connections_max", lambda at_most: 4)
     async with secured(ROUTING) as hub, secured() as node:

@@ -35,6 +35,7 @@ def leaves(*path):
     return [(leaf.command_path, leaf.command) for leaf in reference.leaves(context)]
 
 
+@pytest.mark.slow
 def test_help_lists_every_verb_in_one_line_of_80_columns(cli):
     lines = cli("--help").stdout.splitlines()
     root = reference.main_context()
@@ -44,6 +45,7 @@ def test_help_lists_every_verb_in_one_line_of_80_columns(cli):
     assert max(map(len, lines)) <= 80
 
 
+@pytest.mark.slow
 def test_help_imports_no_verb_and_nothing_heavy():
     code = (
         "import sys, json, mpreg_cli.program.main as main\n"
@@ -59,6 +61,7 @@ def test_help_imports_no_verb_and_nothing_heavy():
     ] == []
 
 
+@pytest.mark.slow
 def test_a_verb_imports_no_other_verb():
     code = (
         "import sys, mpreg_cli.program.main as main\n"
@@ -78,6 +81,7 @@ def test_each_verb_tells_of_itself_and_of_each_option(name):
             assert param.name == "help" or getattr(param, "help", None), f"{path}: {param.name} has no help"
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("name", NAMES)
 def test_the_help_of_each_verb_ends_with_an_example(name, cli):
     for path, _ in leaves(name):
@@ -87,12 +91,14 @@ def test_the_help_of_each_verb_ends_with_an_example(name, cli):
         assert len(example) <= 80
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("name", NAMES)
 def test_help_shows_no_python_types(name, cli):
     for path, _ in leaves(name):
         assert not re.findall(r"<(?:str|int|float|list|path)\b.*?>", cli(*path.split()[1:], "--help").stdout), path
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("name", NAMES)
 def test_the_reference_tells_of_each_verb_as_it_is(name):
     text = PAGE.read_text(encoding="utf-8")
@@ -105,6 +111,7 @@ def test_the_reference_tells_of_no_other_verb():
     assert {heading.split()[0] for heading in re.findall(r"^### mpreg (.+)$", text, re.MULTILINE)} <= set(NAMES)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("name", NAMES)
 def test_the_example_of_each_verb_is_valid(name):
     for path, command in leaves(name):
@@ -122,6 +129,7 @@ def groups(context):
             yield from groups(reference.below(context, name))
 
 
+@pytest.mark.slow
 def test_the_help_of_mpreg_and_of_each_group_has_a_valid_example(cli):
     for group in groups(reference.main_context()):
         lines = cli(*group.command_path.split()[1:], "--help").stdout.splitlines()

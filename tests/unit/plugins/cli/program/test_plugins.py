@@ -95,6 +95,7 @@ def install(tmp_path, monkeypatch):
         del sys.modules[module]
 
 
+@pytest.mark.slow
 def test_a_plugins_commands_are_under_its_name(cli, install):
     install("good", GOOD)
     assert cli("good", "hello", "you").stdout == "hello you\n"
@@ -128,6 +129,7 @@ def test_a_command_of_the_core_imports_no_plugin_for_its_commands(cli, install):
     assert not imported.exists()
 
 
+@pytest.mark.slow
 def test_a_plugin_puts_its_commands_beside_those_of_the_core(cli, install):
     install("placed", PLACED)
     text = cli("--help").stdout
@@ -138,6 +140,7 @@ def test_a_plugin_puts_its_commands_beside_those_of_the_core(cli, install):
     assert "Did you mean 'greet'?" in cli("plugins", "gret").stderr
 
 
+@pytest.mark.slow
 def test_a_group_that_nobody_brings_is_made_for_the_commands_below_it(cli, install):
     install("placed", PLACED.replace('"plugins greet"', '"near here greet"'))
     assert re.search(r"^  near +Commands from plugins\.\n", cli("--help").stdout, re.MULTILINE)
@@ -145,6 +148,7 @@ def test_a_group_that_nobody_brings_is_made_for_the_commands_below_it(cli, insta
     assert cli("near", "here", "greet", "you").stdout == "hello you\n"
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("name", ["run", "validate near", "plugins list"])
 def test_the_list_says_which_commands_the_core_hides(cli, install, name):
     install("placed", PLACED.replace('"plugins greet"', f'"{name}"'))
@@ -162,12 +166,14 @@ def test_a_hook_from_a_file_beside_the_module_is_in_help(cli, install):
     assert "  good  Commands of dist-good.\n" in cli("--help").stdout
 
 
+@pytest.mark.slow
 def test_a_hook_from_elsewhere_is_found_when_its_command_is_called(cli, install):
     install("far", GOOD)
     install("good", "import far_plugin.plugin as far\nvars().update(vars(far))\n")
     assert cli("good", "hello", "you").stdout == "hello you\n"
 
 
+@pytest.mark.slow
 def test_a_group_with_one_command_is_a_group(cli, install):
     text = GOOD.replace("typer.Typer()", 'group("Greetings.")').partition("@app.command()\ndef bye")
     install(
@@ -177,6 +183,7 @@ def test_a_group_with_one_command_is_a_group(cli, install):
     assert cli("good", "hello", "you").stdout == "hello you\n"
 
 
+@pytest.mark.slow
 def test_if_two_plugins_bring_the_same_command_it_names_both(cli, install):
     install("placed", PLACED)
     install("twin", PLACED)
@@ -198,6 +205,7 @@ def test_a_command_whose_module_does_not_import_says_whose_it_is(cli, install):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "said"),
     [
@@ -219,6 +227,7 @@ def test_a_broken_plugins_commands_break_no_others(cli, install, text, said):
     assert cli("plugins", "list").exit_code == 0
 
 
+@pytest.mark.slow
 def test_a_plugin_without_commands_is_wrong_usage(cli, install):
     install("silent", SILENT)
     result = cli("silent", "do")
@@ -242,6 +251,7 @@ def test_a_blocked_plugins_commands_are_not_imported(cli, install, monkeypatch):
     assert not imported.exists()
 
 
+@pytest.mark.slow
 def test_a_command_of_the_core_wins_over_a_plugin_of_its_name(cli, install):
     imported = install("validate", GOOD)
     cli("validate", "--help")
@@ -250,6 +260,7 @@ def test_a_command_of_the_core_wins_over_a_plugin_of_its_name(cli, install):
     assert len([line for line in help_lines if line.startswith("  validate ")]) == 1
 
 
+@pytest.mark.slow
 def test_each_command_is_brought_by_the_distribution_that_the_table_names():
     found = {spec.name: CLI for spec in COMMANDS} | {f"plugins {name}": CLI for name in ("list", "show")}
     assert found.keys() == set(BUILT_IN)
@@ -270,6 +281,7 @@ def test_a_command_whose_distribution_is_not_installed_says_what_to_install(cli,
     )
 
 
+@pytest.mark.slow
 def test_a_command_of_a_blocked_distribution_says_so(cli, monkeypatch):
     monkeypatch.setenv("MPREG_PLUGINS_BLOCK", "mpreg-cli")
     result = cli("members")
@@ -320,6 +332,7 @@ def test_the_list_says_what_would_be_imported_and_imports_nothing(cli, install, 
     assert not imported.exists()
 
 
+@pytest.mark.slow
 def test_with_a_configuration_the_list_tells_what_is_selected_where(cli, tmp_path):
     file = tmp_path / "hub.yaml"
     file.write_text("node: {id: a, region: eu, hub_tier: local}\ntiers: {local: {membership: {strategy: phi}}}\n")
@@ -350,6 +363,7 @@ def test_a_required_plugin_that_is_not_there_is_1_and_the_others_are_listed(cli,
     assert "expected mpreg-nosuch to be installed" in result.stderr
 
 
+@pytest.mark.slow
 def test_options_are_shown_as_a_table_and_as_json_schema(cli):
     schema = json.loads(cli("plugins", "show", "swim", "--output", "json").stdout)
     assert (schema["name"], schema["family"], schema["distribution"]) == (
@@ -391,6 +405,7 @@ def test_a_bound_reads_alike_as_an_integer_and_as_a_float():
     assert kind({"type": "number", "minimum": 0.05}, {}) == "number, at least 0.05"
 
 
+@pytest.mark.slow
 def test_every_option_of_every_strategy_has_a_meaning(cli):
     rows = [row for row in listed(cli("plugins", "list")).values() if row["strategies"] or row["services"]]
     for row in rows:
@@ -400,6 +415,7 @@ def test_every_option_of_every_strategy_has_a_meaning(cli):
                 assert option.get("description"), f"{sheet['name']}: {name}"
 
 
+@pytest.mark.slow
 def test_a_plugins_name_shows_all_that_it_provides(cli):
     sheets = json.loads(cli("plugins", "show", "mpreg-gossip-epidemic").stdout)
     assert {"random", "proximity", "topology_aware", "hybrid"} == {sheet["name"] for sheet in sheets}
@@ -421,5 +437,6 @@ def test_options_without_a_docstring_are_not_told_by_that_of_their_base():
     assert schema(Plain)["description"] == ""
 
 
+@pytest.mark.slow
 def test_the_options_of_a_feature_are_shown(cli):
     assert "max_jobs" in cli("plugins", "show", "queues", "--output", "table").stdout

@@ -24,6 +24,7 @@ def test_a_configuration_that_run_refuses_is_78(cli, tmp_path, name):
     assert expected in result.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name", ["evil", "evil.py", "./evil", "../here/evil", "{here}/evil.py", "routing={here}/evil.py"]
 )
@@ -42,6 +43,7 @@ def test_a_plugin_is_found_by_its_name_and_never_by_a_path(cli, tmp_path, monkey
     assert not (here / "imported").exists()
 
 
+@pytest.mark.slow
 def test_a_configuration_file_that_is_not_there_is_78(cli, tmp_path):
     result = cli("run", "--config", str(tmp_path / "none.yaml"))
     assert result.exit_code == 78

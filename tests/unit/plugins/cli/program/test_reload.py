@@ -12,6 +12,8 @@ import sys
 import httpx2
 import pytest
 
+pytestmark = pytest.mark.slow
+
 PORTS = ("listen", "gossip", "membership", "consensus", "routing")
 CONFIG = """
 node: {{id: hub, hub_tier: global, region: {region}}}

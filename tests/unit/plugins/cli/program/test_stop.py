@@ -12,7 +12,7 @@ import pytest
 from mpreg_client import Client
 from mpreg_core import UnavailableError
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
 
 @pytest.fixture
@@ -35,7 +35,6 @@ def node():
             process.kill()
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize("signals", [1, 2])
 async def test_a_node_that_an_operator_stopped_finishes_its_requests_unless_two_signals_follow(node, signals):
     process, http, routing = node

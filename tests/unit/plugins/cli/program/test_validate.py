@@ -52,6 +52,7 @@ REFUSED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", REFUSED)
 def test_validate_says_what_run_says(case, tmp_path, capsys, monkeypatch):
     text, reason = REFUSED[case]
@@ -89,6 +90,7 @@ def test_a_missing_plugin_does_not_hide_the_problems_of_the_file(tmp_path, capsy
     assert "2 problems" in said.out
 
 
+@pytest.mark.slow
 def test_a_machine_without_the_http_api_is_warned_of_what_will_not_work(tmp_path, capsys, monkeypatch):
     file = tmp_path / "node.yaml"
     file.write_text("node: {id: a, region: eu, hub_tier: global}\n")
