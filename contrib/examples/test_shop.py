@@ -23,7 +23,6 @@ async def take(request: Request) -> dict[str, int]:
     return {"left": 5 - request.payload["count"]}
 
 
-@pytest.mark.slow
 async def test_an_order_takes_goods_and_leaves_a_letter(mpreg_client: Client, web: httpx2.AsyncClient) -> None:
     await mpreg_client.serve("stock.take", take)
     answer = await web.post("/orders", json={"item": "tea", "count": 2, "email": "ann@example.org"})
@@ -32,7 +31,6 @@ async def test_an_order_takes_goods_and_leaves_a_letter(mpreg_client: Client, we
     assert job.payload == {"to": "ann@example.org", "text": "2 x tea will come soon"}
 
 
-@pytest.mark.slow_except_first
 async def test_too_large_an_order_is_refused(mpreg_client: Client, web: httpx2.AsyncClient) -> None:
     await mpreg_client.serve("stock.take", take)
     answer = await web.post("/orders", json={"item": "tea", "count": 6, "email": "ann@example.org"})

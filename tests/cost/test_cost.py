@@ -28,7 +28,9 @@ def git(*words):
 @pytest.mark.slow_except_first
 @pytest.mark.parametrize("operation", cost.OPERATIONS)
 def test_no_operation_costs_more_than_its_recorded_count(operation):
-    recorded, counts = json.loads(cost.RECORD.read_text())[operation], cost.measure(operation)
+    # A process of its own: what other tests import, such as OpenTelemetry's SDK, adds work to a request.
+    counts = json.loads(subprocess.check_output([sys.executable, cost.__file__, operation]))
+    recorded = json.loads(cost.RECORD.read_text())[operation]
     assert counts.keys() == recorded.keys()
     dearer = [
         f"{operation} {name}: expected at most {RATIO_MAX} times {recorded[name]:,} bytecodes, got {count:,}"

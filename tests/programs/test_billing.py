@@ -1,6 +1,4 @@
 # test_billing.py
-import pytest
-
 from mpreg_client import Client, Request
 
 
@@ -8,7 +6,6 @@ async def total(request: Request) -> dict[str, int]:
     return {"total": sum(request.payload["items"])}
 
 
-@pytest.mark.slow_except_first
 async def test_items_are_added_up(mpreg_client: Client) -> None:
     await mpreg_client.serve("billing.total", total)
     reply = await mpreg_client.request("billing.total", {"items": [1, 2]})

@@ -1,11 +1,9 @@
 # test_report.py
-import pytest
 import report
 
 from mpreg.sync import Client
 
 
-@pytest.mark.slow_except_first
 def test_the_report_is_kept(mpreg_hub: str) -> None:
     with Client(mpreg_hub) as client:
         client.serve("billing.total", lambda request: {"total": 3})

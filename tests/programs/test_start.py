@@ -1,12 +1,10 @@
 # test_start.py
 import anyio
 import billing
-import pytest
 
 from mpreg_client import Client
 
 
-@pytest.mark.slow_except_first
 async def test_the_program_serves(mpreg_hub: str, mpreg_client: Client) -> None:
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(billing.main, mpreg_hub)

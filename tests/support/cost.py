@@ -1,4 +1,7 @@
-"""Counts the bytecodes of a request, a write and a job. `python tests/support/cost.py` records them anew.
+"""Counts the bytecodes of a request, a write and a job.
+
+    python tests/support/cost.py            records all counts anew
+    python tests/support/cost.py request    prints those of one operation
 
 Three hubs and two programs run in the swarm's simulated operating system, with the defaults, disks and the recorder. So
 a count does not depend on the machine or on its load. It covers all Python code of those processes, libraries included,
@@ -157,7 +160,7 @@ def measure(name, seed=0):
         }
 
 
-def main():
+def record():
     if sys.version_info[:2] != PYTHON:
         sys.exit("cost: expected Python {}.{}, got {}.{}; use that one".format(*PYTHON, *sys.version_info[:2]))
     before = json.loads(RECORD.read_text()) if RECORD.exists() else {}
@@ -169,4 +172,7 @@ def main():
 
 
 if __name__ == "__main__":
-    main()
+    if len(sys.argv) > 1:
+        print(json.dumps(measure(sys.argv[1])))
+    else:
+        record()

@@ -8,8 +8,8 @@ import os
 import random
 import socket
 
-WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-"""Which of the processes that run tests side by side this one is."""
+WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw7").removeprefix("gw"))
+"""Which of the processes that run tests side by side this one is. A lone pytest, which may run beside them, is the last."""
 
 FIRST, OF_EACH, WORKERS_MAX = 10_000, 2_700, 8
 
