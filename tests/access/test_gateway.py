@@ -183,7 +183,7 @@ async def test_without_authentication_the_application_gets_no_caller(site):
         assert caller_of(app.requests[0]) == []
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @PATHS
 async def test_a_reload_ends_what_has_lost_its_grant_and_nothing_else(teams, path, monkeypatch):
     async def handle(peer, request):

@@ -3,12 +3,15 @@
 import time
 
 import anyio
+import pytest
 
 from mpreg_admin_http.metrics import NodeMetrics
 from mpreg_core.contracts.members import Address, Member
 from mpreg_core.ids import PLANES
 from mpreg_node.api.node import Node
 from mpreg_node.config.load import read_config
+
+pytestmark = pytest.mark.slow
 
 
 def test_a_scrape_of_a_hub_with_a_thousand_members(figure):

@@ -15,6 +15,7 @@ def add(one: list[int], other: list[int]) -> list[int]:
     return sorted(set(one))
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("merge", "samples", "failed"),
     [

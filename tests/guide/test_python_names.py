@@ -283,6 +283,7 @@ async def test_errors_come_out_as_they_are(node):
             pass
 
 
+@pytest.mark.slow
 async def test_callers_need_a_token_with_a_role_from_now_on(node):
     before = node._runner.served["http"]
     SecurityManager(

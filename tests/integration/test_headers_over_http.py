@@ -72,6 +72,7 @@ def test_headers_and_trace_context_reach_an_application(http):
     }
 
 
+@pytest.mark.slow
 def test_an_application_sets_the_headers_of_the_reply_and_none_of_the_http_response(http):
     fields = [("X-Mpreg-Header-Set-Cookie", "ö".encode().decode("latin-1")), ("x-mpreg-header-set-cookie", "b")]
     response = http.post("/api/requests", json={"service": "mirror", "payload": [*fields, ("etag", "1")]})
@@ -103,6 +104,7 @@ def test_a_header_that_http_cannot_carry_is_refused(http, headers):
     assert http.post("/api/messages", json={"topic": "t", "headers": headers}).json()["error"]["code"] == "invalid"
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("value", [b"\xff", b"x" * 9000], ids=["no UTF-8", "too long"])
 def test_an_unfit_field_fails_the_call_unless_it_is_trace_context(http, value):
     assert ask(http, [("x-mpreg-header-a", value)])["error"]["code"] == "invalid"

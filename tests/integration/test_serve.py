@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 COUNT = "import json, os, sys; print(json.dumps({os.environ['MPREG_SERVICE']: len(json.load(sys.stdin))}))"
 MIRROR = "import os, sys; sys.stdout.buffer.write(os.environ['MPREG_CONTENT_TYPE'].encode() + sys.stdin.buffer.read())"
@@ -39,7 +39,6 @@ def ask(node, service):
     return node.ask("POST", "/api/requests", {"service": service, "payload": [1, 2, 3]})
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_a_command_serves_until_a_signal(hub, tools, number):
     with serving(hub, "count", COUNT) as process:
@@ -51,7 +50,6 @@ def test_a_command_serves_until_a_signal(hub, tools, number):
     tools.until(lambda: ask(hub, "count")[1]["error"]["code"] == "no_route", 5, "it is offered no longer")
 
 
-@pytest.mark.slow
 def test_a_call_that_runs_is_answered_before_it_ends(hub, tmp_path):
     begun, go_on = tmp_path / "begun", tmp_path / "go_on"
     os.mkfifo(begun)
@@ -66,7 +64,6 @@ def test_a_call_that_runs_is_answered_before_it_ends(hub, tmp_path):
         assert process.wait(5) == 0
 
 
-@pytest.mark.slow
 def test_bytes_reach_a_command_and_come_back_as_they_are(hub):
     png = b"\x89PNG\n\xff"
     asked = {"service": "mirror", "payload_base64": b64encode(png).decode()}
@@ -82,7 +79,6 @@ def test_bytes_reach_a_command_and_come_back_as_they_are(hub):
         process.kill()
 
 
-@pytest.mark.slow
 def test_a_command_that_fails_fails_the_call_with_what_it_said(hub):
     with serving(hub, "broken", FAILS) as process:
         status, answer = ask(hub, "broken")
@@ -92,7 +88,6 @@ def test_a_command_that_fails_fails_the_call_with_what_it_said(hub):
         process.kill()
 
 
-@pytest.mark.slow
 def test_without_a_node_it_says_so(tools):
     code, out, err = tools.mpreg("serve", "x", "--hub", "127.0.0.1:1", "--", "true")
     assert (code, out) == (3, "")

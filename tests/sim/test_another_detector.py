@@ -77,6 +77,7 @@ def test_a_detector_with_more_patience_does_not_accuse_a_member_that_was_slow(fl
         assert lines[3:] == ["    swim: suspect at 00:00:12.071", f"    {name}: {says}"]
 
 
+@pytest.mark.slow
 def test_a_node_that_stood_still_is_not_said_to_have_answered(fleet):
     _, members = judged(hub_while_one_stood_still(fleet, "l-us-1", 10, 5), "swim")
     (silence,) = members["l-us-1"].silences

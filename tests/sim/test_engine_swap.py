@@ -6,7 +6,7 @@ from mpreg_core.contracts.events import CoreFailed, StrategyFailed
 from mpreg_core.errors import MpregError
 from mpreg_node.features.swap.record import Pick
 
-pytestmark = pytest.mark.usefixtures("replays")
+pytestmark = [pytest.mark.usefixtures("replays"), pytest.mark.slow]
 
 POOL = "local:l-us-1"
 
@@ -65,7 +65,6 @@ class Pool:
         return [o.event for n in self.world.nodes.values() for o in n.events if isinstance(o.event, kinds)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("other", ["raft", "etcd"])
 def test_a_pool_changes_its_engine_and_changes_it_back(fleet, other):
     pool = Pool(fleet)
@@ -107,7 +106,6 @@ def cut(pool, node):
     pool.world.later(20, pool.world.network.heal)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("phase", list(PHASES))
 @pytest.mark.parametrize("trouble", [crash, cut])
 @pytest.mark.parametrize("at", ["l-us-1", "c-us-1-1"])
@@ -146,7 +144,6 @@ def test_after_a_restart_of_all_the_pool_has_the_engine_that_it_chose(fleet):
     assert [pool.values(key) for key in ("before", "after", "later")] == [{1}, {2}, {3}]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("stops_s", [None, 0.5, 3], ids=["no restart", "a restart at once", "a restart later"])
 def test_the_decisions_of_an_engine_that_has_ended_leave_the_disk(fleet, stops_s):
     pool = Pool(fleet)
@@ -169,7 +166,6 @@ def test_the_decisions_of_an_engine_that_has_ended_leave_the_disk(fleet, stops_s
     assert pool.failures() == []
 
 
-@pytest.mark.slow
 def test_the_number_of_an_engine_is_about_the_time_at_which_it_began(fleet):
     pool = Pool(fleet)
     state = pool.world.nodes["l-us-1"].core.state
@@ -180,7 +176,6 @@ def test_the_number_of_an_engine_is_about_the_time_at_which_it_began(fleet):
         assert 0 <= state.wall_ms - number < 5_000, use
 
 
-@pytest.mark.slow
 def test_a_node_that_joins_later_comes_to_the_engine_of_the_pool(fleet):
     pool = Pool(fleet)
     pool.write("c-us-1-1", "before", 1)

@@ -10,6 +10,8 @@ from mpreg_node.kernel.events import Examined
 from mpreg_node.kernel.join import Joiner
 from mpreg_node.kernel.overcommit import ChildLimit
 
+pytestmark = pytest.mark.slow
+
 TIERS = {"regional": "local", "local": "cluster"}
 
 
@@ -51,7 +53,6 @@ def findings(fed, kind, at="g"):
     }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("tier", TIERS)
 def test_orphans_spread_over_full_hubs_are_reached_there_and_go_home(fleet, tier):
     fed = federation(fleet, tier, (4, 4, 4))
@@ -74,7 +75,6 @@ def test_orphans_spread_over_full_hubs_are_reached_there_and_go_home(fleet, tier
     assert not findings(fed, "over_limit")
 
 
-@pytest.mark.slow
 def test_the_children_of_a_hub_that_drains_are_orphans_too(fleet):
     fed = federation(fleet, "local", (4, 4, 4))
     hub = fed.world.nodes["a"]
@@ -82,7 +82,6 @@ def test_the_children_of_a_hub_that_drains_are_orphans_too(fleet):
     settles(fed, "a", {"b": 2, "c": 2})
 
 
-@pytest.mark.slow
 def test_orphans_that_are_refused_at_first_still_spread(fleet, monkeypatch):
     """A hub may hear of the failure later than the orphans."""
     fed, asked, refusal = federation(fleet, "local", (3, 4, 4, 4)), set(), ChildLimit.refusal
@@ -97,7 +96,6 @@ def test_orphans_that_are_refused_at_first_still_spread(fleet, monkeypatch):
     settles(fed, "a", {"b": 1, "c": 1, "d": 1})
 
 
-@pytest.mark.slow
 def test_orphans_fill_free_places_before_they_exceed_a_limit(fleet):
     fed = federation(fleet, "local", (4, 4, 1, 3))
     fed.world.crash("a")
@@ -113,7 +111,6 @@ def test_children_that_do_not_spread_themselves_find_room_all_the_same(fleet, mo
     assert sorted(hubs_of(fed, "a").values()) == [2, 4]
 
 
-@pytest.mark.slow
 def test_orphans_leave_a_hub_the_room_for_its_own_children(fleet):
     fed = federation(fleet, "local", (4, 2))
     fed.world.crash("a")
@@ -123,7 +120,6 @@ def test_orphans_leave_a_hub_the_room_for_its_own_children(fleet):
     settles(fed, "b", {"b": 4, None: 1})
 
 
-@pytest.mark.slow
 def test_guests_that_stay_after_their_hub_is_back_still_leave_that_room(fleet):
     fed = federation(fleet, "local", (0, 3))
     fed.add("stays", "cluster", "us", "a", goes_home=False)
@@ -137,7 +133,6 @@ def test_guests_that_stay_after_their_hub_is_back_still_leave_that_room(fleet):
     settles(fed, "b", {"b": 4})
 
 
-@pytest.mark.slow
 def test_a_node_whose_hub_runs_exceeds_no_limit(fleet):
     fed = federation(fleet, "local", (4, 4))
     fed.add("a4", "cluster", "us", "a")
@@ -146,7 +141,6 @@ def test_a_node_whose_hub_runs_exceeds_no_limit(fleet):
     assert hubs_of(fed, "a") == {"a": 4, None: 1}
 
 
-@pytest.mark.slow
 def test_nodes_that_name_a_hub_that_never_was_get_no_more_than_the_overcommit(fleet):
     fed = federation(fleet, "local", (1,))
     seeds = (fed.world.nodes["a"].settings.address,)
@@ -156,7 +150,6 @@ def test_nodes_that_name_a_hub_that_never_was_get_no_more_than_the_overcommit(fl
     assert "takes at most 4 of other hubs" in next(filter(None, (each.core.joining.refusal for each in strays)))
 
 
-@pytest.mark.slow
 def test_doctor_warns_beforehand_of_just_the_children_that_then_find_no_hub(fleet):
     fed = federation(fleet, "local", (6, 4), {"a": 8})
     warned = findings(fed, "no_failover_room")
@@ -168,7 +161,6 @@ def test_doctor_warns_beforehand_of_just_the_children_that_then_find_no_hub(flee
     settles(fed, "a", {"b": 4, None: 2})
 
 
-@pytest.mark.slow
 def test_a_hub_that_stands_by_ends_the_warning(fleet):
     fed = federation(fleet, "local", (6, 4), {"a": 8})
     address = fed.world.nodes["a"].settings.address
@@ -177,7 +169,6 @@ def test_a_hub_that_stands_by_ends_the_warning(fleet):
     assert not findings(fed, "no_failover_room")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("tier", "sizes"), [("local", (4,)), ("regional", (4,)), ("regional", (4, 4))])
 def test_doctor_does_not_warn_of_a_hub_without_siblings_or_of_equal_hubs_that_are_full(fleet, tier, sizes):
     assert not findings(federation(fleet, tier, sizes), "no_failover_room")

@@ -9,7 +9,7 @@ from mpreg_node.crdt.value import encode_value
 from mpreg_node.features.state.origins import horizon_of, marked
 from mpreg_node.features.swap.record import KEY, Change, Engine, Pick, Strategies, write
 
-pytestmark = pytest.mark.usefixtures("replays")
+pytestmark = [pytest.mark.usefixtures("replays"), pytest.mark.slow]
 
 POOL, LIAR = "local:l-us-1", "c-us-1-3"
 OTHERS = ("l-us-1", "c-us-1-1", "c-us-1-2")
@@ -31,7 +31,6 @@ LIES = {
 }
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize("engine", ["default", "raft"])
 @pytest.mark.parametrize("lie", LIES)
 def test_what_a_member_invents_about_strategies_changes_no_pool(fleet, lie, engine):

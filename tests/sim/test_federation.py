@@ -4,8 +4,9 @@ import pytest
 
 from mpreg_testkit.sim.world import address_of
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow_except_first
+
 def test_a_federation_of_any_combination_forms_serves_and_survives(fleet, combination):
     fed = fleet(combination=combination, loss=0.02)
     fed.grow()
@@ -26,7 +27,6 @@ def test_a_federation_of_any_combination_forms_serves_and_survives(fleet, combin
     assert fed.world.run_until(lambda: fed.complete() and child.parent == "l-us-1", 60) < 40, "home again"
 
 
-@pytest.mark.slow
 def test_a_partition_between_regions_heals_by_itself(fleet, combination):
     fed = fleet(2, combination, loss=0.02)
     fed.grow()
@@ -41,7 +41,6 @@ def test_a_partition_between_regions_heals_by_itself(fleet, combination):
     assert fed.world.run_until(lambda: (fed.values("us"), fed.values("eu")) == ({1}, {2}), 30) < 15
 
 
-@pytest.mark.slow
 def test_a_leaving_node_is_left_not_failed(fleet, combination):
     fed = fleet(combination=combination)
     fed.grow()
@@ -52,7 +51,6 @@ def test_a_leaving_node_is_left_not_failed(fleet, combination):
     assert fed.status("l-us-1", "local:l-us-1", "c-us-1-1") == "left"
 
 
-@pytest.mark.slow
 def test_nobody_is_failed_by_ten_percent_loss(fleet, combination):
     fed = fleet(3, combination, loss=0.1)
     fed.grow()
@@ -62,7 +60,6 @@ def test_nobody_is_failed_by_ten_percent_loss(fleet, combination):
     assert [event for event in changes if event.change == "failed"] == []
 
 
-@pytest.mark.slow
 def test_a_paused_node_that_resumes_convicts_nobody(fleet):
     fed = fleet(4)
     fed.grow()
@@ -76,7 +73,6 @@ def test_a_paused_node_that_resumes_convicts_nobody(fleet):
     assert fed.world.run_until(fed.complete, 60) < 30
 
 
-@pytest.mark.slow
 def test_the_same_seed_replays_the_same_frames(fleet):
     digests = set()
     for _ in range(2):
@@ -87,7 +83,6 @@ def test_the_same_seed_replays_the_same_frames(fleet):
     assert len(digests) == 1
 
 
-@pytest.mark.slow
 def test_a_local_hub_dying_during_a_proposal_leaves_no_two_truths(fleet):
     for seed in range(5):
         fed = fleet(seed, loss=0.05)
@@ -113,7 +108,6 @@ def test_a_local_hub_dying_during_a_proposal_leaves_no_two_truths(fleet):
         assert len(set(held.values())) == 1, f"seed {seed}: {held}"
 
 
-@pytest.mark.slow
 def test_a_further_global_hub_is_ready_once_a_seed_answers_or_none_does(fleet):
     fed = fleet()
     fed.grow(hubs=1)
@@ -125,7 +119,6 @@ def test_a_further_global_hub_is_ready_once_a_seed_answers_or_none_does(fleet):
     assert fed.status("g3", "global", "g3") == "alive"
 
 
-@pytest.mark.slow
 def test_a_pool_decides_again_after_any_of_its_nodes_left_and_came_back(fleet):
     """As in a rolling restart. Who comes back without its memory is told how often it left."""
     for node, forgets in (("g", True), ("r-us", False), ("l-us-1", True), ("c-us-1-1", False)):
@@ -144,7 +137,6 @@ def test_a_pool_decides_again_after_any_of_its_nodes_left_and_came_back(fleet):
             assert made.decided.status == "committed", f"{at} after {node} had left"
 
 
-@pytest.mark.slow
 def test_pools_decide_on_through_a_rolling_restart(fleet):
     """One hub after the other. While a regional hub is away its children are in another pool and forget this one."""
     fed = fleet(9)

@@ -6,6 +6,8 @@ from certified import Certified
 from mpreg_core.contracts.events import Published
 from mpreg_testkit.sim.world import address_of
 
+pytestmark = pytest.mark.slow
+
 
 def impostors(fed):
     """How many frames each node dropped because of their certificate."""
@@ -17,7 +19,6 @@ def impostors(fed):
     return {node: count for node, count in counted.items() if count}
 
 
-@pytest.mark.slow_except_first
 def test_no_strategy_sends_frames_under_another_name(fleet, combination):
     """Also if a hub fails and another one stands in for it."""
     fed = fleet(combination=combination, make_core=Certified)

@@ -424,7 +424,7 @@ def test_old_and_new_nodes_reach_each_other(mixed, safely):
     assert fanout(mixed, "g").receivers("nobody.wants") == 0, "a filter does not stand for all topics"
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("at", "pools"),
     [

@@ -19,6 +19,8 @@ from mpreg_consensus_quorum.messages import (
 )
 from mpreg_core.contracts.consensus import Proposal
 
+pytestmark = pytest.mark.slow
+
 
 class Voter(Liar):
     """The liar, and what it knows of the voters."""
@@ -76,7 +78,6 @@ LIES = {
 }
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize("lie", LIES)
 def test_no_voter_takes_the_vote_of_another(fleet, lie):
     fed = fleet(make_core=Certified)
@@ -101,7 +102,6 @@ def test_no_voter_takes_the_vote_of_another(fleet, lie):
         assert fed.propose(victim, "k", victim).decided.status == "committed"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("lie", ["it alone votes", "it founded an older cluster"])
 def test_who_joins_while_a_voter_lies_counts_those_that_vote(fleet, lie):
     fed = fleet(make_core=Certified)

@@ -12,6 +12,8 @@ from mpreg_core.contracts.events import Decided
 from mpreg_testkit import Subject
 from mpreg_testkit.conformance.subject import POOL
 
+pytestmark = pytest.mark.slow
+
 NODES = 5
 
 
@@ -32,7 +34,6 @@ def restart(pool, node, parts):
     pool.expect(pool.is_whole, 30, f"{node} is back")
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize("other", [(QUORUM, QuorumOptions()), (RAFT, RaftOptions())], ids=["quorum", "raft"])
 def test_a_pool_moves_to_etcd_and_back(other):
     there, back = Subject(ETCD, EtcdOptions()).parts(), Subject(*other).parts()

@@ -22,6 +22,8 @@ from mpreg_node.features.state.replication import item_key
 from mpreg_node.features.swap.record import Pick
 from mpreg_testkit import Fleet, installed_parts
 
+pytestmark = pytest.mark.slow
+
 ENGINES = ("quorum", "raft", "etcd")
 KEYS_MAX = 600
 ACTIVE = KEYS_MAX // 20
@@ -114,7 +116,6 @@ class Shop:
         return len({(it.pool, it.items.root()) for it in stacks}) == len({it.pool for it in stacks})
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("engine", ENGINES)
 def test_decided_keys_that_were_removed_free_their_room(engine):
     shop = Shop(engine)
@@ -131,7 +132,6 @@ def test_decided_keys_that_were_removed_free_their_room(engine):
     assert shop.everywhere("kept") == {"for good"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 10))
 @pytest.mark.parametrize("engine", ENGINES)
 @pytest.mark.parametrize("has_dormant", [True, False], ids=["dormant", "engine alone"])
@@ -165,7 +165,6 @@ def test_nodes_that_return_after_a_long_time_bring_no_decided_key_back(engine, h
     assert (shop.everywhere("removed"), shop.everywhere("kept")) == ({None}, {1})
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("engine", ENGINES)
 def test_a_member_that_was_cut_off_cannot_swap_a_value_that_was_removed_and_forgotten(engine):
     shop = Shop(engine)
@@ -181,7 +180,6 @@ def test_a_member_that_was_cut_off_cannot_swap_a_value_that_was_removed_and_forg
     shop.until(lambda: shop.everywhere("lock") == {None})
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["quorum", "raft"])
 def test_a_key_that_only_the_stores_have_outlives_compactions(engine):
     """With etcd, such a key is rolled back: `test_etcd_restore.py`."""
@@ -197,7 +195,6 @@ def test_a_key_that_only_the_stores_have_outlives_compactions(engine):
     assert shop.decide("orphan", "swapped").applied
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("first", "second"), [("quorum", "raft"), ("raft", "quorum"), ("etcd", "quorum")])
 def test_the_next_engine_takes_over_the_horizon_and_the_tombstones(first, second):
     shop = Shop(first)
@@ -216,7 +213,6 @@ def test_the_next_engine_takes_over_the_horizon_and_the_tombstones(first, second
     assert shop.read("kept", "eu-west") == 1
 
 
-@pytest.mark.slow
 def test_no_key_is_taken_for_removed_while_etcd_gets_the_keys_of_the_engine_before(monkeypatch):
     monkeypatch.setattr(takeover, "BATCH", 4)
     shop, keys = Shop(), [f"kept/{n}" for n in range(12)]
@@ -228,7 +224,6 @@ def test_no_key_is_taken_for_removed_while_etcd_gets_the_keys_of_the_engine_befo
     assert shop.core("global-1").state.stacks["global"].consensus.machine.horizon().floor
 
 
-@pytest.mark.slow
 def test_many_keys_that_only_the_stores_have_are_decided_again_at_once():
     shop = Shop()
     keys, decision = [full_key("federation", "", f"k{n}") for n in range(400)], shop.lost_decision(b"1")
@@ -240,7 +235,6 @@ def test_many_keys_that_only_the_stores_have_are_decided_again_at_once():
     shop.until(lambda: all(engine.holds(full.path) for full in keys), 6)
 
 
-@pytest.mark.slow
 def test_tombstones_that_the_engine_holds_for_good_do_not_keep_newer_ones(monkeypatch):
     """An earlier release did not tell the next engine which decisions were removals."""
     monkeypatch.setattr(tombstones, "SKIPPED_MAX", 5)
@@ -255,7 +249,6 @@ def test_tombstones_that_the_engine_holds_for_good_do_not_keep_newer_ones(monkey
     shop.until(lambda: max(shop.sizes()) <= ACTIVE + 8)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("policy", [None, "counter"])
 def test_eventual_keys_can_be_created_and_removed_for_ever(policy):
     shop = Shop()
@@ -270,7 +263,6 @@ def test_eventual_keys_can_be_created_and_removed_for_ever(policy):
     shop.until(lambda: shop.everywhere("again") == {1})
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("away_s", "removed_after_s"), [(0, 0), (2 * 86_400, 0), (0, 40)])
 def test_a_node_that_returns_brings_no_eventual_key_back_and_loses_no_write(away_s, removed_after_s):
     shop = Shop()
@@ -304,7 +296,6 @@ def test_a_node_that_returns_brings_no_eventual_key_back_and_loses_no_write(away
     shop.until(lambda: shop.everywhere("written apart") == {1})
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["quorum", "raft"])
 def test_nothing_is_compacted_while_a_member_has_a_version_that_cannot(engine):
     shop = Shop(engine)
@@ -321,7 +312,6 @@ def test_nothing_is_compacted_while_a_member_has_a_version_that_cannot(engine):
         hub.parts_of = newer
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(1, 40))
 @pytest.mark.parametrize("engine", ENGINES)
 def test_swaps_stay_exclusive_through_compactions_while_members_fail_and_lose_their_disks(engine, seed):
@@ -374,7 +364,6 @@ def test_swaps_stay_exclusive_through_compactions_while_members_fail_and_lose_th
     shop.until(shop.agree, 300)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["quorum", "raft"])
 def test_a_pool_that_was_recovered_goes_on_compacting(engine):
     shop = Shop(engine)
@@ -396,7 +385,6 @@ def test_a_pool_that_was_recovered_goes_on_compacting(engine):
         assert shop.core(hub).state.stacks["global"].consensus.machine.snapshot().keys <= 24
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize("before", [1, 25], ids=["never compacted", "compacted"])
 @pytest.mark.parametrize("engine", ["quorum", "raft"])
 def test_a_key_that_the_recovered_hub_had_missed_outlives_compactions(engine, before):
@@ -418,7 +406,6 @@ def test_a_key_that_the_recovered_hub_had_missed_outlives_compactions(engine, be
     assert shop.read("missed", "us-east") == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["quorum", "raft"])
 def test_a_member_of_an_older_version_that_failed_and_was_forgotten_holds_nothing_up(engine):
     shop = Shop(engine)
@@ -437,7 +424,6 @@ def test_a_member_of_an_older_version_that_failed_and_was_forgotten_holds_nothin
     assert shop.core("global-1").state.stacks["global"].consensus.machine.horizon().floor
 
 
-@pytest.mark.slow
 def test_a_key_from_a_backup_is_neither_dropped_nor_decided_again():
     shop = Shop()
     shop.churn(1)
@@ -451,7 +437,6 @@ def test_a_key_from_a_backup_is_neither_dropped_nor_decided_again():
     assert shop.core("global-1").replication.store.state(full) == decision
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("engine", ENGINES)
 def test_a_forgotten_key_gets_a_higher_index_whatever_the_clock_of_its_proposer_shows(engine):
     shop = Shop(engine)
@@ -467,7 +452,6 @@ def test_a_forgotten_key_gets_a_higher_index_whatever_the_clock_of_its_proposer_
     assert shop.core("global-1").replication.store.decided[full] > removed
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["quorum", "raft"])
 def test_a_part_that_was_founded_apart_keeps_its_keys_when_it_meets_a_pool_that_has_compacted(engine):
     shop = Shop(engine)

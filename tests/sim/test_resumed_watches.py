@@ -52,7 +52,7 @@ class Watching:
         self.connection._nodes = (node,)
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("consistency", ["linearizable", "eventual"])
 @pytest.mark.parametrize("stale", [SECOND, LEAF])
 def test_a_node_that_returns_first_with_its_old_disk_waits_for_the_others(day, consistency, stale, monkeypatch):

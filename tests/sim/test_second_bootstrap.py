@@ -9,6 +9,8 @@ from mpreg_core import ConflictError
 from mpreg_node.features.operations.force_leave import force_leave
 from mpreg_testkit.sim.world import address_of
 
+pytestmark = pytest.mark.slow
+
 each_engine = pytest.mark.parametrize("engine", ENGINES)
 
 
@@ -28,7 +30,6 @@ def left_alone(engine, how, **settings):
     return pool
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize(("how", "expected"), [("crash", 0), ("crash", 3), ("leave", 3)])
 @each_engine
 def test_it_waits_for_their_return(engine, how, expected):
@@ -41,7 +42,6 @@ def test_it_waits_for_their_return(engine, how, expected):
     assert pool.reads("d", "key") == "old"
 
 
-@pytest.mark.slow
 @each_engine
 def test_an_operator_ends_the_wait(engine):
     pool = left_alone(engine, "crash")

@@ -107,7 +107,7 @@ def test_a_majority_that_restarts_with_its_disks_does_not_wait_for_the_rest(flee
     assert not any(fed.world.nodes[hub].core.state.stacks["global"].awaited() for hub in HUBS[:2])
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(("host", "within_s"), [("behind-nat", 10), ("127.0.0.1", 5)])
 def test_a_node_whose_address_the_hub_cannot_use_names_the_key(fleet, host, within_s):
     fed = fleet()

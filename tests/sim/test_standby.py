@@ -10,6 +10,8 @@ from mpreg_node.features.failover.succession import LEAD_KEY
 from mpreg_node.features.state.replication import state_item
 from mpreg_testkit import Fleet, installed_parts
 
+pytestmark = pytest.mark.slow
+
 SOON_S = 3.0
 TIERS = [("g1", "g2", "global"), ("us-east", "us-east-b", "regional:us-east")]
 
@@ -56,7 +58,6 @@ def fleet(request):
     return made
 
 
-@pytest.mark.slow_except_first
 def test_while_its_hub_lives_it_is_a_member_and_leads_nothing(fleet):
     assert fleet.parents() == {"us-east-1": "us-east", "us-east-2": "us-east", "eu-west": "g1"}
     assert (fleet.parent("us-east-b"), fleet.parent("g2")) == ("us-east", "g1")
@@ -64,7 +65,6 @@ def test_while_its_hub_lives_it_is_a_member_and_leads_nothing(fleet):
     assert fleet.answers("eu-west-c1", "us-east-b")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("lost", "next_hub", "pool"), TIERS)
 def test_it_leads_when_its_hub_dies_and_steps_down_when_that_one_is_back(fleet, lost, next_hub, pool):
     led = [name for name, parent in fleet.parents().items() if parent == lost]
@@ -83,7 +83,6 @@ def test_it_leads_when_its_hub_dies_and_steps_down_when_that_one_is_back(fleet, 
     assert fleet.answers("us-east-c1", "eu-west-c2")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_believed", [True, False])
 def test_it_leads_though_a_node_below_says_that_nobody_shall(fleet, is_believed):
     index = fleet.world.wall_ms + DECIDED_AHEAD_MS_MAX if is_believed else 2**63 - 1
@@ -100,7 +99,6 @@ def test_it_leads_though_a_node_below_says_that_nobody_shall(fleet, is_believed)
     assert fleet.world.run_until(lambda: fleet.parent("us-east-1") == "us-east-b", 10) < SOON_S
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("lost", "next_hub", "pool"), TIERS)
 def test_it_leads_while_its_hub_drains(fleet, lost, next_hub, pool):
     node = fleet.world.nodes[lost]
@@ -108,7 +106,6 @@ def test_it_leads_while_its_hub_drains(fleet, lost, next_hub, pool):
     assert fleet.world.run_until(lambda: not fleet.stands_by(next_hub), 10) < SOON_S
 
 
-@pytest.mark.slow
 def test_once_it_has_stepped_down_the_pools_are_as_quiet_as_before(fleet):
     world = fleet.world
 
@@ -127,7 +124,6 @@ def test_once_it_has_stepped_down_the_pools_are_as_quiet_as_before(fleet):
     assert frames_a_second() < 1.1 * quiet
 
 
-@pytest.mark.slow
 def test_of_several_one_is_chosen():
     fleet = Standing(installed_parts(), more=2)
     fleet.world.run(4)
@@ -144,7 +140,6 @@ def test_of_several_one_is_chosen():
     assert fleet.parent("us-east-1") == second
 
 
-@pytest.mark.slow
 def test_cut_off_from_the_majority_it_leads_nobody(fleet):
     others = [name for name in fleet.world.nodes if name != "us-east-b"]
     fleet.world.network.partition(others, ["us-east-b"])
@@ -157,7 +152,6 @@ def test_cut_off_from_the_majority_it_leads_nobody(fleet):
     assert fleet.changes("us-east-b") == []
 
 
-@pytest.mark.slow
 def test_one_that_left_for_good_is_asked_for_no_vote(fleet):
     fleet.world.run(2)
     hub = fleet.world.nodes["us-east"].core.state.stack_of("regional")
@@ -168,7 +162,6 @@ def test_one_that_left_for_good_is_asked_for_no_vote(fleet):
     assert "us-east-b" not in hub.voters.ids
 
 
-@pytest.mark.slow
 def test_one_of_another_region_is_refused_with_what_to_correct(fleet):
     fleet.add("eu-west-b", "regional", "eu-west", "g1", stands_by_for="us-east")
     fleet.world.run(3)
@@ -177,7 +170,6 @@ def test_one_of_another_region_is_refused_with_what_to_correct(fleet):
     assert "node.stands_by_for" in refusal
 
 
-@pytest.mark.slow
 def test_of_two_that_ask_at_once_the_one_that_loses_leads_nothing():
     fleet = Standing(installed_parts(), more=1)
     fleet.world.run(4)
@@ -190,7 +182,6 @@ def test_of_two_that_ask_at_once_the_one_that_loses_leads_nothing():
     assert sorted(fleet.changes(name) for name in candidates) == [[], [True]]
 
 
-@pytest.mark.slow
 def test_it_steps_down_only_when_the_other_stays(fleet):
     """A hub that comes back for moments must not take the pool to and fro."""
     fleet.world.crash("us-east")
@@ -211,7 +202,6 @@ def test_it_steps_down_only_when_the_other_stays(fleet):
         fleet.world.run(1)
 
 
-@pytest.mark.slow
 def test_it_finds_its_hub_at_another_address_though_nobody_else_is_left_to_ask(fleet):
     fleet.world.crash("us-east")
     fleet.world.run_until(lambda: not fleet.stands_by("us-east-b"), 10)

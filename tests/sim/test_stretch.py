@@ -29,6 +29,7 @@ def warmed(latency, *specs):
     return fleet
 
 
+@pytest.mark.slow
 def test_the_default_router_takes_the_direct_round_trip_and_no_detour():
     probes = probe(warmed(made_up()), made_up())
     assert len(probes) == 20
@@ -59,6 +60,7 @@ def test_under_jitter_the_graph_router_keeps_its_detours_and_no_route_flaps():
     assert sum(each.took_detour for each in probe(fleet, made_up())) == 4
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.skipif(REAL_MATRIX not in os.environ, reason=f"{REAL_MATRIX} names no file of measured round trips")
 @pytest.mark.parametrize("cloud", ["aws", "gcp"])
 def test_stretch_and_detours_between_the_regions_of_a_cloud(cloud):

@@ -11,6 +11,8 @@ from mpreg_node.features.operations.tolerance import assess
 from mpreg_node.features.shared.notices import is_present
 from mpreg_testkit import Fleet, installed_parts
 
+pytestmark = pytest.mark.slow
+
 
 def deploy(fleet):
     """Each node has a service of its own, and one that it shares. Each local hub has an application."""
@@ -45,7 +47,6 @@ def committing_pools(fleet):
     return found
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(2, 30))
 @pytest.mark.parametrize("domain", ["region", "zone", "node"])
 def test_a_loss_costs_what_was_predicted(domain, seed):
@@ -73,7 +74,6 @@ def test_a_loss_costs_what_was_predicted(domain, seed):
     assert unserved == checked.intersection(loss.services), loss
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("engine", "hubs", "tolerated"), [("quorum", 1, 0), ("quorum", 2, 1), ("raft", 2, 1), ("quorum", 6, 2)]
 )

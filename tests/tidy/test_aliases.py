@@ -20,6 +20,7 @@ def python(program, *flags):
     return subprocess.run((sys.executable, *flags, "-c", program), capture_output=True, text=True, check=False)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
 def test_each_old_name_is_the_new_object_and_warns():
     assert len(NAMES) > 100

@@ -17,6 +17,7 @@ def test_every_module_begins_with_a_docstring():
     assert [path for path in paths if not ast.get_docstring(ast.parse(path.read_text()))] == []
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("page", PAGES)
 def test_every_file_that_a_page_names_is_there(page):
     text = re.sub(r"```.*?```", "", (ROOT / page).read_text(), flags=re.DOTALL)

@@ -392,6 +392,7 @@ def test_a_plugin_sees_the_public_core_and_no_other_plugin(project: Path) -> Non
     assert not complaints, "\n".join(complaints)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("family", TEMPLATES)
 def test_a_new_plugin_project_sees_the_public_core(family: str) -> None:
     complaints = []

@@ -56,6 +56,7 @@ def test_all_distributions_have_one_version_and_require_each_other_in_it(distrib
                 assert str(required.specifier) in (f"~={VERSION}", f"=={VERSION}"), folder
 
 
+@pytest.mark.slow
 def test_uv_builds_each_distribution_again_after_a_pull(distributions: Any) -> None:
     """By default it keeps the wheel of a folder until `pyproject.toml` changes, and so mixes old packages with new."""
     for folder in distributions.FOLDERS:
@@ -118,6 +119,7 @@ def test_mpreg_sync_is_the_same_with_the_client_alone() -> None:
     assert (ROOT / "plugins/mpreg-client/alias/__init__.py").read_text() == (ROOT / "contrib/mpreg/sync.py").read_text()
 
 
+@pytest.mark.slow
 def test_every_distribution_has_a_readme_a_licence_and_types(distributions: Any) -> None:
     for folder in distributions.FOLDERS:
         assert (folder / project(folder)["readme"]).exists()

@@ -23,6 +23,7 @@ def test_it_is_up_to_date():
     assert there() == writer.template(), "run: python contrib/tools/plugin_template.py"
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("family", TEMPLATES)
 def test_filled_in_it_is_the_project_of_the_verb(family):
     values = {"name": "my_thing", "package": "mpreg_my_thing", "dist": "mpreg-my-thing", "kind": "MyThing"}

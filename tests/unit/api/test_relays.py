@@ -66,6 +66,7 @@ async def test_only_nodes_are_heard_by_a_transport_that_proves_no_source(riding,
         assert (event.plane, event.reason) == ("routing", reason)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("security", "why"),
     [

@@ -16,7 +16,7 @@ from mpreg_node.config.model import Choice
 
 __all__ = ["riding"]
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
 
 class Three:
@@ -29,6 +29,8 @@ class Three:
         for name in "grs":
             await self.start(name)
         await until(self.is_whole)
+        pools = [runner.driver.core.itself.state.stacks["global"] for runner in self._runners.values()]
+        await until(lambda: all(len(pool.counted()) == 3 for pool in pools))  # else a hub may stay 35 s at its stop
         return self
 
     async def __aexit__(self, *error):
@@ -81,7 +83,6 @@ async def three(riding, monkeypatch):
         yield three
 
 
-@pytest.mark.slow
 async def test_a_pool_changes_its_transport_and_changes_it_back_and_no_request_fails(three, caplog):
     answered = []
 
@@ -111,7 +112,6 @@ async def test_a_pool_changes_its_transport_and_changes_it_back_and_no_request_f
     assert [(row.strategy, row.configured, row.epoch) for row in rows] == [("tcp", "tcp", 4)]
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_transport_by_which_a_member_is_not_reached_is_refused_and_the_answer_names_it(three, monkeypatch):
     monkeypatch.setattr("mpreg_node.builtin.swap.transport_swap.TRY_S", 1.0)
@@ -124,7 +124,6 @@ async def test_a_transport_by_which_a_member_is_not_reached_is_refused_and_the_a
     await until(lambda: not Bus.stops)
 
 
-@pytest.mark.slow
 async def test_if_the_broker_is_down_a_retry_helps_and_the_answer_says_where_the_broker_should_be(three, monkeypatch):
     serve = Bus.serve
 
@@ -141,7 +140,6 @@ async def test_if_the_broker_is_down_a_retry_helps_and_the_answer_says_where_the
     assert (await three.swap("bus")).done
 
 
-@pytest.mark.slow
 async def test_all_members_load_a_strategy_before_the_pool_changes(three, monkeypatch):
     swaps, epochs = three.nodes["r"].feature("swap"), []
 
@@ -154,7 +152,6 @@ async def test_all_members_load_a_strategy_before_the_pool_changes(three, monkey
     assert epochs == [{0}] * 3
 
 
-@pytest.mark.slow
 async def test_a_member_that_was_away_finds_its_pool_and_follows(three):
     await three.stop("s")
     await until(three.is_whole)
@@ -169,7 +166,6 @@ async def test_a_member_that_was_away_finds_its_pool_and_follows(three):
     assert await three.ask("r", "s") == await three.ask("s", "g") == 1
 
 
-@pytest.mark.slow
 async def test_a_member_that_lacks_the_new_transport_is_reached_by_its_sockets(three, plugins, caplog):
     await three.stop("s")
     await three.swap("bus")
@@ -180,7 +176,6 @@ async def test_a_member_that_lacks_the_new_transport_is_reached_by_its_sockets(t
     assert three.uses() == {"bus", "tcp"}
 
 
-@pytest.mark.slow
 async def test_a_pool_whose_broker_is_gone_for_good_can_leave_it(three, plugins, monkeypatch):
     await three.swap("bus")
     await until(lambda: three.uses() == {"bus"})
@@ -199,7 +194,6 @@ async def test_a_pool_whose_broker_is_gone_for_good_can_leave_it(three, plugins,
     assert await three.ask("r", "s") == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("ticket", ["", "g", "g/1", "r/1"])
 async def test_only_a_swap_may_have_a_node_listen_by_another_transport(three, ticket):
     """Else an operator could have it connect to any server."""
@@ -218,7 +212,6 @@ PHASES = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("phase", list(PHASES))
 async def test_if_the_node_that_asked_is_gone_all_come_to_use_the_same(three, phase):
     async with anyio.create_task_group() as tasks:
@@ -234,7 +227,6 @@ async def test_if_the_node_that_asked_is_gone_all_come_to_use_the_same(three, ph
     assert epoch or phase == "tried"
 
 
-@pytest.mark.slow
 async def test_a_pool_of_which_all_members_start_again_uses_what_it_has_decided(three):
     await three.swap("bus")
     await until(lambda: three.uses() == {"bus"})
@@ -247,7 +239,6 @@ async def test_a_pool_of_which_all_members_start_again_uses_what_it_has_decided(
     assert await three.ask("r", "s") == 1
 
 
-@pytest.mark.slow
 async def test_the_transport_that_a_pool_has_decided_can_be_written_into_the_configuration_without_a_restart(three):
     await three.swap("bus")
     await until(lambda: three.uses() == {"bus"})
@@ -260,7 +251,6 @@ async def test_the_transport_that_a_pool_has_decided_can_be_written_into_the_con
         runner.change(structs.replace(runner._config, tiers={"regional": named["global"]}))
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize("options", [{"stations": ["bus://me:PLANTED@station"]}, {"ticket": "PLANTED"}])
 async def test_a_secret_never_goes_into_a_decision_of_the_pool(three, options):
     with pytest.raises(InvalidInputError, match=r"contain a secret.*tiers\.global\.transport of each member") as raised:
@@ -269,7 +259,6 @@ async def test_a_secret_never_goes_into_a_decision_of_the_pool(three, options):
     assert {row.epoch for row in three.nodes["r"].feature("swap").all()} == {0}
 
 
-@pytest.mark.slow
 async def test_a_secret_comes_from_the_configuration_of_each_member_without_a_restart(three):
     options = {"stations": ["bus://me:PLANTED@station"]}
     named = Choice(strategy="bus", options=options, path=("tiers", "global", "transport"))

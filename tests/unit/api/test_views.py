@@ -34,6 +34,7 @@ STRATEGIES = {
 }
 
 
+@pytest.mark.slow
 def test_a_hub_tells_of_itself_and_of_both_its_pools(fed):
     told = msgspec.to_builtins(reads(fed, "r-us").status())
     node, pools = told.pop("node"), told.pop("pools")

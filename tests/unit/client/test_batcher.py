@@ -96,6 +96,7 @@ async def test_if_the_sender_is_cancelled_another_task_sends_the_batch_again_bef
     assert hub.batches == [[0, 1], [0, 1], [2]]
 
 
+@pytest.mark.slow_except_first
 async def test_a_fast_worker_waits_for_no_report_of_a_begun_job_until_it_slows_down(monkeypatch):
     reported, clock = [], SimpleNamespace(now=0.0)
     monkeypatch.setattr(anyio, "current_time", lambda: clock.now)

@@ -74,7 +74,7 @@ async def test_a_call_that_takes_too_long_or_is_cancelled_ends_alone():
         tasks.cancel_scope.cancel()
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 async def test_a_handler_that_times_out_does_not_cost_those_that_come_after():
     told = Told()
 

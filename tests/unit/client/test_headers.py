@@ -128,6 +128,7 @@ def test_only_trace_headers_keep_their_names_in_http():
     assert from_http([("Host", "h"), *to_http(headers).items()]) == headers
 
 
+@pytest.mark.slow
 def test_plain_headers_take_the_same_form_and_the_same_refusals_as_others():
     def outcome(function, given):
         try:

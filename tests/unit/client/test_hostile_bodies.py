@@ -96,6 +96,7 @@ async def test_a_reply_is_not_made_faster_for_a_caller_that_asks_for_parts_far_a
         assert made[0] <= 2 * AHEAD
 
 
+@pytest.mark.slow
 async def test_requests_for_parts_end_when_their_caller_stops_the_body(hub_and_client):
     hub, client = hub_and_client
     ended = []
@@ -186,7 +187,7 @@ async def test_only_the_last_bodies_that_ended_are_remembered(hub_and_client, mo
             await send(client, remembered, Part(remembered.body, 0, last=True))
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("opened", [5, {"body": "b", "parts": "odd"}])
 async def test_a_service_that_answers_a_body_with_something_else_has_failed(hub_and_client, opened):
     hub, client = hub_and_client

@@ -197,6 +197,7 @@ async def test_a_hub_that_is_always_a_little_behind_may_be_sent_to_for_ever():
         tasks.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_what_was_put_last_goes_out_before_a_link_is_closed():
     async with linked() as (hub, link):
         count = 0
@@ -223,6 +224,7 @@ async def test_what_the_hub_says_with_its_welcome_is_not_lost():
         tasks.cancel_scope.cancel()
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("end", "says"),
     [
@@ -259,6 +261,7 @@ async def test_a_client_without_tls_on_which_a_hub_hangs_up_learns_that_it_may_s
                 await Link.open("127.0.0.1", hub.port, "me", "", "", None)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("how", ["says nothing", "has forgotten its client"])
 async def test_a_client_leaves_a_hub_that_is_of_no_use_and_connects_anew(monkeypatch, how):
     monkeypatch.setattr(hub_connection, "PING_S", 0.01)

@@ -60,6 +60,7 @@ async def leave_if_asked(leaves, message, say):
         leaves.set()
 
 
+@pytest.mark.slow_except_first
 async def test_what_a_hub_that_is_about_to_stop_refuses_goes_to_the_next_one():
     """Although it may not run twice: the first hub did not begin with it."""
     leaves, is_there = anyio.Event(), anyio.Event()
@@ -103,6 +104,7 @@ async def test_a_time_out_names_the_hub_that_did_not_answer():
         assert (caught.value.where, client.hub) == ("one", "two")
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("what", ["serves", "subscribes"])
 async def test_if_a_hub_dies_before_it_answers_the_next_one_hears_what_its_client_wants(what):
     dies, heard = anyio.Event(), []

@@ -239,7 +239,7 @@ async def test_time_in_a_socket_buffer_counts(node, blocked):
         assert started[0] < 4.85
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 async def test_the_loop_turns_between_handlers_that_block_it_and_other_services_go_first():
     order, busy, quiet = [], Slots(), Slots()
 

@@ -47,6 +47,7 @@ async def test_an_error_of_what_is_called_ends_the_wait_with_it():
         readiness.stop()
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("sent", [b"", b"x", b"xyz"])
 async def test_a_reset_is_seen_although_data_came_before_it(anyio_backend, sent):
     with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(listener.getsockname()) as ours:
@@ -60,6 +61,7 @@ async def test_a_reset_is_seen_although_data_came_before_it(anyio_backend, sent)
         readiness.stop()
 
 
+@pytest.mark.slow
 async def test_a_write_that_begins_between_the_end_of_reading_and_the_close_ends(anyio_backend):
     """Else libuv finds a closed socket among those that it watches, and ends the process: any peer could do that."""
     ours, theirs = socket.socketpair()

@@ -41,6 +41,7 @@ async def test_a_client_looks_for_a_hub_ever_more_seldom_and_soon_again_after_it
     assert waits == [0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 5.0, 0.1, 0.2]
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("other", [BrokenLinkError("it restarts"), ForbiddenError("of another federation")])
 async def test_a_client_gives_up_at_once_only_if_all_hubs_refuse_it_for_good(monkeypatch, other):
     async def connect(host, port, *more):

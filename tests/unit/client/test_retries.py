@@ -56,6 +56,7 @@ def test_the_decision(code, facts, expected):
     assert decide_retry(Failure(code=code, **fields)) is expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("code", sorted({code for code, _, _ in TABLE}))
 def test_no_combination_repeats_a_request_that_is_unsafe_or_late(code):
     for values in product((False, True), repeat=len(FACTS)):

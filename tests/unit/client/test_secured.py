@@ -165,6 +165,7 @@ async def test_entering_may_be_cancelled(node):
     assert scope.cancelled_caught
 
 
+@pytest.mark.slow_except_first
 async def test_a_peer_that_speaks_no_tls_sees_the_end_of_the_connection_at_once(files, monkeypatch):
     monkeypatch.setitem(secure.__globals__, "HEAR_OUT_S", 60)
     ours, peer = socket.socketpair()

@@ -85,7 +85,7 @@ async def test_a_failure_marks_both_spans(it, spans):
     assert found == [("ERROR", "handler_failed", 0), ("ERROR", "KeyError", 1)]
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @each_kind
 async def test_a_handler_has_the_context_of_its_caller_and_not_that_of_serve(it, spans):
     token = context.attach(baggage.set_baggage("start", "1"))

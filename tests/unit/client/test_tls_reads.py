@@ -43,6 +43,7 @@ def pair(files):
         yield writer, reader
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("records", [1, 3])
 def test_each_record_takes_one_read(pair, records):
     writer, reader = pair
@@ -51,6 +52,7 @@ def test_each_record_takes_one_read(pair, records):
     assert (receive(reader, SIZE), reader.reads) == (b"abc" * records, records)
 
 
+@pytest.mark.slow
 def test_what_a_read_leaves_wakes_the_reader_again(pair):
     writer, reader = pair
     sent, came = [bytes([size % 256]) * size for size in (1, 40_000, 2, 3, RECORD_BYTES_MAX, 4, 5)], b""

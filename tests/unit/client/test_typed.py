@@ -256,6 +256,7 @@ async def test_a_reply_may_be_of_one_of_several_types(node):
                 await who.request("find", "tea", reply=int | None)
 
 
+@pytest.mark.slow
 async def test_the_client_without_await_does_the_same(node):
     def pay(order: Order) -> Order:
         return Order(order.item, order.count + 1)

@@ -82,6 +82,7 @@ def test_what_is_not_secret_stays_as_it_is() -> None:
     assert redact(data) == data
 
 
+@pytest.mark.slow
 def test_the_redacted_configuration_has_the_shape_of_the_file() -> None:
     data = {"node": {"id": "n"}, "gossip": {"strategy": "s", "fanout": 3}, "tiers": {"local": {"membership": {"a": 1}}}}
     config, problems = read_config(data=data, env={})

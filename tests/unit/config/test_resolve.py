@@ -46,6 +46,7 @@ def options_of(result: Resolved, tier: PoolTier, family: Family) -> dict[str, ob
     return {key: getattr(options, key) for key in options.__struct_fields__}
 
 
+@pytest.mark.slow
 def test_without_a_word_every_pool_runs_the_defaults(plugins: Plugins) -> None:
     result = resolved({}, plugins)
     assert {tier: names(pool) for tier, pool in result.pools.items()} == {
@@ -56,6 +57,7 @@ def test_without_a_word_every_pool_runs_the_defaults(plugins: Plugins) -> None:
     assert result.warnings == ()
 
 
+@pytest.mark.slow
 def test_the_guides_file_sets_the_strategies_options(plugins: Plugins) -> None:
     result = resolve(load_config(DATA / "production.yaml", env={}), plugins)
     swim = {"probe_interval": 2.0, "probe_timeout": 5.0, "suspicion_timeout": 30.0}
@@ -80,6 +82,7 @@ def test_the_guides_file_suits_the_default_plugins_as_they_are() -> None:
     assert result.warnings == ()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("data", "specs", "detectors"),
     [
@@ -104,6 +107,7 @@ def test_the_stronger_word_chooses_the_strategy(
     assert tuple(pools[tier]["failure_detector"].spec.name for tier in ("local", "regional", "global")) == detectors
 
 
+@pytest.mark.slow
 def test_options_are_laid_over_each_other_tier_over_section(plugins: Plugins) -> None:
     data = {"gossip": {"fanout": 5, "interval": 2}, "tiers": {"local": {"gossip": {"fanout": 7}}}}
     result = resolved(data, plugins)
@@ -127,6 +131,7 @@ def test_network_and_memory_keys_reach_the_strategies_that_have_them(plugins: Pl
     ]
 
 
+@pytest.mark.slow
 def test_an_option_from_a_flag_takes_the_type_of_its_field(plugins: Plugins) -> None:
     sets = ("gossip.fanout=9", "tiers.local.gossip.interval=0.5", "transport.tcp_nodelay=no")
     result = resolved({}, plugins, sets=sets)
@@ -137,6 +142,7 @@ def test_an_option_from_a_flag_takes_the_type_of_its_field(plugins: Plugins) -> 
 # options written for another strategy
 
 
+@pytest.mark.slow
 def test_another_detector_by_flag_leaves_the_guides_keys_with_a_warning(plugins: Plugins) -> None:
     result = resolve(load_config(DATA / "production.yaml", env={}), plugins, ["phi"])
     assert options_of(result, "global", "failure_detector") == {"probe_interval": 2.0, "threshold": 8.0}
@@ -147,6 +153,7 @@ def test_another_detector_by_flag_leaves_the_guides_keys_with_a_warning(plugins:
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["tier", "flag", "environment"])
 def test_another_detector_by_a_stronger_layer_leaves_the_weaker_ones_keys(way: str, plugins: Plugins) -> None:
     data: dict[str, Any] = {"membership": {"probe_timeout": 5.0}}
@@ -165,12 +172,14 @@ def test_another_detector_by_a_stronger_layer_leaves_the_weaker_ones_keys(way: s
     assert [warning.path for warning in result.warnings] == ["membership.probe_timeout"]
 
 
+@pytest.mark.slow
 def test_an_option_of_a_tier_without_a_strategy_was_written_for_the_one_of_the_section(plugins: Plugins) -> None:
     data = {"tiers": {"local": {"membership": {"probe_timeout": 5}}}}
     ignored = "ignored: failure_detector strategy phi has no such option; it was written for swim"
     assert [warning.message for warning in resolved(data, plugins, "phi").warnings] == [ignored]
 
 
+@pytest.mark.slow
 def test_a_key_for_a_strategy_that_is_not_installed_is_left_with_a_warning(plugins: Plugins) -> None:
     result = resolved({"membership": {"strategy": "absent", "window": 5}}, plugins, "swim")
     assert [warning.path for warning in result.warnings] == ["membership.window"]
@@ -184,6 +193,7 @@ def test_a_flag_that_goes_back_to_the_default_leaves_the_files_keys_for_its_own_
     assert [str(warning).rpartition("; ")[2] for warning in result.warnings] == ["it was written for raft"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("data", "specs", "problem"),
     [

@@ -138,7 +138,7 @@ def test_a_process_that_lives_long_adds_again_after_its_entries_were_folded(days
     assert days.put(days.hub, 1).get(KEY).value == added + 1
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("off_days", [-400, 400])
 def test_a_writer_with_a_wrong_clock_loses_nothing_and_folds_nothing(days, off_days):
     added, late = days.churn(40), days.put(days.start(), 1000)
@@ -201,6 +201,7 @@ def test_a_process_of_an_older_release_adds_at_any_time_and_reads_all_that_it_wa
     assert days.send(old, days.hub).get(KEY).value == added + 1 == sum(plus for plus, _ in old.totals.values())
 
 
+@pytest.mark.slow
 def test_while_older_releases_start_a_new_replica_of_one_reads_all(days):
     added = 0
     for day in range(10):
@@ -272,6 +273,7 @@ def test_a_concurrent_value_that_comes_after_any_time_is_a_conflict(days):
     assert (days.value, days.hub.get(KEY).conflicts) == ("new", ["late"])
 
 
+@pytest.mark.slow
 def test_the_removal_of_an_old_element_reaches_a_replica_that_is_away_for_a_day(days):
     days.sync(days.put(days.start(), {"add": ["old"]}, "set"))
     days.churn(20, {"add": ["new"]}, "set", is_informed=True)

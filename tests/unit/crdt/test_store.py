@@ -109,6 +109,7 @@ def test_a_page_of_a_long_list_reads_no_other_values(store: Replica, monkeypatch
     assert [next(listed).key for _ in range(3)] == read == ["k50", "k51", "k52"]
 
 
+@pytest.mark.slow
 def test_keys_that_come_and_go_between_two_lists_are_in_their_place(
     store: Replica, monkeypatch: pytest.MonkeyPatch
 ) -> None:

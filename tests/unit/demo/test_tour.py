@@ -3,9 +3,12 @@
 from types import SimpleNamespace
 
 import anyio
+import pytest
 
 from mpreg.demo import tour
 from mpreg.demo.shape import shape_of
+
+pytestmark = pytest.mark.slow
 
 
 def test_a_write_is_on_its_way_from_the_moment_when_it_is_made(monkeypatch):

@@ -80,6 +80,7 @@ def load(entry_points: Sequence[metadata.EntryPoint] = (), env: dict[str, str] |
 # finding and loading
 
 
+@pytest.mark.slow
 def test_a_plugin_is_found_by_its_entry_point_with_distribution_and_version(install: Install) -> None:
     plugins = load(install("dist-a", router("ring"), version="1.4", entry="a"))
     strategy = plugins.find("routing", "ring")

@@ -97,6 +97,7 @@ def test_a_refusal_goes_to_who_asked_and_says_why(world, case):
     assert counters[key] == before + 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("tier", "hint"),
     [("global", "name a global hub in federation.seeds"), ("cluster", "name a hub one tier above as parent")],
@@ -123,6 +124,7 @@ def test_a_full_hub_names_those_that_have_room_and_a_wrong_one_those_that_fit(wo
         assert "l-us-2" in [hub.hub for hub in refused.hubs][:2], at
 
 
+@pytest.mark.slow
 def test_a_draining_hub_takes_nobody_new_in_and_keeps_who_is_there(world, monkeypatch):
     monkeypatch.setattr(world.nodes["l-us-2"].core.state, "phase", "draining")
     _, refused = answer(world, "l-us-2", hello(newcomer(world)))
@@ -158,6 +160,7 @@ def test_a_welcome_brings_the_own_old_record_first_then_the_hub_and_those_who_li
     assert [member.id for member in answer(world, "l-us-1", hello(mine))[1].members] == ["c2", "l-us-1"]
 
 
+@pytest.mark.slow
 def test_a_welcome_has_fewer_members_if_their_tags_would_not_fit_into_a_frame(world):
     entries = world.nodes["l-us-2"].core.state.stack_of("local").table._entries
     own, tags = entries["l-us-2"], {f"tag{number}": "x" * 120 for number in range(16)}

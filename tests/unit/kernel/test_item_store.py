@@ -102,6 +102,7 @@ def test_a_stamp_is_63_bits_of_key_and_payload() -> None:
     assert make_stamp(b"x", "k") == make_stamp(b"x", "k")
 
 
+@pytest.mark.slow
 def test_an_item_that_is_not_held_is_news_if_its_judge_says_so() -> None:
     asked: list[Item] = []
 

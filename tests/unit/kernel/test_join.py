@@ -265,7 +265,7 @@ def test_a_node_that_loses_its_hub_says_why_and_what_it_does(fed, change, why):
     assert (core.uplink.is_moving(), core.uplink.is_stranded()) == (False, True)
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("is_stood_in_for", [False, True])
 def test_a_node_whose_hub_is_gone_asks_others_at_once_unless_one_stands_by(fed, is_stood_in_for):
     core = fed.world.nodes["l-us-1"].core
@@ -350,6 +350,7 @@ def test_a_node_without_a_hub_looks_at_once_if_one_appears_in_its_pool(fed):
         assert (core.joining.due_ns == core.state.now_ns) is is_lost
 
 
+@pytest.mark.slow
 def test_a_global_hub_asks_those_that_its_pool_lacks_a_few_at_a_time(federation):
     """Else two halves of the global pool might never meet."""
     fed = formed(federation, regions=("us",), hubs=0)

@@ -54,6 +54,7 @@ MESSAGES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("plane", "message"), MESSAGES.values(), ids=MESSAGES)
 def test_a_node_speaks_under_its_own_id_only(fed, plane, message):
     pool = fed.world.nodes["r"].core.state.stacks["global"]
@@ -66,6 +67,7 @@ def test_a_node_speaks_under_its_own_id_only(fed, plane, message):
     assert hears(fed, "g", "g", plane, *message(fed, pool))[1] == []
 
 
+@pytest.mark.slow
 def test_who_answers_in_the_place_of_another_node_is_not_believed(fed):
     """Both sides leave the sender of this question and its answer empty, because two nodes may have one id."""
     answer = NodeHere(1, global_hub(fed))
@@ -74,6 +76,7 @@ def test_who_answers_in_the_place_of_another_node_is_not_believed(fed):
     assert hears(fed, "l", "", "membership", CONTROL_CHANNEL, WhoIsThere(1))[1] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["l", "c"])
 def test_a_node_joins_under_the_id_in_its_certificate_only_and_is_told_so(fed, name):
     """Whatever name is on the frame."""
@@ -87,6 +90,7 @@ def test_a_node_joins_under_the_id_in_its_certificate_only_and_is_told_so(fed, n
     assert fed.world.nodes["r"].core.state.stacks["regional:us"].table.get("c") is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("plane", "message"), MESSAGES.values(), ids=MESSAGES)
 def test_a_node_speaks_as_the_tier_in_its_certificate_only(fed, plane, message, monkeypatch):
     """Here, `g` has told the pool that it is the global hub."""
@@ -110,6 +114,7 @@ def test_nobody_joins_or_leads_a_pool_as_another_tier_than_that_of_the_certifica
     assert hears(fed, "l", "l", "membership", CONTROL_CHANNEL, hello)[1] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shown", [None, Identity("bill", "admin")], ids=["no certificate", "a client's"])
 @pytest.mark.parametrize("message", [WhoIsThere(1), Told((), 1)], ids=["an introduction", "gossip"])
 def test_who_is_no_node_says_nothing_that_only_nodes_may_say(fed, shown, message):

@@ -115,6 +115,7 @@ def test_of_a_flood_with_another_seal_a_few_are_read_and_all_are_counted(fed, mo
     assert core.state.counters[key] == 100
 
 
+@pytest.mark.slow
 def test_in_a_crowd_true_datagrams_are_taken_in_and_of_the_forged_ones_a_few(fed):
     core = fed.world.nodes["r-us"].core
     stack = core.state.stacks["global"]

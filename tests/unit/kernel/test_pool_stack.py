@@ -140,6 +140,7 @@ def test_who_left_is_told_so_if_it_still_sends_after_a_while_at_the_place_from_w
     assert welcome.members[0].status == "left"
 
 
+@pytest.mark.slow
 def test_who_left_is_not_told_so_on_a_connection_for_consensus_where_nobody_listens_for_it(fed):
     stack = pool_of(fed, "l-us-1")
     gone = replace(stack.table.member("c-us-1-1"), status="left")
@@ -204,6 +205,7 @@ def test_a_member_whose_id_appears_elsewhere_is_told_at_its_own_place(fed):
     assert (host, welcome.members[0]) == ("c-us-1-1", other)
 
 
+@pytest.mark.slow
 def test_a_detector_that_accuses_an_incarnation_that_nobody_knows_begins_again_with_the_one_that_is_known(fed):
     stack = pool_of(fed, "l-us-1")
     held, heard = stack.table.member("c-us-1-1"), []

@@ -45,6 +45,7 @@ def flood(stack, number, to=("r-eu",), lane="datagram"):
     return Send(to, send.message, lane)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("number", "wanted", "lane"), [
     (10, "datagram", "datagram"), (10, "stream", "stream"), (DATAGRAM_BYTES_MAX, "datagram", "stream"),
 ])  # fmt: skip
@@ -54,6 +55,7 @@ def test_a_message_goes_as_a_datagram_if_it_is_to_and_fits_into_one(fed, stack, 
     assert [(to.host, to.port) for to in action.to] == [("r-eu", 1)]
 
 
+@pytest.mark.slow
 def test_who_left_is_sent_votes_alone_for_it_may_still_vote(fed, stack):
     stack.table.get("r-eu").member = replace(stack.table.member("r-eu"), status="left")
     to = ("g", "nobody", "r-eu", "r-us")
@@ -66,6 +68,7 @@ def test_who_left_is_sent_votes_alone_for_it_may_still_vote(fed, stack):
     assert sent(fed, stack, stack.gossip, [flood(stack, 1, ("r-eu",))]) == []
 
 
+@pytest.mark.slow
 def test_effects_behind_a_record_wait_until_it_is_durable_and_those_before_do_not(fed, stack):
     core = fed.world.nodes["g"].core
     core.step(fed.world.now_ns)
@@ -84,6 +87,7 @@ def test_effects_behind_a_record_wait_until_it_is_durable_and_those_before_do_no
     assert persisted == [7, 8]
 
 
+@pytest.mark.slow
 def test_after_a_router_broke_the_next_one_knows_the_pool(fed, stack):
     fed.world.run(3)
     fed.world.command("g", lambda core: stack.router.raised("route", KeyError("a bug")))
@@ -97,6 +101,7 @@ def test_only_a_consensus_engine_may_write_records(fed, stack):
     assert stack.consensus.journal.records() == ()
 
 
+@pytest.mark.slow
 def test_a_machine_is_called_when_its_time_has_come_and_not_before(fed, stack):
     called = []
     now_ns = fed.world.nodes["g"].core.state.now_ns
@@ -129,6 +134,7 @@ def test_a_machine_that_breaks_now_and_then_goes_on_for_ever(fed, stack):
     assert broken(stack, stack.gossip) is stack.gossip.machine, "what is stopped is not called"
 
 
+@pytest.mark.slow
 def test_a_machine_that_is_built_anew_knows_the_members(fed, stack):
     fed.world.command("g", lambda core: broken(stack, stack.gossip))
     assert stack.gossip.machine.peers == ["r-eu", "r-us"]
@@ -155,6 +161,7 @@ def test_a_machine_that_cannot_be_built_anew_is_stopped_and_the_node_goes_on(fed
     fed.world.run(1)
 
 
+@pytest.mark.slow
 def test_what_comes_on_a_channel_that_is_refused_is_dropped(fed, stack):
     core = fed.world.nodes["g"].core
     stack.refused["r-eu", "gossip"] = "another version"
@@ -168,6 +175,7 @@ def test_what_comes_on_a_channel_that_is_refused_is_dropped(fed, stack):
     assert (core.state.counters.get(key), stack.gossip.heard_ns) == (1, fed.world.now_ns + 5)
 
 
+@pytest.mark.slow
 def test_a_detector_hears_that_a_member_of_another_protocol_left_and_an_engine_counts_it(fed, stack):
     heard = {}
     for hosted in stack.hosted[:3]:
@@ -179,6 +187,7 @@ def test_a_detector_hears_that_a_member_of_another_protocol_left_and_an_engine_c
     assert heard == {"failure_detector": ["left", "alive"], "gossip": ["alive"] * 2, "consensus": ["alive"] * 2}
 
 
+@pytest.mark.slow
 def test_a_node_that_left_waits_for_its_engine_alone_and_only_while_there_are_others(fed, stack):
     stack.consensus.machine.may_leave = lambda: False
     stack.vote_only()

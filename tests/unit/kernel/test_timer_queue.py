@@ -60,6 +60,7 @@ def test_what_was_dropped_is_looked_at_once_in_vain_at_most() -> None:
     assert timers.due_ns == NEVER_NS
 
 
+@pytest.mark.slow
 def test_plans_that_change_all_the_time_take_no_more_room() -> None:
     timers = TimerQueue[int](list)
     for turn in range(10_000):

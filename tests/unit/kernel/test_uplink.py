@@ -28,6 +28,7 @@ def fed(federation):
     return made
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("suspects", "way_up"), [((), "g1"), (("g1",), "g2"), (("g2",), "g1"), (("g1", "g2"), "g1")])
 def test_the_way_up_leads_over_the_parent_unless_it_alone_is_suspected(fed, suspects, way_up):
     core = fed.world.nodes["r"].core
@@ -77,6 +78,7 @@ def test_pools_without_a_hub_do_not_pile_up(fed):
     assert (list(core.state.stacks), core.uplink.hub) == (["local:l"], "l")
 
 
+@pytest.mark.slow
 def test_a_hub_names_itself_first_to_a_node_that_it_takes_in(fed, monkeypatch):
     """Else a node that joins a large pool does not know its hub until gossip names it."""
     monkeypatch.setattr(admission, "WELCOME_MEMBERS_MAX", 1)
@@ -84,6 +86,7 @@ def test_a_hub_names_itself_first_to_a_node_that_it_takes_in(fed, monkeypatch):
     assert fed.world.run_until(lambda: fed.world.nodes["a"].core.uplink.hub == "r", 10) < 0.5
 
 
+@pytest.mark.slow
 def test_a_page_of_members_begins_with_the_hubs_that_run(fed):
     stack = fed.world.nodes["g1"].core.state.own_pool()
     stack.table.get("g2").member = replace(stack.table.member("g2"), status="failed")
@@ -91,6 +94,7 @@ def test_a_page_of_members_begins_with_the_hubs_that_run(fed):
     assert [member.id for member in admission._page(stack, stack.table.member("r"))] == ["r", "g1", "g2"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("federation_name", "kind"), [("test", Welcome), ("another", Refused)])
 def test_every_answer_repeats_the_token_of_the_question(fed, federation_name, kind):
     core = fed.world.nodes["r"].core

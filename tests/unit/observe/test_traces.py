@@ -188,6 +188,7 @@ def test_a_variable_that_is_ignored_gets_a_warning(monkeypatch, name, right, wro
     assert (warning.file, f"got {wrong!r}" in warning.message) == (f"environment variable {name}", True)
 
 
+@pytest.mark.slow
 def test_a_variable_that_the_sdk_refuses_is_a_configuration_error(monkeypatch):
     monkeypatch.setenv("OTEL_BSP_MAX_QUEUE_SIZE", "0")
     with pytest.raises(ConfigError, match="variable is wrong: max_queue_size"):

@@ -61,6 +61,7 @@ class Core:
         return []
 
 
+@pytest.mark.slow
 async def test_the_node_acts_in_its_time_though_nothing_happens():
     core = Core()
 
@@ -343,6 +344,7 @@ async def test_an_action_or_an_observer_that_raises_keeps_neither_the_node_nor_t
     assert bugs[:2] == [("the action Transmit", ValueError), ("showing events", ZeroDivisionError)]
 
 
+@pytest.mark.slow
 async def test_handlers_and_health_checks_tell_the_node_their_outcome():
     ended = []
 
@@ -406,6 +408,7 @@ async def test_a_program_whose_commands_end_at_once_leaves_others_their_turn():
         assert scope.cancelled_caught
 
 
+@pytest.mark.slow
 async def test_a_node_that_stops_lets_go_of_the_connections_to_clusters():
     ended = anyio.Event()
 
@@ -438,6 +441,7 @@ async def test_the_node_hears_of_a_frame_that_found_no_room(monkeypatch):
         assert ("on_unsent", OTHER, b"too long", "") in driver.core.heard
 
 
+@pytest.mark.slow
 async def test_a_node_that_is_cancelled_still_writes_what_waits_for_the_disk(tmp_path):
     journal = JournalWriter(tmp_path)
     journal.load()
@@ -448,6 +452,7 @@ async def test_a_node_that_is_cancelled_still_writes_what_waits_for_the_disk(tmp
     await again.close()
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(("step_s", "lag_s"), [(5, 5 - 0.01), (0, 0)])
 @pytest.mark.usefixtures("virtual_clock")
 async def test_the_event_loops_lag_and_the_wall_clock_are_looked_at_again_and_again(monkeypatch, caplog, step_s, lag_s):

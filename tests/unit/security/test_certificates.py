@@ -18,6 +18,7 @@ def configured(**security):
     return certificates_of(config)
 
 
+@pytest.mark.slow
 def test_a_node_wants_certificates_of_nodes_and_lets_clients_come_without(files):
     made = configured(**files.security())
     assert configured() is None
@@ -92,6 +93,7 @@ def test_each_authority_has_its_own_list_in_the_file(files, others, tmp_path):
     assert len(configured(**files.security(ca_file=str(ca), crl_file=str(crl)))._revoked._issuers_of) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("whose", "says"),
     [

@@ -64,6 +64,7 @@ def start(directory, chain, authorities, crl):
     return tls
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("chain", "authorities", "crl"),
     [
@@ -82,6 +83,7 @@ def test_an_ordinary_chain_is_accepted(tmp_path, chain, authorities, crl):
     assert start(tmp_path, chain, authorities, crl).ends_ms
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("chain", "authorities", "crl", "cause"),
     [
@@ -113,11 +115,13 @@ def test_revoking_a_ca_revokes_a_trusted_ca_below_it(tmp_path, chain, authoritie
         start(tmp_path, chain, authorities, revoking(ROOT, MIDDLE.certificate.serial_number))
 
 
+@pytest.mark.slow
 def test_a_ca_below_the_successor_of_a_revoked_ca_stays_valid(tmp_path):
     predecessor = issued("middle", ROOT, serial=20, is_ca=True)
     assert start(tmp_path, [DEEP_LEAF], [ROOT, predecessor, LOWER], revoking(ROOT, 20)).ends_ms
 
 
+@pytest.mark.slow
 def test_an_expired_root_counts_only_if_the_chain_ends_there(tmp_path):
     root = issued("root", serial=1, is_ca=True, ends=NOW - DAY)
     middle = issued("middle", root, serial=2, is_ca=True)

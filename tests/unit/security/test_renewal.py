@@ -32,6 +32,7 @@ def contexts(tls):
     return tls.incoming("gossip"), tls.incoming("routing"), tls.outgoing()
 
 
+@pytest.mark.slow
 def test_files_that_stay_the_same_are_not_read_again(config):
     tls = certificates_of(config)
     before = contexts(tls)
@@ -39,6 +40,7 @@ def test_files_that_stay_the_same_are_not_read_again(config):
     assert contexts(tls) == before
 
 
+@pytest.mark.slow
 def test_a_renewed_certificate_is_used_from_then_on(config, files):
     tls = certificates_of(config)
     before, ended_ms = contexts(tls), tls.ends_ms
@@ -67,6 +69,7 @@ def test_a_certificate_that_is_revoked_while_the_node_runs_is_refused_from_then_
         tls.identify(shown)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("whose", "says"),
     [

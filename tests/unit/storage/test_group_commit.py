@@ -79,6 +79,7 @@ async def test_a_directory_that_is_removed_or_replaced_fails_its_journals(tmp_pa
     assert "the data directory or its lock file was removed" in journal.failure_of("a")
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     "name", ["a/._00000001.log", "a/00000001 copy.log", "._a.synced", "logs/hub.log", "logs/notes.tmp"]
 )
@@ -100,6 +101,7 @@ async def test_in_memory_a_record_is_durable_at_once():
     assert done == [("a", 1)]
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_full_disk_is_told_once_and_the_record_is_written_when_there_is_room(tmp_path, monkeypatch):
     before = WriteAheadLog(tmp_path / "n" / "a")
@@ -135,6 +137,7 @@ async def test_a_full_disk_is_told_once_and_the_record_is_written_when_there_is_
     await again.close()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
 async def test_if_no_thread_may_begin_the_record_is_written_as_soon_as_one_may(tmp_path, monkeypatch):
     real, refused = threading.Thread.start, []
@@ -155,6 +158,7 @@ async def test_if_no_thread_may_begin_the_record_is_written_as_soon_as_one_may(t
     assert (done, failures, len(refused)) == ([("a", 1)], [f"can't start new thread ({tmp_path / 'n'})"], 2)
 
 
+@pytest.mark.slow
 async def test_records_that_are_written_make_room_for_others(tmp_path, monkeypatch):
     monkeypatch.setattr(module, "JOURNAL_WAITING_BYTES_MAX", 10)
     journal = JournalWriter(tmp_path / "n")
@@ -169,6 +173,7 @@ async def test_records_that_are_written_make_room_for_others(tmp_path, monkeypat
     assert ([token for _, token in done], failures) == ([*range(9)], [])
 
 
+@pytest.mark.slow
 async def test_after_a_record_that_did_not_fit_a_journal_takes_nothing_until_a_checkpoint(tmp_path, monkeypatch):
     monkeypatch.setattr(module, "JOURNAL_WAITING_BYTES_MAX", 10)
     journal = JournalWriter(tmp_path / "n")
@@ -196,6 +201,7 @@ async def test_after_a_record_that_did_not_fit_a_journal_takes_nothing_until_a_c
     await again.close()
 
 
+@pytest.mark.slow
 async def test_each_journal_that_lacks_a_record_is_told_of_once(tmp_path, monkeypatch):
     monkeypatch.setattr(module, "JOURNAL_WAITING_BYTES_MAX", 10)
     journal, told = JournalWriter(tmp_path / "n"), []
@@ -245,6 +251,7 @@ async def test_a_checkpoint_replaces_what_waits_so_it_always_fits(tmp_path, monk
     assert done == [("a", 8)]
 
 
+@pytest.mark.slow_except_first
 async def test_a_journal_that_has_ended_leaves_nothing_also_after_a_crash(tmp_path, monkeypatch):
     async def end():
         journal = JournalWriter(tmp_path / "n")

@@ -60,6 +60,7 @@ def test_who_waits_for_a_record_waits_for_all_before_it_and_no_longer():
         assert told == expected
 
 
+@pytest.mark.slow
 def test_an_engine_hears_of_all_records_that_a_durable_checkpoint_replaced(federation):
     pools = formed(federation, regions=("us",), hubs=1)
     core = pools.world.nodes[MEMBER].core

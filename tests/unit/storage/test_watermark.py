@@ -64,6 +64,7 @@ DAMAGES = {
 }
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_each_loss_is_noticed_until_the_journal_is_written_again(data, damage):
     do, left = DAMAGES[damage]
@@ -98,6 +99,7 @@ def test_a_watermark_that_a_power_cut_left_behind_and_a_torn_write_are_no_loss(d
     assert loaded(data) == ((*RECORDS, b"acknowledged"), None)
 
 
+@pytest.mark.slow
 def test_a_directory_of_an_earlier_release_gets_its_watermarks_at_the_first_start(data):
     (data / "j.synced").unlink()
     assert loaded(data) == (RECORDS, None)

@@ -83,6 +83,7 @@ ATTACKS = {
 }
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("attack", ATTACKS)
 def test_what_a_hostile_token_tries_is_in_vain(files, attack):
     token, why = ATTACKS[attack]

@@ -125,6 +125,7 @@ def test_a_token_without_the_claim_is_told_the_key_and_own_tokens_keep_their_rol
     assert verifier.identify(verifier.tokens.issue("ann", "viewer", int(time.time()), 600)).role == "viewer"
 
 
+@pytest.mark.slow
 def test_an_unknown_key_causes_one_fetch_and_a_removed_key_ends_its_tokens(issuer):
     verifier, old = Verifier(issuer), issuer.token(role="ops")
     verifier.problems()
@@ -178,6 +179,7 @@ def test_a_failed_fetch_names_its_cause(issuer, path, document, cause):
         fetch_key_set(issuer.url, None)
 
 
+@pytest.mark.slow
 def test_keys_url_names_the_keys_or_the_discovery_document(issuer):
     issuer.documents["/moved"] = f"{issuer.url}/keys"
     for path in ("/keys", "/moved", DISCOVERY):

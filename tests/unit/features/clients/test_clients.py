@@ -49,6 +49,7 @@ def test_a_client_says_hello_and_asks(hub):
     assert hub.ask(ME, "mpreg.echo") == []  # the node itself runs it
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("message", [ClientRequest(1, "s", b"1", 100), Ping(), Offer(1, "s"), Publish(1, "t", b"1")])
 def test_who_did_not_say_hello_is_told_so_and_counted(hub, message):
     assert hub.hears(ME, message) == [(ME, Pong(False))]
@@ -73,6 +74,7 @@ def test_a_hello_may_be_refused_with_the_reason(hub, source, hello, code):
     assert hub.core.state.counters["mpreg_clients_refused_total", (("code", code),)] == 1
 
 
+@pytest.mark.slow
 def test_clients_of_other_hosts_are_taken_where_the_operator_says_so(hub):
     hub.core.state.settings = replace(hub.core.state.settings, open_to_all=True)
     assert hub.hears(FAR, HELLO) == [(FAR, WELCOME)]
@@ -106,6 +108,7 @@ def hello(token):
     return ClientHello("test", 1, token)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("source", [ME, FAR])
 def test_where_tokens_are_wanted_it_is_the_token_that_counts_not_the_host(guarded, source):
     ((_, welcome),) = guarded.hears(source, HELLO)
@@ -120,6 +123,7 @@ MAY = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", MAY)
 @pytest.mark.parametrize(
     "message",
@@ -263,6 +267,7 @@ def test_a_publish_that_began_before_the_token_expired_is_answered(guarded, asks
     assert [type(answer) for answer in answers[1:]] == ([] if asks else [ClientWelcome])
 
 
+@pytest.mark.slow
 def test_a_draining_node_sends_its_clients_on_and_takes_no_new_ones(hub):
     hub.hears(OTHER, HELLO)
     assert hub.sent(hub.core.drain(hub.fed.world.now_ns)) == [(OTHER, MoveOn())]
@@ -270,6 +275,7 @@ def test_a_draining_node_sends_its_clients_on_and_takes_no_new_ones(hub):
     assert hub.hears(OTHER, Ping()) == [(OTHER, Pong())]
 
 
+@pytest.mark.slow
 def test_a_draining_node_begins_with_no_request_and_says_when_to_try_again(hub):
     hub.hears(OTHER, HELLO)
     hub.sent(hub.core.drain(hub.fed.world.now_ns))
@@ -285,6 +291,7 @@ def test_a_draining_node_still_takes_the_parts_of_open_bodies(hub):
     assert (to, call.service) == (ME, f"{PARTS}7")
 
 
+@pytest.mark.slow
 def test_what_clients_serve_the_node_serves_and_they_are_called_in_turn(hub):
     hub.serves(ME, "double")
     hub.serves(OTHER, "double")
@@ -326,6 +333,7 @@ def test_a_client_hears_at_once_that_its_answer_found_no_room(hub):
     assert hub.finds_no_room(ME, refusal) == []
 
 
+@pytest.mark.slow
 def test_a_call_that_meets_the_withdrawal_of_its_service_goes_to_the_next_client(hub):
     hub.serves(ME, "double")
     hub.serves(OTHER, "double")
@@ -362,6 +370,7 @@ def test_a_client_that_refused_a_call_and_went_does_not_end_the_call_at_the_next
     assert [(to, answer.payload) for to, answer in hub.hears(second, Handled(call.call, "", b"2"))] == [(third, b"2")]
 
 
+@pytest.mark.slow
 def test_a_request_for_full_clients_is_refused_at_once_also_if_they_answered_a_moment_ago(hub):
     hub.serves(ME, "double")
     for outcome in ("", b"1"), FULL:
@@ -417,7 +426,7 @@ def test_a_call_says_all_that_its_handler_may_want_to_know(hub):
     ]
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(("said", "hedge_ms"), [(50, 50), (0, 0), (-1, 0)])
 def test_a_request_goes_on_with_all_that_its_client_said(hub, said, hedge_ms):
     hub.hears(ME, HELLO)
@@ -463,6 +472,7 @@ def test_an_answer_that_no_frame_can_hold_is_counted(hub):
     assert hub.core.state.counters[key] == 1
 
 
+@pytest.mark.slow
 def test_a_client_is_found_from_the_other_end_of_the_tree(hub):
     hub.serves(ME, "double")
     hub.fed.world.run(2)
@@ -493,6 +503,7 @@ def test_a_service_of_the_node_itself_outlives_a_client_that_served_it_too(hub):
     assert "double" in hub.core.registry.served
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "steps", [["unserve"], ["serve", "unserve", "unserve"], ["serve", "serve", "unserve"]], ids=" ".join
 )
@@ -502,6 +513,7 @@ def test_a_node_serves_nothing_after_it_has_stopped_however_often_it_said_so(hub
     assert hub.core.registry.own_instance() is None
 
 
+@pytest.mark.slow
 def test_a_call_that_nobody_waits_for_any_more_is_forgotten(hub):
     hub.serves(ME, "double")
     hub.hears(OTHER, HELLO)
@@ -521,6 +533,7 @@ def test_somebody_elses_call_cannot_be_answered(hub):
     assert hub.hears(ME, Handled(call.call, "", b"true"))[0][1].payload == b"true"
 
 
+@pytest.mark.slow
 def test_a_message_comes_once_to_each_client_with_a_pattern_that_matches(hub):
     hub.hears(ME, HELLO, Subscribe(1, "orders.#"), Subscribe(2, "*.eu"))
     hub.hears(OTHER, HELLO, Subscribe(1, "bills.*"))
@@ -560,6 +573,7 @@ def test_a_subscriber_gets_from_a_hub_that_restarted_what_the_hub_had_taken_on(h
     assert [message.topic for _, message in sent if isinstance(message, Delivery)] == ["orders.1"]
 
 
+@pytest.mark.slow
 def test_the_next_client_at_an_address_gets_nothing_that_the_last_one_wanted(hub):
     hub.hears(ME, HELLO, Subscribe(1, "orders.#"))
     hub.hears(OTHER, HELLO)
@@ -583,6 +597,7 @@ def test_a_message_that_is_to_arrive_at_least_once_is_answered_when_its_own_reco
         assert (done.number, done.receivers) == (number, 1)
 
 
+@pytest.mark.slow
 def test_a_client_hears_that_nobody_waits_for_its_message(hub):
     hub.hears(ME, HELLO)
     assert hub.hears(ME, Publish(7, "jobs.1", b"1", at_least_once=True)) == []

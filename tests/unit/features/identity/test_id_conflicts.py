@@ -58,12 +58,14 @@ def node(federation):
     return Node(federation)
 
 
+@pytest.mark.slow
 def test_it_says_who_it_is_to_whoever_asks_on_the_connection_that_asked(node):
     node.state.sender_plane = "membership"  # the question came there
     ((to, answer),), _ = node.does(node.conflicts.on_query, Endpoint("asker", 9), WhoIsThere(7))
     assert (to, answer.token, answer.member.id, answer.member.address.host) == ("asker:9", 7, "l-us-1", "l-us-1")
 
 
+@pytest.mark.slow
 def test_it_steps_aside_for_an_older_process_that_answers(node):
     token = node.asks(node.conflicts.on_seen, None, IdConflictSeen(node.older))
     assert node.does(node.conflicts.on_seen, None, IdConflictSeen(node.older)) == ([], []), "one question is enough"
@@ -83,6 +85,7 @@ def test_a_node_that_drains_goes_on_draining_if_it_steps_aside(node):
     assert node.state.phase == "draining"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", [{"id": "another"}, {"started_ms": 10**15}, {"token": 1}])
 def test_it_stays_and_refutes_the_record_if_no_older_process_of_its_name_answers(node, change):
     token = node.asks(node.conflicts.on_seen, None, IdConflictSeen(node.older))
@@ -98,6 +101,7 @@ def test_it_stays_and_refutes_the_record_if_no_older_process_of_its_name_answers
     assert (len(node.state.stacks), node.conflicts.due_ns) == (2, NEVER_NS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("answers", "status"), [(True, "alive"), (False, "failed")])
 def test_a_member_that_no_detector_can_judge_is_asked_and_has_failed_if_it_does_not_answer(node, answers, status):
     stack = node.state.stacks["local:l-us-1"]
@@ -125,6 +129,7 @@ def held(node):
     return entry.member
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("record", "answer", "pools", "counts"),
     [
@@ -151,7 +156,7 @@ def test_a_member_has_moved_if_it_says_so_or_is_gone_from_where_it_was(node, hel
     assert (stack.table.member(held.id).home == "other") is counts
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("pool", "name", "change", "is_member"),
     [
@@ -172,6 +177,7 @@ def test_a_node_that_it_has_forgotten_is_a_member_again_if_that_one_says_so(node
     assert (stack.table.member("c-old") is not None) is is_member
 
 
+@pytest.mark.slow
 def test_the_questions_at_a_time_are_bounded(node, monkeypatch):
     monkeypatch.setattr(module, "OPEN_MAX", 3)
     asked = [

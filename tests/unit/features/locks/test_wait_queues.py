@@ -104,6 +104,7 @@ def test_whoever_waited_long_enough_hears_who_has_the_key_and_keeps_its_place_fo
     assert programs.holder() == "e", "d came back too late"
 
 
+@pytest.mark.slow
 def test_whoever_does_not_want_to_wait_gets_a_key_that_is_free_by_the_first_question(programs):
     programs.take("a", "b", seconds=0)
     assert isinstance(programs.outcome("a"), DecisionMade)

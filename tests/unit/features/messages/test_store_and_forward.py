@@ -14,6 +14,8 @@ from mpreg_node.features.messages.records import Deliver, MessageRecord, message
 from mpreg_node.features.messages.store_and_forward import JOIN_GRACE_NS
 from mpreg_node.features.shared.journaled_store import CUSTODY_JOURNAL
 
+pytestmark = pytest.mark.slow
+
 SETTLED_S = JOIN_GRACE_NS / NS_PER_S + 1
 LONG_S = 25
 
@@ -84,7 +86,6 @@ def cut_off(fed, region):
     fed.world.network.partition(away, [node for node in fed.ids if node not in away])
 
 
-@pytest.mark.slow
 def test_it_arrives_once_where_nothing_is_wrong_and_nobody_keeps_it(fed):
     subscribe(fed, "c-eu-1-1", "orders.#")
     safe = publish(fed, "c-us-1-1", "orders.1")
@@ -97,7 +98,6 @@ def test_it_arrives_once_where_nothing_is_wrong_and_nobody_keeps_it(fed):
     assert nothing_kept(fed)
 
 
-@pytest.mark.slow
 def test_what_nobody_wants_goes_nowhere_and_a_last_node_writes_nothing(fed):
     publish(fed, "c-us-1-1", "users.1")
     subscribe(fed, "c-eu-1-1", "orders.#")
@@ -109,7 +109,6 @@ def test_what_nobody_wants_goes_nowhere_and_a_last_node_writes_nothing(fed):
     assert CUSTODY_JOURNAL in fed.world.nodes["r-us"].disk.journals
 
 
-@pytest.mark.slow
 def test_it_arrives_after_a_cut_that_costs_another_message(fed):
     subscribe(fed, "c-eu-1-1", "orders.#")
     cut_off(fed, "eu")
@@ -123,7 +122,6 @@ def test_it_arrives_after_a_cut_that_costs_another_message(fed):
     assert nothing_kept(fed)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("crashed", ["c-us-1-1", "l-us-1", "r-us"])
 def test_it_survives_the_crash_and_restart_of_whoever_has_it(fed, crashed):
     subscribe(fed, "c-eu-1-1", "orders.#")
@@ -140,7 +138,6 @@ def test_it_survives_the_crash_and_restart_of_whoever_has_it(fed, crashed):
     assert nothing_kept(fed)
 
 
-@pytest.mark.slow
 def test_a_queue_groups_message_goes_to_another_member_when_the_first_dies_with_it(fed):
     for node in ("c-eu-1-1", "c-eu-1-2"):
         subscribe(fed, node, "jobs.#", "workers")
@@ -159,7 +156,6 @@ def test_a_queue_groups_message_goes_to_another_member_when_the_first_dies_with_
     assert nothing_kept(fed)
 
 
-@pytest.mark.slow
 def test_a_queue_groups_message_waits_for_the_next_member_when_the_only_one_dies_with_it(fed):
     subscribe(fed, "c-eu-1-1", "jobs.#", "workers")
     fed.world.network.block("l-eu-1", "c-eu-1-1")
@@ -171,7 +167,6 @@ def test_a_queue_groups_message_waits_for_the_next_member_when_the_only_one_dies
     until(fed, lambda: chosen(fed, "c-eu-2-1") == ["jobs.1"], LONG_S)
 
 
-@pytest.mark.slow
 def test_a_queue_groups_message_that_is_done_does_not_come_again_after_a_restart(fed):
     subscribe(fed, "c-us-1-1", "jobs.#", "workers")
     publish(fed, "c-us-1-1", "jobs.1")
@@ -184,7 +179,6 @@ def test_a_queue_groups_message_that_is_done_does_not_come_again_after_a_restart
     assert chosen(fed, "c-us-1-1") == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("queue", ["", "workers"])
 def test_a_message_that_is_sent_again_because_its_receipt_was_lost_comes_once(fed, queue):
     subscribe(fed, "c-eu-1-1", "jobs.#", queue)
@@ -199,7 +193,6 @@ def test_a_message_that_is_sent_again_because_its_receipt_was_lost_comes_once(fe
     assert nothing_kept(fed)
 
 
-@pytest.mark.slow
 def test_a_restarted_node_that_is_asked_again_takes_a_groups_message_once(fed):
     subscribe(fed, "c-eu-1-1", "jobs.#", "workers")
     fed.world.network.block("r-us", "r-eu")
@@ -216,7 +209,6 @@ def test_a_restarted_node_that_is_asked_again_takes_a_groups_message_once(fed):
     assert nothing_kept(fed)
 
 
-@pytest.mark.slow
 def test_after_a_restart_a_message_also_finds_subscribers_where_it_came_from(fed):
     tokens = []
     fed.world.command("c-us-2-1", lambda core: tokens.append(core.messages.subscribe("orders.#", "")))
@@ -233,7 +225,6 @@ def test_after_a_restart_a_message_also_finds_subscribers_where_it_came_from(fed
     until(fed, lambda: came(fed, "c-us-1-2") == ["orders.1"], LONG_S)
 
 
-@pytest.mark.slow
 def test_a_lone_node_that_restarts_keeps_its_messages_until_its_program_has_subscribed(federation):
     fed = federation()
     fed.add("a", "cluster", "us", None)
@@ -246,7 +237,6 @@ def test_a_lone_node_that_restarts_keeps_its_messages_until_its_program_has_subs
     until(fed, lambda: chosen(fed, "a") == ["jobs.1"], LONG_S)
 
 
-@pytest.mark.slow
 def test_a_full_node_takes_no_more_and_those_before_it_wait(fed, monkeypatch):
     monkeypatch.setattr(kept_messages, "CUSTODY_MESSAGES_MAX", 3)
     subscribe(fed, "c-eu-1-1", "orders.#")
@@ -261,7 +251,6 @@ def test_a_full_node_takes_no_more_and_those_before_it_wait(fed, monkeypatch):
     assert sorted(came(fed, "c-eu-1-1")) == sorted(f"orders.{number}" for number in range(9))
 
 
-@pytest.mark.slow
 def test_messages_for_the_dead_make_room_for_those_for_the_living(fed, monkeypatch):
     monkeypatch.setattr(kept_messages, "CUSTODY_MESSAGES_MAX", 3)
     subscribe(fed, "c-eu-1-1", "orders.#")
@@ -276,7 +265,6 @@ def test_messages_for_the_dead_make_room_for_those_for_the_living(fed, monkeypat
     assert sorted(came(fed, "c-eu-1-1")) == ["orders.2", "orders.3", "orders.4"]
 
 
-@pytest.mark.slow
 def test_a_full_node_has_room_again_when_those_that_its_messages_wait_for_have_died(fed, monkeypatch):
     monkeypatch.setattr(kept_messages, "CUSTODY_MESSAGES_MAX", 3)
     subscribe(fed, "c-eu-1-1", "orders.#")
@@ -290,7 +278,6 @@ def test_a_full_node_has_room_again_when_those_that_its_messages_wait_for_have_d
     assert hub.has_room(1)
 
 
-@pytest.mark.slow
 def test_what_is_never_taken_on_is_given_up_and_counted(fed, monkeypatch):
     monkeypatch.setattr(custody, "CUSTODY_S_MAX", 20)
     subscribe(fed, "c-eu-1-1", "orders.#")
@@ -316,7 +303,6 @@ def test_a_hub_that_restarts_with_its_clock_days_ahead_gives_up_no_message(fed):
     assert given_up(fed, "r-us") == 0
 
 
-@pytest.mark.slow
 def test_a_damaged_journal_stops_the_start_and_says_what_to_do(fed):
     fed.world.crash("g")
     fed.world.nodes["g"].disk.append(CUSTODY_JOURNAL, b"\xc1", checkpoint=False)
@@ -324,7 +310,6 @@ def test_a_damaged_journal_stops_the_start_and_says_what_to_do(fed):
         fed.world.start("g")
 
 
-@pytest.mark.slow
 def test_a_hub_that_forgets_whom_it_asked_forgets_the_oldest_so_no_job_runs_twice(fed, monkeypatch):
     monkeypatch.setattr(custody, "ASKED_MAX", 2)
     hub = fed.world.nodes["l-us-1"]

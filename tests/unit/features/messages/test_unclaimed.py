@@ -11,6 +11,8 @@ from mpreg_node.features.messages import spool as kept
 from mpreg_node.features.messages.messages import WAIT_NS
 from mpreg_node.features.messages.unclaimed import Taken
 
+pytestmark = pytest.mark.slow
+
 WAIT_S = WAIT_NS / NS_PER_S
 
 
@@ -34,7 +36,6 @@ def came(fed, node):
     return [o.event.topic for o in fed.world.nodes[node].events if isinstance(o.event, Published)]
 
 
-@pytest.mark.slow
 def test_nobody_is_an_error_after_a_moment_and_the_message_is_nowhere(fed):
     told = publish(fed, "l-us-1")
     fed.world.run(WAIT_S - 0.1)
@@ -50,7 +51,6 @@ def test_nobody_is_an_error_after_a_moment_and_the_message_is_nowhere(fed):
     assert len(fed.world.nodes["l-us-1"].core.messages.custody) == 0
 
 
-@pytest.mark.slow
 def test_a_message_is_held_no_longer_than_its_publisher_waits(fed):
     waits_s = (30, 1, 0.5, -1)
     told = [publish(fed, "l-us-1", wait_ns=round(wait_s * NS_PER_S)) for wait_s in waits_s]
@@ -61,7 +61,6 @@ def test_a_message_is_held_no_longer_than_its_publisher_waits(fed):
     assert seen == [[0, 0, 1, 1], [0, 1, 1, 1], [1, 1, 1, 1]]
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize("at", ["l-us-1", "c-us-1-1", "c-eu-2-1"])
 @pytest.mark.parametrize("queue", ["", "workers"])
 def test_a_worker_that_comes_back_in_time_gets_the_message(fed, at, queue):
@@ -74,7 +73,6 @@ def test_a_worker_that_comes_back_in_time_gets_the_message(fed, at, queue):
     assert came(fed, at).count("jobs.1") == 1 + (queue != "" and at == "l-us-1")  # as news, and as the group's own
 
 
-@pytest.mark.slow
 def test_subscribers_here_nodes_elsewhere_and_queue_groups_are_counted(fed):
     for node, pattern, queue in (
         ("l-us-1", "jobs.*", ""),
@@ -95,14 +93,12 @@ def test_subscribers_here_nodes_elsewhere_and_queue_groups_are_counted(fed):
     assert [each.receivers for each in told] == [2 + 2 + 2]
 
 
-@pytest.mark.slow
 def test_who_allows_it_hears_that_it_is_nobody_at_once(fed):
     told = publish(fed, "l-us-1", allow_no_receivers=True)
     fed.world.run(0.1)
     assert [each.receivers for each in told] == [0]
 
 
-@pytest.mark.slow
 def test_so_many_are_held_and_no_more(fed):
     held = [publish(fed, "l-us-1", f"jobs.{number}") for number in range(UNCLAIMED_MESSAGES_MAX)]
     one_more = publish(fed, "l-us-1", "jobs.more")
@@ -115,7 +111,6 @@ def test_so_many_are_held_and_no_more(fed):
     assert isinstance(held[7][0], Taken)
 
 
-@pytest.mark.slow
 def test_if_the_node_is_full_when_somebody_comes_the_publisher_hears_it(fed, monkeypatch):
     told = publish(fed, "l-us-1")
     monkeypatch.setattr(kept, "CUSTODY_MESSAGES_MAX", 0)
@@ -125,13 +120,11 @@ def test_if_the_node_is_full_when_somebody_comes_the_publisher_hears_it(fed, mon
     assert came(fed, "l-us-1") == []
 
 
-@pytest.mark.slow
 def test_a_full_node_refuses_a_message_at_once_although_nobody_waits_for_it(fed, monkeypatch):
     monkeypatch.setattr(kept, "CUSTODY_MESSAGES_MAX", 0)
     assert [each.code for each in publish(fed, "l-us-1")] == ["overloaded"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("node", ["l-us-2", "c-us-2-1"])
 def test_a_subscriber_of_a_nodes_earlier_life_is_nobody(fed, node):
     subscribe(fed, node, "jobs.*")

@@ -3,12 +3,13 @@
 import pytest
 from fleets import formed
 
+pytestmark = pytest.mark.slow
+
 
 def counts(fed):
     return {node.core.plugin_features["operations"].census.count() for node in fed.world.nodes.values() if node.alive}
 
 
-@pytest.mark.slow
 def test_all_nodes_count_the_whole_federation(federation):
     fed = formed(federation, settle_s=20, hubs=1, clusters=2)
     assert counts(fed) == {(9, 9)}
@@ -28,7 +29,6 @@ def test_without_its_hub_a_node_counts_those_that_it_knows(federation):
     assert fed.world.nodes["c-us-1-1"].core.plugin_features["operations"].census.count() == (5, 3)
 
 
-@pytest.mark.slow
 def test_a_node_that_moved_from_one_pool_to_another_and_back_counts_as_well(federation):
     fed = formed(federation, hubs=1)
     fed.world.crash("r-us")

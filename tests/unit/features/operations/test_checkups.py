@@ -13,6 +13,8 @@ from mpreg_node.kernel.events import Examined
 from mpreg_node.wire.channels import CHECKUP_CHANNEL
 from mpreg_testkit.sim.world import PORTS
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def fed(federation):
@@ -37,7 +39,6 @@ def is_answer(frame):
         return False
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("plane", ["gossip", "consensus", "routing"])
 def test_a_port_that_nobody_reaches_is_found_within_a_minute_until_it_is_open(fed, monkeypatch, plane):
     transmit = fed.world._transmit
@@ -55,7 +56,6 @@ def test_a_port_that_nobody_reaches_is_found_within_a_minute_until_it_is_open(fe
     assert found(fed) == set()
 
 
-@pytest.mark.slow
 def test_a_pool_behind_a_broker_has_no_ports_to_open(fed, monkeypatch):
     """If the broker is away, nothing comes through."""
     transmit = fed.world._transmit
@@ -72,7 +72,6 @@ def test_a_pool_behind_a_broker_has_no_ports_to_open(fed, monkeypatch):
     assert found(fed) == set()
 
 
-@pytest.mark.slow
 def test_a_dead_node_has_no_closed_ports(fed):
     fed.world.crash("c-us-1-2")
     for _ in range(6):
@@ -87,7 +86,6 @@ def set_uncorrected(fed, seconds):
     core.state.wall_offset_ns += round(seconds * 1e9)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("seconds", "how"), [(60, "ahead of"), (-60, "behind")])
 def test_a_node_whose_clock_is_wrong_says_so_and_no_other_does(fed, seconds, how):
     set_uncorrected(fed, seconds)
@@ -101,7 +99,6 @@ def test_a_node_whose_clock_is_wrong_says_so_and_no_other_does(fed, seconds, how
     assert found(fed) == set()
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize("seconds", [90, -90])
 def test_a_node_with_a_wrong_clock_says_since_when_by_the_clocks_of_the_others(fed, seconds):
     set_uncorrected(fed, seconds)
@@ -112,7 +109,6 @@ def test_a_node_with_a_wrong_clock_says_since_when_by_the_clocks_of_the_others(f
     assert finding.since_ms == pytest.approx(fed.world.wall_ms, abs=APART_MS)
 
 
-@pytest.mark.slow
 def test_neighbours_that_name_the_last_time_there_is_keep_no_node_from_telling_what_is_wrong(fed):
     operations = fed.world.nodes["c-us-1-2"].core.plugin_features["operations"]
     operations.checkups._ahead_ms = dict.fromkeys(("c-us-1-1", "c-us-1-3"), 2**63 - 1 - fed.world.wall_ms)

@@ -13,6 +13,8 @@ from mpreg_node.features.registry.instances import LocalInstance
 from mpreg_node.features.shared.notices import notice_item
 from mpreg_node.kernel.pool_stack import member_item
 
+pytestmark = pytest.mark.slow
+
 
 def all_known(core):
     return core.plugin_features["operations"].findings.known()
@@ -32,7 +34,6 @@ def seen(fed, *kinds):
     }
 
 
-@pytest.mark.slow
 def test_every_node_hears_within_ten_seconds_of_dead_nodes_in_any_region_and_that_they_are_back(fed):
     fed.world.run(5)
     assert not any(seen(fed, "dead_hub", "dead_node").values())
@@ -48,7 +49,6 @@ def test_every_node_hears_within_ten_seconds_of_dead_nodes_in_any_region_and_tha
     fed.world.run_until(lambda: not any(seen(fed, "dead_hub", "dead_node").values()), 20)
 
 
-@pytest.mark.slow
 def test_if_all_regional_hubs_are_dead_every_node_names_them_all_first_and_stops_when_they_are_back(fed):
     fed.world.run(5)
     dead = ["r-eu", "r-us"]
@@ -65,7 +65,6 @@ def test_if_all_regional_hubs_are_dead_every_node_names_them_all_first_and_stops
     assert fed.world.run_until(lambda: not any(seen(fed, "dead_hub", "lost_nodes").values()), 40) < 40
 
 
-@pytest.mark.slow
 def test_what_a_hub_further_up_said_counts_no_longer_if_it_is_silent_and_only_the_asked_one_is_believed(fed):
     fed.world.run(5)
     for name in ("r-eu", "r-us"):
@@ -83,7 +82,6 @@ def test_what_a_hub_further_up_said_counts_no_longer_if_it_is_silent_and_only_th
     assert seen(fed, "dead_hub")["l-eu-1"] == ["r-eu"]
 
 
-@pytest.mark.slow
 def test_a_node_without_any_hub_asks_until_one_answers_however_much_is_wrong_and_is_not_lost_itself(fed):
     fed.world.run(5)
     many = [
@@ -99,7 +97,6 @@ def test_a_node_without_any_hub_asks_until_one_answers_however_much_is_wrong_and
         assert seen(fed, "lost_nodes")[name] == ["r-us"]
 
 
-@pytest.mark.slow
 def test_if_a_whole_region_is_gone_the_nodes_below_its_hub_are_named(fed):
     fed.world.run(5)
     region = [name for name in fed.ids if "eu" in name]
@@ -112,7 +109,6 @@ def test_if_a_whole_region_is_gone_the_nodes_below_its_hub_are_named(fed):
         assert known["lost_nodes"].what.endswith("c-eu-1-1, c-eu-1-2, c-eu-2-1, c-eu-2-2, l-eu-1 and 1 more")
 
 
-@pytest.mark.slow
 def test_a_dead_node_is_not_forgotten_if_the_hub_dies_that_told_of_it(federation):
     fed = formed(federation, settle_s=5, clusters=1)
     fed.world.crash("l-us-1")
@@ -125,7 +121,6 @@ def test_a_dead_node_is_not_forgotten_if_the_hub_dies_that_told_of_it(federation
         assert not known["lost_nodes"].is_critical, "nothing more is missing than before"
 
 
-@pytest.mark.slow
 def test_a_dead_hub_is_critical_only_if_its_pool_has_no_other_hub(federation):
     fed = formed(federation, settle_s=5, regions=("us",), clusters=1)
 
@@ -142,7 +137,6 @@ def test_a_dead_hub_is_critical_only_if_its_pool_has_no_other_hub(federation):
     assert known("r-us")["dead_hub", "g"] is True, "no other hub leads the pool"
 
 
-@pytest.mark.slow
 def test_clusters_that_no_hub_has_any_more_are_named_until_another_hub_has_them(fed):
     def register(hub, *clusters):
         for name in clusters:
@@ -179,7 +173,6 @@ def test_of_the_clusters_below_a_dead_regional_hub_only_those_are_lost_whose_own
     assert lost() == wanted
 
 
-@pytest.mark.slow
 def test_what_programs_and_nodes_served_at_a_dead_hub_is_no_lost_cluster(fed):
     """The programs go to another hub, and may all serve there again."""
     for name in ("l-us-1", "c-us-1-1"):
@@ -191,7 +184,6 @@ def test_what_programs_and_nodes_served_at_a_dead_hub_is_no_lost_cluster(fed):
         assert not any(seen(fed, "lost_clusters").values())
 
 
-@pytest.mark.slow
 def test_nodes_that_found_another_hub_are_not_lost(federation):
     fed = formed(federation, settle_s=5, hubs=1)
     fed.world.crash("r-eu")
@@ -199,7 +191,6 @@ def test_nodes_that_found_another_hub_are_not_lost(federation):
     assert not any(seen(fed, "lost_nodes").values())
 
 
-@pytest.mark.slow
 def test_a_node_that_found_another_hub_does_not_say_any_more_that_it_has_none(fed):
     fed.world.run(5)
     findings = fed.world.nodes["c-us-1-1"].core.plugin_features["operations"].findings
@@ -212,7 +203,6 @@ def test_a_node_that_found_another_hub_does_not_say_any_more_that_it_has_none(fe
     assert unclaimed_ids not in findings.known()
 
 
-@pytest.mark.slow
 def test_what_is_wrong_with_a_node_itself_is_known_in_other_regions_and_keeps_its_time(fed):
     sick, far = fed.world.nodes["c-us-1-1"].core, fed.world.nodes["c-eu-1-1"].core
     late = Finding("gossip_protocol", "c-us-1-1", "no news for 1 s", 7_000, is_critical=True)
@@ -235,7 +225,6 @@ def test_what_is_wrong_with_a_node_itself_is_known_in_other_regions_and_keeps_it
     assert says() == []
 
 
-@pytest.mark.slow
 def test_the_worst_is_told_if_there_is_too_much_to_tell(fed):
     sick, far = fed.world.nodes["l-us-1"].core, fed.world.nodes["c-eu-1-1"].core
     sick.step(fed.world.now_ns)
@@ -249,7 +238,6 @@ def test_the_worst_is_told_if_there_is_too_much_to_tell(fed):
     assert (len(known), known[0].kind) == (FINDINGS_PER_NOTICE_MAX, "worst")
 
 
-@pytest.mark.slow
 def test_a_member_that_lies_neither_pushes_out_nor_plays_down_what_others_found(fed, monkeypatch):
     """It tells as much as it can, all critical and long ago, also in the names of nodes that do not exist."""
     monkeypatch.setattr("mpreg_node.features.operations.findings.FINDINGS_PER_NOTICE_MAX", 6)
@@ -274,7 +262,6 @@ def test_a_member_that_lies_neither_pushes_out_nor_plays_down_what_others_found(
     assert bad in all_known(far)
 
 
-@pytest.mark.slow
 def test_if_one_member_calls_something_critical_it_is_critical_at_each(fed):
     """One of them sees it first, as a warning. Another one knows more."""
     world = fed.world
@@ -287,7 +274,6 @@ def test_if_one_member_calls_something_critical_it_is_critical_at_each(fed):
         assert [each for each in all_known(world.nodes[name].core) if each.kind == "no_quorum"] == [bad], name
 
 
-@pytest.mark.slow
 def test_the_loss_of_voters_is_found_before_nothing_can_be_decided(federation):
     fed = formed(federation, settle_s=5, regions=("us",), hubs=1, clusters=4)
     found = []
@@ -304,7 +290,6 @@ def test_the_loss_of_voters_is_found_before_nothing_can_be_decided(federation):
     ]
 
 
-@pytest.mark.slow
 def test_voters_that_left_or_that_the_pool_does_not_know_do_not_answer(federation, monkeypatch):
     fed = formed(federation, regions=("us",), hubs=1, clusters=3)
     hub = fed.world.nodes["l-us-1"].core
@@ -326,7 +311,6 @@ def test_voters_that_left_or_that_the_pool_does_not_know_do_not_answer(federatio
     assert votes() == ["2 of 5 voters can vote, and the quorum is 3; unreachable: c-us-1-1, c-us-1-2, unknown"]
 
 
-@pytest.mark.slow
 def test_voters_that_stay_at_another_hub_are_not_called_silent(federation, monkeypatch):
     """Nobody can start them again. This pool has to go on without them."""
     fed = federation()
@@ -347,7 +331,6 @@ def test_voters_that_stay_at_another_hub_are_not_called_silent(federation, monke
     assert "mpreg recover" in advise(found).do
 
 
-@pytest.mark.slow
 def test_a_dead_voter_is_not_said_to_run_because_of_an_old_word_of_it(fed):
     fed.world.run(5)
     fed.world.crash("l-us-2")
@@ -360,7 +343,6 @@ def test_a_dead_voter_is_not_said_to_run_because_of_an_old_word_of_it(fed):
     ]
 
 
-@pytest.mark.slow
 def test_a_dead_hub_is_named_with_its_host_before_all_other_warnings(fed):
     fed.world.crash("c-eu-1-1")
     fed.world.run(15)
@@ -371,7 +353,6 @@ def test_a_dead_hub_is_named_with_its_host_before_all_other_warnings(fed):
     assert "c-eu-1-1" in [each.where for each in others]
 
 
-@pytest.mark.slow
 def test_voters_whose_disks_are_full_do_not_vote(federation):
     fed = formed(federation, regions=("us",), hubs=1, clusters=2)
     full = Finding("storage", "c-us-1-1", "the journal cannot be written", fed.world.wall_ms, is_critical=True)
@@ -390,14 +371,12 @@ def test_voters_whose_disks_are_full_do_not_vote(federation):
     )
 
 
-@pytest.mark.slow
 def test_a_pool_without_a_quorum_is_not_also_said_to_have_one(fed):
     both = [Finding(kind, "global", "", fed.world.wall_ms) for kind in ("quorum_at_risk", "no_quorum")]
     fed.world.command("g", lambda core: core.plugin_features["operations"].findings.say(both))
     assert [each.kind for each in all_known(fed.world.nodes["g"].core) if "quorum" in each.kind] == ["no_quorum"]
 
 
-@pytest.mark.slow
 def test_different_versions_in_a_pool_are_found(fed):
     entry = fed.world.nodes["l-us-1"].core.state.stacks["local:l-us-1"].table.get("c-us-1-2")
     entry.member = replace(entry.member, version="2")

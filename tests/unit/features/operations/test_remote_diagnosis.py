@@ -9,6 +9,8 @@ from mpreg_node.features.operations.findings import FindingsNotice
 from mpreg_node.features.operations.moved_nodes import Sighting
 from mpreg_testkit.sim.world import address_of
 
+pytestmark = pytest.mark.slow
+
 
 def all_known(core):
     return core.plugin_features["operations"].findings.known()
@@ -41,7 +43,6 @@ def named(fed):
     return {tuple(node for node, _ in found) for found in dead(fed).values()}
 
 
-@pytest.mark.slow
 def test_a_hub_that_restarts_knows_who_died_before_and_when(fed):
     """Nobody else in its pool knows it: the others restart, too."""
     fed.world.crash("c-us-1-1")
@@ -58,7 +59,6 @@ def test_a_hub_that_restarts_knows_who_died_before_and_when(fed):
     assert dead(fed)["l-us-1"] == before
 
 
-@pytest.mark.slow
 def test_a_hub_without_a_disk_hears_from_its_nodes_who_died_though_they_were_elsewhere(fed):
     fed.world.crash("c-us-1-1")
     fed.world.run(10)
@@ -76,7 +76,6 @@ def start_under(fed, node, hub, region):
     fed.world.replace(node)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("hub", "region", "leaves", "restarts"),
     [
@@ -114,7 +113,6 @@ def test_a_node_that_dies_where_it_has_moved_to_is_dead(fed):
     assert named(fed) == {("c-us-1-1",)}
 
 
-@pytest.mark.slow
 def test_a_hub_that_is_cut_off_from_its_pool_stays_dead_there_although_it_leads_those_below(fed):
     fed.world.network.partition(["l-us-1", "c-us-1-1", "c-us-1-2"])
     for _ in range(2):
@@ -122,7 +120,6 @@ def test_a_hub_that_is_cut_off_from_its_pool_stays_dead_there_although_it_leads_
         assert [node for node, _ in dead(fed)["g"]] == ["l-us-1"]
 
 
-@pytest.mark.slow
 def test_a_member_can_hide_a_dead_node_but_take_nothing_from_a_living_one(fed):
     """Until the dead node is back: then it is a member as before."""
     fed.world.crash("c-us-1-1")

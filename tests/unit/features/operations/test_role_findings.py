@@ -10,6 +10,8 @@ from mpreg_node.access.authorization import Authorization
 from mpreg_node.access.grants import Grants
 from mpreg_node.kernel.events import Examined
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def fed(federation):
@@ -35,7 +37,6 @@ def reload(fed, nodes, service="pay", **how):
     return found[0]
 
 
-@pytest.mark.slow
 def test_a_hub_with_other_roles_or_none_is_reported_until_its_reload(fed):
     ((key, what),) = reload(fed, [it for it in fed.hubs if it != "l-eu-2"]).items()
     assert key == ("different_roles", "regional:eu")
@@ -50,7 +51,6 @@ def test_a_node_below_a_hub_counts_only_if_it_has_roles(fed):
     assert reload(fed, ["c-us-1-1"], "other").keys() == {("different_roles", "local:l-us-1")}
 
 
-@pytest.mark.slow
 def test_roles_that_are_not_enforced_are_one_finding(fed):
     assert [*reload(fed, fed.hubs, is_enforced=False).values()] == ["roles are not enforced at g: blog"]
     assert reload(fed, fed.hubs) == {}

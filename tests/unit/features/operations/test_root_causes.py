@@ -52,6 +52,7 @@ def test_an_expired_certificate_is_named_although_its_node_cannot_report_it():
     assert causes([refusal]) == [("different_keys", "g-us", [])], "it may be a client on that machine"
 
 
+@pytest.mark.slow
 def test_what_an_older_node_claims_of_an_unseen_region_is_not_repeated():
     ((cause, symptoms),) = diagnose([dead("g-us"), dead("r-us", NO_REGION_SCOPE)], (), SEEN)
     assert (cause.kind, cause.where) == ("partition", "us")

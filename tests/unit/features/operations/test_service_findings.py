@@ -88,6 +88,7 @@ def test_a_service_goes_from_degraded_to_far_away_to_unhealthy_and_back(fed):
     assert gauges(fed, "g", "mpreg_instances") == {("federation", "healthy"): 1}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tier", ["global", "local"])
 def test_a_single_hub_misses_a_lost_client_until_it_is_deregistered_and_hides_its_body_services(federation, tier):
     fed = federation()

@@ -8,6 +8,8 @@ from fleets import formed
 from mpreg_core.errors import InvalidInputError, NoRouteError
 from mpreg_node.api.views import NodeViews
 
+pytestmark = pytest.mark.slow
+
 KEY = "mpreg.failover/pay"
 
 
@@ -32,12 +34,10 @@ def served_by(fed, at, count=1, **target):
     return Counter(fed.request(at, "pay", idempotent=True, **target).reply.where for _ in range(count))
 
 
-@pytest.mark.slow
 def test_without_a_policy_the_own_region_serves(fed):
     assert served_by(fed, "c-eu-2-1", 5) == {"c-eu-1-1": 5}
 
 
-@pytest.mark.slow
 def test_the_first_group_serves_all_callers_and_the_next_one_when_nobody_of_it_is_left(fed):
     set_policy(fed, {"us": 1}, {"ap": 1})
     for at in ("c-us-2-1", "c-eu-2-1", "c-ap-2-1", "r-eu", "g", "l-eu-1"):
@@ -51,7 +51,6 @@ def test_the_first_group_serves_all_callers_and_the_next_one_when_nobody_of_it_i
     assert fed.request("c-eu-2-1", "pay").reply.code == "no_route", "eu is in no group"
 
 
-@pytest.mark.slow
 def test_local_is_the_callers_own_region(fed):
     set_policy(fed, {"local": 1}, {"us": 1})
     assert served_by(fed, "c-eu-2-1", 3) == {"c-eu-1-1": 3}
@@ -61,7 +60,6 @@ def test_local_is_the_callers_own_region(fed):
     assert served_by(fed, "c-eu-2-1", 3) == {"c-us-1-1": 3}
 
 
-@pytest.mark.slow
 def test_regions_of_a_group_get_their_shares(fed):
     set_policy(fed, {"us": 9, "ap": 1})
     found = served_by(fed, "c-eu-2-1", 300)
@@ -69,7 +67,6 @@ def test_regions_of_a_group_get_their_shares(fed):
     assert 15 <= found["c-ap-1-1"] <= 50
 
 
-@pytest.mark.slow
 def test_a_region_keeps_to_the_policy_without_the_global_hub(fed):
     set_policy(fed, {"us": 1})
     fed.world.crash("g")
@@ -77,7 +74,6 @@ def test_a_region_keeps_to_the_policy_without_the_global_hub(fed):
     assert served_by(fed, "r-eu", 3) == {"c-us-1-1": 3}
 
 
-@pytest.mark.slow
 def test_cut_off_from_its_hubs_a_node_serves_whom_it_can(fed):
     set_policy(fed, {"us": 1})
     for hub in ("g", "r-us", "r-eu", "r-ap"):
@@ -86,7 +82,6 @@ def test_cut_off_from_its_hubs_a_node_serves_whom_it_can(fed):
     assert served_by(fed, "l-eu-1") == {"c-eu-1-1": 1}
 
 
-@pytest.mark.slow
 def test_a_cluster_below_a_hub_of_another_region_still_serves_its_own(federation):
     """The only local hub of region us dies, and the node below it finds a place in region eu."""
     fed = formed(federation, regions=("us", "eu"), hubs=1)
@@ -115,7 +110,6 @@ def test_the_way_that_is_shown_is_the_one_that_a_request_takes(fed):
     assert not NodeViews(fed.world.nodes["l-eu-1"].core, "tcp").route("nonsense", "optimal").is_known
 
 
-@pytest.mark.slow
 def test_a_refusal_names_the_policy_if_the_policy_is_the_reason(fed):
     set_policy(fed, {"sa": 1})
     message = fed.request("c-eu-2-1", "pay").reply.message
@@ -124,13 +118,11 @@ def test_a_refusal_names_the_policy_if_the_policy_is_the_reason(fed):
     )
 
 
-@pytest.mark.slow
 def test_a_request_with_a_target_goes_there_whatever_the_policy_says(fed):
     set_policy(fed, {"us": 1})
     assert served_by(fed, "c-us-2-1", node="c-ap-1-1") == {"c-ap-1-1": 1}
 
 
-@pytest.mark.slow
 def test_a_policy_ends_with_its_key(fed):
     set_policy(fed, {"us": 1})
     fed.world.command("g", lambda core: core.replication.delete(KEY, "federation", None))
@@ -138,7 +130,6 @@ def test_a_policy_ends_with_its_key(fed):
     assert served_by(fed, "c-eu-2-1", 3) == {"c-eu-1-1": 3}
 
 
-@pytest.mark.slow
 def test_a_policy_of_another_scope_is_refused_for_it_would_say_nothing(fed):
     policy = {"groups": [{"us": 1}]}
     with pytest.raises(InvalidInputError, match="expected scope federation"):

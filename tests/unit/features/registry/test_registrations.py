@@ -85,6 +85,7 @@ def test_loads_are_not_worth_a_record(fed):
     assert len(fed.world.nodes[HUB].disk.journals[REGISTRATIONS_JOURNAL]) == records
 
 
+@pytest.mark.slow
 def test_a_hub_that_runs_commands_no_more_runs_none_of_its_earlier_life(fed):
     cluster = Cluster(id="shop", services=("pay",), check="command:/bin/true")
     state = fed.world.nodes[HUB].core.state

@@ -11,6 +11,8 @@ from mpreg_node.compat.service_summaries import SUMMARY_BYTES_MAX, rows_of, summ
 from mpreg_node.wire.directory_rows import Holder, InstanceGroup, decode_groups, down, encode
 from mpreg_node.wire.hub_summary import HubSummary, ServiceLine, ServiceSummary
 
+pytestmark = pytest.mark.slow
+
 DECODER = msgspec.msgpack.Decoder(ServiceSummary)
 EU, US = InstanceGroup("eu", 2, 6.0, 6.0, "eu-1", "h1"), InstanceGroup("us", 1, 3.0, 3.0, "us-1", "h2")
 
@@ -59,7 +61,6 @@ def test_a_service_that_has_lost_its_line_is_still_asked_for_at_the_right_hub(mo
         assert not any(told.may_have(f"stranger-{number}") for number in range(20))
 
 
-@pytest.mark.slow
 def test_the_longest_names_still_fit_in_one_item():
     group = InstanceGroup("r" * 63, sample="c" * 63, hub="h" * 63)
     rows = {f"s{number:063}": (group,) for number in range(2_500)}

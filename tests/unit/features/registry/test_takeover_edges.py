@@ -12,6 +12,8 @@ from mpreg_core.api.clusters import Cluster
 from mpreg_core.errors import ConflictError
 from mpreg_node.features.shared import tables
 
+pytestmark = pytest.mark.slow
+
 HOME = "l-us-1"
 SIBLINGS = ("l-us-2", "l-us-3")
 
@@ -25,7 +27,6 @@ def holders(pay, name="app-0"):
     return [node.id for node in pay.world.nodes.values() if node.alive and name in node.core.registrations.held_keys()]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_after_random_crashes_and_partitions_each_registration_is_at_home_and_known_everywhere(federation, seed):
     pay, rng, hubs = Services(federation, seed), Random(seed), (HOME, *SIBLINGS, "l-eu-1")
@@ -56,7 +57,6 @@ def test_after_random_crashes_and_partitions_each_registration_is_at_home_and_kn
     assert pay.outcomes == {"ok": 20}
 
 
-@pytest.mark.slow
 def test_of_two_successors_that_were_cut_off_from_each_other_one_gives_way(pay):
     pay.place(HOME)
     pay.world.network.partition(["l-us-2"])
@@ -68,7 +68,6 @@ def test_of_two_successors_that_were_cut_off_from_each_other_one_gives_way(pay):
     assert len(holders(pay)) == 1
 
 
-@pytest.mark.slow
 def test_a_hub_that_drains_is_no_successor(pay):
     pay.place(HOME)
     pay.world.command("l-us-2", lambda core: (core.state.set_phase("draining"), core.state.announce()))
@@ -77,7 +76,6 @@ def test_a_hub_that_drains_is_no_successor(pay):
     assert core.takeover.successors(core.registrations.get("app-0"), core.state.member(HOME)) == ["l-us-3", "r-us"]
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize("has_tombstone", [True, False])
 def test_a_late_handoff_does_not_undo_a_deregistration(pay, has_tombstone):
     if not has_tombstone:
@@ -94,7 +92,6 @@ def test_a_late_handoff_does_not_undo_a_deregistration(pay, has_tombstone):
     assert holders(pay, "late") == []
 
 
-@pytest.mark.slow
 def test_a_hub_without_a_replica_takes_in_what_was_registered_again(pay):
     for hub in SIBLINGS:
         pay.core(hub).registrations.copies = lambda cluster: []
@@ -107,7 +104,6 @@ def test_a_hub_without_a_replica_takes_in_what_was_registered_again(pay):
     assert len({*holders(pay)} & {*SIBLINGS}) == 1
 
 
-@pytest.mark.slow
 def test_guests_do_not_take_the_room_of_a_hubs_own_registrations(pay):
     state = pay.core(HOME).state
     state.settings = dataclasses.replace(state.settings, capacity=1)
@@ -117,7 +113,6 @@ def test_guests_do_not_take_the_room_of_a_hubs_own_registrations(pay):
     assert holders(pay) == holders(pay, "guest") == [HOME]
 
 
-@pytest.mark.slow
 def test_a_registration_under_another_key_is_not_taken_over(pay):
     row = msgpack.encode(Cluster(id="app-0", services=("pay",)))
     pay.world.command(HOME, lambda core: core.takeover._table.put("regional", "other", row))
@@ -127,7 +122,6 @@ def test_a_registration_under_another_key_is_not_taken_over(pay):
     assert holders(pay) == []
 
 
-@pytest.mark.slow
 def test_a_hub_that_fails_again_is_missed_with_what_it_has_then(pay):
     pay.place(HOME)
     pay.world.crash(HOME)
@@ -140,7 +134,6 @@ def test_a_hub_that_fails_again_is_missed_with_what_it_has_then(pay):
     assert [group.lost for group in pay.core("r-us").directory.groups("mail")] == [1]
 
 
-@pytest.mark.slow
 def test_the_copies_of_all_hubs_together_are_bounded(pay, monkeypatch):
     pay.place(HOME)
     regional = pay.core("r-us")

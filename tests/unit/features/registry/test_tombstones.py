@@ -9,6 +9,8 @@ from mpreg_core.api.clusters import Cluster
 from mpreg_core.errors import ConflictError
 from mpreg_testkit.sim.network import Closed
 
+pytestmark = pytest.mark.slow
+
 HOME = "l-us-1"
 APP = {"id": "app-0", "endpoints": ("http://app-0",)}
 
@@ -41,7 +43,6 @@ def restart(pay, hub, seconds=8):
     pay.world.run(seconds)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("hub", [HOME, "g"])
 def test_a_deregistration_outlives_the_hub_that_took_it(pay, hub):
     pay.place(hub)
@@ -55,7 +56,6 @@ def test_a_deregistration_outlives_the_hub_that_took_it(pay, hub):
     assert holders(pay) == []
 
 
-@pytest.mark.slow
 def test_a_deregistration_that_no_other_hub_heard_of_outlives_a_crash(pay):
     pay.place(HOME)
     pay.world.network.partition([HOME])
@@ -66,7 +66,6 @@ def test_a_deregistration_that_no_other_hub_heard_of_outlives_a_crash(pay):
     assert holders(pay) == []
 
 
-@pytest.mark.slow
 def test_a_deregistration_at_a_hub_that_has_not_rejoined_yet_is_final(pay):
     pay.place(HOME)
     lose(pay)
@@ -79,7 +78,6 @@ def test_a_deregistration_at_a_hub_that_has_not_rejoined_yet_is_final(pay):
     assert holders(pay) == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("endpoint", "left"), [("http://app-0", []), ("http://other", [HOME])])
 def test_a_deregistration_removes_an_earlier_registration_that_its_hub_did_not_know(pay, endpoint, left):
     pay.world.network.partition([HOME])
@@ -95,7 +93,6 @@ def test_a_deregistration_removes_an_earlier_registration_that_its_hub_did_not_k
     assert holders(pay) == left
 
 
-@pytest.mark.slow
 def test_a_tombstone_outlives_a_restart_of_all_hubs_of_the_region(pay):
     pay.place(HOME)
     deregister(pay, lose(pay))
@@ -108,7 +105,6 @@ def test_a_tombstone_outlives_a_restart_of_all_hubs_of_the_region(pay):
     assert holders(pay) == []
 
 
-@pytest.mark.slow
 def test_a_new_description_outlives_the_hub_that_took_it(pay):
     pay.place(HOME, tags={"v": "1"})
     successor = lose(pay)
@@ -118,7 +114,6 @@ def test_a_new_description_outlives_the_hub_that_took_it(pay):
     assert [pay.core(hub).registrations.get("app-0").tags for hub in holders(pay)] == [{"v": "2"}]
 
 
-@pytest.mark.slow
 def test_a_guest_on_the_disk_of_a_dead_successor_is_not_revived(pay):
     pay.place(HOME)
     successor = lose(pay)
@@ -129,7 +124,6 @@ def test_a_guest_on_the_disk_of_a_dead_successor_is_not_revived(pay):
     assert holders(pay) == []
 
 
-@pytest.mark.slow
 def test_a_tombstone_spares_a_later_registration_also_after_a_restart(pay):
     pay.place(HOME)
     deregister(pay, lose(pay))
@@ -140,14 +134,12 @@ def test_a_tombstone_spares_a_later_registration_also_after_a_restart(pay):
     assert holders(pay) == [HOME]
 
 
-@pytest.mark.slow
 def test_a_journal_without_versions_opens():
     clusters = Registered().registrations
     clusters.restore(msgpack.encode([[Cluster(id="old", services=("pay",))], []]))
     assert clusters.versions == {"old": 0}
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize("hub", ["l-us-2", "r-us"])
 def test_an_application_that_registers_at_another_hub_of_the_region_moves(pay, hub):
     pay.place(HOME)
@@ -158,7 +150,6 @@ def test_an_application_that_registers_at_another_hub_of_the_region_moves(pay, h
     assert holders(pay) == []
 
 
-@pytest.mark.slow
 def test_another_application_with_the_id_is_refused_in_the_region_only(pay):
     pay.place(HOME)
     other = Cluster(id="app-0", services=("pay",), endpoints=("http://other",))
@@ -169,14 +160,12 @@ def test_another_application_with_the_id_is_refused_in_the_region_only(pay):
     assert holders(pay) == [HOME, "l-eu-1", "l-ap-1"]
 
 
-@pytest.mark.slow
 def test_a_loopback_address_on_another_machine_is_another_application(pay):
     pay.place(HOME, endpoints=("http://127.0.0.1:9000/",))
     with pytest.raises(ConflictError, match="on another machine"):
         pay.core("l-us-2").registrations.register(pay.core(HOME).registrations.get("app-0"))
 
 
-@pytest.mark.slow
 def test_of_two_registrations_on_both_sides_of_a_partition_the_later_stays(pay):
     pay.world.network.partition(["l-us-2"])
     pay.place(HOME)
@@ -186,7 +175,6 @@ def test_of_two_registrations_on_both_sides_of_a_partition_the_later_stays(pay):
     assert holders(pay) == ["l-us-2"]
 
 
-@pytest.mark.slow
 def test_a_time_to_live_begins_anew_after_a_stall(pay):
     pay.place("l-eu-1", endpoints=("http://127.0.0.1:9000/",), ttl=6.0)
     pay.world.pause("l-eu-1")
@@ -198,7 +186,6 @@ def test_a_time_to_live_begins_anew_after_a_stall(pay):
     assert holders(pay) == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_deregistered", [False, True])
 def test_a_status_that_only_reached_the_successor_goes_home_and_revives_nothing(pay, is_deregistered):
     pay.place(HOME)
@@ -213,7 +200,6 @@ def test_a_status_that_only_reached_the_successor_goes_home_and_revives_nothing(
     assert found == ({} if is_deregistered else {HOME: "unhealthy"})
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("after_s", [0.0001, 2])
 def test_what_is_deregistered_at_a_draining_hub_is_gone_also_on_its_way(pay, after_s):
     pay.place(HOME)
@@ -223,7 +209,6 @@ def test_what_is_deregistered_at_a_draining_hub_is_gone_also_on_its_way(pay, aft
     assert holders(pay) == []
 
 
-@pytest.mark.slow
 def test_a_hub_that_was_cut_off_does_not_bring_back_what_was_deregistered_at_home(pay):
     pay.place(HOME, ttl=30.0, check="tcp://app:80", check_interval=1.0)
     pay.world.network.partition(["l-us-2"])
@@ -237,7 +222,6 @@ def test_a_hub_that_was_cut_off_does_not_bring_back_what_was_deregistered_at_hom
     assert not pay.core(HOME).registrations.tombstones
 
 
-@pytest.mark.slow
 def test_a_tombstone_stays_until_each_live_hub_has_acknowledged_it(pay):
     pay.place(HOME)
     pay.world.run(12)
@@ -252,7 +236,6 @@ def test_a_tombstone_stays_until_each_live_hub_has_acknowledged_it(pay):
     assert not pay.core("l-us-2").registrations.tombstones
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("absent", ["l-us-2", "l-us-3"])
 def test_a_hub_that_missed_a_deregistration_learns_of_it_after_the_home_hub_has_died(pay, absent):
     pay.place(HOME)
@@ -271,7 +254,6 @@ def test_a_hub_that_missed_a_deregistration_learns_of_it_after_the_home_hub_has_
     assert not any(node.core.registrations.tombstones for node in pay.world.nodes.values())
 
 
-@pytest.mark.slow
 def test_a_guest_in_another_region_goes_home(pay):
     def change(hub, how):
         node = pay.world.nodes[hub]
@@ -290,7 +272,6 @@ def test_a_guest_in_another_region_goes_home(pay):
     assert holders(pay) == [HOME]
 
 
-@pytest.mark.slow
 def test_a_program_cannot_say_that_its_cluster_is_a_guest(pay):
     pay.place(HOME, home="l-us-2")
     assert (pay.core(HOME).registrations.get("app-0").home, pay.core(HOME).registrations.guests) == ("", set())

@@ -28,7 +28,7 @@ def pending(id, host, **more):
     return PendingRequest(id, frame.flow(), frame.envelope(), frame.path, 0, 1_000, host=host)
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("hosts", "taken"),
     [
@@ -64,6 +64,7 @@ def test_a_host_that_watches_all_it_can_leaves_room_for_the_watches_and_locks_of
     assert (places._waits, places._shares) == (0, {})
 
 
+@pytest.mark.slow
 def test_a_host_with_large_requests_leaves_as_many_bytes_free_as_it_takes_and_gets_them_back(monkeypatch):
     monkeypatch.setattr(room, "REQUESTS_BYTES_MAX", 1_000)
     places = AdmissionControl(list)
@@ -104,6 +105,7 @@ def test_a_neighbour_cannot_give_a_request_more_time_or_hops_than_a_caller_can(d
     assert sent.hops_left == HOPS_MAX - 1
 
 
+@pytest.mark.slow
 def test_requests_that_are_cancelled_at_once_leave_no_more_than_a_bound(monkeypatch):
     """Each may have 300 seconds, and a member can send and cancel thousands in a second, also under one id."""
     monkeypatch.setattr(room, "REQUESTS_PENDING_MAX", 10)

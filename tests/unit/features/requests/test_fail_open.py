@@ -5,6 +5,8 @@ from services import Services
 
 from mpreg_core.errors import InvalidInputError
 
+pytestmark = pytest.mark.slow
+
 KEY = "mpreg.policy/pay"
 
 
@@ -28,7 +30,6 @@ def unhealthy(pay, *hubs):
     return names
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("at", ["l-eu-1", "c-1", "l-us-1", "r-us", "g"])
 def test_unhealthy_instances_share_the_requests_while_the_policy_says_so(pay, at):
     names = unhealthy(pay, "l-us-1", "l-us-1", "l-us-2", "r-us")
@@ -38,7 +39,6 @@ def test_unhealthy_instances_share_the_requests_while_the_policy_says_so(pay, at
     assert not pay.stream(at, 0.1)
 
 
-@pytest.mark.slow
 def test_a_healthy_instance_comes_first_if_the_failover_policy_allows_it(pay):
     near, other = unhealthy(pay, "l-us-1", "l-ap-1")
     (far,) = pay.place("l-eu-1")
@@ -50,7 +50,6 @@ def test_a_healthy_instance_comes_first_if_the_failover_policy_allows_it(pay):
             assert pay.stream(at, 0.2) == {expected: 1}, (groups, at)
 
 
-@pytest.mark.slow
 def test_lost_and_deregistered_instances_get_nothing(pay):
     pay.place("l-us-3", ttl=1.0)
     gone, left = unhealthy(pay, "l-us-1", "l-us-2")
@@ -58,7 +57,6 @@ def test_lost_and_deregistered_instances_get_nothing(pay):
     assert pay.stream("r-us", 1) == {left: 1}
 
 
-@pytest.mark.slow
 def test_an_instance_that_is_really_down_is_ejected(pay):
     down, _ = unhealthy(pay, "l-us-1", "l-us-2")
     pay.codes[down] = "unavailable"
@@ -74,7 +72,6 @@ def test_the_gateway_gets_a_pick(pay):
     assert pick.key == name
 
 
-@pytest.mark.slow
 def test_an_invalid_policy_is_refused(pay):
     for value in (True, None, [], {"fail_open": "yes"}, {"fail_open": 1}, {"failopen": True}):
         with pytest.raises(InvalidInputError, match="expected a service policy"):
@@ -83,7 +80,6 @@ def test_an_invalid_policy_is_refused(pay):
         put(pay, KEY, {"fail_open": True}, "pool")
 
 
-@pytest.mark.slow
 def test_an_instance_in_maintenance_gets_nothing(pay):
     withdrawn, left = unhealthy(pay, "l-us-1", "l-us-1")
     pay.world.command("l-us-1", lambda core: core.registrations.maintenance(withdrawn, ""))

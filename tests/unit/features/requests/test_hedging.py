@@ -3,6 +3,8 @@
 import pytest
 from fleets import formed
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def fed(federation):
@@ -23,7 +25,6 @@ def best(fed, at):
     return ask(fed, at, idempotent=True).reply.path[-1]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("at", ["l-us-1", "c-us-2-1", "c-eu-1-1"])
 def test_when_the_best_place_is_silent_the_next_one_answers_soon(fed, at):
     first = best(fed, at)
@@ -35,7 +36,6 @@ def test_when_the_best_place_is_silent_the_next_one_answers_soon(fed, at):
     assert fed.world.nodes["l-us-1"].core.state.counters["mpreg_requests_hedged_total", ()] >= 1
 
 
-@pytest.mark.slow
 def test_a_request_in_time_goes_one_way_only(fed):
     for _ in range(20):
         assert ask(fed, "l-us-1", idempotent=True, hedge_ns=500_000_000).reply.code == ""
@@ -51,7 +51,6 @@ def test_where_there_is_no_other_place_the_first_one_is_waited_for(fed):
     assert (outcome.reply.code, outcome.reply.path[-1]) == ("", "c-us-1-1")
 
 
-@pytest.mark.slow
 def test_a_late_answer_of_the_first_way_changes_nothing(fed):
     first = best(fed, "l-us-1")
     fed.world.pause(first)

@@ -82,6 +82,7 @@ def test_workers_whose_requests_all_fit_are_refused_nothing(limit):
     assert share(model.calls, "ok") == 1
 
 
+@pytest.mark.slow
 def test_workers_that_start_one_by_one_do_not_stay_limited():
     model, limits = pool(), []
     for number in range(60):

@@ -56,6 +56,7 @@ def test_the_hub_above_is_told_no_region(world):
 SELLS = {"service": "sell"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("at", "target", "expected"),
     [

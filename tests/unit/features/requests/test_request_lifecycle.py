@@ -53,6 +53,7 @@ def test_a_caller_that_waits_no_longer_calls_off_both_ways_of_a_hedged_request(d
     assert desk.does(lambda requests: requests.cancel(id)) == [(way, CancelFrame(id)) for way in ways]
 
 
+@pytest.mark.slow
 def test_what_may_have_run_at_a_lost_node_is_not_called_undelivered_because_the_next_try_was_refused(desk):
     id, first, second = desk.asks(idempotent=True)
     assert [to for to, _ in desk.loses(first)] == [second]

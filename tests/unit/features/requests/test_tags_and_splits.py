@@ -193,6 +193,7 @@ def test_the_surplus_of_one_share_spares_the_others(pay):
     assert pay.outcomes["overloaded"]
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("split", "words"),
     [

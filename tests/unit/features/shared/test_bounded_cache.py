@@ -1,9 +1,12 @@
 """What is remembered: the newest things that fit, and each for its time."""
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from mpreg_node.features.shared.bounded_cache import BoundedCache
+
+pytestmark = pytest.mark.slow
 
 COUNT, BYTES = 5, 40
 

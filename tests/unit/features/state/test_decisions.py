@@ -85,6 +85,7 @@ def counted(hub, name):
             if each == name}  # fmt: skip
 
 
+@pytest.mark.slow
 def test_an_engine_gets_what_a_proposal_must_say(hub):
     _, proposal = propose(hub, timeout_ns=2 * NS_PER_S)
     assert (proposal.key, proposal.proposer, proposal.after) == ("/k", "r-us", None)
@@ -94,6 +95,7 @@ def test_an_engine_gets_what_a_proposal_must_say(hub):
     assert other.id != proposal.id
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("known", ["the store", "the engine alone"])
 def test_a_compare_and_set_follows_the_last_decision_that_is_known(hub, known):
     index = hub.state.wall_ms + 50

@@ -86,6 +86,7 @@ def test_an_engines_decisions_are_in_its_own_journal_alone(pools):
     assert STATE_JOURNAL not in world.nodes["c-us-1-1"].disk.journals
 
 
+@pytest.mark.slow
 def test_without_a_place_for_journals_a_write_is_done_at_once_and_nothing_is_held_for_it(pools):
     node = pools.world.nodes["l-us-1"]
     node.core.state.settings = replace(node.core.state.settings, durable=False)
@@ -95,6 +96,7 @@ def test_without_a_place_for_journals_a_write_is_done_at_once_and_nothing_is_hel
     assert STATE_JOURNAL not in node.disk.journals
 
 
+@pytest.mark.slow
 def test_a_disk_that_fails_acknowledges_when_it_is_mended(pools):
     node = pools.world.nodes["l-us-1"]
     node.disk.faults.full = True
@@ -117,6 +119,7 @@ def test_the_journal_is_written_anew_when_it_has_grown(pools, monkeypatch):
     assert [value(pools, "l-us-1", f"k{key}") for key in range(3)] == [99, 97, 98]
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("name", [STATE_JOURNAL, REGISTRATIONS_JOURNAL, CUSTODY_JOURNAL])
 def test_a_journal_that_refused_a_record_is_written_anew_at_once(pools, name):
     node = pools.world.nodes["l-us-1"]
@@ -164,6 +167,7 @@ def test_who_asks_later_waits_for_all_that_was_written_before(pools):
     assert node.results[token] == "written", "there is nothing to wait for"
 
 
+@pytest.mark.slow
 def test_a_journal_grows_to_twice_its_last_checkpoint_before_it_is_written_anew(pools, monkeypatch):
     """Else a large store would be written again and again."""
     monkeypatch.setattr(keeping, "CHECKPOINT_BYTES_MIN", 1_000)

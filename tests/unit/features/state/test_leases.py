@@ -217,6 +217,7 @@ def test_a_key_that_its_holder_cannot_write_again_yet_is_counted_and_written_lat
     assert fed.world.run_until(lambda: entry(fed, "g") is not None, 10) < 5
 
 
+@pytest.mark.slow
 def test_an_ephemeral_key_ends_with_its_node_also_if_another_hub_had_taken_the_node_in(federation):
     fed = formed(federation, regions=("us",))
     put(fed, "c-us-1-1", ephemeral=True)

@@ -81,6 +81,7 @@ def test_a_write_is_published_once_in_each_pool_on_its_way(fed):
     assert published == {"local:l-us-1": 1, "regional:us": 1, "global": 1}
 
 
+@pytest.mark.slow
 def test_what_is_wrong_with_a_write_is_told_by_the_name_its_user_gave_it(fed):
     put(fed, "g", "jobs/lock", 1)
     with pytest.raises(ConflictError) as told:
@@ -141,6 +142,7 @@ def test_a_list_has_the_keys_of_the_nodes_own_domains_by_name(fed):
     assert [entry.value for entry in replication(fed, "g").list("", None)] == ["federation"]
 
 
+@pytest.mark.slow
 def test_changes_are_those_after_a_revision_in_the_nodes_own_domains(fed):
     store = replication(fed, "r-us").store
     start = store.revision

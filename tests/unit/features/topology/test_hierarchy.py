@@ -54,6 +54,7 @@ def test_it_tells_its_pool_of_the_hubs_above_without_what_is_below_them(world):
     assert (known["r-eu"].ids, known["r-eu"].services.ids) == ((), ())
 
 
+@pytest.mark.slow
 def test_a_router_sees_the_members_the_round_trips_and_what_is_below_each(world):
     core = world.nodes["r-us"].core
     upper, lower = (core.hierarchy.view_of(core.state.stacks[pool]) for pool in ("global", "regional:us"))
@@ -107,6 +108,7 @@ def test_a_change_below_a_hub_is_told_upwards_and_across_within_a_second(world):
     ]  # fmt: skip
 
 
+@pytest.mark.slow
 def test_a_router_gets_a_new_view_now_and_then_for_the_round_trips(world):
     router = world.nodes["r-us"].core.state.own_pool().router.machine
     router.view = None
@@ -114,6 +116,7 @@ def test_a_router_gets_a_new_view_now_and_then_for_the_round_trips(world):
     assert set(router.view.members) == {"r-us", "l-us-1"}
 
 
+@pytest.mark.slow
 def test_a_global_hub_hands_nothing_down_to_the_pool_that_it_is_in(world, monkeypatch):
     core = world.nodes["g"].core
     known = core.state.own_pool().summaries
@@ -188,6 +191,7 @@ def test_only_a_newer_summary_is_news_and_a_hub_that_was_not_known_only_if_there
     assert [stack.items.is_news(item) for item in items] == [True, False, False]
 
 
+@pytest.mark.slow
 def test_a_hub_that_would_be_a_member_and_is_none_does_not_exist(small):
     stack = small.nodes["r-us"].core.state.stacks["regional:us"]
     relayed = stack.summaries["l-us-1"].relayed()
@@ -197,6 +201,7 @@ def test_a_hub_that_would_be_a_member_and_is_none_does_not_exist(small):
     }  # fmt: skip
 
 
+@pytest.mark.slow
 def test_a_hub_takes_back_a_false_summary_in_the_pool_above_within_a_tenth_of_a_second(small):
     core = small.nodes["l-us-1"].core
     stack = core.state.stacks["regional:us"]

@@ -52,12 +52,14 @@ def test_a_place_on_the_earth_gives_estimates_before_anything_is_measured():
     assert max(wrong(settled(0))) < 0.6
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("placed", [True, False], ids=["from a place on earth", "from nowhere"])
 @pytest.mark.parametrize("seed", range(5))
 def test_estimates_get_good(placed, seed):
     assert median(wrong(settled(100, placed=placed, seed=seed))) < 0.1
 
 
+@pytest.mark.slow
 def test_neighbours_stay_near():
     nodes = settled(100)
     distances = [
@@ -69,6 +71,7 @@ def test_neighbours_stay_near():
     assert median(distances) < 20 * NS_PER_MS
 
 
+@pytest.mark.slow
 def test_one_wild_sample_moves_a_settled_node_little():
     node = settled(100)["dublin-1"]
     before = node.current()
@@ -77,6 +80,7 @@ def test_one_wild_sample_moves_a_settled_node_little():
     node.sample(10_001 * NS_PER_MS, before)
 
 
+@pytest.mark.slow
 def test_no_sample_breaks_it():
     node = Vivaldi(None, Random(1).uniform)
     rng = Random(2)

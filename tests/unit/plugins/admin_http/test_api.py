@@ -163,6 +163,7 @@ def test_the_table_holds_every_route_of_the_surface_and_no_other():
     assert sorted(f"{route.method} {route.path.replace(':path}', '}')}" for route in ROUTES) == sorted(SURFACE)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.anyio
 @pytest.mark.parametrize(("method", "path", "body", "status", "part"), CALLS)
 async def test_an_endpoint_answers(filled, client, method, path, body, status, part):
@@ -262,6 +263,7 @@ def test_a_degraded_node_still_answers_200(node, client):
     assert client.get("/health").status_code == 200
 
 
+@pytest.mark.slow
 def test_a_node_that_joins_is_alive_but_not_ready(node, client):
     node.life = "joining"
     assert client.get("/readyz").status_code == 503
@@ -269,6 +271,7 @@ def test_a_node_that_joins_is_alive_but_not_ready(node, client):
     assert client.get("/livez").status_code == 200
 
 
+@pytest.mark.slow
 def test_a_node_that_is_not_ready_for_want_of_a_hub_does_not_say_that_it_is(node, client):
     node.ready = lambda: False
     assert client.get("/readyz").status_code == 503
@@ -289,6 +292,7 @@ def test_a_proposal_hands_all_its_fields_to_the_node(node, client):
 PUT = {"policy": "lww", "if_version": "v1", "if_absent": True, "ttl": 60.0, "ephemeral": True}
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 @pytest.mark.parametrize(
     ("method", "path", "body", "asked", "fields"),
@@ -326,6 +330,7 @@ async def test_all_that_a_caller_says_gets_to_the_node(filled, client, monkeypat
     assert calls == [fields]
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("candidate", "target"),
     [({}, "far"), ({"status": "unknown"}, "far"), ({"node": "c"}, "c"), ({"node": ""}, "a")],
@@ -374,6 +379,7 @@ def test_discover_near_a_place_hands_the_place_to_the_node(node, client):
     assert node.asked == [("s", Coordinates(40.7, -74.0), 3)]
 
 
+@pytest.mark.slow
 def test_a_write_over_another_version_is_a_conflict(client):
     version = client.put("/api/state/k", json={"value": 1}).json()["version"]
     assert client.put("/api/state/k", json={"value": 2, "if_version": version}).status_code == 200
@@ -383,6 +389,7 @@ def test_a_write_over_another_version_is_a_conflict(client):
     assert client.get("/api/state/k").json()["value"] == 2
 
 
+@pytest.mark.slow
 def test_scopes_are_kept_apart(client):
     client.put("/api/state/k?scope=pool", json={"value": 1})
     assert client.get("/api/state/k").status_code == 404
@@ -400,6 +407,7 @@ def test_each_answer_about_a_key_names_its_pool(client):
         assert [place.items() <= answer.json().items() for answer in answers] == [True] * 3
 
 
+@pytest.mark.slow
 def test_a_key_is_created_only_if_it_is_absent(client):
     assert client.put("/api/state/k", json={"value": 1, "if_absent": True}).status_code == 200
     refused = client.put("/api/state/k", json={"value": 2, "if_absent": True})
@@ -435,6 +443,7 @@ def test_a_drain_that_takes_long_is_answered_while_it_goes_on(node, client, monk
     assert answer.json() == {"state": "draining"}
 
 
+@pytest.mark.slow
 def test_a_head_request_has_the_headers_alone(client):
     answer = client.head("/api/status")
     assert answer.status_code == 200

@@ -98,6 +98,7 @@ def test_a_line_has_a_bound_whatever_the_caller_writes(audited, audit, lines, fi
     assert file.stat().st_size < 1_000
 
 
+@pytest.mark.slow
 def test_a_file_that_was_moved_away_begins_anew(audited, audit, lines, file):
     audited.get("/api/status")
     audit.flush()

@@ -37,6 +37,7 @@ def test_each_file_has_its_type(client, file, media_type):
     assert answer.headers["x-content-type-options"] == "nosniff"
 
 
+@pytest.mark.slow
 def test_a_browser_gets_a_file_again_only_if_it_has_changed(client):
     first = client.get("/ui/main.js")
     again = client.get("/ui/main.js", headers={"if-none-match": first.headers["etag"]})

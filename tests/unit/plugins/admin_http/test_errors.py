@@ -89,6 +89,7 @@ def test_a_body_over_the_limit_is_413(client, chunked):
     assert answer.headers["connection"] == "close"
 
 
+@pytest.mark.slow
 def test_a_body_at_the_limit_is_taken(client):
     body = b'{"service": "s", "payload": "%s"}'
     body = body % (b"x" * (HTTP_BODY_BYTES_MAX - len(body) + 2))
@@ -103,6 +104,7 @@ def test_an_unknown_endpoint_is_404_and_names_the_nearest(client):
     assert "'/api/status'" in error_of(answer)["message"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["/api/status/", "//api/status", "/api/state/", "/admin"])
 def test_only_the_exact_path_is_an_endpoint(client, path):
     assert client.post(path).status_code in (404, 405)

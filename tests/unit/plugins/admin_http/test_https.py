@@ -59,6 +59,7 @@ def client_of(endpoint, files, certificate=()):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_collector")
 @pytest.mark.parametrize("has_tls", [False, True])
 @pytest.mark.parametrize("authenticator", [None])
@@ -94,6 +95,7 @@ async def test_a_connection_that_has_ended_takes_no_memory(
                 await anyio.lowlevel.checkpoint()
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.usefixtures("no_collector")
 @pytest.mark.parametrize("anyio_backend", [("asyncio", {})], ids=["asyncio"])
 @pytest.mark.parametrize("sent", [b"", b"GET / HTTP/1.1\r\n\r\n", b"\x16\x03\x01\x02\x00half"])

@@ -92,6 +92,7 @@ def happen(metrics, event, at_ns=0):
         metrics.on_requests(batch)
 
 
+@pytest.mark.slow
 def test_the_guides_five_names_are_there_from_the_first_scrape(metrics):
     samples, types = scrape(metrics)
     assert GUIDE.items() <= types.items()
@@ -99,6 +100,7 @@ def test_the_guides_five_names_are_there_from_the_first_scrape(metrics):
     assert samples["gossip_message_latency_count", ()] == 0
 
 
+@pytest.mark.slow
 def test_the_members_of_a_pool_are_counted_by_status(node, metrics):
     pool = structs.replace(node.now.pools[0], members=4, alive=2, failed=1, left=1)
     node.now = structs.replace(node.now, pools=[pool, structs.replace(pool, id="q", alive=1)])
@@ -124,6 +126,7 @@ def test_what_the_node_counts_is_printed_by_its_name_alone(node, metrics):
     assert samples["membership_failures_total", ()] == 2
 
 
+@pytest.mark.slow
 def test_a_number_of_the_nodes_own_takes_the_place_of_ours(node, metrics):
     node.counted = {("federation_nodes_total", ()): 5_000}
     samples, types = scrape(metrics)
@@ -132,6 +135,7 @@ def test_a_number_of_the_nodes_own_takes_the_place_of_ours(node, metrics):
     assert metrics.exposition("")[0].count(b"# TYPE federation_nodes_total ") == 1
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("event", "sample", "value"),
     [
@@ -163,6 +167,7 @@ def test_what_a_pool_knew_before_this_node_came_is_no_slow_news(node, metrics):
     assert count() == 1
 
 
+@pytest.mark.slow
 def test_proposals_are_timed_but_for_those_that_ended_before_this_node_began(metrics):
     for created_ms in (98_000, 96_000, 101_000, -300_000):
         happen(metrics, Decided("x", "k", b"", "a", "committed", {}, 1, created_ms))
@@ -188,6 +193,7 @@ def test_a_label_without_bound_is_cut_off():
     assert counts["other"] == 50
 
 
+@pytest.mark.slow
 def test_open_metrics_comes_when_it_is_asked_for_and_has_no_created_series(metrics):
     happen(metrics, RoundTrip("b", 1))
     text, text_type = metrics.exposition("text/plain")
@@ -198,12 +204,14 @@ def test_open_metrics_comes_when_it_is_asked_for_and_has_no_created_series(metri
     assert b"_created" not in text + open_text
 
 
+@pytest.mark.slow
 def test_two_nodes_of_one_process_keep_their_numbers_apart(metrics):
     other = NodeMetrics(FakeNode(), [])
     happen(other, RoundTrip("b", 1))
     assert ("mpreg_round_trip_seconds_count", (("pool", "p"),)) not in scrape(metrics)[0]
 
 
+@pytest.mark.slow
 def test_the_strategies_of_each_pool_are_told(node, metrics):
     samples, _ = scrape(metrics)
     for pool in node.now.pools:
@@ -212,6 +220,7 @@ def test_the_strategies_of_each_pool_are_told(node, metrics):
             assert samples["mpreg_strategy_info", labels] == 1
 
 
+@pytest.mark.slow
 def test_the_node_and_its_place_are_told(node, metrics):
     samples, _ = scrape(metrics)
     plugin = (("distribution", "mpreg-detector-swim"), ("name", "swim"), ("version", "0.1.0"))

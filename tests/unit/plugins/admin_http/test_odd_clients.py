@@ -71,6 +71,7 @@ async def test_requests_that_come_early_wait_in_the_network_and_are_all_answered
     assert max(waiting) < 400_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("header", [b"", b"connection: close\r\n"])
 async def test_a_client_that_has_sent_all_hears_how_its_write_ended(node, service, monkeypatch, header):
     has_ended, eof_received = anyio.Event(), HttpConnection.eof_received
@@ -82,6 +83,7 @@ async def test_a_client_that_has_sent_all_hears_how_its_write_ended(node, servic
         assert (await all_of(client)).startswith(b"HTTP/1.1 200 ")
 
 
+@pytest.mark.slow
 async def test_a_stream_ends_with_its_client_also_if_that_has_sent_more(node, service):
     async with service(node) as running:
         async with await anyio.connect_tcp(*running.http) as client:
@@ -103,6 +105,7 @@ async def test_a_request_with_two_lengths_is_refused_and_nothing_after_it_runs(n
     assert (answer[:13], answer.count(b"HTTP/1.1")) == (b"HTTP/1.1 400 ", 1)
 
 
+@pytest.mark.slow
 async def test_a_connection_that_broke_the_protocol_does_not_break_the_end_of_the_server(node, service, connections):
     async with service(node) as running, await anyio.connect_tcp(*running.http) as client:
         await client.send(LIVEZ)
@@ -167,6 +170,7 @@ MALFORMED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MALFORMED)
 async def test_a_malformed_or_oversized_request_is_refused_and_nothing_runs(node, service, name):
     async with service(node) as running:
@@ -181,6 +185,7 @@ async def test_a_head_of_the_largest_size_is_served(node, service):
         assert await exchange(running, CLOSE.replace(b"host:", b"a: x%b\r\nhost:" % padding)) == [400]
 
 
+@pytest.mark.slow
 async def test_a_chunk_may_be_longer_than_a_head_and_hold_empty_lines(node, service):
     body = b'{"value":%b\r\n\r\n1%b}' % (b" " * 5 * HEADER_BYTES_MAX, b"\n" * 5 * HEADER_BYTES_MAX)
     request = CHUNKED.replace(b'b\r\n{"value":1}', b"%x\r\n%b" % (len(body), body))
@@ -194,6 +199,7 @@ async def test_a_trailer_is_no_header_and_space_after_a_value_is_no_part_of_it(n
         assert await exchange(running, request + CLOSE) == [200, 200]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", [1, 2, 3, 7, 1000])
 async def test_requests_run_one_at_a_time_however_their_bytes_are_split(node, service, connections, step):
     """One of them offers an upgrade to HTTP/2, as curl and Java do. Its body must still be its body."""
@@ -219,6 +225,7 @@ async def test_a_stream_ends_with_its_client_also_if_a_request_waits_behind_it(n
                 await anyio.lowlevel.checkpoint()
 
 
+@pytest.mark.slow
 async def test_no_request_starts_while_the_client_reads_no_responses(node, service, connections):
     async with service(node) as running, await anyio.connect_tcp(*running.http) as client:
         while not connections:

@@ -90,6 +90,7 @@ def test_a_token_comes_as_a_bearer(client, value, status):
         }  # fmt: skip
 
 
+@pytest.mark.slow
 def test_whoever_may_not_call_learns_nothing_of_the_arguments(client):
     wrong = {"content": b"{no json", "headers": HEADS["viewer"]}
     assert client.post("/api/messages", **wrong).status_code == 403

@@ -137,6 +137,7 @@ async def test_both_ports_are_free_again_within_a_second_of_its_cancellation(nod
         assert node.watchers("events") == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", STREAMS)
 async def test_an_open_stream_ends_with_drain_when_the_service_stops(node, service, path):
     async with service(node) as running, streaming(running.http, path) as stream:
@@ -179,6 +180,7 @@ async def test_a_request_that_does_not_end_is_answered_503_when_the_service_stop
         assert answers[0].json()["error"] | {"code": "unavailable", "definite": False} == answers[0].json()["error"]
 
 
+@pytest.mark.slow
 async def test_a_connection_with_half_a_request_cannot_hold_up_the_end(node, service):
     async with service(node) as running, await anyio.connect_tcp(*running.http) as stream:
         await stream.send(b"POST /api/requests HTTP/1.1\r\nhost: local")
@@ -300,6 +302,7 @@ async def test_a_body_over_the_limit_is_413_on_the_wire(node, service):
         assert (await client.get("/livez")).status_code == 200
 
 
+@pytest.mark.slow_except_first
 async def test_a_body_that_does_not_come_is_given_up(node, service, monkeypatch):
     monkeypatch.setattr("mpreg_admin_http.call.BODY_S_MAX", 0.05)
     async with service(node) as running, await anyio.connect_tcp(*running.http) as stream:
@@ -333,6 +336,7 @@ async def test_garbage_on_the_port_is_refused_and_harms_nobody(node, service):
         assert (await client.get("/livez")).status_code == 200
 
 
+@pytest.mark.slow
 async def test_broken_requests_do_not_fill_the_log(node, service, monkeypatch, caplog, anyio_backend_name):
     if anyio_backend_name == "trio":
         pytest.skip("hypercorn does not log them")
@@ -365,6 +369,7 @@ async def test_junk_after_a_request_leaves_no_traceback_in_the_log(node, service
     assert not [line for line in caplog.records if line.exc_info]
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(("path", "status"), [(b"/livez", b" 200 "), (b"/api/status", b" 421 ")])
 async def test_only_a_health_check_needs_no_host(node, service, anyio_backend_name, path, status):
     async with service(node) as running, await anyio.connect_tcp(*running.http) as stream:
@@ -398,6 +403,7 @@ async def test_many_requests_at_once_are_all_answered(node, service):
         assert (await client.get("/api/state")).json()["revision"] == 100
 
 
+@pytest.mark.slow
 async def test_events_stream_as_they_happen_and_resume_after_the_last_id(node, service):
     async with service(node) as running:
         async with streaming(running.http, "/api/events") as stream:
@@ -411,6 +417,7 @@ async def test_events_stream_as_they_happen_and_resume_after_the_last_id(node, s
             assert '"type":"StateChanged"' in (await stream.event())["data"]
 
 
+@pytest.mark.slow
 async def test_a_reader_that_fell_behind_is_told_how_much_it_lost(node, service, monkeypatch):
     monkeypatch.setattr("mpreg_node.api.event_ring.KEPT_MAX", 2)
     node.recent = EventRing("e")
@@ -426,6 +433,7 @@ async def test_a_reader_that_fell_behind_is_told_how_much_it_lost(node, service,
         assert '"revision":4' in oldest["data"]
 
 
+@pytest.mark.slow
 async def test_a_watch_shows_the_entry_now_and_at_each_change_of_it_alone(node, service):
     await node.state.put("k", 1)
     async with service(node) as running, streaming(running.http, "/api/state/k/watch") as stream:
@@ -438,6 +446,7 @@ async def test_a_watch_shows_the_entry_now_and_at_each_change_of_it_alone(node, 
         assert '"deleted":true' in (await stream.event())["data"]
 
 
+@pytest.mark.slow
 async def test_a_watch_goes_on_from_a_revision_with_every_change_since(node, service):
     for value in range(1, 4):
         await node.state.put("a/k", value)
@@ -538,6 +547,7 @@ async def test_a_request_whose_client_is_gone_ends_with_the_service(node, servic
         assert ended.is_set()
 
 
+@pytest.mark.slow_except_first
 async def test_a_quiet_stream_shows_that_it_is_alive(node, service, monkeypatch):
     monkeypatch.setattr("mpreg_admin_http.sse.HEARTBEAT_S", 0.02)
     async with service(node) as running, streaming(running.http, "/api/events") as stream:
@@ -559,6 +569,7 @@ async def test_health_checks_are_answered_although_one_caller_takes_all_it_can_g
                 pass
 
 
+@pytest.mark.slow
 async def test_a_health_check_is_answered_before_requests_that_came_earlier(
     node, service, monkeypatch, anyio_backend_name
 ):
@@ -621,6 +632,7 @@ async def test_a_name_that_stands_for_both_families_means_the_ipv4_one(monkeypat
         assert sock.family == socket.AF_INET
 
 
+@pytest.mark.slow_except_first
 async def test_if_there_are_no_more_files_a_silent_connection_makes_room(node, service, anyio_backend_name):
     if anyio_backend_name == "trio":
         pytest.skip("trio waits until there are files again")
@@ -656,6 +668,7 @@ async def test_a_stream_whose_client_reads_nothing_gives_its_place_back(node, se
                 await anyio.lowlevel.checkpoint()
 
 
+@pytest.mark.slow
 async def test_the_head_of_a_later_request_must_come_in_time_too(node, service, monkeypatch, anyio_backend_name):
     if anyio_backend_name == "trio":
         pytest.skip("hypercorn closes it after the time for idle connections")
@@ -711,6 +724,7 @@ async def test_a_stream_after_a_short_request_is_not_taken_for_an_idle_connectio
         assert waited.cancelled_caught
 
 
+@pytest.mark.slow
 async def test_a_client_may_send_requests_of_any_form_over_one_connection(node, service):
     """Whole ones, pipelined ones, one in parts, one with a chunked body, and then a whole one again."""
     ask = b"%b /api/state/k%b HTTP/1.1\r\nhost: localhost\r\n"
@@ -757,6 +771,7 @@ async def test_a_request_waits_until_the_one_before_is_answered(node, service):
         assert b" 503 " in await stream.receive()
 
 
+@pytest.mark.slow
 async def test_a_connection_is_read_on_after_a_request_had_to_wait_for_the_one_before(node, service):
     live, status = (b"GET %b HTTP/1.1\r\nhost: localhost\r\n\r\n" % path for path in (b"/livez", b"/api/federation"))
     asked, goes_on = anyio.Event(), anyio.Event()
@@ -782,6 +797,7 @@ async def test_a_connection_is_read_on_after_a_request_had_to_wait_for_the_one_b
             await answers.receive_until(b'"ok"}', 10_000)
 
 
+@pytest.mark.slow
 async def test_an_event_stream_comes_in_chunks(node, service):
     async with service(node) as running, await anyio.connect_tcp(*running.http) as stream:
         await stream.send(b"GET /api/events HTTP/1.1\r\nhost: localhost\r\n\r\n")

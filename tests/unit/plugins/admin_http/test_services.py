@@ -70,6 +70,7 @@ def test_what_is_unknown_is_an_error(client, path, status, words):
     assert words in answer.json()["error"]["message"]
 
 
+@pytest.mark.slow
 def test_a_service_has_its_instances_and_the_nodes_that_did_not_answer(client, node):
     node.unreachable = ["r"]
     answer = client.get("/api/services/s8").json()
@@ -78,6 +79,7 @@ def test_a_service_has_its_instances_and_the_nodes_that_did_not_answer(client, n
     assert client.get("/api/services").json()["unreachable"] == ["r"]
 
 
+@pytest.mark.slow
 def test_a_name_may_have_any_character_and_an_id_several_services(client, node):
     busy = Traffic(2.0, 0.5, 1.0, 1.0, ((40, 60),))
     node.instances = [instance(name, "k", traffic=busy) for name in ("a.b/c ü?", "watch")]

@@ -24,6 +24,7 @@ def test_an_hour_is_told_in_steps_without_the_current_one():
     assert answer.half_ms[-1] is None
 
 
+@pytest.mark.slow
 def test_what_is_older_than_an_hour_is_forgotten():
     traffic = Traffic()
     for step in range(2 * KEPT_MAX):

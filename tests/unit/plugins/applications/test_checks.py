@@ -168,6 +168,7 @@ def reply(connection, call, answers, service):
         connection.send_headers(call, [("grpc-status", "0")], end_stream=True)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("message", "error"),
     [
@@ -195,6 +196,7 @@ async def test_a_service_that_hangs_does_not_keep_grpc_from_asking_another_there
         assert await made.check(f"grpc://{place}/shop.Pay", 2) == ""
 
 
+@pytest.mark.slow
 async def test_each_check_over_grpc_connects_anew_because_a_server_that_takes_no_connection_does_not_serve():
     connections, serve = [], health({"": SERVING}, [])
 
@@ -235,6 +237,7 @@ async def test_grpcs_trusts_whom_the_operating_system_trusts(monkeypatch, tmp_pa
             assert await made.check(f"grpcs://{place}", 2) == ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("length", "as_varint"), [(5, b"\x05"), (127, b"\x7f"), (128, b"\x80\x01"), (240, b"\xf0\x01")]
 )
@@ -293,6 +296,7 @@ def scripted(requests, *responses, tls=None):
     return handler
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("responses", "follows", "status", "output"),
     [
@@ -311,6 +315,7 @@ async def test_http_status_decides_a_poll(responses, follows, status, output):
     assert (found[0], output in found[1]) == (status, True)
 
 
+@pytest.mark.slow_except_first
 async def test_redirect_to_another_host_drops_credentials():
     requests, headers = [], (("host", "shop"), ("Authorization", "x"), ("X-A", "1"), ("X-A", "2"))
     async with serving(scripted(requests, "200 OK")) as other, checker() as made:

@@ -82,6 +82,7 @@ async def test_a_slow_application_keeps_no_other_waiting_and_too_many_requests_a
             await anyio.sleep(0.01)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(("idempotent", "code", "requests"), [(True, "", 3), (False, "handler_failed", 2)])
 async def test_only_an_idempotent_request_is_sent_again_if_a_kept_connection_closes(idempotent, code, requests):
     async with application(answers=1) as app:
@@ -139,6 +140,7 @@ async def test_hung_applications_leave_connections_for_others(monkeypatch):
         assert await app.post("pay") == ("", True)
 
 
+@pytest.mark.slow
 async def test_a_connection_that_the_application_closed_while_idle_is_not_used():
     async with application() as app:
         await app.post()

@@ -74,6 +74,7 @@ async def post(endpoint, timeout_s=5.0, payload=b'{"a":1}', trace="", service="o
     return tuple(outcome[:3])
 
 
+@pytest.mark.slow
 async def test_the_payload_is_posted_and_the_answer_comes_back(monkeypatch):
     monkeypatch.setenv("HTTP_PROXY", "http://127.0.0.1:9")  # a node asks clusters itself, whatever its shell says
     async with server() as (url, received):
@@ -86,6 +87,7 @@ async def test_the_payload_is_posted_and_the_answer_comes_back(monkeypatch):
     assert received[0].endswith(b'{"a":1}')
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("trace", "is_sent"), [("00-4bf9-00f0-01", True), ("a\r\nhost: b", False), ("ä", False)])
 async def test_a_trace_goes_along_if_a_header_can_hold_it(trace, is_sent):
     async with server() as (url, received):
@@ -94,6 +96,7 @@ async def test_a_trace_goes_along_if_a_header_can_hold_it(trace, is_sent):
     assert b"application/octet-stream" in received[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("service", "header"), [("caf\u00e9\r\nhost: b", b"caf%C3%A9%0D%0Ahost:%20b"), ("100%/a_b~c", b"100%25/a_b~c")]
 )
@@ -103,6 +106,7 @@ async def test_any_service_name_fits_a_header(service, header):
     assert b"\r\nx-mpreg-service: " + header + b"\r\n" in received[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("status", [b"500 Oh", b"302 Found", b"404 No"])
 async def test_any_other_answer_is_the_handlers_failure_and_redirects_are_not_followed(status):
     async with server(status) as (url, _):
@@ -151,6 +155,7 @@ async def test_a_silent_endpoint_ends_in_a_timeout():
         assert (await post(url, 0.5))[0] == "timeout"
 
 
+@pytest.mark.slow
 async def test_an_answer_over_the_limit_is_refused():
     body = b'"' + b"x" * (REQUEST_BYTES_MAX - 1) + b'"'
     chunked = b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n%x\r\n%b\r\n0\r\n\r\n" % (len(body), body)
@@ -161,6 +166,7 @@ async def test_an_answer_over_the_limit_is_refused():
         assert len((await post(url))[1]) == REQUEST_BYTES_MAX
 
 
+@pytest.mark.slow
 async def test_what_is_no_http_is_the_handlers_failure():
     async with server(raw=b"220 mail.example.org ESMTP\r\n") as (url, _):
         code, _, message = await post(url)
@@ -204,6 +210,7 @@ async def error_for(status, body=b""):
     return error_in(Answer(1, code, details, "hub", (), message, True, details_of(details).retry_after_ms), "hub")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("content", "body", "excerpt"),
     [
@@ -221,6 +228,7 @@ async def test_the_caller_gets_the_status_and_the_body(content, body, excerpt):
     assert error.message.endswith(f"answered 404{excerpt}")
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("head", "delay_s"),
     [

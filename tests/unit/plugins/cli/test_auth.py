@@ -26,6 +26,7 @@ def config(tmp_path):
     return "--config", str(tmp_path / "hub.yaml")
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("words", "code", "said"),
     [
@@ -63,6 +64,7 @@ def test_it_knows_every_verb():
     assert get_args(Verb) == VERBS
 
 
+@pytest.mark.slow
 def test_a_token_has_a_role_with_grants_and_no_other(cli, config):
     token = cli("token", "issue", "--role", "blog", *config).stdout.strip()
     identity = tokens_of(load_config(config[1])).identify(token, int(time.time() * 1000))

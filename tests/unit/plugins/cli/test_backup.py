@@ -138,6 +138,7 @@ def test_a_script_has_to_say_that_it_is_sure(ask, copy):
     assert "All newer data is lost. Add --yes to confirm" in refused.stderr
 
 
+@pytest.mark.slow
 def test_the_highest_pool_is_copied_unless_another_is_named(ask, tmp_path):
     assert json.loads(ask("backup", str(tmp_path / "copy")).stdout)["pool"] == "regional:eu"
 

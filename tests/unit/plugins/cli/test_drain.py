@@ -57,6 +57,7 @@ def test_what_has_no_other_place_is_named(cli, canned, clock, left, args, took_s
     assert clock[0] - 100 == pytest.approx(took_s, abs=emptying.LOOK_S)
 
 
+@pytest.mark.slow
 def test_a_drain_need_not_be_waited_for(cli, canned):
     url, asked = canned(200, *answers({"requests": 1}))
     assert json.loads(cli("drain", "--no-wait", "--api", url).stdout) == {"state": "draining"}

@@ -12,6 +12,7 @@ def keys_in(text):
     return config.security.gossip_keys
 
 
+@pytest.mark.slow
 def test_a_new_key_is_printed_as_the_configuration_has_it(cli):
     first, second = (keys_in(cli("keys", "generate").stdout) for _ in range(2))
     assert (len(first), len(second)) == (1, 1)

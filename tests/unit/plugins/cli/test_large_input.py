@@ -12,10 +12,12 @@ from mpreg_core.text_files import PEM_BYTES_MAX
 MEMORY_BYTES_MAX = 500_000_000
 BACKUP = b'{"mpreg":"backup","version":1}\n'
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs sparse files and RLIMIT_DATA")
+pytestmark = [
+    pytest.mark.skipif(sys.platform != "linux", reason="needs sparse files and RLIMIT_DATA"),
+    pytest.mark.slow,
+]
 
 
-@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("words", "head", "says"),
     [
@@ -48,7 +50,6 @@ def test_three_gigabytes_are_refused_with_little_memory(tmp_path, words, head, s
     assert says in done.stderr
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["revoked.pem", "issued.txt"])
 def test_a_large_file_of_the_authority_is_refused(tmp_path, name):
     def tls(*words):

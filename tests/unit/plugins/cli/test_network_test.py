@@ -41,6 +41,7 @@ def test_it_finds_out_which_node_listens_and_reaches_all_its_planes(cli, ports):
         assert [each["speaks"] for each in found["planes"] if each["plane"] == "membership"] == ["swim/1"]
 
 
+@pytest.mark.slow
 def test_a_person_gets_a_table(cli, ports):
     shown = cli("network-test", "--target", f"127.0.0.1:{ports['gossip']}", "--output", "table").stdout
     assert "wire version  1" in shown
@@ -95,7 +96,7 @@ def test_a_port_without_a_listener_ends_with_3(cli):
     assert (result.exit_code, result.stderr) == (3, f"mpreg: cannot reach {target}: connection refused\n")
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("target", ["host", "host:", ":8081", "host:0", "host:http"])
 def test_a_target_is_a_host_and_a_port(cli, target):
     result = cli("network-test", "--target", target)

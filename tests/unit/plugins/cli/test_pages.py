@@ -103,6 +103,7 @@ def spoken():
                 yield pytest.param(line, id=f"{name}: {line}")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", [*spoken()])
 def test_a_command_in_running_text_has_the_options_that_it_names(line):
     args = words(line)

@@ -57,6 +57,7 @@ PROPOSAL = {
 }  # fmt: skip
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("status", "args", "code"),
     [
@@ -79,6 +80,7 @@ def test_a_vote_is_sent_as_a_word(cli, canned):
     assert json.loads(asked[0].body) == {"vote": "no"}
 
 
+@pytest.mark.slow
 def test_the_token_is_sent_and_not_shown(cli, canned, monkeypatch):
     monkeypatch.setenv("MPREG_TOKEN", "s3cret")
     url, asked = canned(401, {"error": {"code": "unauthorized", "message": "expired", "where": "", "retryable": False}})
@@ -87,6 +89,7 @@ def test_the_token_is_sent_and_not_shown(cli, canned, monkeypatch):
     assert (result.exit_code, result.stderr) == (1, "mpreg: unauthorized: expired; a retry will not help\n")
 
 
+@pytest.mark.slow
 def test_an_error_tells_where_and_what_may_have_happened(cli, canned):
     error = {"code": "timeout", "message": "no answer", "where": "hub-b", "retryable": True, "definite": False}
     url, _ = canned(504, {"error": error})
@@ -96,6 +99,7 @@ def test_an_error_tells_where_and_what_may_have_happened(cli, canned):
     assert (result.exit_code, result.stderr) == (1, expected)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("method", "effect"), [("GET", ""), ("POST", "; the operation may have taken effect")])
 def test_a_node_that_is_silent_may_have_done_what_it_was_asked_for_but_reading_does_nothing(method, effect):
     with socket.create_server(("127.0.0.1", 0)) as silent:
@@ -139,6 +143,7 @@ def test_events_are_listed_although_the_node_responds_later_than_a_stream_may_be
     assert json.loads(cli("events", "--api", url, "--output", "json").stdout) == happened
 
 
+@pytest.mark.slow
 def test_only_a_line_end_ends_a_line_of_a_stream(cli, canned):
     happened = {"at": 0, "node": "n", "pool": "", "event": {"type": "StateChanged", "key": "a\u2028b\x85c\x0cd"}}
     url, _ = canned(200, f"id: e-1\ndata: {json.dumps(happened, ensure_ascii=False)}\n\n")

@@ -132,6 +132,7 @@ def test_a_pool_without_this_node_is_refused(ask, tmp_path):
     assert "this node is not in pool nopool, but in local:hub and regional:eu; ask a member of it" in ended.stderr
 
 
+@pytest.mark.slow
 def test_a_place_that_takes_no_recording_is_named(ask, tmp_path):
     file = tmp_path / "hub.yaml"
     file.write_text("a: 1")

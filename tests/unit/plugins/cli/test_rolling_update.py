@@ -209,6 +209,7 @@ def test_nothing_begins_if_an_address_is_that_of_another_node(cli, nodes):
     assert "c: expected this node at http://127" in done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "why"),
     [

@@ -102,7 +102,7 @@ def test_who_watches_a_shadow_hears_that_another_swap_has_ended_it(ask, at_once)
     assert "another swap in regional:eu ended this shadow run early" in seen.stderr
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "complaint"),
     [

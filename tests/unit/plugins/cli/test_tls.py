@@ -137,6 +137,7 @@ def test_a_revoked_certificate_is_not_renewed_because_its_key_may_be_stolen(cli,
     assert cert.read_bytes() == before
 
 
+@pytest.mark.slow
 def test_what_was_never_signed_cannot_be_revoked(cli, folder):
     for args, code, says in [
         (("--node", "a"), 1, "this CA has issued no certificate for spiffe://planet/node/a"),
@@ -148,6 +149,7 @@ def test_what_was_never_signed_cannot_be_revoked(cli, folder):
         assert says in " ".join(result.stderr.split())
 
 
+@pytest.mark.slow
 def test_an_authority_renews_only_what_it_signed(cli, folder, tmp_path_factory):
     other = tmp_path_factory.mktemp("other")
     assert cli("tls", "ca", "create", "--federation", "planet", "--dir", str(other)).exit_code == 0
@@ -164,6 +166,7 @@ def test_an_authority_renews_only_what_it_signed(cli, folder, tmp_path_factory):
     assert foreign.read_bytes() == before
 
 
+@pytest.mark.slow
 def test_a_certificate_ends_with_its_authority_at_the_latest(cli, tmp_path):
     assert cli("tls", "ca", "create", "--dir", str(tmp_path), "--days", "5").exit_code == 0
     args = ("tls", "cert", "create", "--node", "a", "--dir", str(tmp_path), "--out", str(tmp_path))
@@ -172,6 +175,7 @@ def test_a_certificate_ends_with_its_authority_at_the_latest(cli, tmp_path):
     assert cert.not_valid_after_utc == ca.not_valid_after_utc
 
 
+@pytest.mark.slow
 def test_nothing_that_is_there_is_replaced(cli, folder):
     args = ("tls", "cert", "create", "--node", "a", "--dir", str(folder), "--out", str(folder))
     assert cli(*args).exit_code == 0

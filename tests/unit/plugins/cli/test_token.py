@@ -22,6 +22,7 @@ def file(tmp_path, monkeypatch):
     return str(path)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(("role", "means"), [("viewer", "viewer"), ("federation_admin", "admin")])
 def test_a_token_is_good_for_the_configured_time(cli, file, role, means):
     result = cli("token", "issue", "--role", role, "--subject", "ops", "--config", file)
@@ -32,6 +33,7 @@ def test_a_token_is_good_for_the_configured_time(cli, file, role, means):
     assert identity.expires_ms / 1000 == pytest.approx(wall_ms() / 1000 + 120 + LEEWAY_S, abs=5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("args", "code", "says"),
     [
@@ -50,6 +52,7 @@ def test_what_is_asked_wrongly_is_said(cli, file, args, code, says):
     assert says in " ".join(result.stderr.split())
 
 
+@pytest.mark.slow
 def test_without_a_configuration_there_is_no_secret(cli):
     result = cli("token", "issue", "--role", "admin")
     assert result.exit_code == 78

@@ -54,6 +54,7 @@ def lines(picture, height=24):
     return ["".join(part.text for part in line).rstrip() for line in rendered]
 
 
+@pytest.mark.slow
 def test_a_thousand_nodes_and_many_findings_fit_on_a_small_screen():
     nodes = [node(f"n{number}", "failed" if number == 777 else "alive") for number in range(1_000)]
     shown = lines(Picture(answer(nodes, map(finding, range(30)))))

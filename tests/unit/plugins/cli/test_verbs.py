@@ -88,6 +88,7 @@ def test_the_members_of_all_tiers_are_listed_with_who_saw_them(ask):
     assert {member["id"] for member in chosen} == {"region", "world"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("where", "why"),
     [
@@ -101,6 +102,7 @@ def test_a_pool_that_is_not_there_is_no_pool_without_members(ask, where, why):
     assert answer.stderr.startswith(f"mpreg: not_found: {why}")
 
 
+@pytest.mark.slow
 def test_a_ready_node_is_healthy(ask):
     assert data(ask("health", *JSON))["status"] == "healthy"
 
@@ -111,6 +113,7 @@ def test_the_topology_is_drawn_as_a_tree(ask):
     assert drawn.index("region  regional, eu") < drawn.index("hub  local, eu")
 
 
+@pytest.mark.slow
 def test_without_a_terminal_the_answer_is_json(ask):
     assert data(ask("status"))["node"]["id"] == "hub"
 
@@ -128,6 +131,7 @@ def test_a_key_is_written_read_listed_and_deleted(ask):
     assert "not_found" in gone.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "value"),
     [
@@ -192,6 +196,7 @@ def test_a_proposal_is_committed_and_listed(ask):
     assert "1 yes, 0 no; quorum 1 of 1" in ask("proposals", *TABLE).stdout
 
 
+@pytest.mark.slow
 def test_a_vote_on_an_unknown_proposal_is_refused(ask):
     refused = ask("vote", "nobody-1", "yes")
     assert refused.exit_code == 1
@@ -317,11 +322,13 @@ def test_the_bytes_of_a_file_arrive_as_they_are(ask, tmp_path):
     assert published.splitlines()[:2] == ["topic    images.new", "payload  9 bytes"]
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(("data", "printed"), [("a text", "a text\n"), ('{"a":1}', '{"a": 1}\n')])
 def test_a_raw_answer_is_the_payload_alone(ask, data, printed):
     assert ask("request", "mpreg.echo", data, "--raw").stdout == printed
 
 
+@pytest.mark.slow
 def test_a_file_that_cannot_be_read_is_said(ask):
     refused = ask("publish", "t", "--file", "/no/such/file")
     assert (refused.exit_code, refused.stderr) == (
@@ -377,6 +384,7 @@ def test_a_request_without_an_answer_is_shown_and_kept(ask):
     assert past.stdout.count("no_route (world)") == 1
 
 
+@pytest.mark.slow
 def test_without_a_service_there_is_nothing_to_follow(ask):
     refused = ask("trace")
     assert refused.exit_code == 2

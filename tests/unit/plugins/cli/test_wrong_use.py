@@ -57,6 +57,7 @@ ASKING = [
 ]  # fmt: skip
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("args", USAGE, ids=" ".join)
 def test_wrong_usage_says_what_was_expected(cli, args):
     result = cli(*args)
@@ -71,6 +72,7 @@ def test_a_password_in_the_url_is_refused_and_not_shown(cli):
     assert "secret" not in result.stderr
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("args", ASKING, ids=" ".join)
 def test_a_node_that_is_not_there_is_3_and_named(cli, args):
     with socket.socket() as unused:
@@ -126,6 +128,7 @@ def stranger():
         thread.join()
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("args", [("status",), ("drain",), ("events",), ("subscribe", "t")], ids=" ".join)
 def test_a_server_that_is_no_node_is_3(cli, stranger, args):
     result = cli(*args, "--api", stranger)

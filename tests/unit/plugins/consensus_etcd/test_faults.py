@@ -153,6 +153,7 @@ async def proxy(endpoint):
         tasks.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_a_watch_that_is_dropped_without_a_reset_is_opened_again(etcd, monkeypatch):
     monkeypatch.setattr(companion, "STALL_S", 0.1)
     async with (
@@ -245,6 +246,7 @@ def responding(status, body):
         server.shutdown()
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("status", "body", "cause"),
     [

@@ -20,6 +20,7 @@ from mpreg_consensus_etcd.messages import (
 pytestmark = pytest.mark.anyio
 
 
+@pytest.mark.slow_except_first
 async def test_what_is_written_is_told_to_all_who_follow(outside):
     async with outside() as members:
         for member in ("a", "b"):
@@ -31,6 +32,7 @@ async def test_what_is_written_is_told_to_all_who_follow(outside):
         assert first.after < first.revision
 
 
+@pytest.mark.slow_except_first
 async def test_a_write_counts_only_behind_the_revision_that_it_names(outside):
     async with outside() as members:
         await members.follow("a")
@@ -47,6 +49,7 @@ async def test_a_write_counts_only_behind_the_revision_that_it_names(outside):
                 break
 
 
+@pytest.mark.slow_except_first
 async def test_a_write_behind_a_key_that_is_gone_is_told_so(outside):
     async with outside() as members:
         await members.follow("a")
@@ -54,6 +57,7 @@ async def test_a_write_behind_a_key_that_is_gone_is_told_so(outside):
         assert await members.next("a", KeyMissing) == KeyMissing("k", 7)
 
 
+@pytest.mark.slow_except_first
 async def test_a_touch_is_news_without_entries(outside):
     async with outside() as members:
         before = await members.follow("a")
@@ -65,6 +69,7 @@ async def test_a_touch_is_news_without_entries(outside):
         assert (after.revision, after.store) == (news.revision, news.revision)
 
 
+@pytest.mark.slow_except_first
 async def test_whoever_comes_later_hears_all_after_the_revision_that_it_names(outside):
     async with outside() as members:
         await members.follow("a")
@@ -79,6 +84,7 @@ async def test_whoever_comes_later_hears_all_after_the_revision_that_it_names(ou
         assert [(entry.key, entry.revision) for entry in heard] == [("k2", revisions[1]), ("k3", revisions[2])]
 
 
+@pytest.mark.slow_except_first
 async def test_keys_are_loaded_in_pages(outside):
     async with outside() as members:
         await members.follow("a")
@@ -96,6 +102,7 @@ async def test_keys_are_loaded_in_pages(outside):
         assert {page.revision for page in pages} == {last.revision}
 
 
+@pytest.mark.slow_except_first
 async def test_an_empty_pool_is_one_empty_page(outside):
     async with outside() as members:
         members.ask("a", Load())

@@ -256,6 +256,7 @@ def test_open_proposals_are_bounded(make_solo: Any) -> None:
     assert solo.drops()["refused_proposal"] == 20
 
 
+@pytest.mark.slow
 def test_a_full_disk_queue_refuses_work(make_solo: Any) -> None:
     solo = make_solo()
     solo.held = True
@@ -487,6 +488,7 @@ def test_decisions_are_told_again_in_bounded_steps(make_solo: Any) -> None:
     assert told == [1_000, 1_000, 500]
 
 
+@pytest.mark.slow
 def test_a_journal_stays_short_however_often_its_node_restarts(make_solo: Any) -> None:
     solo = make_solo()
     for number in range(900):

@@ -1,5 +1,6 @@
 """Concurrent proposals share messages and records."""
 
+import pytest
 from msgspec import structs
 from quorum_story import member
 
@@ -27,6 +28,7 @@ def cost_of(pool, count):
     return pool.messages - messages, len(pool.nodes["n1"].records) - records
 
 
+@pytest.mark.slow
 def test_fifty_proposals_cost_the_messages_and_records_of_two(make_pool):
     assert cost_of(make_pool(3), 50) == cost_of(make_pool(3), 2)
 

@@ -30,6 +30,7 @@ def ended(pool, size, within=5):
     return decided[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("piece_bytes", [0, closure.PIECE_BYTES], ids=["many pieces", "one piece"])
 def test_what_was_voted_for_is_decided_by_the_end(make_pool, monkeypatch, piece_bytes):
     monkeypatch.setattr(closure, "PIECE_BYTES", piece_bytes)
@@ -70,6 +71,7 @@ def test_what_nobody_voted_for_is_for_the_next_engine(make_pool):
     assert not [event for _, _, event in pool.events if isinstance(event, Decided)]
 
 
+@pytest.mark.slow
 def test_a_minority_does_not_end_the_engine(make_pool):
     pool = make_pool(5)
     pool.run(1)

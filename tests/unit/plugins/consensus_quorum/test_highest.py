@@ -45,6 +45,7 @@ def commit_above(config_id: ConfigId, key: str, instance: int, highest: int) -> 
     return Commit(config_id.cluster, Decision(instance, false(key, highest), 1, (), ()), instance - 1)
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("highest", [END, BELIEVED])
 @pytest.mark.parametrize("lie", [prepare, accept, commit, commit_above])
 def test_the_highest_number_blocks_no_key(make_pool: Any, lie: Any, highest: int) -> None:

@@ -8,6 +8,7 @@ from mpreg_consensus_quorum.messages import VOTERS_KEY, VoterConfig, is_well_for
 from mpreg_core import Proposal
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("found", "fits"), PROPOSALS_AT_THE_BOUNDS)
 def test_what_a_proposal_may_be(found: Proposal, fits: bool) -> None:
     assert is_well_formed(found) is fits

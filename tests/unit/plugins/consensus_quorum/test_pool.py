@@ -88,6 +88,7 @@ def test_of_rivals_for_one_place_one_is_decided_and_no_other_ever(make_pool: Any
     pool.check()
 
 
+@pytest.mark.slow
 def test_proposals_of_one_node_for_one_key_are_decided_in_their_order(make_pool: Any) -> None:
     pool = make_pool(3)
     names = [pool.propose("n0", value=b"%d" % number) for number in range(20)]

@@ -92,6 +92,7 @@ def test_a_proposal_made_before_there_are_voters_is_decided(make_pool: Any) -> N
     assert decided(pool, "n2", timeout=3)
 
 
+@pytest.mark.slow
 def test_no_more_vote_than_may(make_pool: Any) -> None:
     pool = make_pool(7, formed=False, options=QuorumOptions(voters_max=3))
     assert pool.run(5, lambda: len(voters(pool, "n0")) == 3)
@@ -100,6 +101,7 @@ def test_no_more_vote_than_may(make_pool: Any) -> None:
     assert decided(pool, "n6")
 
 
+@pytest.mark.slow
 def test_of_two_that_were_founded_apart_the_older_lives_on(make_pool: Any) -> None:
     pool = make_pool(6, formed=False)
     left, right = ["n0", "n1", "n2"], ["n3", "n4", "n5"]
@@ -149,6 +151,7 @@ def test_a_crowd_that_comes_later_waits_and_one_that_forms_a_pool_does_not(make_
     assert pool.run(10, lambda: counts(pool, list(pool.nodes)))
 
 
+@pytest.mark.slow
 def test_all_voters_may_change_at_once(make_pool: Any) -> None:
     pool = make_pool(6, voters=3)
     assert decided(pool, "n0", value=b"early")
@@ -225,6 +228,7 @@ def test_voters_that_leave_together_are_let_go_while_they_are_there(make_pool: A
     pool.check()
 
 
+@pytest.mark.slow
 def test_a_voter_stays_until_the_next_ones_have_every_page_of_what_it_did(
     make_pool: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -297,6 +301,7 @@ def test_a_newcomer_that_restarts_before_it_votes_needs_no_other_list(make_pool:
     pool.check()
 
 
+@pytest.mark.slow
 def test_when_all_lost_their_memory_they_found_anew(make_pool: Any) -> None:
     pool = make_pool(3)
     for name in pool.nodes:

@@ -2,6 +2,8 @@
 
 from typing import Any
 
+import pytest
+
 from mpreg_consensus_quorum.options import QuorumOptions
 from mpreg_core import Decided, Proposal
 
@@ -42,6 +44,7 @@ def test_a_few_noes_do_not_stop_a_decision(make_pool: Any) -> None:
     pool.check()
 
 
+@pytest.mark.slow
 def test_a_manual_vote_waits_for_the_operator(make_pool: Any) -> None:
     pool = make_pool(3, options=MANUAL)
     name = pool.propose("n0", timeout=3600)

@@ -367,6 +367,7 @@ def test_a_leader_that_is_said_to_have_failed_leads_on() -> None:
     assert (lone.machine.snapshot().role, lone.machine.snapshot().leader) == ("leader", "n0")
 
 
+@pytest.mark.slow
 def test_a_leader_that_votes_alone_does_not_pile_up_what_its_lease_hangs_on() -> None:
     lone = Lone(lease_reads=True)
     tell(lone, "n0")

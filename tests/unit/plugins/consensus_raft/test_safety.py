@@ -59,6 +59,7 @@ def test_a_planted_bug_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> N
     pytest.fail("500 seeds do not find it")
 
 
+@pytest.mark.slow
 def test_all_decide_alike_and_in_one_order() -> None:
     pool = Pool(5, seed=1)
     assert pool.run(5, until=lambda: bool(pool.leader()))
@@ -69,6 +70,7 @@ def test_all_decide_alike_and_in_one_order() -> None:
     assert [index for index, _ in orders[0]] == list(range(1, 26))
 
 
+@pytest.mark.slow
 def test_of_rivals_for_one_place_one_is_decided_and_no_other_ever() -> None:
     pool = Pool(5, seed=1, snapshot_after=16)
     assert pool.run(5, until=lambda: bool(pool.leader()))

@@ -359,6 +359,7 @@ async def test_tokens_roles_and_the_audit_log_are_those_of_the_node(serving, tmp
     assert viewer not in audit.read_text()
 
 
+@pytest.mark.slow
 async def test_without_authentication_it_stays_on_loopback(serving):
     with pytest.raises(ConfigProblems, match=r"plugins\.options\.consul\.host: expected a loopback address"):
         async with serving(options={"consul": {"port": 0, "host": "0.0.0.0"}}):

@@ -111,6 +111,7 @@ async def test_a_far_node_shows_tags_in_their_order_and_the_meta_of_their_node(s
             assert [each["Name"] for each in await it.get("agent/members?filter=Tags.role==node")] == ["c"]
 
 
+@pytest.mark.slow
 async def test_only_tags_with_override_change_through_the_catalog(serving):
     entry = {"Node": "g", "Address": "127.0.0.1", "Service": {"Service": "web", "Tags": ["primary"]}}
     async with serving() as it, serving("r", "regional", above=it.runner) as other:

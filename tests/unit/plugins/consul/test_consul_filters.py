@@ -63,6 +63,7 @@ REFUSED = [
 ]
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(("text", "position", "expected"), REFUSED, ids=lambda it: str(it)[:30])
 def test_a_refusal_has_its_position(text, position, expected):
     with pytest.raises(InvalidInputError, match=f"position {position}: expected .*{re.escape(expected)}"):

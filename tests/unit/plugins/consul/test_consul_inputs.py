@@ -13,6 +13,7 @@ def check(**fields):
     return health_check(decode(json.dumps(fields).encode(), CheckDefinition), "c")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "ttl", [".5h", "30.m", "+30m", "1800000000\u03bcs", "1800000000000ns", "30.000000000000004m", 18e11, 18 * 10**11]
 )

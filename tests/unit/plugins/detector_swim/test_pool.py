@@ -22,6 +22,7 @@ def bound_s(options: SwimOptions, nodes: int) -> float:
     return turns * options.probe_interval + 2 * options.probe_timeout + longest_s + GOSSIP_S
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("options", "nodes"), [(SwimOptions(), 2), (SwimOptions(), 10), (SwimOptions(), 30), (GUIDE, 7)]
 )
@@ -33,6 +34,7 @@ def test_a_crash_is_known_to_all_within_the_bound(network: Net, seed: int, optio
     assert {v.peer for v in net.verdicts("failed")} == {"n1"}
 
 
+@pytest.mark.slow
 def test_a_crash_is_known_within_the_bound_although_datagrams_are_lost(network: Net, seed: int) -> None:
     net = network(SPEC, SwimOptions(), 10, seed=seed, loss=0.2)
     net.run(20)
@@ -51,6 +53,7 @@ def test_a_crash_in_a_pool_of_thirty_is_known_in_half_of_serfs_time(network: Net
     assert sorted(times)[15] < 8.1 / 2
 
 
+@pytest.mark.slow
 def test_a_refused_port_is_known_to_all_as_soon_as_the_news_travels(network: Net, seed: int) -> None:
     net = network(SPEC, SwimOptions(), 30, seed=seed)
     net.refuses = True
@@ -201,6 +204,7 @@ def test_a_nodes_load_does_not_depend_on_the_pool(network: Net) -> None:
     assert frames_per_node_s(5) == pytest.approx(2.0, abs=0.1)
 
 
+@pytest.mark.slow
 def test_churn_leaves_nothing_behind(network: Net, make_member: Callable[..., Any]) -> None:
     net = network(SPEC, SwimOptions(), 4, seed=1)
     node = net.nodes["n0"]

@@ -158,6 +158,7 @@ async def test_answers_rotate_for_clients_with_a_new_cookie_in_each_query(servin
             assert texts(got.answer)[0] == WEB[n % 2]
 
 
+@pytest.mark.slow
 async def test_a_host_name_in_the_zone_comes_with_its_present_addresses(serving):
     async def answer(name, kind="A", **how):
         return texts((await it.ask(f"{name}.service.mpreg", kind, **how)).answer)

@@ -271,6 +271,7 @@ async def test_no_recording_has_the_relayed_headers(site, monkeypatch):
             assert (b"PLANTED" in log_of(recording), b"PLANTED" in copy.frozen + log_of(copy)) == (True, False)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
 async def test_connections_and_slow_clients_are_bounded(site, monkeypatch):
     monkeypatch.setattr(server, "connections_max", lambda at_most: 2)

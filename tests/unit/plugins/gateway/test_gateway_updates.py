@@ -22,7 +22,7 @@ def listed(it):
     return [(each.node, each.status) for each in service.instances] if service is not None else []
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("hubs", [{}, ELSEWHERE], ids=["direct", "hubs"])
 @pytest.mark.parametrize("holder", ["r", "l"], ids=["at it", "below it"])
 async def test_a_draining_hub_that_nobody_can_replace_still_serves(site, holder, hubs):

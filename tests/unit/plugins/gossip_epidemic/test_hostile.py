@@ -178,6 +178,7 @@ def test_an_hour_of_pause_is_made_up_for_by_one_round(m):
     assert m.on_deadline(hour_ns) == []
 
 
+@pytest.mark.slow
 def test_many_changes_of_members_leave_nothing_behind(machine, member):
     m = machine("hybrid", member("me"))
     for i in range(3000):

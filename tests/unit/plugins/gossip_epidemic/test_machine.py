@@ -81,6 +81,7 @@ def test_what_is_new_or_differs_wakes_a_machine_that_is_at_rest(knowing, message
     assert len(times) >= 3
 
 
+@pytest.mark.slow
 def test_the_failed_are_asked_as_often_as_their_share_says_for_they_may_only_be_cut_off(knowing):
     done = run_alone(knowing(*"abcdef", failed="xy"), 0, 8000)
     asked = sum(bool({"x", "y"} & {*effect.to}) for _, effect in done)

@@ -272,6 +272,7 @@ def test_messages_held_are_bounded_in_number_and_bytes_whatever_their_time_of_bi
     assert recent.find(version_id(f"e{10**6 + 99}", 10**6 + 99)) is not None
 
 
+@pytest.mark.slow
 def test_a_slice_that_is_full_up_keeps_its_newest(item):
     recent = Recent(10 * S)
     for i in range(MESSAGES_MAX + 5):

@@ -331,6 +331,7 @@ def test_urgent_items_are_given_first(machine, member, replica, item):
     assert [carried.item.key for carried in send.message.items] == ["k0", "k1", "k2"]
 
 
+@pytest.mark.slow
 def test_the_same_branch_is_not_asked_of_two_members_at_a_time(pool, item):
     p = pool("random", 3)
     for name in ("n1", "n2"):

@@ -191,6 +191,7 @@ def test_alone_there_is_nobody_to_tell(selection, member):
     assert push_targets(selection, peers, Random(1), 3, ("a",)) == ()
 
 
+@pytest.mark.slow
 def test_every_node_is_the_next_of_exactly_one(member):
     members = [member(f"n{i}", f"r{i % 4}") for i in range(50)]
     views = []

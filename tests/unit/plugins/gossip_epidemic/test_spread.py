@@ -27,6 +27,7 @@ def test_an_item_reaches_all_regions_whatever_the_selection(pool, strategy, item
     assert all(count == 1 for node in p.nodes.values() for count in node.got.values())
 
 
+@pytest.mark.slow
 def test_an_item_reaches_all_of_many_regions_of_one_node_each(pool, strategy, item):
     p = pool(strategy, 40, regions={f"r{i:02}": (i, 2 * i) for i in range(40)})
     p.run(1)
@@ -75,6 +76,7 @@ def test_each_node_pushes_an_item_once_to_fanout_members_and_not_back(pool, item
     assert sum(node.machine.snapshot().counters["duplicates"] for node in p.nodes.values()) == 4 * 50 - 49
 
 
+@pytest.mark.slow
 def test_a_stale_version_neither_overwrites_nor_spreads(pool, item):
     p = pool("random", 20)
     p.publish("n0", item("k", 2))

@@ -30,6 +30,7 @@ def test_links_are_known_at_both_ends_and_bounded(grove):
         assert 4 <= sum(a == name for a, _ in links) == picture.eager + picture.lazy <= 8
 
 
+@pytest.mark.slow
 def test_a_third_that_dies_is_made_up_for(grove):
     pool = grove(60)
     pool.run(5)

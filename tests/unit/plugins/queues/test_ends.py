@@ -179,6 +179,7 @@ async def test_after_the_context_of_a_loop_another_client_gets_the_jobs_that_wer
         assert await anyio.to_thread.run_sync(program) == [(1, None), (2, None), (3, None), ("end", None)]
 
 
+@pytest.mark.slow
 async def test_a_late_ack_of_a_job_with_a_key_is_an_error_while_another_worker_has_the_job(node):
     async with node("hub", "local", "us") as hub:
         mail = hub.queue("mail", scope="pool")

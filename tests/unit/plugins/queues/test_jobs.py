@@ -125,6 +125,7 @@ async def test_many_tasks_put_and_acknowledge_at_once(node):
         assert sorted(done) == list(range(500))
 
 
+@pytest.mark.slow
 async def test_wrong_use_is_an_error_that_says_what_to_do(node):
     async with node("hub", "local", "us") as hub:
         queue = hub.queue("mail", scope="pool")
@@ -275,6 +276,7 @@ async def test_jobs_that_a_slow_worker_got_ahead_go_back_and_no_attempt_counts(n
         assert await hub.feature("queues").seen("pool") == ()
 
 
+@pytest.mark.slow
 async def test_extend_begins_the_time_for_a_job_anew(node):
     async with node("hub", "local", "us") as hub:
         await hub.queue("mail", scope="pool").put("a")

@@ -148,6 +148,7 @@ async def test_requeues_keep_the_order_and_lose_or_double_nothing(hub):
     assert await hub.feature("queues").seen() == ()
 
 
+@pytest.mark.slow
 async def test_an_older_worker_gets_trace_headers_and_is_refused_others(hub):
     take = Take("mail", "federation", 1, 60_000, 1, 0)
     await hub.queue("mail").put(1, headers={"baggage": "a=b"})

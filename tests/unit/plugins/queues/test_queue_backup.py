@@ -73,6 +73,7 @@ async def test_jobs_that_were_done_after_the_copy_do_not_come_again(node):
         assert await done(hub, "mail") == [("mail", "c", "")]
 
 
+@pytest.mark.slow
 async def test_a_pool_that_was_recovered_does_not_rely_on_what_it_knows(node):
     async with node("hub", "local", "us") as hub:
         await hub.queue("mail", scope="pool").put("a")

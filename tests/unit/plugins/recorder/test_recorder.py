@@ -65,6 +65,7 @@ async def test_what_the_driver_says_after_a_crowd_of_datagrams_is_recorded(node,
     assert (replay.core.state.lag_ns, replay.differs_ns) == (123, None)
 
 
+@pytest.mark.slow
 async def test_a_node_that_records_nothing_says_so(node):
     async with node("g", "global", "world", recorder={"minutes": 0}) as g:
         with pytest.raises(NotFoundError, match=r"`recorder.minutes` is 0"):

@@ -87,6 +87,7 @@ def test_a_recording_of_another_build_that_cannot_run_names_that_build(old, tmp_
     assert "the node ran release 9.0 (commit cd34, build ab12)" in replay(other).stderr
 
 
+@pytest.mark.slow
 def test_a_new_head_has_the_version_and_the_build(old):
     head = head_of("a")
     assert (head.is_replayable, head.release, head.build) == (True, __version__, release.build_digest())

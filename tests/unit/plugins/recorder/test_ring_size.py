@@ -60,6 +60,7 @@ def test_the_latest_time_is_always_there(kb_per_s, took_s, least_s, missing_s):
     assert max(end for _, end in ages) <= missing_s
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("load", "is_small"), [(b"a member " * 10_000, True), (b"\x91" + os.urandom(90_000), False)])
 def test_gossip_takes_little_room_if_it_repeats_itself(load, is_small):
     ring = Ring(Copy([0], 0), pytest.fail, 0, KEPT_S * NS_PER_S, 1_000_000)

@@ -264,6 +264,7 @@ def test_a_link_that_one_end_lost_is_routed_around_by_all_at_once() -> None:
     assert network.hops("a", "c")[0] == "d"
 
 
+@pytest.mark.slow
 def test_noise_within_the_hysteresis_is_told_to_nobody() -> None:
     network = three()
     network.advance(5)
@@ -421,6 +422,7 @@ def test_alternatives_leave_by_other_members_and_avoid_whom_they_should() -> Non
     assert isinstance(refused, Refuse)
 
 
+@pytest.mark.slow
 def test_of_many_ways_a_few_are_alternatives() -> None:
     hubs = [member(f"r{number:02}", "regional", "eu") for number in range(20)]
     network = Network([member("a", "regional"), *hubs], {("a", hub.id): 10.0 for hub in hubs})
@@ -481,6 +483,7 @@ def test_in_a_large_pool_news_reaches_all_by_being_passed_on_once() -> None:
     assert not any("n000" in send.to for _, send in network.sent)
 
 
+@pytest.mark.slow
 def test_what_is_told_fits_a_datagram_and_has_the_leaders_the_nearest_and_some_far_links() -> None:
     long = "x" * 50
     members = [member("me"), member(f"{long}-hub", "global"), *(member(f"{long}-{n:03}") for n in range(300))]
@@ -522,6 +525,7 @@ def test_the_cost_of_a_nearby_link_does_not_move_with_microseconds(rtt_ms: float
     assert {sender for sender, _ in network.sent} == tellers
 
 
+@pytest.mark.slow
 def test_a_detour_is_entered_at_the_margin_and_left_only_when_the_straight_link_is_cheaper() -> None:
     hubs = [member(id, "regional", id) for id in "abc"]
     network = Network(hubs, {**DETOUR, ("a", "c"): 130.0}, hysteresis=0.0)

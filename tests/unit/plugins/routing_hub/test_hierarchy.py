@@ -169,6 +169,7 @@ def hubs_of(globals: int, regionals: int, locals: int) -> list[NodeId]:
     return hubs + [f"l{n}{index}" for n in range(3) for index in range(locals)]
 
 
+@pytest.mark.slow
 def test_every_pair_of_cluster_nodes_is_reached_in_five_forwards(spec: RouterSpec[Any, Any]) -> None:
     assert_all_pairs_reached(Fleet(spec, globals=1, regionals=1, locals=4))
 
@@ -179,6 +180,7 @@ def test_a_request_between_regions_goes_across_and_not_over_the_top(spec: Router
     assert path == ["c000", "l00", "r00", "r20", "l23", "c231"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", hubs_of(1, 1, 4))
 def test_with_any_one_hub_gone_and_its_children_attached_elsewhere_all_are_reached(
     spec: RouterSpec[Any, Any], lost: NodeId
@@ -186,6 +188,7 @@ def test_with_any_one_hub_gone_and_its_children_attached_elsewhere_all_are_reach
     assert_all_pairs_reached(Fleet(spec, globals=1, regionals=1, locals=4, clusters=1, dead=frozenset({lost})))
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("lost", hubs_of(2, 2, 0))
 def test_with_two_hubs_each_the_loss_of_one_is_got_round_before_anyone_noticed(
     spec: RouterSpec[Any, Any], lost: NodeId
@@ -213,6 +216,7 @@ def test_a_target_known_by_its_hub_alone_is_reached_at_that_hub(spec: RouterSpec
     assert reached
 
 
+@pytest.mark.slow
 def test_an_unknown_node_is_refused_within_the_bound(spec: RouterSpec[Any, Any]) -> None:
     for region in (None, "region0", "region1", "nowhere"):
         path, reached = Fleet(spec, globals=1, regionals=1, locals=4).walk("c000", Target(node="nobody", region=region))

@@ -320,6 +320,7 @@ def test_the_choice_moves_only_to_a_hub_better_by_a_fifth(r2_ms: float, chosen: 
     assert next_hop(router, Target(region="eu")) == chosen
 
 
+@pytest.mark.slow
 def test_noise_on_round_trips_never_makes_the_next_hop_flap() -> None:
     rng = random.Random(7)
     router = router_of(view("r1", "global", *GLOBAL, rtts_ms={"r2": 100, "r3": 99}))
@@ -472,6 +473,7 @@ def test_of_many_hubs_of_a_region_a_few_are_alternatives_and_the_snapshot_counts
     assert router_of(CLUSTER_NODE).snapshot().hubs == 1
 
 
+@pytest.mark.slow
 def test_decisions_are_kept_and_stay_bounded_whatever_is_asked_for(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mpreg_routing_hub.machine.DECISIONS_MAX", 100)
     router = router_of(CLUSTER_NODE)

@@ -22,7 +22,7 @@ def picture(world):
     return nodes, clocks, ways, wrong, times, dict(network.slow), dict(network.links), set(network.closed)
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_fault_of_each_kind_changes_the_world_and_its_end_changes_it_back(fleet, kind):
     made = fleet()

@@ -102,6 +102,7 @@ def test_it_agrees_with_brute_force():
     assert found == {True, False}
 
 
+@pytest.mark.slow
 def test_a_long_history_of_a_correct_register_is_judged_in_time():
     """2,000 operations of 8 clients whose real effect lay within each call."""
     rng, now, state, history = Random(2), 0.0, None, []

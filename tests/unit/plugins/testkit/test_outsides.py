@@ -20,6 +20,7 @@ def pool():
     return made
 
 
+@pytest.mark.slow
 def test_members_decide_by_what_is_outside(pool):
     tokens = {node: pool.propose(node, "k", node) for node in pool.ids}
     pool.world.run(1)
@@ -28,6 +29,7 @@ def test_members_decide_by_what_is_outside(pool):
     assert max(end.index for end in ends) == pool.world.outsides.by_pool[POOL].index
 
 
+@pytest.mark.slow
 def test_a_member_that_is_cut_off_from_it_decides_nothing(pool):
     pool.world.network.partition(("n01", OUTSIDE))
     tokens = {node: pool.propose(node, "k", node, 1) for node in pool.ids}
@@ -47,6 +49,7 @@ def test_an_answer_waits_for_a_paused_process_and_misses_a_dead_one(pool):
     assert pool.outcome("n01", token).status == "committed"
 
 
+@pytest.mark.slow
 def test_the_digest_covers_what_was_asked():
     digests = set()
     for value in (1, 1, 2):
@@ -69,6 +72,7 @@ def test_nobody_counts_voters_if_something_outside_decides(pool):
     assert found == []
 
 
+@pytest.mark.slow
 def test_a_companion_ends_if_the_node_leaves_the_pool_or_the_engine_breaks(pool):
     core = pool.world.nodes["n01"].core
     core.state.stacks[POOL].consensus.call("on_nothing_known")

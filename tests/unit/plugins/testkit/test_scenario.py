@@ -92,7 +92,7 @@ def test_every_checker_is_tried():
     assert set(SPOILED) == {checker.__name__ for checker in checkers.CHECKERS}
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SPOILED)
 def test_a_broken_promise_is_found_by_its_checker_alone(seen, name):
     assert violations(seen) == []

@@ -11,6 +11,8 @@ from mpreg_testkit.sim.checkers import CHECKERS
 from mpreg_testkit.sim.report import figures
 from mpreg_testkit.sim.summary import EXPECTED_FAILURES, summary
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def outcome():
@@ -19,7 +21,6 @@ def outcome():
     return next(run for run in runs if run.answered < run.requests)
 
 
-@pytest.mark.slow
 def test_failed_requests_are_counted_by_cause_beside_the_invariants_that_held(outcome):
     failed = figures("run", outcome)["requests_failed"]
     assert 0 < sum(failed.values()) == outcome.requests - outcome.answered

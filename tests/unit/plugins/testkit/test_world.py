@@ -23,12 +23,13 @@ def lost(net, source="a", target="b", count=20_000):
     return sum(not net.datagram(0, source, target) for _ in range(count)) / count
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("burst", [1.0, 10.0])
 def test_so_many_datagrams_are_lost_alone_or_in_bursts(burst):
     assert lost(network(loss=0.1, burst=burst)) == pytest.approx(0.1, abs=0.03)
 
 
+@pytest.mark.slow
 def test_losses_in_bursts_follow_each_other():
     net = network(loss=0.1, burst=10.0)
     fates = [not net.datagram(0, "a", "b") for _ in range(20_000)]
@@ -36,6 +37,7 @@ def test_losses_in_bursts_follow_each_other():
     assert sum(after_a_loss) / len(after_a_loss) > 0.8
 
 
+@pytest.mark.slow
 def test_far_nodes_are_slow_to_reach():
     net = network(jitter_s=0.0)
     net.place("a", Coordinates(40.7, -74.0))

@@ -117,6 +117,7 @@ async def test_a_second_node_with_the_same_address_says_so_and_waits(nats_server
         await until(lambda: sink.links[-1] == "up")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "options", "link_is"),
     [
@@ -179,7 +180,7 @@ async def test_a_node_proves_itself_by_its_nkey_over_tls(tmp_path):
             assert "certificate" in sink.links[0]
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize(("subjects", "link_is"), [("mpreg.f.>", "up"), ("other.>", "permissions violation")])
 async def test_a_node_needs_only_the_subjects_of_its_federation(tmp_path, subjects, link_is):
     allowed = f'{{publish: "{subjects}", subscribe: "{subjects}"}}'
@@ -251,6 +252,7 @@ async def test_a_large_file_is_refused_without_being_read(tmp_path, option):
             assert "expected at most" in sink.links[0]
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("option", ["nkey_file", "credentials_file", "ca_file", "cert_file"])
 @pytest.mark.parametrize("content", [None, "", "SUAnot a key"])
 async def test_a_bad_file_is_reported_and_does_not_end_the_node(tmp_path, option, content):

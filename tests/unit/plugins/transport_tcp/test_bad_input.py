@@ -83,6 +83,7 @@ async def test_a_connection_that_never_speaks_is_cut_off(serve: Any) -> None:
         await assert_served(good, node)
 
 
+@pytest.mark.slow
 async def test_resets_at_any_time_do_not_take_the_listener_down(serve: Any) -> None:
     async with serve() as node, serve() as good:
         for sent in (b"", b"\0\0", b"\0\0\0\1x") * 10:
@@ -138,6 +139,7 @@ async def test_one_host_cannot_take_every_place(serve: Any, monkeypatch: pytest.
         stay.set()
 
 
+@pytest.mark.slow
 async def test_connections_that_end_give_their_places_back(serve: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mpreg_transport_tcp.transport.connections_max", lambda at_most: 4)
     async with serve(max_connections_per_node=1) as node:
@@ -184,6 +186,7 @@ async def test_datagrams_too_big_or_empty_are_dropped(serve: Any) -> None:
         await assert_served(good, node)
 
 
+@pytest.mark.slow
 async def test_a_flood_of_datagrams_does_not_starve_the_streams(serve: Any) -> None:
     async with serve() as node, serve() as good:
         with socket.socket(type=socket.SOCK_DGRAM) as client:

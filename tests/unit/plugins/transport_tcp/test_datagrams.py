@@ -63,6 +63,7 @@ async def test_many_casts_are_handed_on_in_order_and_in_few_calls(serve: Any) ->
         assert two.sink.calls <= 4
 
 
+@pytest.mark.slow
 async def test_a_port_hears_each_datagram_of_a_crowd_and_the_one_after_it(serve: Any) -> None:
     async with serve() as one, serve() as two:
         for count in (200, 400, 600, 601):
@@ -83,6 +84,7 @@ async def test_of_a_crowd_of_datagrams_more_are_taken_in_at_once(serve: Any, mon
         assert one.sink.calls == 3, "128 twice, and then the rest"
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("virtual_clock")
 async def test_in_a_crowd_forged_datagrams_are_only_counted(serve: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mpreg_transport_tcp.machine.FLOOD_PER_S", 1)
@@ -255,6 +257,7 @@ async def test_a_flood_to_names_that_do_not_resolve_is_bounded(
         await wait_until(all_dropped)
 
 
+@pytest.mark.slow
 async def test_a_name_that_moves_is_followed_and_one_without_an_answer_keeps_its_last_address(
     serve: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -69,6 +69,7 @@ async def test_each_step_talks_with_the_one_before_in_both_directions(secured: M
                 await node.sink.until(lambda node=node, heard=heard: node.sink.bodies == [heard])
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("stranger", "why"),
     [
@@ -91,6 +92,7 @@ async def test_who_has_not_the_key_is_no_node(secured: Made, stranger: dict[str,
         assert (node.sink.frames, [frame for frame in other.sink.frames if stranger]) == ([], [])
 
 
+@pytest.mark.slow
 async def test_a_client_needs_no_key_and_is_no_node(secured: Made) -> None:
     async with secured(gossip_keys=[KEY]) as hub, secured(gossip_keys=[KEY]) as node:
         async with await anyio.connect_tcp(*hub.at["routing"]) as client:

@@ -122,6 +122,7 @@ async def test_sending_before_serving_is_an_error_and_casting_is_counted() -> No
     await transport.close()
 
 
+@pytest.mark.slow
 async def test_cancelled_while_busy_it_leaves_no_socket_open_and_its_port_free(serve: Any, wait_until: Any) -> None:
     before = open_sockets()
     async with serve() as other:
@@ -198,6 +199,7 @@ async def test_close_does_not_wait_for_a_peer_that_takes_nothing_in(serve: Any, 
                 await one.transport.close()
 
 
+@pytest.mark.slow
 async def test_close_waits_for_every_peer_to_take_in_what_was_sent(serve: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mpreg_transport_tcp.transport.FLUSH_S", 60)
     closed = anyio.Event()
@@ -222,6 +224,7 @@ async def test_close_waits_for_every_peer_to_take_in_what_was_sent(serve: Any, m
             await closed.wait()
 
 
+@pytest.mark.slow
 async def test_while_it_closes_nobody_new_is_let_in_and_nothing_new_sent(
     serve: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

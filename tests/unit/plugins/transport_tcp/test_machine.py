@@ -53,6 +53,7 @@ def test_datagrams_are_a_crowd_by_their_rate_until_fewer_come(share: float, is_t
     assert not crowd.is_there
 
 
+@pytest.mark.slow
 def test_many_dead_endpoints_do_not_fill_the_memory() -> None:
     backoff, limiter = ReconnectDelays(Random(1)), EvidenceLimiter()
     for port in range(ENDPOINTS_MAX + 10):

@@ -33,6 +33,7 @@ def made(request: Any, serve: Any, files: Any) -> Any:
     return serving
 
 
+@pytest.mark.slow_except_first
 async def test_without_a_connection_nothing_is_taken(made: Any) -> None:
     async with made() as one, made() as two:
         assert not one.transport.send_now(two.gossip, "gossip", [b"early"])
@@ -45,7 +46,7 @@ async def test_without_a_connection_nothing_is_taken(made: Any) -> None:
         assert one.transport.stats()["frames_out"] == 3
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 async def test_a_peer_that_is_slow_is_not_written_to_beyond_what_it_takes(made: Any) -> None:
     async with made() as one, made() as two:
         await one.send(two.gossip, b"begin")
@@ -65,6 +66,7 @@ async def test_a_peer_that_is_slow_is_not_written_to_beyond_what_it_takes(made: 
         assert two.sink.bodies == [*sent, b"waited", b"end"]
 
 
+@pytest.mark.slow_except_first
 async def test_what_was_taken_arrives_when_a_transport_closes(made: Any) -> None:
     async with made() as two:
         async with made() as one:
@@ -77,6 +79,7 @@ async def test_what_was_taken_arrives_when_a_transport_closes(made: Any) -> None
         assert two.sink.reasons == []
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("frames", [[b""], [b"a", b""], [bytes(FRAME_BYTES_MAX + 1)], [bytes(100_000)] * 3])
 async def test_what_is_no_frame_or_more_than_one_write_is_left_to_send(made: Any, frames: Any) -> None:
     async with made() as one, made() as two:
@@ -86,6 +89,7 @@ async def test_what_is_no_frame_or_more_than_one_write_is_left_to_send(made: Any
         await two.sink.until(lambda: two.sink.bodies == [b"begin", b"end"])
 
 
+@pytest.mark.slow_except_first
 async def test_a_connection_that_broke_takes_nothing(made: Any) -> None:
     async with made() as one:
         async with made() as two:

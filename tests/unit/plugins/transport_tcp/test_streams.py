@@ -118,6 +118,7 @@ async def test_a_peer_that_does_not_listen_is_answered_on_its_own_connection(ser
         assert client.transport.stats()["connections_out"] == 1
 
 
+@pytest.mark.slow
 async def test_a_connection_whose_frames_take_long_rests_and_loses_nothing(
     serve: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -225,6 +226,7 @@ async def test_a_sender_waits_for_a_slow_reader(serve: Any) -> None:
                         reader.recv(1024 * 1024)
 
 
+@pytest.mark.slow
 async def test_a_peer_that_restarts_on_its_port_is_reached_again(serve: Any) -> None:
     async with serve() as one:
         async with serve() as two:
@@ -236,6 +238,7 @@ async def test_a_peer_that_restarts_on_its_port_is_reached_again(serve: Any) -> 
             await three.sink.until(lambda: three.sink.bodies == [b"second"])
 
 
+@pytest.mark.slow
 async def test_a_refused_connection_is_evidence_and_is_not_tried_again_at_once(serve: Any) -> None:
     nobody = Endpoint("127.0.0.1", free_ports(1)[0])
     async with serve() as one:
@@ -295,6 +298,7 @@ async def reset(stream: anyio.abc.SocketStream) -> None:
     await anyio.aclose_forcefully(stream)
 
 
+@pytest.mark.slow_except_first
 async def test_a_write_that_meets_a_reset_is_evidence_and_the_next_one_takes_a_new_connection(serve: Any) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         peer = Endpoint(*server.getsockname())

@@ -57,7 +57,7 @@ async def test_a_connection_that_has_ended_takes_no_memory(serve: Any, secured: 
                 await anyio.lowlevel.checkpoint()
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 async def test_frames_arrive_in_order_and_are_answered(secured: Any) -> None:
     frames = [b"%064d" % index for index in range(2_000)] + [bytes(FRAME_BYTES_MAX), b"x"]
     async with secured() as one, secured() as two:
@@ -71,6 +71,7 @@ async def test_frames_arrive_in_order_and_are_answered(secured: Any) -> None:
         assert two.transport.stats()["connections_in"] == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("by", ["certificates", "keys"])
 async def test_nothing_is_read_along_the_way(secured: Any, serve: Any, by: str) -> None:
     config, _ = read_config(data={"node": {"id": "a"}, "security": {"gossip_keys": ["a" * 43 + "="]}}, env={})
@@ -102,6 +103,7 @@ async def test_nothing_is_read_along_the_way(secured: Any, serve: Any, by: str) 
         assert b"secret" not in seen
 
 
+@pytest.mark.slow
 async def test_what_was_sent_last_arrives_when_a_transport_closes(secured: Any) -> None:
     async with secured() as two:
         async with secured() as one:
@@ -127,6 +129,7 @@ async def test_without_pooling_a_burst_has_one_handshake(secured: Any, wait_unti
         await wait_until(partial(all_closed, two))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("who", "reason", "detail"),
     [
@@ -162,6 +165,7 @@ async def test_who_has_not_the_right_certificate_is_not_heard(
         assert hub.sink.frames == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("plane", PLANES)
 async def test_frames_come_with_the_name_of_their_sender_whichever_end_connected(
     secured: Any, files: Any, plane: Plane
@@ -179,6 +183,7 @@ async def test_frames_come_with_the_name_of_their_sender_whichever_end_connected
         assert two.sink.closed == [(source, plane)]
 
 
+@pytest.mark.slow
 async def test_handshakes_that_fail_give_their_places_back(secured: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mpreg_transport_tcp.transport.connections_max", lambda at_most: 4)
     async with secured(max_connections_per_node=1) as hub, secured() as node:
@@ -190,6 +195,7 @@ async def test_handshakes_that_fail_give_their_places_back(secured: Any, monkeyp
         await hub.sink.until(lambda: hub.sink.bodies == [b"well"])
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize(
     ("who", "why"),
     [
@@ -281,6 +287,7 @@ async def test_who_shows_no_certificate_is_no_node(secured: Any) -> None:
         assert one.sink.reasons == ["certificate"] * 2
 
 
+@pytest.mark.slow
 async def test_a_node_hears_that_its_own_certificate_is_refused(secured: Any, files: Any) -> None:
     async with secured() as hub, secured(cert=files.expired()) as node:
         with suppress(TransportError):
@@ -310,6 +317,7 @@ async def test_on_the_routing_plane_each_says_who_it_is(secured: Any, files: Any
         ]  # fmt: skip
 
 
+@pytest.mark.slow
 async def test_an_older_tls_is_refused(secured: Any, files: Any) -> None:
     context = tls_context(files.ca, *files.node())
     context.minimum_version = context.maximum_version = ssl.TLSVersion.TLSv1_2
@@ -319,6 +327,7 @@ async def test_an_older_tls_is_refused(secured: Any, files: Any) -> None:
         await hub.sink.until(lambda: hub.sink.reasons == ["tls"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("junk", [b"GET / HTTP/1.1\r\n\r\n", b"\x16\x03\x01\xff\xff" + bytes(100), b"\x00" * 70_000])
 async def test_junk_ends_its_own_connection_alone(secured: Any, junk: bytes) -> None:
     async with secured() as one, secured() as two:
@@ -337,6 +346,7 @@ async def test_a_handshake_that_does_not_end_is_given_up(secured: Any) -> None:
             await hub.sink.until(lambda: hub.sink.reasons == ["tls"])
 
 
+@pytest.mark.slow_except_first
 async def test_a_connection_that_ends_before_its_first_byte_is_no_dropped_frame(secured: Any) -> None:
     async with secured() as hub, secured() as node:
         for is_reset in (False, True):
@@ -349,6 +359,7 @@ async def test_a_connection_that_ends_before_its_first_byte_is_no_dropped_frame(
         assert hub.sink.reasons == []
 
 
+@pytest.mark.slow
 async def test_a_connection_without_a_handshake_ends_with_the_transport(secured: Any) -> None:
     async with secured() as node:
         async with secured() as hub:

@@ -73,6 +73,7 @@ def test_a_verb_imports_no_other_verb():
     assert loaded & set(NAMES) == {"drain"}
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("name", NAMES)
 def test_each_verb_tells_of_itself_and_of_each_option(name):
     for path, command in leaves(name):
@@ -149,6 +150,7 @@ def test_the_version_is_printed(cli):
     assert cli("--version").stdout == f"mpreg {__version__}\n"
 
 
+@pytest.mark.slow
 def test_no_arguments_show_help(cli):
     result = cli()
     assert result.exit_code == 2

@@ -107,6 +107,7 @@ def test_a_plugins_own_options_are_left_alone(cli, install):
     assert cli("good", "hello", "you", "-w").stdout == "hello you!\n"
 
 
+@pytest.mark.slow
 def test_a_command_that_is_a_function_has_its_own_flag_w(cli, install):
     loud = 'def greet(name: str, loud: Annotated[bool, typer.Option("-w")] = False):'
     text = PLACED.replace("def greet(name: str):", loud).replace('f"hello {name}"', 'f"hello {name}" + "!" * loud')
@@ -114,6 +115,7 @@ def test_a_command_that_is_a_function_has_its_own_flag_w(cli, install):
     assert cli("greet", "you", "-w").stdout == "hello you!\n"
 
 
+@pytest.mark.slow
 def test_help_lists_a_plugins_commands_and_imports_no_other_plugin(cli, install):
     install("good", GOOD)
     imported = install("silent", SILENT)
@@ -148,7 +150,7 @@ def test_a_group_that_nobody_brings_is_made_for_the_commands_below_it(cli, insta
     assert cli("near", "here", "greet", "you").stdout == "hello you\n"
 
 
-@pytest.mark.slow_except_first
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["run", "validate near", "plugins list"])
 def test_the_list_says_which_commands_the_core_hides(cli, install, name):
     install("placed", PLACED.replace('"plugins greet"', f'"{name}"'))
@@ -235,6 +237,7 @@ def test_a_plugin_without_commands_is_wrong_usage(cli, install):
     assert "plugin silent (dist-silent 1.0) has no commands" in result.stderr
 
 
+@pytest.mark.slow
 def test_a_first_guess_points_to_the_command(cli):
     result = cli("swap")
     assert result.exit_code == 2
@@ -421,6 +424,7 @@ def test_a_plugins_name_shows_all_that_it_provides(cli):
     assert {"random", "proximity", "topology_aware", "hybrid"} == {sheet["name"] for sheet in sheets}
 
 
+@pytest.mark.slow
 def test_what_is_not_there_is_1_with_what_is_near(cli, install):
     install("bad", BROKEN)
     unknown = cli("plugins", "show", "swmi")

@@ -14,6 +14,7 @@ REFUSED = {
 }
 
 
+@pytest.mark.slow_except_first
 @pytest.mark.parametrize("name", REFUSED)
 def test_a_configuration_that_run_refuses_is_78(cli, tmp_path, name):
     text, args, expected = REFUSED[name]

@@ -6,6 +6,8 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 CONFIG = """
 node: {id: quick, region: here, hub_tier: global}
 network:
@@ -57,7 +59,6 @@ def imported(printed):
     return {found[1] for line in printed if (found := re.match(r"import time: .*\| +(\S+)$", line))}
 
 
-@pytest.mark.slow
 def test_a_node_without_a_disk_says_what_a_restart_of_most_voters_does(printed):
     (line,) = [line for line in printed if "in memory only" in line]
     assert "a pool loses its quorum if most of its voters restart together; set node.data_dir" in line
@@ -68,7 +69,6 @@ def test_a_node_imports_the_strategies_that_it_runs(imported):
     assert chosen <= imported
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("module", NOT_NEEDED)
 def test_a_node_with_the_default_strategies_does_not_import(imported, module):
     assert not [name for name in imported if f"{name}.".startswith(f"{module}.")], NOT_NEEDED[module]

@@ -80,6 +80,7 @@ def test_validate_says_what_run_says(case, tmp_path, capsys, monkeypatch):
     assert [line for line in refused if line not in said] == []
 
 
+@pytest.mark.slow
 def test_a_missing_plugin_does_not_hide_the_problems_of_the_file(tmp_path, capsys):
     file = tmp_path / "node.yaml"
     file.write_text("node: {id: a, region: b, hub_tier: local}\ngossip: {fanuot: 3}\nplugins: {require: [nosuch]}\n")
