@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 from patching import patchers
-from virtual_clock import virtual_clock  # noqa: F401  # a fixture
+from virtual_clock import skipping_clock, virtual_clock  # noqa: F401  # fixtures
 
 settings.register_profile("any machine", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("any machine")

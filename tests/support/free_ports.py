@@ -9,7 +9,7 @@ import random
 import socket
 
 WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw7").removeprefix("gw"))
-"""Which of the processes that run tests side by side this one is. A lone pytest, which may run beside them, is the last."""
+"""Which of the processes that run tests side by side this one is. A lone pytest is the last: it may run too."""
 
 FIRST, OF_EACH, WORKERS_MAX = 10_000, 2_700, 8
 

@@ -7,10 +7,14 @@ Other processes and the timeouts of blocking calls do not.
 import _thread
 import asyncio
 import functools
+import selectors
 import time
 from time import monotonic_ns, time_ns
 
 import pytest
+
+IDLE_S = 0.002
+"""Time after which all that was sent on loopback has arrived."""
 
 TICK_S = 0.005
 STEP_NS_MAX = 6_000_000
@@ -20,6 +24,7 @@ STEP_NS_MAX = 6_000_000
 class VirtualClock:
     def __init__(self):
         self._last = (monotonic_ns(),) * 2  # the real and the virtual time of the last tick
+        self._skipped_ns = 0
         self._wall_offset_ns = time_ns() - monotonic_ns()
 
     def _read(self):
@@ -31,8 +36,11 @@ class VirtualClock:
         while not lock.acquire(timeout=TICK_S):
             self._last = self._read()
 
+    def skip(self, seconds):
+        self._skipped_ns += round(seconds * 1e9)
+
     def monotonic_ns(self):
-        return self._read()[1]
+        return self._read()[1] + self._skipped_ns
 
     def monotonic(self):
         return self.monotonic_ns() / 1e9
@@ -99,4 +107,22 @@ def virtual_clock(monkeypatch):
         monkeypatch.setattr(uvloop, "new_event_loop", type("Loop", (Timers, uvloop.Loop), {}))
     with running:
         _thread.start_new_thread(clock.tick_while, (running,))
-        yield
+        yield clock
+
+
+@pytest.fixture
+def skipping_clock(virtual_clock, monkeypatch):
+    """The clock jumps to the next timer whenever asyncio's loop is idle, so a timeout takes no time.
+
+    It is for a test whose peers all run in that loop. It would not wait for a thread or a process.
+    """
+    select = selectors.DefaultSelector.select
+
+    def select_or_skip(selector, timeout=None):
+        if timeout is None or timeout <= IDLE_S:
+            return select(selector, timeout)
+        if not (ready := select(selector, IDLE_S)):
+            virtual_clock.skip(timeout - IDLE_S)
+        return ready
+
+    monkeypatch.setattr(selectors.DefaultSelector, "select", select_or_skip)

@@ -375,7 +375,8 @@ async def test_a_hub_that_refuses_or_says_something_else_is_no_hub():
             pass
 
 
-@pytest.mark.slow
+@pytest.mark.usefixtures("skipping_clock")
+@pytest.mark.parametrize("anyio_backend", ["asyncio"])
 @pytest.mark.parametrize("wakes_up", [False, True], ids=["the connection was dropped", "the hub was frozen"])
 async def test_a_client_with_one_address_moves_only_if_just_its_connection_is_silent(wakes_up):
     async def ask(port):
