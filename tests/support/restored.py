@@ -72,7 +72,10 @@ def _is_local(function):
 
 
 def restored(build):
-    """Decorate a function that builds the same for the same arguments. From the third call on, a call gets a copy."""
+    """Decorate a function that builds the same for the same arguments. From the third call on, a call gets a copy.
+
+    To patch code before it builds, use the fixture `monkeypatch`. It notices no other way.
+    """
     frozen = {}
 
     @wraps(build)

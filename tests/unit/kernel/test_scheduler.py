@@ -39,6 +39,12 @@ class Shadowing(Timer):
     move = Plain.move
 
 
+class WithOwnMethod(Timer):
+    """As a subclass of `Round` could be in 0.3.0."""
+
+    move = reschedule = Plain.move
+
+
 class Computing(Scheduled):
     at_ns, reads = NEVER_NS, 0
 
@@ -56,7 +62,7 @@ class Computing(Scheduled):
 def play(seed, state, next_deadline, on_deadline):
     """Parts of each kind move their own and each other's deadlines. Return who was called when."""
     rng, calls = Random(seed), []
-    parts = [rng.choice((Plain, Setting, Shadowing, Computing))() for _ in range(12)]
+    parts = [rng.choice((Plain, Setting, Shadowing, WithOwnMethod, Computing))() for _ in range(12)]
 
     def move_any():
         rng.choice(parts).move(rng.choice((NEVER_NS, state.now_ns, state.now_ns + rng.randrange(20))))

@@ -112,7 +112,7 @@ def change(driver: Driver, before: Plan, after: Plan) -> None:
         state = core.state
         record = state.own_record(state.upper)
         state.settings = replace(state.settings, authenticator=after.authenticator, **changeable_settings(after.config))
-        core.failback.reschedule()
+        core.failback.reschedule()  # `parent_hub` and `goes_home` decide its deadline
         core.clients.reauthorize()
         if _credentials(before) != _credentials(after):
             core.clients.reauthenticate()

@@ -267,7 +267,7 @@ class Kernel:
     def on_refused(self, now_ns: int, journal: str) -> list[Action]:
         """A journal refuses all records until it gets a checkpoint. An engine makes its checkpoints itself."""
         self.step(now_ns).journal(journal).wants_all = True
-        self._timers.reschedule_all()
+        self._timers.reschedule_all()  # the journal's owner may write it from a timer
         return self.finish()
 
     def on_answer(self, now_ns: int, pool: PoolId, answer: Struct) -> list[Action]:

@@ -48,8 +48,8 @@ class Scheduled:
     __changed: set[int] | None = None
     __position = 0
 
-    def report_to(self, changed: set[int], position: int) -> bool:
-        """For the scheduler: `reschedule` is to add `position` to `changed`. False if the part must be polled."""
+    def _report_to_scheduler(self, changed: set[int], position: int) -> bool:
+        """From now on, `reschedule` is to add `position` to `changed`. False if the part must be polled."""
         if self.__changed is not None:  # it was added twice
             return False
         self.__changed, self.__position = changed, position
@@ -75,11 +75,11 @@ class Timer(Scheduled):
     def due_ns(self, due_ns: int) -> None:
         if due_ns != self.__due_ns:
             self.__due_ns = due_ns
-            self.reschedule()
+            Scheduled.reschedule(self)  # a plugin's subclass of `Round` may have a method of that name
 
-    def report_to(self, changed: set[int], position: int) -> bool:
+    def _report_to_scheduler(self, changed: set[int], position: int) -> bool:
         # A plugin's subclass of `Round` may have a `due_ns` of its own, which reports nothing.
-        return type(self).due_ns is Timer.due_ns and super().report_to(changed, position)
+        return type(self).due_ns is Timer.due_ns and super()._report_to_scheduler(changed, position)
 
 
 class Round(Timer):
@@ -136,7 +136,7 @@ class Scheduler:
         for position, part in enumerate(parts, len(self._parts)):
             self._parts.append(part)
             self._changed.add(position)
-            if not (isinstance(part, Scheduled) and part.report_to(self._changed, position)):
+            if not (isinstance(part, Scheduled) and part._report_to_scheduler(self._changed, position)):
                 self._polled.append(position)
 
     def reschedule_all(self) -> None:

@@ -47,6 +47,7 @@ class Failback(Feature, Scheduled):
         self.events[ParentChanged] = lambda stack, event: self.reschedule()
 
     def on_hub(self, stack: PoolStack) -> None:
+        """A standby that has changed its role may return to a hub that was reported, so without a `ParentChanged`."""
         self.reschedule()
 
     @property
