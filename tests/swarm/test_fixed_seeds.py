@@ -56,7 +56,7 @@ FAILED_ONCE = (
     (119798612, "quorum", "domains"),  # a hub of another region adopted from a stale replica when its writer came back
     (116616860, "quorum"),  # two hubs that had missed a swap waited for each other
     (116616896, "quorum"),  # a hub dropped a tombstone that its live siblings had not received
-    (454899040, "raft"),  # a client went to another region and back: a limit in the manual
+    (454899040, "raft"),  # a hub that had failed over to another region dropped a tombstone for its own region
     (454899069, "raft"),  # a hedged request ended with the definite error of one attempt, while the other ran
     (40690302, "quorum"),  # the same
 )

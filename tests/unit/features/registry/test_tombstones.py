@@ -275,3 +275,13 @@ def test_a_guest_in_another_region_goes_home(pay):
 def test_a_program_cannot_say_that_its_cluster_is_a_guest(pay):
     pay.place(HOME, home="l-us-2")
     assert (pay.core(HOME).registrations.get("app-0").home, pay.core(HOME).registrations.guests) == ("", set())
+
+
+def test_a_hub_that_has_failed_over_to_another_region_keeps_its_tombstones(pay):
+    pay.place(HOME)
+    pay.world.crash("r-us")
+    pay.world.run(30)
+    assert pay.core(HOME).state.parent in ("r-eu", "r-ap")
+    pay.world.command(HOME, lambda core: core.registrations.deregister("app-0"))
+    pay.world.run(25)
+    assert "app-0" in pay.core(HOME).registrations.tombstones, "r-us may return with an earlier registration"

@@ -453,6 +453,9 @@ class RegistrationStore(Feature):
         state, since_ns = self._state, self._state.now_ns - within_ns
         if state.stack_of(state.upper) is None or any(stack.absent for stack in state.lowest_first()):
             return True  # this hub has not rejoined, so it does not know
+        parent = state.member(state.parent) if state.parent and state.home_hub not in (None, state.parent) else None
+        if state.upper == "regional" and parent is not None and parent.region != state.settings.region:
+            return True  # it has failed over to another region, whose pool does not show its siblings
         return any(
             it.member.status in ("suspect", "failed") or (it.member.status == "alive" and it.since_ns > since_ns)
             for it in self._siblings()
