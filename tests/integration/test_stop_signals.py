@@ -1,4 +1,4 @@
-"""`until_stopped` in a program that forks, as a job with `multiprocessing` does."""
+"""`until_stopped` with real signals: its option, and a program that forks, as a job with `multiprocessing` does."""
 
 import subprocess
 import sys
@@ -35,3 +35,29 @@ print(codes)
 def test_a_signal_to_a_forked_child_ends_the_child_and_not_the_program(kind):
     ended = subprocess.run([sys.executable, "-c", PROGRAM, kind], capture_output=True, text=True, check=True)
     assert ended.stdout == "[-15, -15, -15]\n"
+
+
+LOOPS = """
+import os, signal, sys, threading, time
+from functools import partial
+import anyio
+from mpreg_client import sync, until_stopped
+from mpreg_client.subscriptions import Subscriptions
+
+def stop():
+    while signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
+        time.sleep(0.01)
+    os.kill(os.getpid(), signal.SIGTERM)
+
+feed = (subscriptions := Subscriptions()).add("news")
+for options in ({"end_loops": False}, {}):
+    threading.Thread(target=stop).start()
+    sync.until_stopped(**options) if sys.argv[1] == "sync" else anyio.run(partial(until_stopped, **options))
+    print(feed.is_stopped)
+"""
+
+
+@pytest.mark.parametrize("kind", ["sync", "asyncio"])
+def test_a_program_can_keep_its_loops(kind):
+    ended = subprocess.run([sys.executable, "-c", LOOPS, kind], capture_output=True, text=True, check=True)
+    assert ended.stdout == "False\nTrue\n"

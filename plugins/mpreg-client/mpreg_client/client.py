@@ -186,6 +186,8 @@ class Client(Federation):
         for cached in ("_loops", "_queue_channel", "_handlers"):
             self.__dict__.pop(cached, None)
         self._subscriptions = Subscriptions(self._loops)
+        if self._drain_timeout is not None:
+            self._loops.drain_timeout_s = self._drain_timeout
         self._registered = ClientRegistrations()
         self._entered: HubConnection | None = None  # it knows the event loop
         self._order = WriteOrder(lambda: self._attached.clock.now_ms())
@@ -329,7 +331,7 @@ class Client(Federation):
             block = b"" if headers is None else encode_headers(headers)
             parent = parent_of(service)
             if parent is not None and inherit_deadline:
-                timeout = parent.timeout_for(service, timeout)
+                timeout = parent.timeout_for(timeout)
             begun_ns, attached = time.monotonic_ns(), self._attached
             if not trace:
                 trace = current_trace()
@@ -566,6 +568,7 @@ class Client(Federation):
         attached = self._attached
         async with self._handlers.serving(service, given, offer.concurrency) as handler:
             self._serving.add(offer, handler)
+            self._loops.has_served = True
             try:
                 await self._done(lambda number: structs.replace(offer, number=number), timeout, again=True)
             except BaseException:

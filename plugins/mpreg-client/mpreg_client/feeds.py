@@ -103,7 +103,7 @@ class Feed(Source[T]):
 
     def end(self) -> None:
         """Close the feed: loops that still read it end."""
-        if self.is_stopped and self._queue:
+        if self.is_stopping and self._queue:
             text = "the program stops with %d unread %s: only a client's queue group gets at-least-once ones again"
             logger.warning(text, len(self._queue), self._what, extra={"event": "MessageDropped"})
         self._has_ended = True

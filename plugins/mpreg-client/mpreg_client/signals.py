@@ -16,11 +16,13 @@ _waiters: set[object] = set()
 _forking = threading.local()
 
 
-async def until_stopped() -> None:
+async def until_stopped(*, end_loops: bool = True) -> None:
     """Wait for SIGINT or SIGTERM. Then leave the client's context, which drains its requests in flight.
 
-    At the signal, the open loops over jobs and messages finish their current item and end, and prefetched jobs return
-    to their queues. The client waits for these loops, too. A loop inside a request's handler goes on.
+    Once the running handlers have ended, the open loops over jobs and messages finish their current item and end, and
+    prefetched jobs return to their queues. The client waits for these loops, too.
+
+    :param end_loops: if false, the loops go on until the program ends them.
 
     Example::
 
@@ -29,7 +31,8 @@ async def until_stopped() -> None:
     """
     with defaults_in_children(), anyio.open_signal_receiver(*STOP_SIGNALS) as signals:
         await anext(signals)
-    stop_loops()
+    if end_loops:
+        stop_loops()
 
 
 @contextmanager

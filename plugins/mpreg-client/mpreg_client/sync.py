@@ -50,11 +50,13 @@ _SIGNAL_POLL_S = 0.05
 """Python runs signal handlers in the main thread, but a signal for another thread does not wake that one."""
 
 
-def until_stopped() -> None:
+def until_stopped(*, end_loops: bool = True) -> None:
     """Wait for SIGINT or SIGTERM, in the main thread. Then close the client, which drains its requests in flight.
 
-    At the signal, the open loops over jobs and messages in other threads finish their current item and end, and
-    prefetched jobs return to their queues. The client waits for these loops, too.
+    Once the running handlers have ended, the open loops over jobs and messages in other threads finish their current
+    item and end, and prefetched jobs return to their queues. The client waits for these loops, too.
+
+    :param end_loops: if false, the loops go on until the program ends them.
 
     Example::
 
@@ -73,7 +75,8 @@ def until_stopped() -> None:
         finally:
             for each, handler in before.items():
                 signal.signal(each, handler or signal.SIG_DFL)
-    stop_loops()
+    if end_loops:
+        stop_loops()
 
 
 class _Blocking:

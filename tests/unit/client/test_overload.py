@@ -191,6 +191,25 @@ async def test_a_sync_client_in_a_thread_of_a_handler_inherits(node):
         assert await hub.request("outer", None, timeout=30, reply=float) <= 30
 
 
+@pytest.mark.slow
+async def test_a_synchronous_handler_that_outlasts_its_caller_keeps_the_timeout_of_its_request(node):
+    seen, has_given_up = [], threading.Event()
+
+    def export(request):
+        has_given_up.wait()
+        while request.left_s:
+            block(0.01)
+        seen.append(client.request("left", None, timeout=60, reply=float))
+
+    async with (runner := node("g", "global", "us")) as hub, sync_client(runner) as client:
+        await hub.serve("left", left)
+        await to_thread.run_sync(client.serve, "export", export)
+        await tries(hub, "export", timeout=0.3)
+        has_given_up.set()
+        await until(lambda: seen)
+    assert seen[0] > 50
+
+
 @pytest.mark.slow_except_first
 @pytest.mark.parametrize("how", ["client", "embedded", "closing client"])
 async def test_an_only_instance_that_stops_serves_its_queue_within_its_limit(node, how):

@@ -13,7 +13,7 @@ import anyio
 
 from mpreg_client.runtime.awaiters import current_task
 from mpreg_client.runtime.calls import EXPIRED, Ran
-from mpreg_client.runtime.nesting import ExpiredError, RunningCall, running_call
+from mpreg_client.runtime.nesting import ExpiredError, RunningCall, running_call, running_calls
 from mpreg_client.traces import trace_id_of
 from mpreg_client.typed import RefusedPayloadError, taking_requests
 from mpreg_client.wire.error_details import RETRY_AFTER_MS_MAX, ErrorDetails
@@ -74,6 +74,7 @@ async def outcome_of(
     `DeclinedError` is the handler's own word that it did nothing: no request raises it.
     """
     running_call.set(running := RunningCall(deadline_s, task or current_task()))
+    running_calls[running] = service
     try:
         payload = decode_payload(envelope.payload)
         headers = decode_headers(envelope.headers) if envelope.headers else NO_HEADERS
@@ -88,6 +89,7 @@ async def outcome_of(
         return failure_of(error, service, envelope.trace, was_retried=running.was_retried(error))
     finally:
         running.is_over, running.task = True, None
+        running_calls.pop(running, None)
     response = given if type(given) is Response else None
     try:
         answer = encode_payload(given if response is None else response.payload)

@@ -1,5 +1,6 @@
 """The requests of a handler: they inherit its deadline, and if one fails, no layer above retries."""
 
+import os
 import sys
 import time
 from contextvars import ContextVar
@@ -8,7 +9,7 @@ import anyio
 from msgspec import Struct
 
 from mpreg_client.runtime.awaiters import is_awaited_by
-from mpreg_core.errors import MpregError, OverloadedError, RequestError, RequestTimeoutError
+from mpreg_core.errors import MpregError, OverloadedError, RequestError
 from mpreg_core.names import INTERNAL, PARTS
 
 
@@ -16,7 +17,7 @@ class ExpiredError(Exception):
     """The deadline passed while a call waited for its thread: the handler did not run."""
 
 
-class RunningCall(Struct, gc=False):
+class RunningCall(Struct, gc=False, eq=False):
     """A call whose handler has started. Its tasks and threads share this through their context."""
 
     deadline_s: float
@@ -25,19 +26,14 @@ class RunningCall(Struct, gc=False):
     is_over: bool = False
     has_failed_request: bool = False
 
-    def timeout_for(self, service: str, timeout_s: float) -> float:
-        """Return the timeout of a nested request. Raises `RequestTimeoutError` if no time is left."""
+    def timeout_for(self, timeout_s: float) -> float:
+        """Return the timeout of a nested request. After the deadline, a handler no longer works for its caller."""
         if isinstance(sys.exception(), anyio.get_cancelled_exc_class()):  # the handler cleans up
             return timeout_s
         if self.task is not None and not is_awaited_by(self.task):  # background work may outlive the handler
             return timeout_s
         left_s = self.deadline_s - time.monotonic()
-        if left_s <= 0:
-            message = (
-                f"the handler's deadline passed before it called {service}; inherit_deadline=False sends it anyway"
-            )
-            raise RequestTimeoutError(message, definite=True)
-        return min(timeout_s, left_s)
+        return left_s if 0 < left_s < timeout_s else timeout_s
 
     def on_error(self, error: BaseException) -> None:
         """Record that a nested request has failed, or was cancelled."""
@@ -59,6 +55,12 @@ class RunningCall(Struct, gc=False):
 
 
 running_call: ContextVar[RunningCall | None] = ContextVar("running_call", default=None)
+
+running_calls: dict[RunningCall, str] = {}
+"""The calls that run in any thread of this process, and their services."""
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=running_calls.clear)
 
 
 def parent_of(service: str) -> RunningCall | None:

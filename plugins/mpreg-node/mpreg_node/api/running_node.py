@@ -153,6 +153,7 @@ class RunningNode(Federation, NodeApi):
         events.on_change = self._on_listeners
         self._on_listeners()
         self.subscriptions = Subscriptions(self._loops)
+        self._loops.drain_timeout_s = plan.config.node.drain_timeout
         self._queues: dict[int, str] = {}  # the queue group of a subscriber, by its token
         self.keys = Keys(driver, self.commands, self.feature)
         self.recent = EventRing(f"{self.name}/{self._state.settings.started_ms:x}", self.registrations.services_of)
@@ -313,7 +314,7 @@ class RunningNode(Federation, NodeApi):
             parent = parent_of(service)
             if parent is not None and inherit_deadline:
                 check_timeout(timeout)
-                timeout = parent.timeout_for(service, timeout)
+                timeout = parent.timeout_for(timeout)
             begun_s = time.monotonic()
             try:
                 with self._span(service, trace) as told:
@@ -361,6 +362,7 @@ class RunningNode(Federation, NodeApi):
             with self._driver.step() as core:
                 core.registry.serve(service, None, concurrency, tags_of(tags))
             self.add_handler(service, adapted, concurrency or 0)
+            self._loops.has_served = True
 
     def access(self, identity: Identity, door: str, source: str = "") -> Access:
         """Return what a caller may do here. `door` and `source` say where it came in, for reports.

@@ -1,0 +1,122 @@
+"""After the signal to stop, loops over messages and jobs end when the handlers have, which may wait for them."""
+
+from collections import defaultdict
+from contextlib import asynccontextmanager
+from functools import partial
+from itertools import count
+
+import anyio
+import pytest
+from real_nodes import port_of, until
+
+from mpreg_client import Client
+from mpreg_client.loops import WITHDRAW_S, stop_loops
+
+pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+
+
+class Shop:
+    """A program whose handler `order` waits until its loop has read the payment."""
+
+    def __init__(self, hub):
+        self.hub, self.paid, self.replies, self.has_loop = hub, defaultdict(anyio.Event), [], True
+
+    async def order(self, request):
+        await self.paid[request.payload].wait()
+        return request.payload
+
+    async def order_stream(self, request):
+        yield await self.order(request)
+
+    async def read(self, items):
+        async for item in items:
+            self.paid[item.payload].set()
+            if hasattr(item, "ack"):
+                await item.ack()
+        self.has_loop = False
+
+    async def buy(self, number):
+        self.replies.append((await self.hub.request("order", number, timeout=20)).payload)
+
+    async def buy_stream(self, number):
+        async with self.hub.stream("order_stream", number) as items:
+            self.replies += [item async for item in items]
+
+    async def pay(self, number):
+        """Pay after the loop has had the time to end wrongly."""
+        await anyio.sleep(3 * WITHDRAW_S)
+        await self.hub.publish("paid", number)
+        await self.hub.queue("paid").put(number)
+        await until(lambda: number in self.replies)
+
+
+@asynccontextmanager
+async def running(node, server="client", reader="client", source="messages", **options):
+    async with (runner := node("g", "global", "us")) as hub, Client(port_of(runner), **options) as client:
+        shop, programs = Shop(hub), {"client": client, "node": hub}
+        shop.client = client
+        await programs[server].serve("order", shop.order)
+        await programs[server].serve("order_stream", shop.order_stream)
+        async with programs[reader].subscribe("paid") as messages, anyio.create_task_group() as tasks:
+            tasks.start_soon(shop.read, messages if source == "messages" else programs[reader].queue("paid").work())
+            yield shop, tasks
+            await until(lambda: not shop.has_loop)
+            tasks.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(
+    ("server", "reader", "source", "call"),
+    [
+        ("client", "client", "messages", Shop.buy),
+        ("client", "client", "jobs", Shop.buy_stream),
+        ("node", "node", "jobs", Shop.buy),
+        ("node", "client", "messages", Shop.buy),
+    ],
+)
+async def test_a_loop_outlasts_the_handlers_of_the_signal_and_those_that_begin_meanwhile(
+    node, server, reader, source, call
+):
+    async with running(node, server, reader, source) as (shop, tasks):
+        tasks.start_soon(call, shop, 1)
+        await until(lambda: 1 in shop.paid)
+        stop_loops()
+        await anyio.sleep(2 * WITHDRAW_S)
+        tasks.start_soon(call, shop, 2)
+        await until(lambda: 2 in shop.paid)
+        await shop.pay(1)
+        await shop.pay(2)
+
+
+async def test_a_loop_outlasts_all_calls_of_a_drain(node):
+    async with running(node) as (shop, tasks):
+        await shop.client.serve("order", shop.order, concurrency=1)
+        for number in range(4):
+            tasks.start_soon(shop.buy, number)
+        await until(lambda: shop.paid and len(shop.hub._core.requests) >= 4)
+        stop_loops()
+        tasks.start_soon(shop.client._attached.finish, 30)
+        for paid in range(4):
+            await until(lambda paid=paid: len(shop.paid) > paid)
+            await shop.pay([*shop.paid][paid])
+
+
+async def test_requests_that_always_overlap_do_not_keep_a_loop(node):
+    async with running(node) as (shop, tasks):
+        for number in count():
+            tasks.start_soon(shop.buy, number)
+            await until(partial(shop.paid.__contains__, number))
+            if not number:
+                stop_loops()
+            elif not shop.has_loop:
+                break
+            await anyio.sleep(WITHDRAW_S)
+            shop.paid[number - 1].set()
+            assert number < 50
+
+
+async def test_an_endless_stream_leaves_a_loop_a_part_of_the_drain_timeout(node):
+    async with running(node, drain_timeout=0.4) as (shop, tasks):
+        tasks.start_soon(shop.buy_stream, 1)
+        await until(lambda: shop.paid)
+        stop_loops()
+    assert shop.client._loops.overrun_s == pytest.approx(0.3)
