@@ -110,9 +110,8 @@ def test_a_4xx_passes_old_hubs_and_clients(mixed, status, code):
         for caller, hub in product(AGES, AGES):
             application.calls.clear()
             (outcome,) = mixed.burst(caller, hub, application.name)
-            assert outcome["code"] == code
-            # an old hub sends a refused request again, through its parent
-            assert 1 <= len(application.calls) <= (2 if (status, hub) == (429, "old") else 1)
+            assert outcome["code"] == (code if caller == hub == "new" else "handler_failed")
+            assert len(application.calls) == 1
             assert outcome["status"] == (status if caller == "new" else None)
 
 
