@@ -49,7 +49,7 @@ from mpreg_core.api.identity import Principal
 from mpreg_core.api.messages import T
 from mpreg_core.api.state import ANYTHING, Scope
 from mpreg_core.errors import ConflictError, HandlerError, InvalidInputError, MpregError, PayloadTooLargeError
-from mpreg_core.limits import MESSAGE_BYTES_MAX
+from mpreg_core.limits import MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX
 
 logger = logging.getLogger("mpreg.queues")
 
@@ -99,12 +99,14 @@ def _size(job: NewJob) -> int:
     return len(job.payload) + len(job.key) + len(job.headers) + len(job.name) + JOB_OVERHEAD_BYTES
 
 
-def _parts(jobs: Sequence[NewJob]) -> Iterator[Sequence[NewJob]]:
-    """Split jobs into calls. Each job has a copy of the headers, so a trace alone could make one call too large."""
+def _parts(queue: str, scope: Scope, jobs: Sequence[NewJob]) -> Iterator[Sequence[NewJob]]:
+    """Split jobs that do not fit into one call. Each has a copy of the headers, so a trace alone can cause that."""
     first = size = 0
     for at, job in enumerate(jobs):
         size += _size(job)
         if size > BATCH_BYTES_MAX:
+            if not first and len(encode_payload(wire.encode(wire.Put(queue, scope, tuple(jobs))))) <= REQUEST_BYTES_MAX:
+                break
             yield jobs[first:at]
             first, size = at, _size(job)
     yield jobs[first:]
@@ -171,7 +173,7 @@ class QueueChannel:
 
     async def put(self, queue: str, scope: Scope, jobs: Sequence[NewJob], identity: Principal | None = None) -> None:
         """Enqueue jobs, in one call with those of concurrent tasks."""
-        for number, part in enumerate(_parts(jobs)):
+        for number, part in enumerate(_parts(queue, scope, jobs)):
             try:
                 await self.together.add((wire.put_for(part), queue, scope, identity), part, sum(map(_size, part)))
             except MpregError as error:
@@ -272,7 +274,7 @@ class QueueChannel:
         """Return all prefetched jobs, because the client closes or the node stops."""
         for jobs in tuple(self._sources):
             jobs.close()
-        if not any(jobs.is_stopped and jobs.running for jobs in self._sources):  # else the drain waits for them
+        if not any(jobs.is_stopping and jobs.running for jobs in self._sources):  # else the drain waits for them
             self.unsettled.close()
         await self.finish()
 
@@ -328,7 +330,7 @@ class Queue(Generic[T]):
     ) -> None:
         """Enqueue jobs, and return when a quorum of hubs has stored them.
 
-        If a hub fails during the call, the client retries at another one, and the jobs are deduplicated. Over 384 KiB
+        If a hub fails during the call, the client retries at another one, and the jobs are deduplicated. Over 512 KiB
         of jobs are sent in parts: after an error that is not `definite`, the first ones may be stored.
 
         :param payloads: one job or several, each up to 128 KiB: bytes, JSON values or objects of the queue's type.

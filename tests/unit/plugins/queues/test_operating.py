@@ -85,6 +85,15 @@ async def test_headers_make_no_batch_too_large(hub):
 
 
 @pytest.mark.slow
+async def test_jobs_that_fit_into_one_call_are_stored_or_refused_together(hub):
+    await hub.queue("mail").put(*range(150))
+    with pytest.raises(OverloadedError, match="is full") as caught:
+        await hub.queue("mail").put(*[b"a" * 1000] * 500)
+    assert caught.value.definite
+    assert (await hub.feature("queues").seen())[0].waiting == 150
+
+
+@pytest.mark.slow
 async def test_each_dead_letter_has_its_cause_and_a_forgotten_job_is_logged(hub, caplog):
     for reason in ("", "ö" * 999):
         await hub.queue("mail").put(1)
