@@ -67,6 +67,18 @@ def test_a_member_without_a_vote_learns_each_commit_at_once(engine: str) -> None
         assert core.state.stacks["global"].consensus.machine.holds(core.replication.scopes.full("federation", key).path)
 
 
+@pytest.mark.slow
+def test_without_placement_each_member_votes() -> None:
+    pool = VotingPool("quorum", "abcd", regions="xxyz")
+    assert pool.settles("acd")
+    for name, node in pool.world.nodes.items():
+        pool.world.crash(name)
+        node.settings = replace(node.settings, places_voters=False)
+        pool.world.start(name)
+        pool.world.run(5)
+    assert pool.settles("abcd", 90)
+
+
 def stays(pool: VotingPool, for_s: float) -> bool:
     before = pool.voters("a")
     return pool.world.run_until(lambda: pool.voters("a") != before, for_s) >= for_s - 0.01

@@ -1,6 +1,7 @@
 """The middleware that traces: spans by OpenTelemetry's conventions for RPC and messaging, and W3C propagation."""
 
 import logging
+import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import lru_cache, partial
@@ -34,13 +35,15 @@ _w3c = CompositePropagator((TraceContextTextMapPropagator(), W3CBaggagePropagato
 def traced(layers: Sequence[Middleware]) -> Sequence[Middleware]:
     """Add tracing if the program has set a tracer provider. The other layers see the span, and can add baggage."""
     provider = trace.get_tracer_provider()
-    if isinstance(provider, trace.ProxyTracerProvider | trace.NoOpTracerProvider):
-        return layers
-    return partial(_in_span, _tracer(provider)), *layers, _propagate
+    tracer = _tracer(provider)
+    return layers if tracer is None else (partial(_in_span, tracer), *layers, _propagate)
 
 
 @lru_cache(1)
-def _tracer(provider: TracerProvider) -> Tracer:
+def _tracer(provider: TracerProvider) -> Tracer | None:
+    disabled = os.environ.get("OTEL_PYTHON_DISABLED_INSTRUMENTATIONS", "").replace(",", " ").split()
+    if "mpreg" in disabled or isinstance(provider, trace.ProxyTracerProvider | trace.NoOpTracerProvider):
+        return None
     return provider.get_tracer("mpreg", __version__)
 
 

@@ -20,6 +20,7 @@ class GatewayOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
       direction.
     - `trusted_proxies`: the addresses or networks, such as `10.0.0.0/24`, of proxies in front of the gateway. Only
       their `X-Forwarded-*`, `X-Real-Ip` and `Forwarded` headers reach applications.
+    - `starts_traces`: add a sampled `traceparent` to a request that has no valid one, as 0.2.0 does.
     """
 
     port: int | None = None
@@ -27,6 +28,7 @@ class GatewayOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     timeout: float = 60.0
     idle_timeout: float = 300.0
     trusted_proxies: tuple[str, ...] = ()
+    starts_traces: bool = False
 
     def __post_init__(self) -> None:
         if self.port is not None and not 0 <= self.port <= 65_535:

@@ -2,6 +2,7 @@
 
 import re
 from functools import lru_cache
+from random import getrandbits
 from urllib.parse import unquote, unquote_to_bytes
 
 from mpreg_core import INTERNAL
@@ -14,6 +15,7 @@ from mpreg_gateway.refusal import RefusalError
 _HOST = re.compile(rb"([\w.~-]+)\.service\.mpreg\.?(?::\d{0,5})?", re.IGNORECASE)
 _ABSOLUTE = re.compile(rb"http://(?:[^/?#@]*@)?([^/?#]*)(.*)", re.IGNORECASE)
 _CARRIES_HTTP = re.compile(rb"\b(?:h2c?|http|tls)\b", re.IGNORECASE)
+_TRACEPARENT = re.compile(rb"(?!ff)[0-9a-f]{2}-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}(-.*)?")
 _PARENT_SEGMENT = re.compile(rb"[/\\]\.\.(?:[/\\;#]|$)")
 
 
@@ -76,6 +78,13 @@ class Routed:
     def add_fields(self, lines: bytes) -> None:
         """Add lines of the gateway's own, which the client's `Connection` cannot remove."""
         self._fields += lines
+
+    def start_trace(self) -> None:
+        """Add a `traceparent`, unless the request has one that is valid (W3C Trace Context, section 4.3)."""
+        traces = [line.partition(b":")[2].strip() for line in self.head.lines if line[:12].lower() == b"traceparent:"]
+        if len(traces) != 1 or not _TRACEPARENT.fullmatch(traces[0]):
+            self.head.drop((b"traceparent", b"tracestate"))
+            self._fields += b"traceparent: 00-%032x-%016x-01\r\n" % (getrandbits(128) or 1, getrandbits(64) or 1)
 
     def claimed_services(self) -> set[str]:
         """Return the values of `X-Mpreg-Service`."""

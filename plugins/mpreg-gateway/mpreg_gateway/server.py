@@ -87,6 +87,7 @@ class Server:
         self._tls = port.tls
         self._scheme = b"https" if port.tls is not None else b"http"
         self._trusted = [ip_network(it) for it in options.trusted_proxies]
+        self._starts_traces = options.starts_traces
         self._audit = port.audit
         self._authentication = Authentication(context) if context.authenticator is not None else None
         zeros = (DIRECT, RELAYED, CUT_OFF, REPORTS_LOST, DROPPED, *map(_errors, STATUS_OF))
@@ -214,6 +215,8 @@ class Server:
             head = parse_request(data)
             client.keeps_alive = head.keeps_alive and head.method != b"CONNECT"  # bytes for the tunnel may follow
             request = Routed(head, client.origin, tunnel)
+            if self._starts_traces:
+                request.start_trace()
             if self._authentication is None:
                 caller = ANYBODY
             else:

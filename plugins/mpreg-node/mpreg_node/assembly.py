@@ -85,7 +85,8 @@ def assemble(
                 transport.learn(occurrence.event.member)
         on_occurrences(occurrences)
 
-    callers = Callers(plugins.of(CallerSpec), config.hubs.application_networks)
+    hubs = config.hubs
+    callers = Callers(plugins.of(CallerSpec), hubs.application_networks, reads_statuses=hubs.application_statuses)
     driver = Driver(make_core, transport, plan.journal, shown, seals_of(config), callers)
     return driver, {plane: Endpoint(plan.host, port) for plane, port in ports.items()}
 
@@ -166,6 +167,7 @@ def settings_of(
         version=__version__,
         records=records,
         default_scope=config.federation.default_scope,
+        places_voters=config.federation.voter_placement,
         durable=node.data_dir is not None,
         is_new=not config.network.membership_port,
         secured=not config.security.takes_plain,

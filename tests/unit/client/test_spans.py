@@ -105,3 +105,16 @@ async def test_baggage_that_does_not_fit_is_logged_and_fails_no_call(it, spans, 
     context.detach(token)
     assert reply.payload == [f"{spans()[0].context.trace_id:032x}", {}, {}]
     assert "baggage for 'current' is left out" in caplog.text
+
+
+@pytest.mark.slow
+@each_kind
+async def test_a_program_can_switch_the_spans_and_the_baggage_off(it, spans, monkeypatch):
+    monkeypatch.setenv("OTEL_PYTHON_DISABLED_INSTRUMENTATIONS", "redis, mpreg")
+    await it.serve("current", current)
+    token = context.attach(baggage.set_baggage("tenant", "a"))
+    try:
+        assert (await it.request("current", None)).payload[2] == {}
+    finally:
+        context.detach(token)
+    assert not spans()

@@ -107,6 +107,8 @@ class FederationSection(Section, frozen=True, kw_only=True):
     - `default_scope`: the scope of a key, counter or proposal if the caller names none. Give all nodes the same one.
       If it is not set, a node keeps the default of the release that last wrote its `data_dir`. A new node takes the
       default of the hub that it joins, and a new federation has `federation`.
+    - `voter_placement`: whether voters are placed by region and zone. If false, the oldest members vote, as in 0.2.0.
+      Give all hubs the same value.
     """
 
     name: str = "mpreg"
@@ -114,6 +116,7 @@ class FederationSection(Section, frozen=True, kw_only=True):
     peers: dict[str, Peer | Host] = {}
     bootstrap_expect: Count | None = None
     default_scope: Scope | None = None
+    voter_placement: bool = True
 
 
 class NetworkSection(Section, frozen=True, kw_only=True):
@@ -179,6 +182,8 @@ class HubsSection(Section, frozen=True, kw_only=True):
     - `check_commands`: whether a cluster's health check may run a command on this host.
     - `application_networks`: the networks in which this hub may call applications, such as `10.0.0.0/8`. By default, it
       may call all but link-local addresses.
+    - `application_statuses`: whether an application's 429 means `overloaded`, and another 4xx is final. If false, each
+      status but 2xx is `handler_failed`, without `status` and `body`, as in 0.2.0.
     """
 
     max_regional_hubs: Count = 100
@@ -186,6 +191,7 @@ class HubsSection(Section, frozen=True, kw_only=True):
     max_clusters: Count = 1000
     check_commands: bool = False
     application_networks: tuple[str, ...] = ()
+    application_statuses: bool = True
 
 
 class MemorySection(Section, frozen=True, kw_only=True):

@@ -183,6 +183,7 @@ class NodeSettings:
     default_scope: Scope | None = None  # as configured
     shortcuts: bool = True  # steady traffic from, through or to this hub may skip hubs
     keeps_connections: bool = True  # the transport does not close a connection after each batch
+    places_voters: bool = True  # by failure domain
 
 
 PartsOf = Callable[[PoolTier], PoolBindings]

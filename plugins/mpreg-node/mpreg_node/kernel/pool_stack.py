@@ -434,7 +434,7 @@ class PoolStack:
 
         There are none while one runs an older release, because it would give each member its vote back.
         """
-        if self.tier == "local":
+        if self.tier == "local" or not self.state.settings.places_voters:
             return ()
         members = (self.table.member(node) or self.absent[node] for node in ids)
         self._domains = {member.id: self.state.domain_of(member, self.tier) for member in members}
