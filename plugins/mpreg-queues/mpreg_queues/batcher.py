@@ -59,11 +59,12 @@ class EnqueueBatcher:
     def advance(self, consumers: dict[str, deque[Consumer]]) -> None:
         """Propose pages. The same decision delivers jobs to waiting workers."""
         for name, waiting in list(self._jobs.items()):
-            while waiting and not self._consensus.is_busy:
+            while waiting and self._consensus.has_room_for_page:
                 if self._consensus.is_putting(name) and (len(waiting) < BATCH_FULL or self._could_overtake(name)):
                     break
                 if not self._skip(waiting):
                     self._propose_page(self._job_index.queue(name), waiting, consumers.get(name))
+                    self._jobs[name] = self._jobs.pop(name)  # queues take turns
             if not waiting:
                 del self._jobs[name]
 

@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator
 
 from mpreg_core import NS_PER_S, Proposal, ReadDone
 from mpreg_core.errors import WrongVersionError
+from mpreg_core.limits import PROPOSED_BYTES_MAX
 from mpreg_node.compat.peers import has_metadata
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
@@ -43,6 +44,11 @@ class ConsensusClient:
         return len(self.open) >= OPEN_MAX
 
     @property
+    def has_room_for_page(self) -> bool:
+        """False while many bytes are under way, behind which lease renewals would wait."""
+        return not self.open or (not self.is_busy and sum(it.size for it in self.open.values()) < PROPOSED_BYTES_MAX)
+
+    @property
     def may_be_behind(self) -> bool:
         """True if this process was paused, and no read barrier has succeeded since."""
         return self._confirmed_ns < self._state.woke_ns
@@ -56,7 +62,7 @@ class ConsensusClient:
 
     def propose(self, key: str, value: bytes, after: int, proposed: OpenProposal) -> None:
         """Propose a value that commits only if `after` is still the key's latest index (compare-and-swap)."""
-        proposed.due_ns = self._state.now_ns + DECISION_TIMEOUT_NS + GRACE_NS
+        proposed.due_ns, proposed.size = self._state.now_ns + DECISION_TIMEOUT_NS + GRACE_NS, len(value)
         self.open[self.propose_untracked(key, value, after)] = proposed
 
     def propose_untracked(self, key: str, value: bytes, after: int) -> str:

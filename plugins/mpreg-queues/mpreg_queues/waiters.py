@@ -77,7 +77,7 @@ class OpenProposal(Struct, eq=False):
     """An undecided proposal: a page with new `jobs` of a `queue`, or, if `queue` is empty, new delivery states.
 
     A page has a `change`, too, if it delivers jobs to waiting workers. `is_compaction`: it is a page without jobs.
-    After `due_ns`, the proposal counts as timed out.
+    After `due_ns`, the proposal counts as timed out. `size` is that of its value.
     """
 
     slot: PageSlot
@@ -86,3 +86,4 @@ class OpenProposal(Struct, eq=False):
     change: SlotChange
     due_ns: int = 0
     is_compaction: bool = False
+    size: int = 0

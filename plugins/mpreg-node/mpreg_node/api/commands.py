@@ -24,6 +24,7 @@ from mpreg_core.errors import (
 )
 from mpreg_core.ids import NodeId, PoolTier
 from mpreg_core.units import ns, seconds
+from mpreg_node.api.forwarded_writes import ForwardedWrites
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.requests.request_state import Outcome
 from mpreg_node.features.shared.journaled_store import STATE_JOURNAL, not_synced, not_writable
@@ -42,6 +43,7 @@ class Commands:
 
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
+        self.forwarded = ForwardedWrites(driver.core.state.id)
 
     async def request(
         self,

@@ -504,8 +504,9 @@ class RunningNode(Federation, NodeApi):
         value = to_json(value, from_program=True)
         above, timeout_s = self._core.replication.scopes.above(scope), timeout or self._proposal_timeout_s
         if above is not None:
-            call = to_json(ProposeCall(key, value, scope, timeout_s))
-            answer = await self.commands.ask_above(above, PROPOSE, call, timeout_s)
+            async with self.commands.forwarded.turn(above, key, value, timeout_s) as left_s:
+                call = to_json(ProposeCall(key, value, scope, left_s))
+                answer = await self.commands.ask_above(above, PROPOSE, call, left_s)
             decision = msgspec.convert(answer, Decision)
             self._views.decided_above.append(decision)
             return ended(decision)

@@ -6,12 +6,14 @@ The engine commits it there or never, so `Decided.index` only has to be ordered.
 state, because each proposal gives a lower bound for its index (`Proposal.above`).
 
 An engine refuses proposals beyond its limit, so they wait here. The next room goes to renewals, then to the ends of
-leases and the node's own writes, and then to other writes in the order in which they came.
+leases and the node's own writes, and then to other writes in the order in which they came. Before that, a large write
+waits for its turn in the pool's `ByteWindow`.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from heapq import heappop, heappush
 from typing import Any, TypeAlias
 
@@ -46,6 +48,7 @@ from mpreg_node.crdt.version import decode
 from mpreg_node.features.registry.policies import (
     check_policy,
 )
+from mpreg_node.features.state.byte_window import SMALL_BYTES, ByteWindow
 from mpreg_node.features.state.origins import horizon_of, is_decided_by, marked, stem_of
 from mpreg_node.features.state.replication import Replication, state_item
 from mpreg_node.kernel.feature import Feature
@@ -59,6 +62,10 @@ GRACE_NS = NS_PER_S
 INDEXES_MAX = 100_000
 
 NO_ROOM = "the consensus engine has too many pending proposals"
+NO_WINDOW = "earlier large writes took all the time: nothing was written; write fewer at once, or raise the timeout"
+
+RESERVE_DIVISOR = 4
+"""A write waits for room until only this part of its timeout is left."""
 
 RESUBMIT, RESUBMIT_NS = "resubmit", 100 * NS_PER_MS
 """The timer that retries deferred proposals, in case that no proposal ends and makes room."""
@@ -177,6 +184,8 @@ class Decisions(Feature):
         self._in_engine: Counter[PoolId] = Counter()  # of those
         self._submitted = 0
         self._deferred: dict[PoolId, list[Deferrable]] = {}  # heaps, never empty
+        self._windows = defaultdict[PoolId, ByteWindow[str]](ByteWindow)
+        self._held: dict[str, Deferrable] = {}  # by proposal id, while they wait in a window
         self._indexes: dict[FullKey, int] = {}
         self._deciders: dict[FullKey, NodeId] = {}
         self.on_leased: Callable[[FullKey], None] = lambda full: None
@@ -335,13 +344,39 @@ class Decisions(Feature):
             stack.consensus.call("on_proposal", proposal)
             return proposal.id
         self._submitted += 1
-        reserve_ns = timeout_ns // 4 if term_ns == WRITE else 0
+        reserve_ns = timeout_ns // RESERVE_DIVISOR if term_ns == WRITE else 0
         it = Deferrable(term_ns, self._submitted, state.now_ns + timeout_ns, stack.pool, proposal, reserve_ns)
+        if (len(encoded) > SMALL_BYTES or self._held) and term_ns == WRITE and not self._enter_window(it):
+            return proposal.id
         if not self._has_room(it) or (term_ns == WRITE and stack.pool in self._deferred):
             self._defer(it)
         else:
             self._enter_engine(stack, it)
         return proposal.id
+
+    def _enter_window(self, it: Deferrable) -> bool:
+        """Return True if a write may go on to the engine now."""
+        name, window = it.proposal.id, self._windows[it.pool]
+        self._waiting[name] = partial(self._leave_window, window, name, self._waiting[name])
+        if window.enter(name, it.proposal.key, len(it.proposal.value)):
+            return True
+        self._held[name] = it
+        self._overdue.set(name, it.end_ns - it.reserve_ns)
+        return False
+
+    def _leave_window(self, window: ByteWindow[str], name: str, answer: Answer, result: Struct | MpregError) -> None:
+        window.leave(name)
+        self._held.pop(name, None)
+        if window.first is not None:
+            self._overdue.set(RESUBMIT, self._state.now_ns + 1)
+        answer(result)
+
+    def _admit_held(self) -> None:
+        for window in self._windows.values():
+            while (name := window.first) is not None:
+                window.admit_first()
+                self._defer(it := self._held.pop(name))
+                self._overdue.set(name, it.end_ns + GRACE_NS)
 
     def _has_room(self, it: Deferrable) -> bool:
         """True if the engine should have room. Writes leave a quarter of it to leases and other features."""
@@ -536,9 +571,12 @@ class Decisions(Feature):
         """Time out the operations that the engine never answered, and retry deferred proposals."""
         for name in self._overdue.pop_due(self._state.now_ns):
             if name == RESUBMIT:
+                self._admit_held()
                 for pool in list(self._deferred):
                     self._review_deferred(pool)
-                if self._deferred:
+                if self._deferred and RESUBMIT not in self._overdue:
                     self._overdue.set(RESUBMIT, self._state.now_ns + RESUBMIT_NS)
-                continue
-            self._answer(name, NoQuorumError("the consensus engine did not respond in time", where=self._state.id))
+            elif name in self._held:
+                self._answer(name, UnavailableError(NO_WINDOW, where=self._state.id))
+            else:
+                self._answer(name, NoQuorumError("the consensus engine did not respond in time", where=self._state.id))
