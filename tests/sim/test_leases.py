@@ -244,10 +244,11 @@ def test_programs_meet_at_a_barrier(fleet, seed):
 
 @pytest.mark.planted
 def test_a_holder_that_does_not_renew_and_believes_that_it_did_is_found(fleet, monkeypatch):
-    async def renewed(lease, entry):
-        return True
+    async def renew(lease, keeping):
+        lease._extend(lease._now())
+        keeping.deadline = lease._ends_at
 
-    monkeypatch.setattr(leases.Lease, "_renewed", renewed)
+    monkeypatch.setattr(leases.Lease, "_renew", renew)
     with pytest.raises(AssertionError, match="had the lock until"):
         check(*play(fleet(1, loss=0.01), 1))
 

@@ -10,14 +10,14 @@ from secrets import token_hex
 from typing import Annotated
 
 import anyio
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, ValidationError, convert
 
 from mpreg_admin_http.call import Call
 from mpreg_admin_http.messages import Input, Name, Nothing, Wait
 from mpreg_admin_http.route import AnyRoute, Route
 from mpreg_admin_http.rules import Rule, needs
 from mpreg_client.federation import LEADERS, LOCKS
-from mpreg_client.leases import MARGIN, RENEW, RETRY_S, WAIT
+from mpreg_client.leases import DECISION_S_MAX, MARGIN, RETRY_S, SLOW, WAIT, next_wait_s
 from mpreg_client.releases import GRANT_S, Release
 from mpreg_core import (
     LEASE_S_MAX,
@@ -37,7 +37,9 @@ from mpreg_node.features.locks.views import waiting_of
 TTLS_S = {LOCKS: 15.0, LEADERS: 5.0}
 
 ATTEMPT_S_MAX = 2.0
-"""Longest wait in the queue between two checks that the node does not drain."""
+"""Longest wait in the queue between two checks that the node does not drain, unless the pool is slow."""
+
+RENEWAL_S_MIN = 3.0
 
 
 class AcquireBody(Input, frozen=True):
@@ -104,11 +106,13 @@ async def acquire(prefix: str, call: Call[Nothing, AcquireBody]) -> LeaseAnswer:
     # An equal value renews the lease with its first TTL. So the TTL is in the value, or `valid_for` could be wrong.
     value: Json = {"holder": body.holder or call.identity.subject, "id": body.id or token_hex(8), "ttl": float(ttl_s)}
     release = Release(keys, key, body.scope, value, ttl_s)
+    most_s = usual_s = min(WAIT * ttl_s, ATTEMPT_S_MAX)
     try:
         while True:
             call.begin_work()
             asked_s = anyio.current_time()
-            wait_s = max(0.0, min(WAIT * ttl_s, ATTEMPT_S_MAX, begun_s + body.wait - asked_s))
+            wait_s = max(0.0, min(most_s, begun_s + body.wait - asked_s))
+            most_s = next_wait_s(wait_s, ttl_s)
             doubt_ends_at, release.doubt_ends_at = release.doubt_ends_at, asked_s + wait_s + GRANT_S
             try:
                 entry = await keys.take(key, value, ttl=ttl_s, wait=wait_s, scope=body.scope)
@@ -118,9 +122,10 @@ async def acquire(prefix: str, call: Call[Nothing, AcquireBody]) -> LeaseAnswer:
                 is_over = anyio.current_time() >= begun_s + body.wait
                 if is_over or not (error.retryable or isinstance(error, ExistsError)):
                     raise
-                await anyio.sleep(0 if isinstance(error, ExistsError) else RETRY_S)
+                most_s, pause_s = (usual_s, 0.0) if isinstance(error, ExistsError) else (most_s, RETRY_S)
+                await anyio.sleep(pause_s)
             else:
-                is_late = anyio.current_time() - asked_s >= RENEW * ttl_s  # then the next attempt renews it
+                is_late = anyio.current_time() - asked_s >= SLOW * ttl_s  # then the next attempt renews it
                 if not is_late or asked_s >= begun_s + body.wait:
                     return LeaseAnswer(entry.index, ttl_s, round(asked_s - begun_s + (1 - MARGIN) * ttl_s, 3))
     except BaseException:
@@ -131,13 +136,21 @@ async def acquire(prefix: str, call: Call[Nothing, AcquireBody]) -> LeaseAnswer:
 
 async def renew(prefix: str, call: Call[Nothing, LeaseBody]) -> Nothing:
     key, keys = _key(prefix, call.path["name"]), call.backend.keys
+    timeout_s = max(RENEWAL_S_MIN, SLOW * await _ttl_s(call, key, prefix))
     try:
-        await keys.renew(key, call.body.token, scope=call.body.scope)
+        await keys.renew(key, call.body.token, scope=call.body.scope, timeout=min(timeout_s, DECISION_S_MAX))
     except (ConflictError, NotFoundError):
         raise ConflictError(
             f"the lease with the token {call.body.token} has ended: acquire it again", where=key
         ) from None
     return Nothing()
+
+
+async def _ttl_s(call: Call[Nothing, LeaseBody], key: str, prefix: str) -> float:
+    """Return the TTL with which `acquire` has made a lease, or the default if this node does not have it."""
+    with suppress(MpregError, ValidationError, KeyError, TypeError):
+        return convert((await call.backend.keys.get(key, scope=call.body.scope)).value["ttl"], float)
+    return TTLS_S[prefix]
 
 
 async def release(prefix: str, call: Call[Nothing, LeaseBody]) -> ReleasedAnswer:

@@ -208,6 +208,9 @@ class Client(Federation):
     def _default_scope(self) -> Scope:
         return self._attached.default_scope
 
+    def _refusal(self) -> MpregError | None:
+        return self._selector.refusal
+
     @property
     def _attached(self) -> HubConnection:
         if self._entered is None:

@@ -27,7 +27,7 @@ from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
 from mpreg_core.api.members import MemberSeen
 from mpreg_core.api.messages import MessagesApi, Payload, RequestOptions, T, TypeForm, Value
 from mpreg_core.api.state import ANYTHING, DEFAULT_SCOPE, Decision, Scope
-from mpreg_core.errors import InvalidInputError, NotFoundError
+from mpreg_core.errors import InvalidInputError, MpregError, NotFoundError
 
 if TYPE_CHECKING:
     from mpreg_client.barriers import Barrier
@@ -481,7 +481,11 @@ class Federation(MessagesApi, ABC):
         _check_wait(timeout_s)
         if not isinstance(ttl_s, int | float):
             raise InvalidInputError(f"expected a time to live in seconds, got {ttl_s!r:.80}", where="ttl")
-        return lambda key: Lease(self.state, key, self.name, ttl_s, scope, self._releases, places)
+        return lambda key: Lease(self.state, key, self.name, ttl_s, scope, self._releases, places, self._refusal)
+
+    def _refusal(self) -> MpregError | None:
+        """Return why hubs refuse this program now, if they do."""
+        return None
 
     def counter(self, name: str, *, scope: Scope = DEFAULT_SCOPE) -> "Counter":
         """Return a handle of a replicated counter. This sends nothing.

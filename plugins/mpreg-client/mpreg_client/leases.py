@@ -4,13 +4,17 @@ The key expires a TTL after its last renewal. The deciding pool measures that ti
 The holder counts from before it sent the renewal, so its own time ends first (Gray and Cheriton 1989, "Leases"). A
 tenth of the TTL before that, the protected body is cancelled.
 
+A lease is kept whenever a decision takes less than a third of the TTL: a renewal is sent after 0.3 of it, or when the
+previous one has succeeded, and may take all the time that is left. If it has no response soon, another attempt begins
+beside it, in case that the first is lost.
+
 No lease is tied to a hub: if a hub fails, the next one renews. But no lock can stop a paused process that resumes too
 late. So each holder gets a fencing token that is larger than all earlier ones, and the protected resource can refuse a
 lower one (Kleppmann 2016, "How to do distributed locking").
 """
 
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 from math import inf
@@ -34,6 +38,7 @@ from mpreg_core.errors import (
     NotFoundError,
     RequestTimeoutError,
 )
+from mpreg_core.limits import REQUEST_TIMEOUT_S_MAX
 
 PLACES = "places"
 """The field in the values of a semaphore's keys that has its size."""
@@ -42,10 +47,14 @@ MARGIN = 0.1
 """Share of the TTL that a holder gives up, so that its body has ended when the lease expires."""
 
 WAIT, RENEW, TRY, RETRY = 0.15, 0.3, 0.16, 0.04
-"""Shares of the TTL: the long poll for the lock, the renewal interval, the timeout of one renewal, and the delay before
-its retry. They allow three attempts to renew."""
+"""Shares of the TTL: the long poll for the lock, the renewal interval, the time in which a renewal is expected, and the
+delay before the next attempt. They allow at least three attempts to renew."""
+
+SLOW = 0.45
+"""Share of the TTL that a grant may take. A renewal that is as slow then still comes in time."""
 
 WAIT_S_MAX, TRY_S_MAX = 30.0, 2.0
+DECISION_S_MAX = 0.9 * REQUEST_TIMEOUT_S_MAX
 RETRY_S = 0.2
 REQUEST_SHARE = 0.7
 """Share of the remaining time that one request may take, so that its response comes before the end."""
@@ -55,6 +64,16 @@ GIVE_BACK_S, GIVE_BACK_TRY_S = 5.0, 1.5
 
 GIVE_UP_S = 0.25
 """Time for which a waiter that gives up waits for its release, in case it got the lock at the last moment."""
+
+
+def decision_s(ttl_s: float) -> float:
+    """Return the timeout of a renewal: from when it is due until the holder's time is up."""
+    return min((1 - MARGIN - RENEW) * ttl_s, DECISION_S_MAX)
+
+
+def next_wait_s(last_s: float, ttl_s: float) -> float:
+    """Return the long poll of a waiter whose last one was too short for the pool to decide."""
+    return min(max(WAIT * ttl_s, 2 * last_s), SLOW * ttl_s, WAIT_S_MAX)
 
 
 class Lease:
@@ -80,10 +99,13 @@ class Lease:
         scope: Scope,
         releases: Releases | None = None,
         places: int = 0,
+        refusal: Callable[[], MpregError | None] = lambda: None,
     ) -> None:
         self.token = 0
         self.is_lost = self.is_given_back = False
-        self.trouble: MpregError | None = None  # why it is not acquired yet
+        self.trouble: MpregError | None = None  # why it is not acquired or renewed yet
+        self._refusal = refusal  # why no hub accepts the client, such as an expired token
+        self._is_taken = False
         self._keys = keys
         self._key = key
         self._value = {"holder": who, "since": round(time.time(), 3), "id": token_hex(8)}
@@ -95,8 +117,8 @@ class Lease:
         self._scope: Scope = scope
         self._entry: StateEntry | None = None
         self._now = loop_clock()
-        self._ends_at = 0.0
-        self.pause_s = 0.0
+        self._ends_at = self._renew_at = 0.0
+        self._pause: anyio.CancelScope  # the wait for the next attempt to renew
 
     @property
     def left_s(self) -> float:
@@ -119,17 +141,19 @@ class Lease:
         :meta private:
         """
         end = self._now() + timeout_s
+        most_s = usual_s = min(WAIT * self._ttl_s, WAIT_S_MAX)
         while self._entry is None:
             sent_at = self._now()
             # without a wait, a pool that is slow to decide would never answer in time
             left_s = inf if self.trouble is not None and not timeout_s else end - sent_at
-            wait_s = max(0.0, min(WAIT * self._ttl_s, WAIT_S_MAX, REQUEST_SHARE * left_s))
+            wait_s = max(0.0, min(most_s, REQUEST_SHARE * left_s))
+            most_s = next_wait_s(wait_s, self._ttl_s)
             doubt_ends_at = self._release.doubt_ends_at
             self._release.doubt_ends_at = max(doubt_ends_at, sent_at + wait_s + GRANT_S)  # until it is answered
             try:
                 entry = await self._try_acquire(wait_s)
             except ExistsError as error:
-                self.trouble, self._release.doubt_ends_at = error, doubt_ends_at
+                self.trouble, self._release.doubt_ends_at, most_s = error, doubt_ends_at, usual_s
                 if self._now() >= end:  # a request without a wait completes before a cancellation arrives
                     return  # else retry at once, to keep the position in the wait queue
             except MpregError as error:
@@ -141,7 +165,7 @@ class Lease:
                 await anyio.sleep(uniform(RETRY_S / 2, RETRY_S))
             else:
                 self._release.doubt_ends_at = doubt_ends_at
-                if self._now() - sent_at < RENEW * self._ttl_s:  # else ask again: that renews it
+                if self._now() - sent_at < SLOW * self._ttl_s:  # else ask again: that renews it
                     self._entry, self.token = entry, entry.index
                     self._extend(sent_at)
 
@@ -157,47 +181,61 @@ class Lease:
 
     # renewal
 
+    @property
+    def pause_s(self) -> float:
+        """Seconds until the next renewal is due.
+
+        :meta private:
+        """
+        return max(0.0, self._renew_at - self._now())
+
     async def keep(self, body: anyio.CancelScope) -> None:
         """Renew while the body runs. Cancel the body if the lease is about to expire, or is lost.
 
         :meta private:
         """
         try:
-            while not self.is_lost and self.left_s > 0:
-                with anyio.move_on_after(self.left_s):
-                    await self._renew_and_wait()
+            async with anyio.create_task_group() as attempts:
+                attempts.cancel_scope.deadline = self._now() + self.left_s
+                while self.left_s > 0:
+                    patience_s = min(TRY_S_MAX, TRY * self._ttl_s) + RETRY * self._ttl_s
+                    with anyio.move_on_after(patience_s) as self._pause:
+                        attempts.start_soon(self._renew, attempts.cancel_scope)
+                        await anyio.sleep_forever()
             self.is_lost = self.is_lost or not self.is_given_back
         finally:  # without renewals, no body may go on
             body.cancel()
 
-    async def _renew_and_wait(self) -> None:
-        """Renew once, and wait until the next time."""
-        sent_at = self._now()
+    async def _renew(self, keeping: anyio.CancelScope) -> None:
+        """Make one attempt. Its success extends `keeping`, also if later attempts have begun meanwhile."""
+        sent_at, pause = self._now(), self._pause
         try:
-            if await self._renewed(self._entry):
-                self._extend(sent_at)
-            else:
-                self.is_lost = True
-                return
+            await self._keys.renew(self._key, self.token, scope=self._scope, timeout=decision_s(self._ttl_s))
+        except (ConflictError, NotFoundError):
+            self.is_lost = self._is_taken = True
+            keeping.cancel()
         except MpregError as error:
-            self.trouble = error
-            self.pause_s = RETRY * self._ttl_s
-        await anyio.sleep(self.pause_s)
-
-    async def _renewed(self, entry: StateEntry | None) -> bool:
-        """Renew the lease. Return False if another program holds the lock, or nobody does. Raises other errors."""
-        assert entry is not None
-        with anyio.move_on_after(min(TRY_S_MAX, TRY * self._ttl_s)):
-            try:
-                await self._keys.renew(self._key, entry.index, scope=self._scope, timeout=TRY_S_MAX)
-            except (ConflictError, NotFoundError):
-                return False
-            return True
-        raise RequestTimeoutError("a lease renewal timed out", where=self._key)
+            if self._renew_at <= sent_at:  # else another attempt has succeeded since
+                self.trouble = error
+                pause.deadline = min(pause.deadline, self._now() + RETRY * self._ttl_s)  # if it is the latest
+        else:
+            if self.left_s > 0:
+                self._extend(sent_at)
+                keeping.deadline, self._pause.deadline = self._ends_at, self._renew_at
 
     def _extend(self, sent_at: float) -> None:
-        self._ends_at = sent_at + (1 - MARGIN) * self._ttl_s
-        self.pause_s = max(0.0, sent_at + RENEW * self._ttl_s - self._now())
+        self.trouble = None
+        self._ends_at = max(self._ends_at, sent_at + (1 - MARGIN) * self._ttl_s)
+        self._renew_at = max(self._renew_at, sent_at + RENEW * self._ttl_s)
+
+    def why_lost(self) -> str:
+        """Return the reason why the lease has ended.
+
+        :meta private:
+        """
+        if self._is_taken:
+            return "its lease expired, or another client holds it"
+        return str(self._refusal() or self.trouble or f"{self._key}: a lease renewal timed out")
 
     async def give_back(self) -> None:
         """Release the lock, also if it was only requested. After a timeout, continue in the background.
@@ -243,4 +281,4 @@ async def held(lease: Lease, timeout_s: float | None) -> AsyncIterator[Lease]:
     finally:
         await lease.give_back()
     if lease.is_lost:
-        raise LeaseLostError(str(lease.trouble or "its lease expired, or another client holds it"))
+        raise LeaseLostError(lease.why_lost())

@@ -1,5 +1,6 @@
 """Locks and leaders between real programs; `tests/sim/test_leases.py` has all that can fail on the way."""
 
+import time
 from contextlib import AsyncExitStack
 from functools import partial
 from types import SimpleNamespace
@@ -19,6 +20,7 @@ from mpreg_core.errors import (
     RequestTimeoutError,
     UnavailableError,
 )
+from mpreg_node.security.jwt import LEEWAY_S, Tokens
 
 pytestmark = pytest.mark.anyio
 
@@ -184,6 +186,22 @@ async def test_without_an_answer_to_renewals_a_holder_ends_before_its_time(node,
                 await anyio.sleep_forever()
         assert 0.8 < anyio.current_time() - begun < 5, "a busy machine may be late"
         assert round(left_s[0], 6) <= 0.9, "it ends before others may have the lock"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("end", ["expired", "revoked"])
+async def test_a_lease_that_ends_with_its_token_says_so(node, tmp_path, end):
+    (revoked := tmp_path / "revoked").touch()
+    authentication = {"method": "jwt", "secret_key": (secret := "5f1c9a7e" * 8), "revoked_file": str(revoked)}
+    token = Tokens("", secret=secret).issue(
+        "cron", "operator", int(time.time()) - LEEWAY_S, 3 if end == "expired" else 600
+    )
+    hub = node("hub", "local", "us", security={"authentication": authentication})
+    async with hub, Client(port_of(hub), token=token) as client:
+        with pytest.raises(LeaseLostError, match=end):  # noqa: PT012  the body is what is cancelled
+            async with client.lock("a", ttl=2, scope="pool"):
+                revoked.write_text("sub cron" if end == "revoked" else "")
+                await anyio.sleep_forever()
 
 
 @pytest.mark.slow

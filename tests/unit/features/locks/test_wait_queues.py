@@ -177,7 +177,7 @@ def test_a_grant_that_is_committed_after_its_time_out_stays_only_if_its_waiter_a
         room = iter([False] if waits_for_room else [])
         patch.setattr(programs.node.core.decisions, "_has_room", lambda proposal: next(room, True))
         patch.setattr(engine.machine, "on_proposal", lambda now_ns, proposal: late.append(proposal) or ())
-        programs.take("a").fed.world.run(3.1)
+        programs.take("a", seconds=60, ttl_ms=15_000).fed.world.run(10.1)
     assert isinstance(programs.outcome("a"), NoQuorumError)
     programs.fed.world.command("g", lambda core: engine.call("on_proposal", late[0]))
     programs.fed.world.run(0.1)
@@ -187,3 +187,19 @@ def test_a_grant_that_is_committed_after_its_time_out_stays_only_if_its_waiter_a
     programs.fed.world.run(5)
     assert programs.holder() == holder
     assert not programs.node.core.plugin_features["locks"].wait_queues._unclaimed
+
+
+@pytest.mark.slow
+def test_a_waiter_that_asks_again_while_its_grant_is_decided_gets_a_renewal(programs):
+    """It counts its lease from the second request, and a voter may have learned of the grant before that."""
+    queues, world, outcomes = programs.node.core.plugin_features["locks"].wait_queues, programs.fed.world, []
+
+    def ask_twice(core):
+        for answer in (lambda _: None, outcomes.append):
+            queues.take(lambda it, to=answer: to(it), "federation", "lock", 1, Lease("g", 0, 0, "", 60_000), NS_PER_S)
+
+    world.command("g", ask_twice)
+    world.run(0.1)
+    (made,) = outcomes
+    assert made.applied
+    assert made.decided.index > made.entry.index

@@ -25,12 +25,14 @@ from mpreg_core import (
     StateEntry,
     UnavailableError,
     ns,
+    seconds,
 )
 from mpreg_node import FeatureAccess
 from mpreg_node.api.linearizable import StateCall, forward
 from mpreg_node.api.rpc import answering, fitting
 from mpreg_node.crdt.registers import Lease
 from mpreg_node.features.locks.feature import Locks
+from mpreg_node.features.locks.leases import TRY_NS
 from mpreg_node.features.locks.views import LockSeen, LocksQuery, Waiting, seen, waiting_of
 from mpreg_node.features.spec import Answer
 from mpreg_node.features.state.decisions import DecisionMade
@@ -144,10 +146,13 @@ class LocksApi:
         return made.written(call.key)
 
     async def _renew(self, call: StateCall) -> None:
-        made: DecisionMade = await self._access.perform(
-            lambda _, answer: self._locks.leases.renew(answer, call.scope, call.key, call.index)
-        )
-        if not made.applied:
+        """Wait for a renewal for the caller's timeout. Its proposal may stay open for longer."""
+        made: DecisionMade | None = None
+        with anyio.move_on_after(max(call.timeout, seconds(TRY_NS))):
+            made = await self._access.perform(
+                lambda _, answer: self._locks.leases.renew(answer, call.scope, call.key, call.index)
+            )
+        if made is None or not made.applied:
             raise UnavailableError("the renewal was not committed; retry", where=call.key)
 
     async def _on_ages(self, request: Request) -> bytes:

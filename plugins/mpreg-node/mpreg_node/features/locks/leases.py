@@ -16,9 +16,20 @@ from typing import NamedTuple
 import msgspec
 from msgspec import Struct
 
-from mpreg_core import NS_PER_MS, NS_PER_S, ConflictError, MpregError, PoolId, Scope, StateEntry, UnavailableError
+from mpreg_client.leases import decision_s
+from mpreg_core import (
+    NS_PER_MS,
+    NS_PER_S,
+    ConflictError,
+    MpregError,
+    NoQuorumError,
+    PoolId,
+    Scope,
+    StateEntry,
+    UnavailableError,
+)
 from mpreg_core.toolbox.timers import Timers
-from mpreg_core.units import NEVER_NS
+from mpreg_core.units import NEVER_NS, ns, seconds
 from mpreg_node.crdt.keys import FullKey
 from mpreg_node.crdt.registers import Decision, Lease
 from mpreg_node.features.locks.ages import LeaseAges
@@ -39,7 +50,7 @@ PAUSE_NS, AGAIN_NS = 2 * NS_PER_MS, 100 * NS_PER_MS
 SESSION_NS = 15 * NS_PER_S
 RENEW_NS = SESSION_NS // 3
 TRY_NS = 3 * NS_PER_S
-"""Timeout of a renewal or a removal, after which it is retried."""
+"""Least timeout of a decision about a lease, and the interval at which this node repeats a renewal of its own."""
 
 TURN_NS = NS_PER_S
 """Stagger between voters, so that the second proposes an expiry only if the first did not."""
@@ -76,6 +87,7 @@ class LockLeases(Scheduled):
         self._state = context.state
         self._replication = context.replication
         self._mine: dict[FullKey, OwnLease] = {}
+        self._renewing: dict[tuple[FullKey, int], Answer | None] = {}  # by key and index: the caller that is next
         self._decisions = context.decisions
         self._requests = context.requests
         self._rng = context.state.stream("leases")
@@ -179,7 +191,8 @@ class LockLeases(Scheduled):
                 continue
             backlog.proposed += 1
             try:
-                self._decisions.follow(partial(self._on_ended, full, backlog), full, held, TRY_NS, gone=True)
+                ended = partial(self._on_ended, full, backlog)
+                self._decisions.follow(ended, full, held, decision_ns(held.lease), gone=True)
             except MpregError as error:
                 self._on_ended(full, backlog, error)
                 break
@@ -213,6 +226,9 @@ class LockLeases(Scheduled):
     def renew(self, answer: Answer, scope: Scope, key: str, index: int) -> None:
         """Propose a lease renewal: `DecisionMade` follows, as by `Decisions.propose`.
 
+        A lease has one open renewal, so that the retries of holders do not fill a slow engine. The latest other one
+        waits, and is proposed if that fails. It cannot share its success: voters may have counted from before it came.
+
         Raises `ConflictError` if the key is no longer what decision `index` made it; `UnavailableError` if this node is
         not in the pool that decides, or has not applied that decision yet.
         """
@@ -222,7 +238,27 @@ class LockLeases(Scheduled):
             raise UnavailableError("the lease has not replicated to this node yet", where=key)
         if held.index != index or not held.alive():
             raise ConflictError("the lease has ended: the key was deleted or overwritten", where=key)
-        self._decisions.follow(answer, full, held, TRY_NS, gone=False, term_ns=term_ns(held.lease) if held.lease else 0)
+        if (full, index) in self._renewing:
+            superseded, self._renewing[full, index] = self._renewing[full, index], answer
+            if superseded is not None:
+                superseded(_not_proposed(key))
+            return
+        ended, term = partial(self._on_renewal_ended, full, index, answer), term_ns(held.lease) if held.lease else 0
+        self._decisions.follow(ended, full, held, decision_ns(held.lease), gone=False, term_ns=term)
+        self._renewing[full, index] = None
+
+    def _on_renewal_ended(self, full: FullKey, index: int, answer: Answer, outcome: Struct | MpregError) -> None:
+        waiting = self._renewing.pop((full, index))
+        answer(outcome)
+        if waiting is None:
+            return
+        if isinstance(outcome, DecisionMade) and outcome.applied:
+            waiting(_not_proposed(full.key))
+            return
+        try:
+            self.renew(waiting, full.scope, full.key, index)
+        except MpregError as error:
+            waiting(error)
 
     def _renew_mine(self, full: FullKey, mine: OwnLease) -> None:
         now_ns = self._state.now_ns
@@ -234,8 +270,9 @@ class LockLeases(Scheduled):
             if above is None:
                 self.renew(done, scope, key, index)
                 return
-            call = {"verb": "renew", "key": key, "scope": scope, "timeout": TRY_NS / NS_PER_S, "index": index}
-            self._requests.ask(done, STATE_SERVICE, msgspec.json.encode(call), TRY_NS, climb=above)
+            timeout_s = decision_s(seconds(SESSION_NS))
+            call = {"verb": "renew", "key": key, "scope": scope, "timeout": timeout_s, "index": index}
+            self._requests.ask(done, STATE_SERVICE, msgspec.json.encode(call), ns(timeout_s), climb=above)
         except MpregError as error:
             done(error)
 
@@ -261,6 +298,16 @@ class LockLeases(Scheduled):
         else:
             self._mine[full] = mine._replace(renew_ns=renew_ns)
             self.reschedule()
+
+
+def _not_proposed(key: str) -> MpregError:
+    """Return the error of a renewal that has waited in vain. A hub below would retry an `UnavailableError` itself."""
+    return NoQuorumError("the pool was still deciding an earlier renewal; retry", where=key, definite=True)
+
+
+def decision_ns(lease: Lease | None) -> int:
+    """Return the timeout of a decision that grants, renews or ends a lease."""
+    return TRY_NS if lease is None else max(TRY_NS, ns(decision_s(seconds(term_ns(lease)))))
 
 
 def term_ns(lease: Lease) -> int:

@@ -31,7 +31,7 @@ from mpreg_core import (
 from mpreg_node.crdt.keys import FullKey
 from mpreg_node.crdt.registers import Decision, Lease
 from mpreg_node.crdt.value import encode_value
-from mpreg_node.features.locks.leases import LockLeases
+from mpreg_node.features.locks.leases import LockLeases, decision_ns
 from mpreg_node.features.spec import Answer, FeatureContext
 from mpreg_node.features.state.decisions import DecisionMade
 from mpreg_node.features.state.origins import stem_of
@@ -42,7 +42,7 @@ WAITING_MAX = 5_000
 """Programs that wait for keys at one node."""
 
 TRY_NS = 2 * NS_PER_S
-"""Timeout of a decision."""
+"""Timeout of a revocation."""
 
 SOON_NS = NS_PER_S // 2
 """Least wait of a caller that arrives while a proposal for the key is in flight."""
@@ -193,29 +193,35 @@ class WaitQueues:
         """Grant a free key to the first waiter."""
         if full in self._queues and full not in self._deciding and self._replication.store.entry(full) is None:
             try:
-                self._grant(full, lambda _: None, TRY_NS)
+                self._grant(full, lambda _: None)
             except MpregError as error:
                 for text, waiter in list(self._queues[full].items()):
                     self._drop(full, text)
                     if waiter.answer is not None:
                         waiter.answer(error)
 
-    def _grant(self, full: FullKey, answer: Answer, timeout_ns: int) -> bool:
-        """Propose the first active waiter as the holder. Return False if there is none."""
+    def _grant(self, full: FullKey, answer: Answer, within_ns: int = 0) -> bool:
+        """Propose the first active waiter as the holder. Return False if there is none.
+
+        Without `within_ns`, the decision has the time that suits the waiter's lease.
+        """
         for text, waiter in self._queues.get(full, {}).items():
             if waiter.answer is not None:
                 ttl_ms = waiter.lease.ttl_ms if waiter.lease is not None else 0
                 lease = waiter.lease and structs.replace(waiter.lease, expires_ms=self._state.wall_ms + ttl_ms)
-                granted = partial(self._on_granted, full, text, answer)
+                granted = partial(self._on_granted, full, text, waiter.answer, answer)
+                within_ns = within_ns or decision_ns(lease)
                 proposal = self._decisions.propose(
-                    granted, full.scope, full.key, waiter.value, timeout_ns, exactly_next=True, lease=lease
+                    granted, full.scope, full.key, waiter.value, within_ns, exactly_next=True, lease=lease
                 )
                 self._deciding[full] = Grant(stem_of(proposal), self._decisions.newest(full))
                 return True
         return False
 
-    def _on_granted(self, full: FullKey, text: bytes, answer: Answer, outcome: Struct | MpregError) -> None:
-        """Handle the outcome of a grant. `answer` is the callback of the program that released the key."""
+    def _on_granted(
+        self, full: FullKey, text: bytes, asked: Answer, answer: Answer, outcome: Struct | MpregError
+    ) -> None:
+        """Handle the outcome of a grant. `asked` is the waiter's callback of then, `answer` that of the releaser."""
         grant = self._deciding.pop(full)
         waiter = self._queues.get(full, {}).get(text)
         made = outcome if isinstance(outcome, DecisionMade) else None
@@ -225,7 +231,10 @@ class WaitQueues:
             pass  # the program keeps its position
         elif waiter is not None and waiter.answer is not None:
             self._drop(full, text)
-            waiter.answer(outcome)
+            if made is not None and made.applied and waiter.answer is not asked:
+                self._renew_for(waiter.answer, full, made.decided.index, grant)
+            else:
+                waiter.answer(outcome)
         elif made is not None and made.applied:
             if waiter is not None:  # it may ask again in a moment
                 self._queues[full][text] = waiter._replace(granted=grant)
@@ -234,6 +243,14 @@ class WaitQueues:
         answer(outcome)
         self._grant_if_free(full)
         self._redirect_waiters(full)
+
+    def _renew_for(self, answer: Answer, full: FullKey, index: int, grant: Grant) -> None:
+        """Renew a grant whose waiter has asked again since. It counts from then, and voters may count from before."""
+        try:
+            self._leases.renew(answer, full.scope, full.key, index)
+        except MpregError as error:
+            self._on_unclaimed(full, grant)
+            answer(error)
 
     def _on_unclaimed(self, full: FullKey, grant: Grant, wait_ns: int = 0) -> None:
         """A grant that is or may be committed has not reached its waiter."""
