@@ -71,13 +71,17 @@ LATER_PARTS = (
     "write_bursts",
     "quorum.max_proposals",
     "raft.max_proposals",
+    "large_writes",
+    "slow_disks",
+    "slow_pool",
 )
 """No plan of those seeds had these."""
 
 
 def as_it_failed(seed, engine, *without):
     plan = draw(seed, engine)
-    return plan.keeping(set(plan.parts) - {*without, *LATER_PARTS})
+    later = {*without, *LATER_PARTS}
+    return plan.keeping({part for part in plan.parts if part.partition("-")[0] not in later})
 
 
 def name_of(plan):

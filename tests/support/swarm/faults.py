@@ -3,6 +3,7 @@
 import errno
 import shutil
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING
@@ -149,6 +150,18 @@ def slow_disk(trouble: Trouble, step: "Step", rng: Random) -> Script:
     yield from trouble.lasting(step, hub, what, lambda: setattr(hub.machine, "sync_s", usual_s))
 
 
+def slow_disks(trouble: Trouble, step: "Step", rng: Random) -> Script:
+    """All voters share a storage system, which becomes slow for a while."""
+    sync_s, slowed = log_uniform(rng, 0.05, 2), []
+    for hub in trouble.federation.deciders:
+        hub.machine.sync_s = sync_s
+        mend = partial(setattr, hub.machine, "sync_s", trouble.federation.plan.sync_s)
+        slowed.append(trouble.begin(hub, f"syncs in {sync_s:.2f} s, as all others", mend))
+    yield step.for_s
+    for disturbance in slowed:
+        trouble.end(disturbance)
+
+
 def shorten(folder: Path, rng: Random) -> None:
     """Cut the end off the last segment of each journal, or overwrite it with zeros."""
     for journal in sorted(each for each in folder.iterdir() if each.is_dir()):
@@ -196,6 +209,6 @@ FAULTS = {
     for each in (
         *(crash, power_cut, blackout, pause, pause_at_change),
         *(partition, one_way, reset, silent_drop, slow_link),
-        *(wrong_clock, slow_disk, empty_disk, short_disk, older_disk),
+        *(wrong_clock, slow_disk, slow_disks, empty_disk, short_disk, older_disk),
     )
 }

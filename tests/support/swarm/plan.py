@@ -104,6 +104,8 @@ class Plan:
     steps: tuple[Step, ...]
     has_domains: bool = False
     """The pool that decides has three failure domains: a planet has a third region, and a region has zones."""
+    has_slow_pool: bool = False
+    """The run ends with a lease beside slow disks or an import."""
 
     @property
     def has_pods(self) -> bool:
@@ -122,8 +124,8 @@ class Plan:
     @property
     def parts(self) -> list[str]:
         """The names of all that shrinking may leave out."""
-        domains = ["domains"] * self.has_domains
-        return [*(step.name for step in self.steps), *self.workloads, *self.settings, *self.limits, *domains]
+        flags = ["domains"] * self.has_domains + ["slow_pool"] * self.has_slow_pool
+        return [*(step.name for step in self.steps), *self.workloads, *self.settings, *self.limits, *flags]
 
     def keeping(self, parts: Collection[str]) -> "Plan":
         return replace(
@@ -133,6 +135,7 @@ class Plan:
             workloads=tuple(name for name in self.workloads if name in parts),
             steps=tuple(step for step in self.steps if step.name in parts),
             has_domains=self.has_domains and "domains" in parts,
+            has_slow_pool=self.has_slow_pool and "slow_pool" in parts,
         )
 
 
@@ -179,6 +182,7 @@ def draw(seed: int, engine: str = "") -> Plan:
         workloads=tuple(some("workloads", WORKLOADS, 0.2, 0.4, 0.7)),
         steps=tuple(sorted(steps, key=lambda step: (step.round, step.at_s))),
         has_domains=layout in ("planet:2", "region:3") and stream("domains").random() < 0.5,
+        has_slow_pool=stream("slow pool").random() < 0.3,
     )
 
 

@@ -17,7 +17,7 @@ import anyio
 
 from mpreg_core import MpregError, ns
 from mpreg_node.features.operations.advice import ADVICE
-from swarm import goodput, liveness, system, tables
+from swarm import goodput, liveness, slow_pool, system, tables
 from swarm.faults import FAULTS, shorten
 from swarm.federation import CLEANUP_S, Federation, Host, NodeHost, Violation
 from swarm.operations import OPERATIONS, POD
@@ -187,6 +187,8 @@ class Run:
             self._check_goodput()
         if federation.pods:
             self._check_tables()
+        if self.plan.has_slow_pool:
+            self._check_slow_pool()
         if len(federation.hubs) == 1:
             self._check_lone_disk(federation.hubs[0])
 
@@ -257,6 +259,14 @@ class Run:
         self._await_running(clients)
         self._note("a service is overloaded")
         goodput.check(federation, [*clients, rng.choice(federation.entries)], rng)
+
+    def _check_slow_pool(self) -> None:
+        federation, rng = self.federation, Random(f"{self.plan.seed}/slow pool")
+        hubs = [rng.choice(federation.entries) for _ in range(2)]
+        clients = [federation.client("holder", hubs[:1]), federation.client("importer", [rng.choice(hubs)])]
+        self._await_running(clients)
+        self._note("the pool becomes slow")
+        slow_pool.check(federation, clients, rng)
 
     def _check_doctor(self, hubs: Sequence[NodeHost], dead: Any, decides: bool) -> None:
         federation = self.federation

@@ -1,6 +1,6 @@
 """What programs do during a run. Each workload checks the row of `docs/guarantees.md` that is about it."""
 
-from swarm.workloads.keys import Counters, ExpiringKeys, OwnWrites, Registers, Watches, WriteBursts
+from swarm.workloads.keys import Counters, ExpiringKeys, LargeWrites, OwnWrites, Registers, Watches, WriteBursts
 from swarm.workloads.locks import Locks, Semaphores
 from swarm.workloads.messages import Messages
 from swarm.workloads.queues import OperatedQueues, Queues
@@ -27,4 +27,5 @@ WORKLOADS = {
     "streams": Streams,
     "operated_queues": OperatedQueues,
     "write_bursts": WriteBursts,
+    "large_writes": LargeWrites,
 }

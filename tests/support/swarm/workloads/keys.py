@@ -102,22 +102,29 @@ class WriteBursts(Workload):
     An acknowledged one is not lost, and one with a `definite` error never takes effect.
     """
 
+    prefix, bursts = "burst/", (2, 6, 30)
+
     def prepare(self) -> None:
         self.outcomes: dict[str, Outcome] = {}
 
+    def value_for(self, key: str) -> str:
+        return key
+
     async def act(self, host: Host, rng: Random) -> None:
         async with anyio.create_task_group() as tasks:
-            for _ in range(rng.choice((2, 6, 30))):
-                key, timeout_s = f"burst/{next(self.numbers)}", log_uniform(rng, 0.05, 10)
+            for _ in range(rng.choice(self.bursts)):
+                key, timeout_s = f"{self.prefix}{next(self.numbers)}", log_uniform(rng, 0.05, 10)
                 how = {"scope": self.scope, "consistency": "linearizable", "timeout": timeout_s}
                 self.outcomes[key] = Outcome()
-                tasks.start_soon(self.attempt, rng, partial(host.api.state.put, key, key, **how), self.outcomes[key])
+                put = partial(host.api.state.put, key, self.value_for(key), **how)
+                tasks.start_soon(self.attempt, rng, put, self.outcomes[key])
         await anyio.sleep(rng.uniform(5, 15))
 
     async def check(self, client: Any) -> None:
         async def check_key(key: str, outcome: Outcome) -> None:
             value = value_of(await read(client, key, self.scope))
-            self.require(value == key or not outcome.is_done, f"{key} was acknowledged, and is {value}")
+            is_kept = value == self.value_for(key)
+            self.require(is_kept or not outcome.is_done, f"{key} was acknowledged, and is {value!s:.80}")
             self.require(value is None or not outcome.is_void, f"{key} exists after: {outcome.error}")
 
         outcomes = [*self.outcomes.items()]
@@ -125,6 +132,15 @@ class WriteBursts(Workload):
             async with anyio.create_task_group() as tasks:
                 for key, outcome in outcomes[begin : begin + 20]:
                     tasks.start_soon(check_key, key, outcome)
+
+
+class LargeWrites(WriteBursts):
+    """Bursts of large values beside small ones, which wait until few bytes are in flight."""
+
+    prefix, bursts = "large/", (3, 8)
+
+    def value_for(self, key: str) -> str:
+        return key.ljust(Random(key).choice((0, 2_000, 30_000, 200_000)), "x")
 
 
 class Counters(Workload):

@@ -1,0 +1,121 @@
+"""Leases in a pool that is slow, or busy with large values. The hubs and clients are whole, as in the swarm."""
+
+from functools import partial
+
+import anyio
+import pytest
+from swarm import slow_pool
+from swarm.plan import ENGINES
+from swarm.slow_pool import Holder
+
+from mpreg_core.errors import LeaseLostError, MpregError, NotFoundError, UnavailableError
+
+pytestmark = pytest.mark.slow
+each_engine = pytest.mark.parametrize("engine", ENGINES)
+
+
+def connected(federation, name, hub):
+    client = federation.client(name, [hub])
+    assert federation.wait(lambda: client.is_running, 5)
+    return client
+
+
+def slow_down(federation, sync_s):
+    for hub in federation.deciders:
+        hub.machine.sync_s = sync_s
+
+
+@each_engine
+@pytest.mark.parametrize(("layout", "ttl_s", "sync_s"), [("hubs:1", 60, 6), ("planet:1", 5, 0.42), ("hubs:3", 15, 1)])
+def test_a_lease_is_granted_kept_and_ended_by_slow_decisions(federation, ttl_s, sync_s):
+    slow_down(federation, sync_s)
+    client = connected(federation, "holder", federation.hubs[-1])
+    holder = Holder(federation, client, "lock", ttl_s)
+    holder.acquire()
+    assert federation.wait(lambda: holder.holds, 4 * ttl_s)
+    assert not federation.wait(lambda: holder.loss, 3 * ttl_s), holder.loss
+    assert holder.slowest_s > 0.1 * ttl_s
+    client.kill()
+    locks = partial(federation.hubs[0].look, lambda node: node.state.list("mpreg.locks/")[0])
+    assert federation.wait(lambda: not locks(), 3 * ttl_s)
+
+
+@pytest.mark.parametrize(("engine", "layout"), [("quorum", "hubs:1"), ("quorum", "planet:1")])
+def test_a_node_keeps_its_ephemeral_key_by_slow_decisions(federation):
+    hub = federation.hubs[-1]
+    federation.call(hub, lambda node: node.state.put("mine", 1, ephemeral=True, consistency="linearizable"))
+    slow_down(federation, 1.6)
+    federation.world.run(50)
+    assert federation.call(federation.hubs[0], lambda node: node.state.get("mine")).value == 1
+
+
+@pytest.mark.parametrize(("engine", "layout", "settings"), [("quorum", "hubs:1", {"quorum.max_proposals": 24})])
+def test_the_attempts_of_many_holders_do_not_fill_a_slow_engine(federation):
+    client, lost = connected(federation, "holder", federation.hubs[0]), []
+
+    async def hold(number):
+        await anyio.sleep(number / 2.5)
+        try:
+            async with client.api.lock(f"lock-{number}", ttl=30):
+                await anyio.sleep_forever()
+        except LeaseLostError:
+            lost.append(number)
+
+    for number in range(24):
+        client.process.spawn(partial(hold, number))
+    federation.world.run(10)
+    slow_down(federation, 2.4)
+    assert not federation.wait(lambda: lost, 70)
+
+
+async def put_values(api, number):
+    await api.state.put(f"import/{number}", "x" * 200_000, consistency="linearizable", timeout=30)
+
+
+async def put_jobs(api, number):
+    await api.queue(f"import-{number}").put(b"x" * 95_000, b"x" * 95_000)
+
+
+@pytest.mark.parametrize(
+    ("engine", "layout", "put"),
+    [
+        ("quorum", "hubs:3", put_values),
+        ("raft", "hubs:3", put_values),
+        ("quorum", "planet:1", put_values),
+        ("quorum", "hubs:3", put_jobs),
+    ],
+)
+def test_an_import_waits_and_holds_up_neither_leases_nor_small_writes(federation, put):
+    hub = federation.hubs[-1]
+    holder = Holder(federation, connected(federation, "holder", hub), "lead", 5)
+    holder.acquire()
+    importer = connected(federation, "importer", hub)
+    federation.world.network.faults.bandwidth_bytes_s = slow_pool.BANDWIDTH_BYTES_S
+    puts = [importer.process.spawn(partial(put, importer.api, number)) for number in range(30)]
+    assert federation.wait(lambda: all(it.done() for it in puts), 30)
+    assert (holder.holds, holder.loss) == (True, "")
+    assert holder.slowest_s < 0.4
+
+
+@pytest.mark.parametrize(("engine", "layout"), [("quorum", "hubs:1"), ("quorum", "planet:1")])
+def test_a_large_write_that_waits_too_long_is_refused_and_a_key_keeps_its_order(federation):
+    hub, outcomes = federation.hubs[-1], {}
+    slow_down(federation, 0.5)
+
+    async def put(name, key, value, timeout_s):
+        try:
+            outcomes[name] = await hub.api.state.put(key, value, consistency="linearizable", timeout=timeout_s)
+        except MpregError as error:
+            outcomes[name] = error
+
+    large = "x" * 200_000
+    for arguments in ("aa", "bb", "cc"):
+        hub.process.spawn(partial(put, *arguments, large, 30))
+    hub.process.spawn(partial(put, "small", "c", "small", 30))
+    hub.process.spawn(partial(put, "late", "d", large, 0.5))
+    assert federation.wait(lambda: len(outcomes) == 5, 30)
+    assert (type(outcomes["late"]), outcomes["late"].definite) == (UnavailableError, True)
+    assert "write fewer at once" in outcomes["late"].message
+    assert outcomes["c"].index < outcomes["small"].index
+    with pytest.raises(NotFoundError):
+        federation.call(hub, lambda node: node.state.get("d", consistency="linearizable"))
