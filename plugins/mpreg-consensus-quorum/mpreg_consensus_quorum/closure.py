@@ -17,7 +17,7 @@ from msgspec import Struct
 
 from mpreg_consensus_quorum.initial_state import has_memory
 from mpreg_consensus_quorum.ledger import Ledger
-from mpreg_consensus_quorum.messages import END_KEY, Decision, is_internal
+from mpreg_consensus_quorum.messages import END_KEY, NOOP, Decision, is_internal
 from mpreg_consensus_quorum.proposer import Proposer
 from mpreg_consensus_quorum.reader import Reader
 from mpreg_consensus_quorum.state import PaxosState
@@ -134,8 +134,9 @@ class Closure:
         return ending(number, voters, config.boot_by_voter())
 
     def _was_rejected(self, proposal: Proposal) -> bool:
+        """True for a proposal that must not be decided, and for the no-op that replaced one."""
         tracked, slot = self._state.tracker.get(proposal.id), self._state.ledger.slots[proposal.key]
-        return proposal.id in slot.refusals or (tracked is not None and tracked.status == "rejected")
+        return proposal.id in (NOOP, *slot.refusals) or (tracked is not None and tracked.status == "rejected")
 
     def _accepts(self, proposal: Proposal) -> bool:
         """True if this node computes the same digest. Otherwise sync with the voters."""

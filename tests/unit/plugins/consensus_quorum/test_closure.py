@@ -100,3 +100,12 @@ def test_a_member_that_restarts_ends_again(make_pool):
     close(pool, "n1")
     ended(pool, 1)
     assert not closed(pool)["n1"][0].forgot
+
+
+def test_a_rejected_proposal_leaves_its_key_as_it_was(make_pool):
+    pool = make_pool(3, validate=lambda proposal: proposal.value != b"bad")
+    pool.run(1)
+    good, bad = pool.propose("n0"), pool.propose("n0", value=b"bad")
+    assert pool.run(5, until=lambda: pool.status(bad, "n0") == ["rejected"])
+    close(pool)
+    assert ended(pool, 3) == [good]
