@@ -45,6 +45,18 @@ class Ballot(Struct, frozen=True, array_like=True, order=True):
 
 NO_BALLOT = Ballot(0, "", 0)
 
+EPOCH_ROUNDS = 1 << 16
+"""Offset between the rounds of successive configurations.
+
+Without it, new voters could choose a value in a lower ballot than one that an earlier voter accepted. The next proposer
+would then prefer the earlier voter's value.
+"""
+
+
+def first_round(epoch: int) -> int:
+    """Return the lowest round with a phase 1 in a configuration. Configuration 1 decides no key."""
+    return (epoch - 2) * EPOCH_ROUNDS + 1
+
 
 class ClusterId(Struct, frozen=True, array_like=True, order=True):
     """Identity of a cluster, set at its bootstrap. If two clusters meet, the one with the lower id wins."""

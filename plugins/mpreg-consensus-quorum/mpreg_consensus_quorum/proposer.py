@@ -29,6 +29,7 @@ from mpreg_consensus_quorum.messages import (
     Promise,
     Reject,
     Vote,
+    first_round,
     is_internal,
     is_well_formed,
     noop,
@@ -40,13 +41,6 @@ from mpreg_core.toolbox import overtaken_at
 
 FAST_PATH_KEYS_MAX = 10_000
 """Limit on the keys for which this node remembers that it owns round 0."""
-
-_EPOCH_ROUNDS = 1 << 16
-"""Offset between the rounds of successive configurations.
-
-A state transfer carries no promises. Without the offset, new voters could choose a value in a lower ballot than one
-that an earlier voter accepted. The next proposer would then prefer the earlier voter's value.
-"""
 
 _BACKOFF_SHARE = 16
 """Divides the retry interval to give the first backoff after a lost ballot: a few round trips."""
@@ -336,8 +330,8 @@ class Proposer:
         self._campaigns[key] = campaign
         self._parked.pop(key, None)
         slot = state.ledger.slot(key)
-        first = 0 if key == VOTERS_KEY else (state.voter_set.epoch - 2) * _EPOCH_ROUNDS  # 1 is the founder alone
-        slot.round = max(slot.round, slot.promised.round, first) + 1
+        first = 1 if key == VOTERS_KEY else first_round(state.voter_set.epoch)
+        slot.round = max(slot.round + 1, slot.promised.round + 1, first)
         campaign.begin_prepare(Ballot(slot.round, state.me, state.ledger.boot), state.voter_set.epoch)
         self._broadcast(now_ns, campaign)
 

@@ -6,9 +6,11 @@ from mpreg_consensus_quorum.acceptor import is_plausible_vote
 from mpreg_consensus_quorum.messages import (
     VOTERS_KEY,
     Accepted,
+    Ballot,
     StateTransferPage,
     StateTransferRequest,
     TransferEntry,
+    first_round,
     is_key,
     noop,
 )
@@ -150,23 +152,27 @@ class StateTransfer:
     def adopt_accepted(self) -> None:
         """Adopt, for each key, the reported value with the highest ballot as this acceptor's own.
 
-        With manual voting, a value that too few accepted was not chosen, and the no-op is adopted instead.
+        With manual voting, a value that too few accepted was not chosen, and the no-op is adopted instead. That
+        is known only of earlier configurations. An active source may have accepted the value again, and it may be
+        chosen in that ballot. So the no-op's ballot stays below those of this configuration.
         """
         state, ledger, incomplete = self._state, self._state.ledger, len(self._sources) - self._complete_sources()
+        noop_ballot_max = Ballot(first_round(ledger.config.epoch), "", 0)
         votes = defaultdict[str, list[Accepted]](list)
         for source in self._sources.values():
             for key, (instance, accepted) in source.open.items() if source.complete else ():
-                if instance == ledger.known(key) + 1 and accepted.epoch != ledger.config.epoch:
+                if instance == ledger.known(key) + 1 and accepted.epoch < ledger.config.epoch:
                     votes[key].append(accepted)
         for key, reported in sorted(votes.items()):
             own = slot.accepted if (slot := ledger.slots.get(key)) else None
             best = max(reported, key=lambda each: each.ballot)
-            if own is not None and own.ballot >= best.ballot:
-                continue
             same = sum(each is not None and each.proposal.id == best.proposal.id for each in (own, *reported))
             may_be_chosen = state.is_auto_voting or same + incomplete >= self._needed
-            proposal = best.proposal if may_be_chosen else noop(key, state.me)
-            record = Voted(ledger.known(key) + 1, best.ballot, proposal, best.epoch)
+            if not may_be_chosen:
+                best = Accepted(min(best.ballot, noop_ballot_max), noop(key, state.me), best.epoch)
+            if own is not None and own.ballot >= best.ballot:
+                continue
+            record = Voted(ledger.known(key) + 1, best.ballot, best.proposal, best.epoch)
             ledger.apply(record)
             state.out.persist(record)
         for source in self._sources.values():  # the next transfer requests only later changes

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from mpreg_consensus_quorum.messages import Commit, Vote
 from mpreg_consensus_quorum.options import QuorumOptions
 from mpreg_core import Decided
 
@@ -89,3 +90,31 @@ def test_whatever_fails_and_whoever_votes_a_rejected_proposal_is_not_committed(m
         pool.check()
         ends.update(event.status for _, _, event in pool.events if isinstance(event, Decided))
     assert min(ends["rejected"], ends["committed"]) > 20, ends
+
+
+@pytest.mark.slow
+def test_a_voter_that_starts_late_does_not_hide_what_the_new_voters_chose(make_pool: Any) -> None:
+    pool = make_pool(4, voters=3, options=MANUAL)
+    pool.run(0.5)
+    chosen = pool.propose("n0", timeout=3600)  # of the old voters, only n0 accepts it
+    pool.run(0.1)
+    pool.set_voters(["n0", "n1", "n3"], 2)
+    assert pool.run(100, lambda: "n3" in pool.nodes["n0"].machine.voters())
+    pool.partition(["n0", "n1", "n2"], ["n3"])
+    pool.run(1)
+    pool.lost = (Vote,)
+    pool.vote("n1", chosen, True)
+    pool.partition()
+    assert pool.run(60, lambda: pool.nodes["n3"].machine.snapshot().active == 3)
+    pool.lost = (Commit,)
+    assert pool.run(60, lambda: pool.committed_at(chosen) == ["n0"])
+    pool.crash("n0")
+    pool.run(0.1)
+    pool.lost = ()
+    later = pool.propose("n3", timeout=60)
+    for voter in ("n1", "n3"):
+        pool.vote(voter, later, True)
+        pool.vote(voter, chosen, True)
+    assert pool.run(60, lambda: "n3" in pool.committed_at(later))
+    pool.check()
+    assert pool.checker.chosen == {("k", 1): chosen, ("k", 2): later}
