@@ -24,6 +24,7 @@ from mpreg_consensus_quorum.messages import (
     Decision,
     InventoryEntry,
     TransferEntry,
+    first_round,
     is_internal,
     is_key,
 )
@@ -213,7 +214,7 @@ class Ledger:
         return tuple(entries), self._sequence, False
 
     def transfer_page(self, since: int) -> tuple[tuple[TransferEntry, ...], int, bool]:
-        """Return a page like `inventory`, but with the accepted values and a limit in bytes."""
+        """Return a page like `inventory`, but with the accepted values, the promises and a limit in bytes."""
         entries: list[TransferEntry] = []
         value_bytes = 0
         start = bisect_right(self._changes, (since, "\U0010ffff"))
@@ -225,7 +226,7 @@ class Ledger:
             value_bytes += len(slot.accepted.proposal.value) if slot.accepted else 0
             if len(entries) == INVENTORY_MAX or (entries and value_bytes > TRANSFER_BYTES_MAX):
                 return tuple(entries), sequence - 1, True
-            entries.append(TransferEntry(key, slot.known, slot.accepted))
+            entries.append(TransferEntry(key, slot.known, slot.accepted, slot.promised))
         return tuple(entries), self._sequence, False
 
     # changing
@@ -252,6 +253,8 @@ class Ledger:
                 slot = self.slot(key)
                 if instance == slot.known + 1:
                     slot.promised = max(slot.promised, ballot)
+                    if ballot.round >= first_round(max(self.config.active, 2) + 1):  # later voters need it
+                        self._touch(key, 0)
             case Refused(key, instance, proposal_id):
                 slot = self.slot(key)
                 if instance == slot.known + 1 and proposal_id not in slot.refusals:
@@ -355,7 +358,7 @@ class Ledger:
             self._set_last(saved.key, slot, saved.decided)
             slot.base, slot.promised, slot.accepted = saved.base, saved.promised, saved.accepted
             slot.refusals = list(saved.refusals)
-            if slot.accepted or self.holds(saved.key):
+            if slot.accepted or self.holds(saved.key) or slot.promised.round >= first_round(3):
                 self._touch(saved.key, slot.value_bytes())
         for decision in record.recent:
             slot = self.slot(decision.proposal.key)

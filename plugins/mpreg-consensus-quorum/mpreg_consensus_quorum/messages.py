@@ -49,7 +49,8 @@ EPOCH_ROUNDS = 1 << 16
 """Offset between the rounds of successive configurations.
 
 Without it, new voters could choose a value in a lower ballot than one that an earlier voter accepted. The next proposer
-would then prefer the earlier voter's value.
+would then prefer the earlier voter's value. A proposer that retries for long can exceed the offset. The state transfer
+carries the promises of such rounds.
 """
 
 
@@ -264,11 +265,12 @@ class StateTransferRequest(Struct, frozen=True, array_like=True, tag=12):
 
 
 class TransferEntry(Struct, frozen=True, array_like=True):
-    """A key's last decided instance, and the value accepted in the next one."""
+    """A key's last decided instance, and the value accepted and the ballot promised in the next one."""
 
     key: str
     decided: int
     accepted: Accepted | None
+    promised: Ballot = NO_BALLOT
 
 
 class StateTransferPage(Struct, frozen=True, array_like=True, tag=13):

@@ -369,6 +369,7 @@ class Reconfiguration:
             )  # their votes have other instances
             if not config.is_forgetful(state.me) and not has_missed and self._transfer.is_complete():
                 self._transfer.adopt_accepted()
+                self._transfer.adopt_promises()
                 self._persist_config(structs.replace(config, active=config.epoch))
             elif ("activate", "") not in state.timers:
                 self.on_activation_timer(now_ns)

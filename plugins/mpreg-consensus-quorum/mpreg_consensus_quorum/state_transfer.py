@@ -1,4 +1,4 @@
-"""Transfers decisions and accepted values from the previous configuration to a new acceptor."""
+"""Transfers decisions, accepted values and high promises from the previous configuration to a new acceptor."""
 
 from collections import defaultdict
 
@@ -15,7 +15,7 @@ from mpreg_consensus_quorum.messages import (
     noop,
 )
 from mpreg_consensus_quorum.reader import Reader
-from mpreg_consensus_quorum.records import Voted
+from mpreg_consensus_quorum.records import Promised, Voted
 from mpreg_consensus_quorum.state import PaxosState
 from mpreg_core import NodeId
 
@@ -27,7 +27,7 @@ class Source:
     """Progress of the transfer from one previous voter.
 
     `boot` and `upto` are the cursor in its change log. `ahead` maps a key to a decided instance that is missing here,
-    and `open` to the instance and value that it accepted.
+    `open` to the instance and value that it accepted, and `promised` to the instance and ballot that it promised.
     """
 
     def __init__(self, boot: int = 0) -> None:
@@ -37,6 +37,7 @@ class Source:
         self.is_active = False
         self.ahead: dict[str, int] = {}
         self.open: dict[str, tuple[int, Accepted]] = {}
+        self.promised: dict[str, tuple[int, Ballot]] = {}
 
 
 class StateTransfer:
@@ -84,6 +85,8 @@ class StateTransfer:
                 self._reader.on_gap(entry.key, entry.decided, sender)
             if entry.accepted is not None:
                 source.open[entry.key] = (entry.decided + 1, entry.accepted)
+            if entry.promised.round >= first_round(voter_set.epoch):
+                source.promised[entry.key] = (entry.decided + 1, entry.promised)
         source.upto = message.upto
         source.complete, source.is_active = not message.more, message.is_active
         if message.more:
@@ -95,6 +98,7 @@ class StateTransfer:
         return all(
             is_key(entry.key)
             and 0 <= entry.decided <= number_max
+            and entry.promised.round <= number_max
             and is_plausible_vote(entry.key, entry.accepted, number_max)
             for entry in entries
         )
@@ -148,6 +152,21 @@ class StateTransfer:
                     break
             complete += source.complete and not source.ahead
         return complete
+
+    def adopt_promises(self) -> None:
+        """Adopt the reported promises that reach into the rounds of this configuration.
+
+        An earlier voter may hold a value from such a ballot. A quorum promised that ballot, so a source reports it, and
+        no value is chosen below it here.
+        """
+        ledger = self._state.ledger
+        for source in self._sources.values():
+            for key, (instance, ballot) in sorted(source.promised.items()):
+                if instance == ledger.known(key) + 1:
+                    record = Promised(key, instance, ballot)
+                    ledger.apply(record)
+                    self._state.out.persist(record)
+            source.promised = {key: each for key, each in source.promised.items() if each[0] > ledger.known(key) + 1}
 
     def adopt_accepted(self) -> None:
         """Adopt, for each key, the reported value with the highest ballot as this acceptor's own.

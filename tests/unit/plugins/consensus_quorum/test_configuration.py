@@ -199,6 +199,9 @@ def test_no_voter_leaves_a_list_of_its_own_to_the_next_ones(me: Story) -> None:
         StateTransferPage(ConfigId(3, CLUSTER), 1, 0, 1, False, (TransferEntry("", 0, None),)),
         StateTransferPage(ConfigId(3, CLUSTER), 1, 0, 1, False, (TransferEntry("k", -1, None),)),
         StateTransferPage(
+            ConfigId(3, CLUSTER), 1, 0, 1, False, (TransferEntry("k", 0, None, Ballot(1 << 52, "a", 1)),)
+        ),
+        StateTransferPage(
             ConfigId(3, CLUSTER), 1, 0, 1, False, (TransferEntry("other", 0, Accepted(Ballot(1, "a", 1), x(), 2)),)
         ),
         StateTransferPage(
@@ -218,6 +221,15 @@ def test_a_legacy_that_makes_no_sense_does_not_count(me: Story, transfer_page: S
     decide(me, list_of(3, *FIVE)).hear("a", transfer_page).hear("b", transfer_page)
     assert me.solo.drops() == {"stale": 2}
     assert not me.solo.engine.snapshot().ready
+
+
+def test_a_promise_in_the_rounds_of_the_next_list_is_kept_and_passed_on(me: Story) -> None:
+    config_id, low, high = ConfigId(3, CLUSTER), Ballot(9, "a", 1), Ballot(70_000, "a", 1)
+    entries = (TransferEntry("high", 0, None, high), TransferEntry("low", 0, None, low))
+    decide(me, list_of(3, *FIVE)).hear("a", StateTransferPage(config_id, 1, 0, 2, False, entries, is_active=True))
+    ((_, page),) = me.hear("b", StateTransferRequest(config_id, 0, 0)).sent(StateTransferPage)
+    assert page.is_active
+    assert [entry for entry in page.entries if entry.key != VOTERS_KEY] == [entries[0]]
 
 
 def test_a_voter_that_votes_already_needs_no_legacy(me: Story) -> None:

@@ -439,3 +439,35 @@ def test_a_vote_left_over_from_an_earlier_configuration_does_not_outrank_a_later
     later = pool.propose("n0", timeout=60)
     assert pool.run(60, lambda: "n0" in pool.committed_at(later))
     pool.check()
+
+
+@pytest.mark.slow_except_first
+@pytest.mark.parametrize("restarts", ["no", "from records", "from a checkpoint"])
+def test_a_vote_from_beyond_the_rounds_of_its_configuration_does_not_outrank_a_later_decision(
+    make_pool: Any, monkeypatch: pytest.MonkeyPatch, restarts: str
+) -> None:
+    if restarts == "from a checkpoint":
+        monkeypatch.setattr("mpreg_consensus_quorum.outbox.checkpoint_due", lambda *sizes: True)
+    pool = make_pool(4, voters=3)
+    pool.nodes["n0"].machine._state.ledger.slot("k").round = 70_000  # so many writes timed out while it was cut off
+    pool.partition(["n0", "n1"], ["n2", "n3"])
+    pool.lost = (Accept,)
+    pool.propose("n0", timeout=0.1)  # n1 promises, and only n0 accepts
+    pool.run(0.2)
+    pool.lost = ()
+    pool.partition(["n0"], ["n1", "n2", "n3"])
+    if restarts != "no":
+        pool.crash("n1")
+        pool.start("n1")
+    pool.set_voters(["n0", "n2", "n3"], 2)
+    assert pool.run(10, lambda: pool.nodes["n3"].machine.snapshot().active == 3)
+    pool.run(1)
+    pool.lost = (Commit,)
+    chosen = pool.propose("n2")
+    assert pool.run(1, lambda: pool.committed_at(chosen) == ["n2"])
+    pool.crash("n2")
+    pool.lost = ()
+    pool.partition()
+    later = pool.propose("n0", timeout=60)
+    assert pool.run(60, lambda: "n0" in pool.committed_at(later))
+    pool.check()
