@@ -98,6 +98,11 @@ SEARCHES = (
     Search("three-ballots", Bounds(ballots=3), CONTESTED),
     Search("timeout", replace(ONE_CHANGE, ballots=3, timeouts=1), CONTESTED),
     Search("late-messages", replace(ONE_CHANGE, late_pages=1, resends=True), (*CONTESTED, "start from a late page")),
+    Search(
+        "late-page",
+        Bounds(proposers="d", instances=2, late_pages=1, manual=True),
+        (*CHANGED, "decision in round 0", "start from a late page", "no-op adopted"),
+    ),
     Search("long-wait", Bounds(long_waits=1), CONTESTED),
     Search("two-and-four-voters", Bounds(voters=("bd", "abcd", "acd")), (*CONTESTED, "value out of reach")),
     Search("slow-disk", replace(ONE_CHANGE, slow_disk=True, crashers="abcd"), CONTESTED),
