@@ -2,7 +2,6 @@
 
 import errno
 import os
-import shutil
 from datetime import datetime
 from pathlib import Path
 
@@ -12,6 +11,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from mpreg_core import ConfigError
+from mpreg_core.durable_files import OWNER_ONLY, creating, replacing
 from mpreg_core.text_files import decode_text
 from mpreg_node.security.authority import Authority, key_pem, sign
 
@@ -45,11 +45,8 @@ def renew(authority: Authority, cert_file: Path, now: datetime, days: int) -> x5
     key = old.public_key()
     assert isinstance(key, ec.EllipticCurvePublicKey), "the CA signs no other certificates"
     certificate = sign(authority, names, key, now, days)
-    cert_file = cert_file.resolve()
-    newer = cert_file.with_name(f"{cert_file.name}.new")
-    newer.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
-    shutil.copymode(cert_file, newer)
-    newer.replace(cert_file)
+    with replacing(cert_file) as file:
+        file.write(certificate.public_bytes(serialization.Encoding.PEM))
     return certificate
 
 
@@ -79,12 +76,7 @@ def write(certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey, cert_f
     """Write both as PEM, the key with owner-only access. Raises `OSError`; never overwrites (`FileExistsError`)."""
     if cert_file.exists():
         raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(cert_file))
-    with open(key_file, "xb", opener=owner_only) as file:
+    with creating(key_file, OWNER_ONLY) as file:
         file.write(key_pem(key))
-    with open(cert_file, "xb") as file:
+    with creating(cert_file) as file:
         file.write(certificate.public_bytes(serialization.Encoding.PEM))
-
-
-def owner_only(path: str, flags: int) -> int:
-    """An `opener` that creates a file with mode 600."""
-    return os.open(path, flags, 0o600)

@@ -2,13 +2,13 @@
 
 import fcntl
 import json
-import os
 import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Literal
 
 from mpreg_cli.program.exits import fail
+from mpreg_core.durable_files import sync_file, sync_folder
 
 Step = Literal["begun", "done"]
 
@@ -48,7 +48,8 @@ class Progress:
         self.steps[node] = step, time.time()
         self._file.write(json.dumps({"node": node, "step": step, "at": self.steps[node][1]}) + "\n")
         self._file.flush()
-        os.fsync(self._file.fileno())
+        sync_file(self._file.fileno())
+        sync_folder(self.path.parent)
 
     def is_done(self, node: str) -> bool:
         """True if the node was updated."""

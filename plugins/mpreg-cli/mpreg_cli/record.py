@@ -18,6 +18,7 @@ from mpreg_cli.program.options import OutputOption, VerbCommand
 from mpreg_cli.program.progress_bar import waiting
 from mpreg_cli.render import facts
 from mpreg_core import is_id
+from mpreg_core.durable_files import OWNER_ONLY, make_folder
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -27,8 +28,6 @@ PoolOption = Annotated[
     str,
     typer.Option("--pool", metavar="POOL", help="A pool of the node. Default: the one it leads.", show_default=False),
 ]
-OWN = 0o600
-"""A recording has the keys of the federation: only its owner may read it."""
 
 app = group("Save flight recordings: the recent inputs of nodes.", "mpreg record save incident.rec")
 
@@ -107,14 +106,14 @@ def draw(collected: Answer) -> "RenderableType":
 def _make(folder: Path) -> None:
     """Ends the program if there can be no such folder."""
     try:
-        folder.mkdir(parents=True, exist_ok=True)
+        make_folder(folder)
     except OSError as error:
         fail(f"{folder}: cannot create the directory: {error.strerror}")
 
 
 def _save(node: NodeHttp, name: str, path: Path) -> None:
     """Write the recording of a node, which is there as a whole or not at all. Ends the program if the disk refuses."""
-    write_atomically(path, _lines(node, name), "recording", lambda _: None, OWN)
+    write_atomically(path, _lines(node, name), "recording", lambda _: None, OWNER_ONLY)  # it has secrets
 
 
 def _lines(node: NodeHttp, name: str) -> Iterator[str]:

@@ -10,6 +10,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 
 from mpreg_cli.authority import read_pem
 from mpreg_core import ConfigError
+from mpreg_core.durable_files import appending, replacing
 from mpreg_core.text_files import PEM_BYTES_MAX, read_text_file
 from mpreg_node.security.authority import Authority
 
@@ -20,8 +21,8 @@ def note(directory: Path, certificate: x509.Certificate) -> None:
     """Remember what the authority has signed, because the file may be gone when it has to be revoked."""
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     (uri,) = names.get_values_for_type(x509.UniformResourceIdentifier)
-    with open(directory / ISSUED, "a", encoding="utf-8") as file:
-        file.write(f"{certificate.serial_number:x} {uri}\n")
+    with appending(directory / ISSUED) as file:
+        file.write(f"{certificate.serial_number:x} {uri}\n".encode())
 
 
 def check_good(directory: Path, cert_file: Path) -> None:
@@ -80,6 +81,5 @@ def write_revoked(authority: Authority, directory: Path, entries: list[x509.Revo
         .add_extension(x509.CRLNumber(int(now.timestamp() * 1000)), critical=False)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(identifier), critical=False)
     )
-    newer = directory / f"{REVOKED}.new"
-    newer.write_bytes(builder.sign(authority.key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
-    newer.replace(directory / REVOKED)
+    with replacing(directory / REVOKED) as file:
+        file.write(builder.sign(authority.key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))

@@ -10,6 +10,7 @@ from mpreg_cli.ca_defaults import CA_CERT, CA_DAYS, CA_KEY, CERT_DAYS
 from mpreg_cli.program.exits import NO, fail, say
 from mpreg_cli.program.groups import group
 from mpreg_cli.program.options import VerbCommand
+from mpreg_core.durable_files import make_folder
 
 app = group(
     "Create a federation's certificates: a CA, then one for each node and client. Works offline.",
@@ -48,7 +49,7 @@ def create_ca(
     _check_name(federation, "--federation")
     cert_file, key_file = directory / CA_CERT, directory / CA_KEY
     try:
-        directory.mkdir(parents=True, exist_ok=True)
+        make_folder(directory)
         write_authority(directory, federation, days)
     except OSError as error:
         fail(f"cannot write {error.filename}: {(error.strerror or '').lower()}")
@@ -110,7 +111,7 @@ def create_cert(
     uri = node_uri(federation, name, hub_tier) if node else client_uri(federation, name, role)
     cert_file, key_file = out / f"{name}.pem", out / f"{name}.key"
     try:
-        out.mkdir(parents=True, exist_ok=True)
+        make_folder(out)
         names = [*((node, "localhost") if node else ()), *(hosts or ())]
         issue_files(authority, directory, uri, names, days, cert_file)
     except OSError as error:

@@ -12,6 +12,7 @@ from pathlib import Path
 from threading import Lock, Thread
 
 from mpreg_core import NodeId
+from mpreg_core.durable_files import OWNER_ONLY, make_folder, replacing
 from mpreg_recorder.input_log import Segment
 from mpreg_recorder.recording import head_of, lines_of
 from mpreg_recorder.snapshots import Snapshot
@@ -26,7 +27,6 @@ BYTES_MAX = 500_000_000
 """Disk space for the recordings of a node. With less free space than this, none is written."""
 
 POLL_S = 0.02
-ONLY_OWNER = 0o600
 
 
 class Saver:
@@ -59,16 +59,15 @@ class Saver:
                 logger.warning(text, what, path, extra={"event": "RecordingSaved"})
 
     def _write(self, name: str, snapshot: Snapshot, segments: Iterable[Segment]) -> Path:
-        self._folder.mkdir(parents=True, exist_ok=True)
+        make_folder(self._folder)
         if shutil.disk_usage(self._folder).free < BYTES_MAX:
             raise OSError("the disk is nearly full")
         while not snapshot.poll():
             time.sleep(POLL_S)
-        beside, path = self._folder / f"{name}.part", self._folder / f"{name}.rec"
-        beside.touch(ONLY_OWNER)
-        with beside.open("w", encoding="utf-8") as out:
-            out.writelines(f"{line}\n" for line in lines_of(head_of(self._node), snapshot.read, segments))
-        return beside.replace(path)
+        path = self._folder / f"{name}.rec"
+        with replacing(path, OWNER_ONLY, part=path.with_suffix(".part")) as out:
+            out.writelines(f"{line}\n".encode() for line in lines_of(head_of(self._node), snapshot.read, segments))
+        return path
 
     def _make_room(self) -> None:
         """Delete the oldest files beyond the limits. The latest one always stays."""

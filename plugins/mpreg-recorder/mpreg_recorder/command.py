@@ -285,11 +285,13 @@ def _redact(recording: "Recording", secret: bytes, file: str) -> dict[str, Any]:
 def _write_copy(copy: dict[str, Any], file: str, folder: str) -> None:
     from pathlib import Path
 
+    from mpreg_core.durable_files import creating, make_folder
+
     path = Path(folder, Path(file).name)
     try:
-        path.parent.mkdir(parents=True, exist_ok=True)
-        with path.open("x", encoding="utf-8") as out:
-            out.writelines(f"{line}\n" for line in copy["lines"])
+        make_folder(path.parent)
+        with creating(path) as out:
+            out.writelines(f"{line}\n".encode() for line in copy["lines"])
     except OSError as error:
         fail(f"{path}: cannot write the copy: {error.strerror}")
     say(f"mpreg: {path} is the copy; its replay diverges in {copy['others']} of {copy['steps']} steps")

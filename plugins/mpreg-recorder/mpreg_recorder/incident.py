@@ -1,7 +1,6 @@
 """Turns a recording into a regression test that fails until the bug is fixed."""
 
 import json
-import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
@@ -9,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from mpreg_core import InvalidInputError, MemberChanged
+from mpreg_core.durable_files import OWNER_ONLY, creating
 from mpreg_recorder.event_search import EventSearch
 from mpreg_recorder.input_log import Segment
 from mpreg_recorder.recording import BadRecordingError, Recording, lines_in, read
@@ -25,8 +25,6 @@ SECOND_NS = 1_000_000_000
 DAY_NS = 24 * 60 * 60 * SECOND_NS
 ROUNDED_NS = 1_000
 """Rounding error of a printed time."""
-
-OWN = 0o600
 
 TEST = '''"""{begun}: {says}. This was wrong.
 
@@ -135,14 +133,13 @@ def content_of(file: str, node: str, text: str, search: EventSearch, time: Calla
 
 def write_test(path: Path, text: str, made: Mapping[str, Any]) -> None:
     """Write the test, and the recording beside it. Nothing in the recording becomes code. Raises `OSError`."""
-    with path.with_suffix(".rec").open("x", encoding="utf-8") as out:
-        os.fchmod(out.fileno(), OWN)
-        out.writelines(made["recording"])
+    with creating(path.with_suffix(".rec"), OWNER_ONLY) as out:
+        out.writelines(line.encode() for line in made["recording"])
     words = {name: _plain(f"{made[name]}") for name in ("begun", "says", "why", "node")}
     words["why"] = words["why"] or "- the recording shows no cause"
     name = re.sub(r"\W+", "_", f"{made['name']}".lower(), flags=re.ASCII).strip("_")
-    with path.open("x", encoding="utf-8") as out:
-        out.write(TEST.format(**words, name=name, text=json.dumps(text)))
+    with creating(path) as out:
+        out.write(TEST.format(**words, name=name, text=json.dumps(text)).encode())
 
 
 def _plain(text: str) -> str:

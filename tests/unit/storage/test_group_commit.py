@@ -50,8 +50,8 @@ async def run(journal, act, until, refused=None, done=None):
 
 async def test_many_records_share_a_sync_and_the_last_one_is_told(tmp_path, monkeypatch):
     syncs = []
-    real = wal._sync
-    monkeypatch.setattr(wal, "_sync", lambda file: (syncs.append(file), real(file)))
+    real = wal.sync_file
+    monkeypatch.setattr(wal, "sync_file", lambda file, **how: (syncs.append(file), real(file, **how)))
     journal = JournalWriter(tmp_path / "n")
     assert journal.load() == {}
 
@@ -273,10 +273,10 @@ async def test_a_journal_that_has_ended_leaves_nothing_also_after_a_crash(tmp_pa
 
 
 async def test_after_a_failed_sync_nothing_counts_as_durable_any_more(tmp_path, monkeypatch):
-    def fail(file):
+    def fail(file, **how):
         raise OSError(errno.EIO, "sync failed")
 
-    monkeypatch.setattr(wal, "_sync", fail)
+    monkeypatch.setattr(wal, "sync_file", fail)
     monkeypatch.setattr(module, "RETRY_S", None)  # an error if it is tried again
     journal = JournalWriter(tmp_path / "n")
     journal.load()

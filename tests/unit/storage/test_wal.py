@@ -13,6 +13,7 @@ from full_disks import disk_with
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from mpreg_core import durable_files
 from mpreg_core.errors import StorageError
 from mpreg_node.storage import wal as module
 from mpreg_node.storage.wal import WriteAheadLog
@@ -149,7 +150,7 @@ def test_a_crash_during_a_checkpoint_leaves_the_older_records(tmp_path, monkeypa
     def fail(file):
         raise OSError(errno.EIO, "sync failed")
 
-    monkeypatch.setattr(module, "_sync", fail)
+    monkeypatch.setattr(durable_files, "sync_file", fail)
     with pytest.raises(OSError, match="sync failed"):
         segments.checkpoint(b"base")
     monkeypatch.undo()

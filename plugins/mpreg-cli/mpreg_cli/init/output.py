@@ -16,7 +16,6 @@ from typing import Any
 
 import yaml
 
-from mpreg_cli.authority import owner_only
 from mpreg_cli.ca_defaults import CA_CERT, CA_DAYS, CERT_DAYS
 from mpreg_cli.init.inventory import canonical
 from mpreg_cli.init.layout import Machine, beside_config
@@ -24,6 +23,7 @@ from mpreg_cli.issuance import issue_files, write_authority
 from mpreg_cli.keys import new_key
 from mpreg_cli.revocation import REVOKED
 from mpreg_core import ConfigError, node_uri
+from mpreg_core.durable_files import OWNER_ONLY, creating, make_folder, rename
 from mpreg_core.ids import ZONE
 from mpreg_node.config.load import read_config
 from mpreg_node.config.yaml import read_file
@@ -71,7 +71,8 @@ def write_machine(out: Path, authority: Authority, machine: Machine, config: Map
     """Write the directory of one machine."""
     with _new_directory(out / machine.id) as directory:
         for name in (CA_CERT, REVOKED):
-            shutil.copyfile(out / CA / name, directory / name)
+            with creating(directory / name) as copy:
+                copy.write((out / CA / name).read_bytes())
         _write_secret(directory / CONFIG, f"The node on {machine.host}. This file has secrets.", config)
         uri = node_uri(authority.federation, machine.id, machine.tier)
         hosts = list(dict.fromkeys((machine.id, machine.host, "localhost", "127.0.0.1")))
@@ -81,15 +82,15 @@ def write_machine(out: Path, authority: Authority, machine: Machine, config: Map
 @contextmanager
 def _new_directory(path: Path) -> Iterator[Path]:
     """Yield an owner-only directory, and then rename it to `path`. That fails if `path` has any contents."""
-    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    make_folder(path.parent, 0o700)
     part = Path(tempfile.mkdtemp(prefix=f".{path.name}.", dir=path.parent))
     try:
         yield part
-        part.rename(path)
+        rename(part, path)
     finally:
         shutil.rmtree(part, ignore_errors=True)
 
 
 def _write_secret(file: Path, comment: str, data: Mapping[str, object]) -> None:
-    with open(file, "x", encoding="utf-8", opener=owner_only) as opened:
-        opened.write(f"# {comment}\n{yaml.safe_dump(data, sort_keys=False)}")
+    with creating(file, OWNER_ONLY) as opened:
+        opened.write(f"# {comment}\n{yaml.safe_dump(data, sort_keys=False)}".encode())

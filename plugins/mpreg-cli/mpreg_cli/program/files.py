@@ -1,10 +1,6 @@
 """Files that commands read and write."""
 
-import fcntl
-import os
-import stat
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
@@ -44,48 +40,23 @@ def read_record(
     return record
 
 
-def write_atomically(file: Path, lines: Iterable[str], what: str, check: Callable[[Path], T], mode: int = 0o666) -> T:
+def write_atomically(
+    file: Path, lines: Iterable[str], what: str, check: Callable[[Path], T], mode_max: int = 0o777
+) -> T:
     """Replace a file by these lines, and return what `check` made of them. On failure, end the program.
 
-    A link is followed. The file gets no permission that `mode` or its predecessor lacks.
+    A link is followed. A new file has mode 600. Another one keeps its mode, within `mode_max`.
     """
-    target, refusal = Path(os.path.realpath(file)), f"{file}: cannot write the {what}"
-    part = Path(f"{target}.part")
+    from mpreg_core.durable_files import OWNER_ONLY, replacing
+
+    refusal = f"{file}: cannot write the {what}"
     try:
-        with suppress(FileNotFoundError):
-            if not stat.S_ISREG(before := file.stat().st_mode):
-                next(iter(lines), None)  # an unreachable node has its own exit code, which goes first
-                fail(f"{refusal}: expected a regular file, got a directory, pipe or device; choose another path")
-            mode &= before
-        with open(os.open(part, os.O_WRONLY | os.O_CREAT, mode | 0o600), "w", encoding="utf-8") as out:
-            if not _lock(part, out.fileno()):
-                fail(f"{refusal}: another command is writing it; wait for that, or choose another path")
-            try:
-                out.truncate()
-                out.writelines(f"{line}\n" for line in lines)
-                out.flush()
-                os.fsync(out.fileno())
-                checked = check(part)
-                with suppress(PermissionError):  # some file systems have no modes
-                    part.chmod(part.stat().st_mode & mode)
-                part.replace(target)
-            except BaseException:
-                part.unlink(missing_ok=True)
-                raise
-        folder = os.open(target.parent, os.O_RDONLY)
-        os.fsync(folder)
-        os.close(folder)
+        if file.exists() and not file.is_file():
+            next(iter(lines), None)  # an unreachable node has its own exit code, which goes first
+            fail(f"{refusal}: expected a regular file, got a directory, pipe or device; choose another path")
+        with replacing(file, OWNER_ONLY, mode_max=mode_max) as out:
+            out.writelines(f"{line}\n".encode() for line in lines)
+            out.flush()
+            return check(Path(out.name))
     except OSError as error:
         fail(f"{refusal}: {error.strerror}")
-    return checked
-
-
-def _lock(path: Path, descriptor: int) -> bool:
-    """Lock an open file. False if another process has it, or has renamed it since it was opened."""
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        return os.path.samestat(os.fstat(descriptor), path.stat())
-    except (BlockingIOError, FileNotFoundError):
-        return False
-    except OSError:  # the file system has no locks
-        return True

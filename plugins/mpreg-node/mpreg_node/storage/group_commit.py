@@ -25,12 +25,13 @@ from urllib.parse import quote, unquote
 import anyio.to_thread
 from anyio.abc import TaskStatus
 
+from mpreg_core.durable_files import make_folder
 from mpreg_core.errors import StorageError, in_words
 from mpreg_core.limits import JOURNAL_WAITING_BYTES_MAX
 from mpreg_core.sockets import end_of_turn, not_inherited
 from mpreg_node.kernel.actions import WriteRecord
 from mpreg_node.storage.threads import DiskThreads
-from mpreg_node.storage.wal import DamagedLogError, WriteAheadLog, make_folder
+from mpreg_node.storage.wal import DamagedLogError, WriteAheadLog
 from mpreg_node.storage.watermark import SUFFIX, Watermark
 
 RETRY_S = 1.0

@@ -12,15 +12,16 @@ is truncated: it was never acknowledged. Any other damage is an error, and so is
 `salvage` then keeps the records before the damage.
 """
 
-import errno
 import os
 import re
 import shutil
 import struct
 import zlib
+from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
 
+from mpreg_core.durable_files import OWNER_ONLY, make_folder, replacing, sync_file, sync_folder
 from mpreg_core.errors import StorageError
 from mpreg_core.limits import JOURNAL_AHEAD_BYTES, JOURNAL_SEGMENT_BYTES
 from mpreg_node.storage.watermark import Extent, Watermark
@@ -92,12 +93,13 @@ class WriteAheadLog:
         for name in _unbroken(names):
             segments.append(segment := _read(name))
             if segment.is_corrupt:
-                shutil.copyfile(name, name.with_suffix(".damaged"))
+                with replacing(name.with_suffix(".damaged"), OWNER_ONLY, part=self._part(_number(name))) as copy:
+                    copy.write(name.read_bytes())
             if segment.is_torn or segment.size < JOURNAL_SEGMENT_BYTES:  # only a full segment has a successor
                 break
         for name in reversed(names[len(segments) :]):
             name.rename(name.with_suffix(".damaged"))
-        _sync_folder(self._folder)
+        sync_folder(self._folder)
         return self._resume(segments)
 
     def _resume(self, segments: list["_Segment"]) -> list[bytes]:
@@ -107,7 +109,7 @@ class WriteAheadLog:
             self._earlier, self._size = sum(segment.size for segment in segments[:-1]), segments[-1].size
             self._file = os.open(segments[-1].name, os.O_RDWR)
             self._truncate()
-            _sync(self._file)  # what was read may not be on the disk yet
+            sync_file(self._file, only_data=True)  # what was read may not be on the disk yet
         return [record for segment in segments for record in segment.records]
 
     def _note_synced(self) -> None:
@@ -131,7 +133,7 @@ class WriteAheadLog:
         except OSError:
             self._truncate()
             raise
-        _sync(self._file)
+        sync_file(self._file, only_data=True)
         self._size = end
         self._note_synced()
 
@@ -158,7 +160,7 @@ class WriteAheadLog:
         self.close()
         if self._watermark is not None:
             self._watermark.path.unlink(missing_ok=True)
-            _sync_folder(self._folder.parent)
+            sync_folder(self._folder.parent)
         shutil.rmtree(self._folder)
 
     def _truncate(self) -> None:
@@ -175,31 +177,21 @@ class WriteAheadLog:
             name.unlink()
         return names[base:]
 
+    def _part(self, number: int) -> Path:
+        """Return the name of a file while it is written. `open` deletes those that a crash has left."""
+        return self._folder / f"{number:08d}.tmp"
+
     def _new_segment(self, data: bytes, kind: str) -> None:
         """Create the next segment with these bytes, by a durable rename."""
         number = self._number + 1
-        temporary = self._folder / f"{number:08d}.tmp"
-        file = os.open(temporary, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
-        try:
-            _write_all(file, data := data + _mark(len(data)))
-            _sync(file)
-            temporary.rename(self._folder / f"{number:08d}.{kind}")
-            _sync_folder(self._folder)
-        except OSError:
-            os.close(file)
-            temporary.unlink(missing_ok=True)
-            raise
+        with ExitStack() as on_error:
+            with replacing(self._folder / f"{number:08d}.{kind}", OWNER_ONLY, part=self._part(number)) as part:
+                on_error.callback(os.close, file := os.dup(part.fileno()))
+                _write_all(file, data := data + _mark(len(data)))
+            on_error.pop_all()
         self._close_segment()
         self._file, self._number = file, number
         self._size = self._allocated = len(data)
-
-
-def make_folder(folder: Path) -> None:
-    """Make a folder and those above it, durable under their names."""
-    missing = [place for place in (folder, *folder.parents) if not os.path.exists(place)]
-    folder.mkdir(parents=True, exist_ok=True)
-    for place in reversed(missing):
-        _sync_folder(place.parent)
 
 
 def _mark(at: int) -> bytes:
@@ -219,21 +211,6 @@ def _write_all(file: int, data: bytes) -> None:
     view = memoryview(data)
     while view:
         view = view[os.write(file, view) :]
-
-
-def _sync(file: int) -> None:
-    try:
-        getattr(os, "fdatasync", os.fsync)(file)  # macOS lacks it
-    except OSError as error:
-        raise OSError(errno.EIO, f"sync failed: {error.strerror}") from error
-
-
-def _sync_folder(folder: Path) -> None:
-    file = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(file)
-    finally:
-        os.close(file)
 
 
 class _Segment(NamedTuple):

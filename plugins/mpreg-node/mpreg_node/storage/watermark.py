@@ -14,6 +14,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from mpreg_core.durable_files import OWNER_ONLY, replacing
+
 SUFFIX = ".synced"
 
 _BODY = struct.Struct("<QQ")
@@ -51,21 +53,9 @@ class Watermark:
             if self._file >= 0:
                 os.pwrite(self._file, _encoded(synced), 0)
             else:
-                self._create(_encoded(synced))
-
-    def _create(self, data: bytes) -> None:
-        """Replace the file by a rename, so that a power cut never leaves it empty."""
-        temporary = self.path.with_suffix(".tmp")
-        file = os.open(temporary, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
-        try:
-            os.pwrite(file, data, 0)
-            os.fsync(file)
-            temporary.rename(self.path)
-        except OSError:
-            os.close(file)
-            temporary.unlink(missing_ok=True)
-            raise
-        self._file = file
+                with replacing(self.path, OWNER_ONLY, part=self.path.with_suffix(".tmp")) as part:  # never empty
+                    part.write(_encoded(synced))
+                self._file = os.open(self.path, os.O_RDWR)
 
     def close(self) -> None:
         if self._file >= 0:

@@ -35,6 +35,14 @@ def test_a_link_and_the_mode_stay_and_the_part_of_a_killed_writer_goes(tmp_path)
     assert sorted(tmp_path.iterdir()) == [file, link]
 
 
+def test_a_new_backup_is_private_and_a_later_one_keeps_the_mode_that_it_was_given(tmp_path):
+    write(file := tmp_path / "copy", ["old"])
+    assert file.stat().st_mode & 0o777 == 0o600
+    file.chmod(0o640)
+    write(file, ["new"])
+    assert file.stat().st_mode & 0o777 == 0o640
+
+
 def test_a_pipe_is_not_replaced(tmp_path, capsys):
     os.mkfifo(pipe := tmp_path / "pipe")
     with pytest.raises(SystemExit):

@@ -44,7 +44,7 @@ async def test_recordings_are_there_after_an_exception_ends_a_hub(node, tmp_path
     assert "attached to the hub g" in replayed(of_hub)
     assert replayed(of_other)[-1].startswith("r in global: failed")
     assert f"the hub r failed: `mpreg replay {of_other}`" in caplog.text
-    assert of_hub.stat().st_mode & 0o777 == autosave.ONLY_OWNER
+    assert of_hub.stat().st_mode & 0o777 == 0o600
 
 
 @pytest.fixture

@@ -1,0 +1,75 @@
+"""Files are synced before they get their names, and their folders after that."""
+
+import errno
+import fcntl
+import os
+from pathlib import Path
+
+import pytest
+
+from mpreg_core import durable_files
+from mpreg_core.durable_files import OWNER_ONLY, appending, creating, replacing, sync_file
+
+
+@pytest.fixture
+def syncs(monkeypatch, tmp_path):
+    """Each `fsync`: of a folder or not, and the files that `tmp_path` had then."""
+
+    def sync(descriptor):
+        is_folder = os.path.samestat(os.fstat(descriptor), tmp_path.stat())
+        noted.append((is_folder, {it.name: it.read_bytes() for it in tmp_path.iterdir()}))
+
+    noted = []
+    monkeypatch.setattr(durable_files, "FULL_SYNC", None)
+    monkeypatch.setattr(os, "fsync", sync)
+    return noted
+
+
+@pytest.mark.parametrize(("opened", "first_name"), [(replacing, "a.part"), (creating, "a"), (appending, "a")])
+def test_the_content_is_synced_first_and_the_name_last(tmp_path, syncs, opened, first_name):
+    with opened(tmp_path / "a") as file:
+        file.write(b"new")
+    assert syncs == [(False, {first_name: b"new"}), (True, {"a": b"new"})]
+
+
+@pytest.mark.parametrize(("opened", "name"), [(replacing, "old"), (creating, "new")])
+def test_a_failed_sync_leaves_the_folder_as_it_was(tmp_path, monkeypatch, syncs, opened, name):
+    def fail(descriptor):
+        raise OSError(errno.ENOSPC, "full")
+
+    (tmp_path / "old").write_bytes(b"old")
+    monkeypatch.setattr(os, "fsync", fail)
+    with pytest.raises(OSError, match="sync failed: full"), opened(tmp_path / name) as file:
+        file.write(b"new")
+    assert {it.name: it.read_bytes() for it in tmp_path.iterdir()} == {"old": b"old"}
+
+
+def test_a_secret_is_not_written_to_a_readable_part_that_a_killed_writer_left(tmp_path, syncs):
+    (tmp_path / "a.part").touch(0o644)
+    with replacing(tmp_path / "a", OWNER_ONLY) as file:
+        assert Path(file.name).stat().st_mode & 0o777 == OWNER_ONLY
+
+
+@pytest.mark.parametrize(("refusal", "fallbacks"), [(0, 0), (errno.ENOTSUP, 2), (errno.EINVAL, 2)])
+def test_macos_gets_a_full_sync_unless_the_file_system_refuses_it(tmp_path, monkeypatch, syncs, refusal, fallbacks):
+    def control(descriptor, command):
+        commands.append(command)
+        if refusal:
+            raise OSError(refusal, os.strerror(refusal))
+
+    commands = []
+    monkeypatch.setattr(durable_files, "FULL_SYNC", 51)
+    monkeypatch.setattr(fcntl, "fcntl", control)
+    with replacing(tmp_path / "a"):
+        pass
+    assert (commands, len(syncs)) == ([51, 51], fallbacks)
+
+
+def test_a_full_sync_that_fails_is_not_covered_by_a_weaker_one(monkeypatch, syncs):
+    def control(descriptor, command):
+        raise OSError(errno.EIO, "broken")
+
+    monkeypatch.setattr(durable_files, "FULL_SYNC", 51)
+    monkeypatch.setattr(fcntl, "fcntl", control)
+    with pytest.raises(OSError, match="sync failed: broken"):
+        sync_file(0)
