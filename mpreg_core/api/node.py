@@ -443,7 +443,7 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
         """
 
     def ready(self) -> bool:
-        """Check readiness, as `GET /readyz` does.
+        """Check readiness. `GET /readyz` does this, and also waits for the node's listeners.
 
         :returns: True if the node has joined its pools and accepts requests. A node of tier `cluster` also needs a hub.
 

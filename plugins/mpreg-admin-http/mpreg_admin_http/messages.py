@@ -60,12 +60,14 @@ class Alive(Struct, frozen=True):
 class Ready(Struct, frozen=True):
     """Whether the node accepts requests; `hub_trouble` says why it has no hub.
 
-    `state` is its lifecycle state, or `no_hub` if it is not ready for that reason alone.
+    `state` is its lifecycle state, or `no_hub` or `not_listening` if it is not ready for that reason. `not_listening`
+    names the listeners that are starting or down.
     """
 
     ready: bool
     state: str
     hub_trouble: list[str] | UnsetType = UNSET
+    not_listening: list[str] | UnsetType = UNSET
 
 
 # the node and its pools

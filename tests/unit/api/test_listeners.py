@@ -13,7 +13,7 @@ import pytest
 from msgspec import structs
 from real_nodes import until
 
-from mpreg_core import Cluster, InvalidInputError, NoRouteError
+from mpreg_core import Cluster, Endpoint, InvalidInputError, NoRouteError
 from mpreg_node import LoadBalancer
 from mpreg_node.plugins.discovery import load_plugins
 from mpreg_node.plugins.registry import Plugins
@@ -90,6 +90,46 @@ async def test_a_listener_restarts_alone_and_its_outage_shows(hub):
             set_port(None)
             await until(lambda: status() is None)
         assert runner.served["http"] is api
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_declared", [True, False], ids=["with listens", "without"])
+async def test_readyz_is_200_only_while_each_listener_listens(hub, roster, is_declared):
+    async def run(context, options, task_status):
+        starts.append(context.node)
+        await may_start.wait()
+        task_status.started({"roster": Endpoint("127.0.0.1", 1)})
+        await must_fail.wait()
+        raise OSError("broken")
+
+    async def probe(path="readyz"):
+        response = await client.get(f"http://{runner.served['http']}/{path}")
+        return response.status_code, response.json().get("not_listening")
+
+    async def start():
+        await until(lambda: starts and starts[0].ready())
+        assert (await probe(), await probe("health")) == ((503, ["roster"]), (503, None))
+        may_start.set()
+
+    starts, may_start, must_fail = [], anyio.Event(), anyio.Event()
+    roster.SPEC = replace(roster.SPEC, run=run, listens=roster.SPEC.listens if is_declared else None)
+    runner = hub()
+    async with httpx2.AsyncClient(trust_env=False) as client, anyio.create_task_group() as tasks:
+        tasks.start_soon(start)
+        async with runner as g:
+            assert await probe() == (200, None)
+            may_start, api = anyio.Event(), runner.served["http"]
+            plugins = structs.replace(runner._config.plugins, options={"roster": {"port": 1}})
+            runner.change(structs.replace(runner._config, plugins=plugins))
+            await until(lambda: len(starts) == 2 and (is_declared or runner.served["http"] is not api))
+            assert await probe() == (503, ["roster"])
+            may_start.set()
+            await runner.wait_restarted()
+            assert await probe() == (200, None)
+            may_start = anyio.Event()
+            must_fail.set()
+            await until(lambda: g.health().status == "unhealthy")
+            assert await probe() == (503, ["roster"])
 
 
 @pytest.mark.slow

@@ -164,6 +164,7 @@ async def _main(
                     reloading()
                     with suppress(MpregError):  # the node has logged it
                         await runner.reload()
+                    await runner.wait_restarted()
                     notify("READY=1")
 
                 async def until_signal() -> None:

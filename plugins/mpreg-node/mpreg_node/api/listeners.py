@@ -34,6 +34,11 @@ class Listener:
         """A value that differs after a reload has changed the node's roles. Drop what was cached for callers then."""
         return self._node.plan.config.security.authorization
 
+    @property
+    def is_node_ready(self) -> bool:
+        """True if the node accepts requests, and all its services have started. A later outage does not count."""
+        return self._node.has_served and self._node.ready()
+
     async def authorize(self, access: Access, instance: Cluster | str) -> None:
         """Raise `ForbiddenError` unless a caller may register an instance, or change the one with this id.
 
@@ -56,6 +61,11 @@ class Listener:
             reason = f"the catalog is incomplete: no response from {', '.join(catalog.unreachable[:8])}"
             return Check("degraded", {**details, "reasons": [reason]})
         return Check("healthy", details)
+
+
+def not_listening(node: NodeApi) -> list[str]:
+    """Return the services that are starting, and the listeners that are down. A probe must wait for them."""
+    return sorted(node.outages) if isinstance(node, RunningNode) else []
 
 
 @asynccontextmanager

@@ -52,6 +52,8 @@ logger = logging.getLogger("mpreg.node")
 EXAMINE_S = 2.0
 """Interval of the node's own health checks, whose results go to the rest of the federation."""
 
+RESTARTED_POLL_S = 0.02
+
 OBSERVED_MAX = 256
 """Events that an observer gets in one turn, so that a flood of them does not hold up the node."""
 
@@ -104,6 +106,7 @@ class Node:
         self._events: Broadcast = Broadcast()
         self._serving = anyio.CancelScope()  # if it is cancelled, the services start anew
         self._service_scopes: dict[str, anyio.CancelScope] = {}  # the same for each single service
+        self._with_ports: set[str] = set()  # the services that had endpoints when they last started
         self._event_log = EventLogger(config.node.id)
         self._node: RunningNode | None = None
         self.endpoints: Mapping[Plane, Endpoint] = {}
@@ -220,6 +223,14 @@ class Node:
             logger.warning("%s changes at the next restart: %s", key, reason, extra={"event": "RestartNeeded"})
         return Reloaded(changed, dict(waits))
 
+    async def wait_restarted(self) -> None:
+        """Wait until each service that a reload restarts has started, or has failed to.
+
+        :meta private:
+        """
+        while self._node is not None and "" in self._node.outages.values():
+            await anyio.sleep(RESTARTED_POLL_S)
+
     def _set_config_check(self, check: Check) -> None:
         """Set the health check `configuration` to the result of the last reload."""
         assert self._node is not None
@@ -271,7 +282,7 @@ class Node:
             self._serving.cancel()
         for name in restarted & self._service_scopes.keys():  # the other listeners keep their connections
             self._service_scopes[name].cancel()
-            if after.listeners.get(name):
+            if after.listeners.get(name, True):
                 self._node.outages.setdefault(name, "")
 
     async def finish(self, within_s: float) -> None:
@@ -329,6 +340,7 @@ class Node:
         bypass.set(True)
         self._shown.update(self._plan.services.config)
         is_first = True
+        node.outages = {name: "" for name in self._plugins.services if self._plan.listeners.get(name, True)}
         while True:
             async with anyio.create_task_group() as tasks:
                 self._serving = tasks.cancel_scope
@@ -351,7 +363,7 @@ class Node:
                         tasks.start_soon(self._run_service, node, name, context, False)
                 if is_first:
                     task_status.started()
-                is_first = False
+                is_first, node.has_served = False, True
                 await anyio.sleep_forever()
 
     async def _run_service(
@@ -370,14 +382,17 @@ class Node:
                 return
             if not failure:
                 node.outages.pop(name, None)
-            elif name in self._plan.listeners or name in node.listeners:
+            elif name in self._plan.listeners or name in node.listeners or name in self._with_ports:
                 node.outages[name] = failure
+            else:
+                node.outages.pop(name, None)
 
         while True:
             run = partial(self._plugins.services[name].run, context, self._plan.resolved.services[name])
             async with anyio.create_task_group() as tasks:
                 scope = self._service_scopes[name] = tasks.cancel_scope
-                self.served.update(await tasks.start(supervise, name, run, must_start, on_state))
+                self.served.update(endpoints := await tasks.start(supervise, name, run, must_start, on_state))
+                (self._with_ports.add if endpoints else self._with_ports.discard)(name)
                 task_status.started()
                 must_start, task_status = False, anyio.TASK_STATUS_IGNORED
             node.listeners.pop(name, None)

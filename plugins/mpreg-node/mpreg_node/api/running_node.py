@@ -159,7 +159,8 @@ class RunningNode(Federation, NodeApi):
         self.recent = EventRing(f"{self.name}/{self._state.settings.started_ms:x}", self.registrations.services_of)
         self._added_checks: dict[str, AddedCheck] = {}
         self.listeners: dict[str, ListenerStatus] = {}
-        self.outages: dict[str, str] = {}  # listener that does not listen -> its last failure, or "" while it starts
+        self.outages: dict[str, str] = {}  # service that does not listen -> its last failure, or "" while it starts
+        self.has_served = False  # all services have started once
         self.features: dict[str, Any] = {}  # the outer parts of plugins' features; None if one failed
 
     @property
@@ -235,7 +236,7 @@ class RunningNode(Federation, NodeApi):
 
     def health(self) -> HealthReport:
         listeners = {name: listener.check for name, listener in self.listeners.items()}
-        outages = {name: partial(_outage_check, failure) for name, failure in self.outages.items()}
+        outages = {name: partial(_outage_check, failure, self.has_served) for name, failure in self.outages.items()}
         return health(self._driver, self._tls, self.status(), {**listeners, **self._added_checks, **outages})
 
     def examine(self) -> HealthReport:
@@ -593,8 +594,8 @@ class RunningNode(Federation, NodeApi):
         return [msgspec.structs.replace(hub, **below.get(hub.id, {})) for hub in hubs]
 
 
-def _outage_check(failure: str, others: Mapping[str, Check]) -> Check:
-    """A listener that only restarts is degraded, so that a reload does not take the node out of a load balancer."""
+def _outage_check(failure: str, has_served: bool, others: Mapping[str, Check]) -> Check:
+    """A listener that only restarts is degraded, so that a reload raises no alarm."""
     if failure:
         return Check("unhealthy", {"reasons": [f"the listener is down: {failure}"]})
-    return Check("degraded", {"reasons": ["the listener is starting"]})
+    return Check("degraded" if has_served else "unhealthy", {"reasons": ["the listener is starting"]})
