@@ -80,6 +80,17 @@ def test_a_full_catalog_is_the_same_through_a_death_and_a_restart(machine):
     it.restart("hub")
 
 
+def test_a_change_that_an_answer_does_not_show_wakes_the_same_queries(machine):
+    it = machine()
+    it.register("hub", "web-1", {"Tags": ["primary"]}, [PASSING])
+    it.register("machine", "web:2", {}, [{"TTL": "1h"}])
+    it.register("hub", "web-1", {"Tags": ["primary"], "Meta": {"team": "pay"}}, [PASSING])
+    it.update_ttl(1, "critical", "fine", has_body=True)
+    it.register("machine", "db-1", {}, [PASSING])
+    it.deregister(2)
+    it.deregister(0)
+
+
 def test_a_difference_needs_a_row_in_the_manual():
     with pytest.raises(AssertionError, match="allows no difference in 'Weights'"):
         allow("Weights")

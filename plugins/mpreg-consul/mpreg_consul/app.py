@@ -4,6 +4,7 @@ import logging
 import random
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
+from hashlib import sha256
 from typing import NamedTuple, get_args
 
 import anyio
@@ -132,7 +133,7 @@ class ConsulApi:
         table: Mapping[str, tuple[Handler, str]] = {
             "GET agent/self": (self._self, ""),
             "GET agent/services": (self._own_services, "filter"),
-            "GET agent/service/": (self._own_service, ""),
+            "GET agent/service/": (self._own_service, "hash"),
             "GET agent/checks": (self._own_checks, "filter"),
             "GET agent/members": (self._members, "wan filter"),
             "GET agent/health/service/id/": (self._health_by_id, "format"),
@@ -222,7 +223,7 @@ class ConsulApi:
         async def read(request: Request) -> Reply:
             parameters, catalog = request.parameters, self._catalog
             query = self._query(view, request)
-            index, wait_s = parameters.number("index"), seconds(parameters.text("wait"), "wait")
+            index, wait_s = parameters.number("index"), _wait_s(parameters)
             is_consistent, may_be_stale = parameters.flag("consistent"), parameters.flag("stale")
             if is_consistent:
                 known = service_named(catalog, query.name)
@@ -233,7 +234,7 @@ class ConsulApi:
             self._check_age(may_be_stale=may_be_stale)
             result = self._result(request, query)
             if result.index <= index:
-                await self._wait(request, result, min(wait_s or WAIT_S, WAIT_S_MAX))
+                await self._wait(request, result, wait_s, partial(self._deliver, request.scope, result))
                 self._check_age(may_be_stale=may_be_stale)
                 result = self._result(request, query)
             return Reply(result.body, self._headers(result))
@@ -244,10 +245,10 @@ class ConsulApi:
         """The roles may have changed while the request waited."""
         return self._results.get(query._replace(visible=Visibility.of(request.access)))
 
-    async def _wait(self, request: Request, result: Result, wait_s: float) -> None:
-        """Wait for a change, the timeout, or the client's disconnect. Waiting in `receive` saves a task for that."""
-        with anyio.move_on_after(wait_s * (1 + JITTER_SHARE * random.random())) as waiter:
-            result.waiters[waiter] = partial(self._deliver, request.scope, result)
+    async def _wait(self, request: Request, result: Result, wait_s: float, deliver: Callable[[], None]) -> bool:
+        """Wait for a change or the timeout. Return False if the client disconnects; waiting for that saves a task."""
+        with anyio.move_on_after(wait_s) as waiter:
+            result.waiters[waiter] = deliver
             try:
                 while (await request.receive())["type"] != "http.disconnect":
                     pass
@@ -257,6 +258,7 @@ class ConsulApi:
             raise UnauthenticatedError(
                 "the credentials expired or were revoked, or their role was removed, while the query waited"
             )
+        return waiter.cancelled_caught
 
     def _deliver(self, scope: Scope, result: Result) -> None:
         """If this sends nothing, the request's own task responds."""
@@ -314,7 +316,7 @@ class ConsulApi:
     def _leader_of(self, region: str) -> str:
         """Clients take an empty leader to mean that the datacenter is not usable."""
         hubs, node = self._views.hubs(region), self._context.node
-        return (hubs[0] if hubs else node.status().node.routing) if node.ready() else ""
+        return (hubs[0] if hubs else node.status().node.routing) if self._context.listener.is_node_ready else ""
 
     def _json(self, request: Request, document: object) -> Reply:
         self._check_age(may_be_stale=request.parameters.flag("stale"))
@@ -382,9 +384,21 @@ class ConsulApi:
         )
 
     async def _own_service(self, request: Request) -> Reply:
-        record = self._agent.record(request.name)
-        require(request.access, "discover", record)
-        return _local(request, self._documents.agent_service(as_instance(record)))
+        """With `hash`, it blocks while the service has that `ContentHash`."""
+        known = request.parameters.text("hash")
+        end = anyio.current_time() + (_wait_s(request.parameters) if known else 0)
+        while True:
+            record = self._agent.record(request.name)
+            require(request.access, "discover", record)
+            service = self._documents.agent_service(as_instance(record))
+            content = sha256(encode(service, pretty=False)).hexdigest()[:16]
+            if content != known or (left_s := end - anyio.current_time()) <= 0:
+                break
+            of_node = self._result(request, Query("node_services", self._catalog.node_id))
+            if not await self._wait(request, of_node, left_s, lambda: None):
+                break
+        reply = _local(request, service | {"ContentHash": content})
+        return reply._replace(headers=[*reply.headers, (b"x-consul-contenthash", content.encode())])
 
     async def _own_checks(self, request: Request) -> Reply:
         instances, is_filtered = _visible(request, self._agent.instances())
@@ -452,6 +466,12 @@ class ConsulApi:
 async def _root(_: Request) -> Reply:
     """Consul answers `/`, and probes of its port rely on that."""
     return Reply(b"mpreg serves Consul's API below /v1/\n")
+
+
+def _wait_s(parameters: Parameters) -> float:
+    """Return the longest time for which a query blocks."""
+    wait_s = min(seconds(parameters.text("wait"), "wait") or WAIT_S, WAIT_S_MAX)
+    return wait_s * (1 + JITTER_SHARE * random.random())
 
 
 def _local(request: Request, document: object, status: int = 200, *, is_filtered: bool = False) -> Reply:

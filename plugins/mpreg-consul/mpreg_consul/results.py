@@ -1,6 +1,8 @@
 """The encoded result of each query, and the blocking queries that wait for it to change.
 
-All requests with the same query share one result. A change renders it once, and wakes them only if its bytes differ.
+All requests with the same query share one result. A change renders it once, and wakes them only if its bytes differ,
+or those of the entries that it selects from.
+
 A query includes what its caller may see. A change of the roles drops all results, and wakes all requests.
 """
 
@@ -29,6 +31,7 @@ _MODIFY_INDEX = re.compile(rb'"ModifyIndex": ?[0-9]+')
 @dataclass(slots=True)
 class Result:
     """`body` has been the answer since `index`. It was rendered from `source`, unless that gave an `error`.
+    `subject` is a hash of the entries that it was selected from.
 
     Each of the `waiters` has a function that delivers a new body, and may keep the encoded response in `response` for
     the next ones. Cancelling a waiter wakes its task.
@@ -36,6 +39,7 @@ class Result:
 
     body: bytes = b""
     index: int = 0
+    subject: int = 0
     error: str = ""
     is_filtered: bool = False
     source: tuple[object, object] = (None, None)
@@ -144,7 +148,8 @@ class Results:
             body, result.error = result.body, str(error)
             result.wake()
         result.source, result.is_filtered = (version, catalog.nodes), self._views.is_filtered(query)
-        if _differ(body, result.body):
+        before, result.subject = result.subject, hash(_without_indexes(msgspec.json.encode(self._views.subject(query))))
+        if _differ(body, result.body) or (result.subject != before and not result.error):
             self._added_bytes += max(0, len(body) - len(result.body))
             result.publish(body, catalog.index + self._role_changes)
 
@@ -154,5 +159,9 @@ class Results:
 
 
 def _differ(body: bytes, other: bytes) -> bool:
+    return len(body) != len(other) or (body != other and _without_indexes(body) != _without_indexes(other))
+
+
+def _without_indexes(body: bytes) -> bytes:
     """`ModifyIndex` alone does not count: it also grows with changes of an instance that this answer does not show."""
-    return len(body) != len(other) or (body != other and _MODIFY_INDEX.sub(b"", body) != _MODIFY_INDEX.sub(b"", other))
+    return _MODIFY_INDEX.sub(b"", body)

@@ -95,6 +95,7 @@ class Views:
         self._catalog_service = _Memo(catalog, documents.catalog_service)
         self._service_checks = _Memo(catalog, documents.service_checks)
         self._tags = _Memo(catalog, tags_of)
+        self._definition = _Memo(catalog, lambda it: (agent_of(it), documents.agent_service(it)))
 
     def render(self, query: Query) -> object:
         """Return the answer to a query. Raises `InvalidInputError` for its filter."""
@@ -124,6 +125,16 @@ class Views:
                 return node and {"Node": node, "Services": {it["ID"]: it for it in services}}
             case "checks" | "state" | "node_checks":
                 return self._by_node(filter(test, self._checks(query)), query.near)
+
+    def subject(self, query: Query) -> object:
+        """Return what a query selects from, or None if that is its answer. In Consul, any change of it wakes the query.
+
+        Clients rely on that: a watch of `catalog/services` tells them of every instance.
+        """
+        whole = query._replace(tags=frozenset(), passing=False, filter="", node_meta=())
+        if query.view == "services":
+            return [self._definition(it) for it in self._services(whole, query.region)]
+        return self.render(whole) if whole != query else None
 
     def is_filtered(self, query: Query) -> bool:
         """True if grants hide entries. It ignores `filter` and `tag`, with which a caller could probe hidden ones."""

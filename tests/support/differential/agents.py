@@ -64,7 +64,8 @@ class BlockingQuery:
 
     def __init__(self, agent, path):
         _, self.before, index = agent.call("GET", path)
-        self._connection = agent.send("GET", f"{path}{'&' if '?' in path else '?'}index={index}&wait=3m")
+        known = f"index={index}" if index else f"hash={self.before['ContentHash']}"
+        self._connection = agent.send("GET", f"{path}{'&' if '?' in path else '?'}{known}&wait=3m")
 
     def has_woken(self):
         poll = select.poll()

@@ -11,20 +11,43 @@ from differential.checked import POLLED
 
 WITHIN_S, POLL_S = 40, 0.05
 
-WATCHED = (
+WHOLE = (
     "catalog/services",
     "catalog/nodes",
     "catalog/service/web",
+    "catalog/service/db",
     "health/service/web",
-    "health/service/web?passing",
     "health/service/db",
     "health/checks/db",
     "health/node/machine",
     "health/state/any",
 )
-"""Each has a blocking query at the hub during each step."""
 
-OF_CATALOG = (*WATCHED, "A web.service", "SRV web.service", "A db.service", "SRV _db._tcp.service")
+WATCHED = {
+    **{path: (path,) for path in (*WHOLE, "catalog/node/machine", "catalog/node-services/hub", "health/state/passing")},
+    **dict.fromkeys(
+        ("catalog/services", "catalog/services?node-meta=rack:b"), ("catalog/service/web", "catalog/service/db")
+    ),
+    **{
+        f"{path}?{selection}": (path,)
+        for path, selection in (
+            ("health/service/web", "passing"),
+            ("health/service/web", "tag=primary"),
+            ("health/service/db", "node-meta=rack:b"),
+            ("catalog/service/web", "tag=primary"),
+            ("catalog/nodes", "filter=Node==hub"),
+            ("catalog/node/machine", "filter=Service==web"),
+            ("health/checks/db", "filter=Status==warning"),
+            ("health/node/machine", "filter=Status==warning"),
+            ("health/state/any", "filter=Status==warning"),
+        )
+    },
+    "agent/service/web-1": (),
+}
+"""Each has a blocking query during each step. The values are its subjects: the reads that it selects from."""
+
+OF_CATALOG = (*WHOLE, "health/service/web?passing", "A web.service", "SRV web.service")
+OF_CATALOG += ("A db.service", "SRV _db._tcp.service")
 OF_AGENT = ("agent/services", "agent/checks")
 
 
@@ -85,24 +108,31 @@ class Pair:
 
         `may_flap`: timing decides whether an answer changes and changes back.
         """
+        hub = self.consul["hub"]
+        watched = [path for path in WATCHED if not path.startswith("agent/") or hub.call("GET", path).status == 200]
         with ExitStack() as stack:
-            before = {path: answer(self.consul["hub"], path) for path in WATCHED}
+            before = {path: answer(hub, path) for path in watched}
             queries = {
                 path: [stack.enter_context(closing(BlockingQuery(side["hub"], path))) for side in self.sides]
-                for path in WATCHED
+                for path in watched
             }
             yield
             self.agree()
 
+            def has_changed(*paths):
+                return any(answer(hub, path) != before[path] for path in paths)
+
             def found():
                 for path, both in queries.items():
                     theirs, ours = (it.has_woken() for it in both)
-                    is_same = answer(self.consul["hub"], path) == before[path]
-                    if is_same and theirs and not ours:
+                    if theirs == ours:
+                        continue
+                    is_same, has_cause = not has_changed(path), has_changed(*WATCHED[path])
+                    if is_same and ours == has_cause:  # mpreg wakes if a subject has changed, and only then
                         allow("X-Consul-Index")
-                    elif ours and not theirs and not is_same and self.consul["hub"].get(path) == both[0].before:
+                    elif ours and not is_same and hub.get(path) == both[0].before:
                         allow("ServiceTags")
-                    elif theirs != ours and not (is_same and may_flap):
+                    elif not (is_same and may_flap):
                         yield f"the blocking query {path} woke only at {'Consul' if theirs else 'mpreg'}"
 
             self.until_none(found)

@@ -3,6 +3,7 @@
 import json
 import random
 import time
+from unittest.mock import ANY
 
 import anyio
 import pytest
@@ -35,6 +36,7 @@ async def test_a_registration_comes_back_whole_and_can_move(serving):
     async with serving() as it:
         await it.put("agent/service/register", {**WEB, "meta": {"k": ""}, "Weights": {"Passing": 5, "Warning": 2}})
         assert await it.get("agent/service/web:1") == {
+            "ContentHash": ANY,
             "ID": "web:1", "Service": "web", "Address": "10.0.0.1", "Port": 80, "Tags": WEB["Tags"], "Meta": {"k": ""},
             "Weights": {"Passing": 5, "Warning": 2}, "EnableTagOverride": False, "Datacenter": "eu",
             "TaggedAddresses": {tag: {"Address": "10.0.0.1", "Port": 80} for tag in ("lan_ipv4", "wan_ipv4")},
@@ -203,15 +205,34 @@ async def test_blocking_queries_share_one_rendering_and_wake_only_for_their_own_
 
 
 @pytest.mark.slow
-async def test_a_change_that_a_filter_hides_keeps_the_index(serving):
-    async def index(query):
-        return (await it.http.get(f"health/service/web?{query}")).headers["x-consul-index"]
+async def test_any_instance_raises_the_index_of_its_service_and_of_the_list_of_services(serving):
+    async def indexes():
+        paths = ("health/service/web?tag=b", "catalog/services", "health/service/db?passing")
+        return [int((await it.http.get(path)).headers["x-consul-index"]) for path in paths]
 
     async with serving() as it:
         await it.put("agent/service/register", WEB)
-        before = await index("tag=b"), await index("")
+        before = await indexes()
         await it.put("agent/service/register", {"Name": "web", "ID": "untagged"})
-        assert (await index("tag=b") == before[0], await index("") == before[1]) == (True, False)
+        assert [new > old for new, old in zip(await indexes(), before, strict=True)] == [True, True, False]
+
+
+@pytest.mark.slow
+async def test_a_query_with_the_hash_of_a_service_waits_for_its_next_definition(serving):
+    async def watch():
+        response = await it.http.get(f"agent/service/one?hash={known}")
+        assert response.json()["Port"] == 81
+        assert response.headers["x-consul-contenthash"] == response.json()["ContentHash"] != known
+
+    async with serving() as it:
+        await it.put("agent/service/register", {"Name": "one", "Port": 80})
+        known = (await it.get("agent/service/one"))["ContentHash"]
+        assert (await it.get(f"agent/service/one?hash={known}&wait=1ms"))["ContentHash"] == known
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(watch)
+            await until(lambda: waiting(it.node) == 1)
+            await it.put("agent/service/register", {"Name": "other"})
+            await it.put("agent/service/register", {"Name": "one", "Port": 81})
 
 
 @pytest.mark.slow
