@@ -352,6 +352,52 @@ async def test_a_reload_ends_long_polls_that_lost_their_grant(running):
         await hub.clients.aclose()
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("left", [[], ["pay/a"]], ids=["all", "a part"])
+@pytest.mark.parametrize("granted", [{"read": ["pay/"]}, {"read": ["pay/a", "pay/b"]}], ids=["whole", "parts"])
+async def test_a_prefix_watch_ends_if_it_loses_a_grant(running, granted, left):
+    async def refused():
+        with pytest.raises(ForbiddenError, match="needs the grant read"):
+            await anext(watch)
+
+    async with running({"team": granted}) as hub:
+        await hub.node.state.put("pay/b", 1)
+        watch = (await hub.client("team")).state.watch_prefix("pay/")
+        await anext(watch)
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(refused)
+            await until(lambda: hub.embedded._internal._polls)
+            hub.reload({"team": {"read": left}})
+        await hub.node.state.delete("pay/b")
+        hub.reload({"team": granted})
+        assert (await anext(watch)).entry is None
+
+
+@pytest.mark.slow
+async def test_a_prefix_watch_catches_up_with_new_grants_and_outlives_the_loss_of_others(running):
+    async with running({"team": {"read": ["pay/a", "blog/"]}}) as hub:
+        for key in ("pay/a", "pay/b"):
+            await hub.node.state.put(key, 1)
+        watch = (await hub.client("team")).state.watch_prefix("pay/")
+        assert (await anext(watch)).key == "pay/a"
+        hub.reload({"team": {"read": ["pay/"]}})
+        assert (await anext(watch)).key == "pay/b"
+        await hub.node.state.put("pay/a", 2)
+        assert (await anext(watch)).value == 2
+
+
+@pytest.mark.slow
+async def test_a_prefix_watch_gets_back_a_key_of_mpreg_that_was_hidden(running):
+    granted, key = {"team": {"call": ["pay"]}}, "mpreg.failover/pay"
+    async with running(granted) as hub:
+        await hub.node.state.put(key, {"groups": [{"us": 1}]})
+        watch = (await hub.client("team")).state.watch_prefix("mpreg.failover/")
+        for roles in (granted, {"team": {}}, granted):
+            hub.reload(roles)
+            change = await anext(watch)
+            assert (change.key, change.entry is not None) == (key, roles is granted)
+
+
 @pytest.mark.slow_except_first
 async def test_a_reload_changes_the_built_in_role_of_a_connection_and_closes_one_without_any(running):
     async with running({}, operator_roles=["blog"]) as hub:

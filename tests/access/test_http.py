@@ -476,6 +476,32 @@ async def test_a_reload_ends_idle_streams_and_long_polls(node, roles):
             assert [it async for it in stream][-1]["error"]["code"] == "forbidden"
 
 
+@pytest.mark.slow
+async def test_a_stream_that_misses_something_between_two_checks_of_its_grant_ends(node, monkeypatch):
+    monkeypatch.setattr("mpreg_admin_http.sse.GRANTS_CHECK_S", 60)
+    paths = (("state/blog/watch", {}), ("state/blog/watch", {"prefix": True}), ("messages/stream", {"pattern": "blog"}))
+    async with Door(node, TEAMS) as door, AsyncExitStack() as stack:
+        streams = [await stack.enter_async_context(door.stream("blog", f"/api/{it}", **query)) for it, query in paths]
+        await door.reload({"blog": team("other")})
+        await door.node.state.put("blog", 1)
+        await door.node.publish("blog", 1)
+        for stream in streams:
+            assert [it async for it in stream][-1]["error"]["code"] == "forbidden"
+
+
+@pytest.mark.slow
+async def test_a_prefix_stream_lists_again_if_it_may_read_more(node):
+    async with Door(node, {"blog": {"read": ["blog/a"]}}) as door:
+        for key in ("blog/b", "blog/a"):
+            await door.node.state.put(key, 1)
+        async with door.stream("blog", "/api/state/blog/watch", prefix=True) as changes:
+            revision = (await anext(changes))["revision"]
+            await door.reload({"blog": {"read": ["blog"]}})
+            assert [(await anext(changes)).get("key") for _ in range(3)] == [None, "blog/a", "blog/b"]
+        _, text = await door.ask("blog", "GET", "/api/state/blog/watch", upto="blog/b", prefix=True, since=revision)
+        assert "event: compacted" in text
+
+
 async def test_a_role_that_is_not_enforced_does_what_an_operator_does(node):
     async with Door(node, {"blog": team("blog") | {"enforce": False}}) as door:
         known = await door.furnish("zebra")

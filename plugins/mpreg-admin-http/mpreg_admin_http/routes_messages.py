@@ -94,6 +94,8 @@ async def subscribe(call: Call[SubscribeQuery, Nothing]) -> EventStream:
                 # A message of a queue group goes to no other member, so it is delivered until the stream is refused.
                 if query.queue or access.has_role("viewer") or access.may("subscribe", message.topic):
                     await sink.write(frame(json.encode(message_response(message))))
+                else:  # the grant may be back before the next periodic check
+                    await call.authorize_again(granted.refresh)
 
     return call.stream(source, granted.refresh)
 

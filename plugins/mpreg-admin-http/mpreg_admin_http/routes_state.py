@@ -35,7 +35,8 @@ from mpreg_core import (
     UnavailableError,
 )
 from mpreg_core.limits import STATE_KEY_BYTES_MAX
-from mpreg_node.api.key_access import as_written, may_list, require_read, require_shown, require_write
+from mpreg_node.api.key_access import PrefixView, as_written, may_list, require_read, require_shown, require_write
+from mpreg_node.api.running_node import RunningNode
 
 PAGE_BYTES_MAX = 4 * 1024 * 1024
 """A list ends with the entry that reaches this size. The next page has the others."""
@@ -120,13 +121,14 @@ async def watch(call: Call[WatchQuery, Nothing]) -> EventStream:
     """Every change once, in order. A frame's id is the revision, which a later watch goes on from.
 
     In a listing, only the last frame has that id. The others have one that is compacted, so that a stream which breaks
-    there begins the listing again.
+    there begins the listing again. So does a stream whose caller may now read keys that were hidden.
     """
     key, query, state, ring = key_of(call.path), call.query, call.node.state, call.node.recent
     resumed = _revision(call.last_event_id)
     since = query.since if resumed is None else resumed
     scope = scope_of(call.node, query.scope)
-    pool = state.pool(scope)
+    pool, view = state.pool(scope), PrefixView.of(call.access, key)
+    idle: anyio.CancelScope | None = None
 
     def gone(key: str, revision: int) -> DeletedAnswer:
         return DeletedAnswer(key, True, revision, scope, pool)
@@ -162,29 +164,51 @@ async def watch(call: Call[WatchQuery, Nothing]) -> EventStream:
             except UnavailableError:
                 await anyio.sleep(CATCH_UP_RETRY_S)
 
+    async def show_again(sink: Sink, oldest: int, revision: int) -> int:
+        await sink.write(frame(json.encode({"oldest": oldest, "revision": revision}), event="compacted"))
+        return await show_all(sink)
+
+    def wake() -> None:
+        if idle is not None and query.prefix and PrefixView.of(call.access, key) != view:
+            idle.cancel()
+
     async def source(sink: Sink) -> None:
+        nonlocal idle, view
         await sink.open()
         if resumed:
             await catch_up(resumed)
         after, number = since, ring.last
         if after is None:
             after = await show_all(sink)
+        elif query.prefix and not call.access.has_role("viewer") and after <= _roles_changed_at(call):
+            view = PrefixView()  # it is unknown
         while True:
             await call.backend.turn()
-            before = after
+            before, now = after, PrefixView.of(call.access, key)
+            if not query.prefix:
+                if not may_list(call.access, key):
+                    call.access.require("read", key)
+            elif now != view:
+                view.require(call.access)
+                view, revision = now, state.iterate(key, scope=scope)[1]
+                after = await show_again(sink, revision, revision)
+                continue
             try:
                 recent, after = changes(before)
             except CompactedError as error:  # the reader was away, or has fallen behind
-                gap = {"oldest": error.oldest, "revision": error.revision}
-                await sink.write(frame(json.encode(gap), event="compacted"))
-                after = await show_all(sink)
+                after = await show_again(sink, error.oldest, error.revision)
                 continue
             await sink.write_all(_frame(change.entry, gone(change.key, change.revision)) for change in recent)
             if after == before:
-                await ring.wait(number)
+                with anyio.CancelScope() as idle:
+                    await ring.wait(number)
             number = ring.last
 
-    return call.stream(source)
+    return call.stream(source, wake)
+
+
+def _roles_changed_at(call: AnyCall) -> int:
+    return call.node.roles_changed_at if isinstance(call.node, RunningNode) else 0
 
 
 async def _readable(call: AnyCall, found: Iterable[StateEntry]) -> list[StateEntry]:

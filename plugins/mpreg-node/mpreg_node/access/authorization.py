@@ -100,6 +100,13 @@ class Authorization:
         parts = {part for each in granted if (part := intersection(pattern, each))}
         return (pattern,) if pattern in parts else tuple(sorted(parts))
 
+    def prefixes(self, roles: Collection[str], prefix: str) -> tuple[str, ...]:
+        """Return the granted prefixes that the keys below `prefix` have, or `prefix` itself if the roles read that."""
+        if self.decide(roles, "read", prefix).is_allowed:
+            return (prefix,)
+        granted = (each for role in roles if role in self.roles for each in self.roles[role].by_verb["read"].all)
+        return tuple(sorted({each for each in granted if each.startswith(prefix) and not each.startswith(INTERNAL)}))
+
     def is_enforced(self, roles: Iterable[str]) -> bool:
         """False if one of the roles has its refusals only reported."""
         return all(self.roles[role].is_enforced for role in roles if role in self.roles)

@@ -123,6 +123,13 @@ class Access:
             self._refuse(Verdict("viewer", ("subscribe",), pattern), f"receiving all of {pattern!r}")
         return (pattern,)
 
+    def prefixes(self, prefix: str) -> tuple[str, ...]:
+        """Return the parts of a prefix of keys for which the caller has the grant `read`.
+
+        :meta private:
+        """
+        return self._current().prefixes(self.roles, prefix)
+
     def _is_enforced(self, verdict: Verdict) -> bool:
         return verdict.least == "admin" or self._authorization.is_enforced(self._roles)
 

@@ -1,10 +1,53 @@
 """The grants that keys need, over HTTP and on the client port. A counter is a key with grants of its own."""
 
-from msgspec import structs
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from hashlib import sha256
+
+from msgspec import DecodeError, Struct, msgpack, structs
 
 from mpreg_core.api.state import Scope, StateApi, StateEntry
 from mpreg_core.errors import MpregError
+from mpreg_core.names import INTERNAL
 from mpreg_node.access.enforcement import Access
+
+VIEW_CHARACTERS_MAX = 4_096
+"""Size of an encoded `PrefixView`. A longer one omits its parts."""
+
+
+class PrefixView(Struct, frozen=True, array_like=True):
+    """The keys below a prefix that a caller may read. A watch must not go on with another view than it began with.
+
+    `parts` are the granted prefixes. `digest` stands for all grants of the caller, unless it reads the whole prefix.
+    """
+
+    parts: tuple[str, ...] = ()
+    digest: str = ""
+
+    @classmethod
+    def of(cls, access: Access, prefix: str) -> "PrefixView":
+        """Return the caller's view now."""
+        parts, has_own_keys = access.prefixes(prefix), INTERNAL.startswith(prefix[: len(INTERNAL)])
+        if access.has_role("viewer") or (parts == (prefix,) and not has_own_keys):  # other grants cover mpreg's keys
+            return cls(parts)
+        return cls(parts, sha256(repr(access.view).encode()).hexdigest()[:16])
+
+    def require(self, access: Access) -> None:
+        """Raise `ForbiddenError` if the caller has lost a part of this view."""
+        for part in self.parts:
+            access.require("read", part)
+
+    def encode(self) -> str:
+        """Return a text without a slash."""
+        text = urlsafe_b64encode(msgpack.encode(self)).decode()
+        return text if len(text) <= VIEW_CHARACTERS_MAX else PrefixView((), self.digest).encode()
+
+    @classmethod
+    def decode(cls, text: str) -> "PrefixView":
+        """Return the view that a caller claims to have had. An invalid one has no parts."""
+        try:
+            return msgpack.decode(urlsafe_b64decode(text[:VIEW_CHARACTERS_MAX]), type=cls)
+        except (ValueError, RecursionError, DecodeError):
+            return cls()
 
 
 async def require_read(access: Access, keys: StateApi, key: str, scope: Scope) -> None:

@@ -263,6 +263,8 @@ class Node:
         before, config = self._plan, after.config
         change(self.driver, before, after)
         self._internal.on_reload()
+        if config.security.authorization != before.config.security.authorization:
+            self._node.roles_changed_at = self.driver.core.replication.store.revision
         after = replace(after, tls=before.tls)  # the transport holds this object, which `change` has updated
         for warning in after.warnings:
             if warning not in before.warnings:

@@ -161,6 +161,7 @@ class RunningNode(Federation, NodeApi):
         self.listeners: dict[str, ListenerStatus] = {}
         self.outages: dict[str, str] = {}  # service that does not listen -> its last failure, or "" while it starts
         self.has_served = False  # all services have started once
+        self.roles_changed_at = 0  # the revision of the keys when a reload last changed the roles
         self.features: dict[str, Any] = {}  # the outer parts of plugins' features; None if one failed
 
     @property

@@ -3,7 +3,8 @@
 The kernel lets a role with grants call only the services in `BY_GRANTS`, and only at its own hub. Each has a rule here.
 """
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -23,7 +24,7 @@ from mpreg_node.access.authorization import Action
 from mpreg_node.access.enforcement import Access
 from mpreg_node.api import client_views
 from mpreg_node.api.event_access import may_see_entry
-from mpreg_node.api.key_access import as_written, may_list, require_read, require_shown, require_write
+from mpreg_node.api.key_access import PrefixView, as_written, may_list, require_read, require_shown, require_write
 from mpreg_node.api.rpc import decode_call
 from mpreg_node.api.running_node import RunningNode
 from mpreg_node.api.visibility import Visible
@@ -31,6 +32,9 @@ from mpreg_node.features.clients.session import ClientSession
 from mpreg_node.features.node_core import NodeCore
 
 AUDITED_VERBS = ("register", "deregister", "maintenance", "set_tags", "lend", "return")
+
+VIEW = "#"
+"""Separates the process run in a watch's `life` from its `PrefixView`. All clients return `life` unread."""
 
 
 class ClientCall(NamedTuple):
@@ -97,15 +101,21 @@ class ServiceAccess:
             if not is_allowed():
                 scope.cancel()
 
+    @contextmanager
+    def _as_long_as(self, is_allowed: Callable[[], bool]) -> Iterator[anyio.CancelScope]:
+        """A scope that a reload cancels unless it `is_allowed` then."""
+        with anyio.CancelScope() as scope:
+            self._polls[scope] = is_allowed
+            try:
+                yield scope
+            finally:
+                del self._polls[scope]
+
     async def _poll(self, it: ClientCall, action: Action, name: str) -> Any:
         """Run a long poll for as long as the caller has the grant."""
         it.access.require(action, name)
-        with anyio.CancelScope() as scope:
-            self._polls[scope] = partial(it.access.may, action, name)
-            try:
-                return await it.unfiltered()
-            finally:
-                del self._polls[scope]
+        with self._as_long_as(partial(it.access.may, action, name)):
+            return await it.unfiltered()
         it.access.require(action, name)
         raise UnavailableError("the roles changed while this call waited; retry")
 
@@ -148,7 +158,32 @@ class ServiceAccess:
         call = decode_call(it.request, calls.WatchCall)
         if not call.is_prefix:
             return await self._poll(it, "read", call.key)
-        return to_json(await self._node.keys.watchers.for_client(call, partial(may_list, it.access)))
+        while (answer := await self._watch_prefix(it.access, call)) is None:
+            pass
+        return to_json(answer)
+
+    async def _watch_prefix(self, access: Access, call: calls.WatchCall) -> calls.WatchAnswer | None:
+        """Run one long poll. Return None if the caller's view has changed meanwhile.
+
+        A watch that has lost a part of its view is refused. After any other change of its view, it lists again.
+        """
+        watchers, view = self._node.keys.watchers, PrefixView.of(access, call.key)
+        life, _, before = call.life.partition(VIEW)
+        if not before and life == watchers.life:  # it had a built-in role
+            before = PrefixView((call.key,)).encode()
+        now = view.encode()
+        has_changed = before not in ("", now)
+        if has_changed:
+            PrefixView.decode(before).require(access)
+        call = structs.replace(call, life="" if has_changed and life == watchers.life else life)
+        with self._as_long_as(lambda: PrefixView.of(access, call.key) == view) as scope:
+            answer = await watchers.for_client(call, partial(may_list, access))
+        if scope.cancel_called:
+            return None
+        answer.is_unrelated |= has_changed  # the client took a hidden key for a removed one, and must forget that
+        if not access.has_role("viewer"):
+            answer.life += VIEW + now
+        return answer
 
     # services
 

@@ -47,6 +47,7 @@ class Watchers:
     def __init__(self, core: NodeCore, catch_up: CatchUp) -> None:
         self._core = core
         self._catch_up = catch_up
+        self.life = catch_up.life
         self._waiting: dict[tuple[str, str], list[OneShot[int]]] = {}
         self._below: dict[tuple[str, str], list[OneShot[int]]] = {}
         self._crowds: Counter[tuple[str, str]] = Counter()
@@ -59,7 +60,7 @@ class Watchers:
 
     async def look(self, call: WatchCall, shows: Shows = None) -> WatchAnswer:
         """See `KeysApi`. Raises `InvalidInputError` for a scope that is not here, `UnavailableError` while behind."""
-        state, store, life = self._core.state, self._core.replication.store, self._catch_up.life
+        state, store, life = self._core.state, self._core.replication.store, self.life
         span = Span(call.scope, self._core.replication.scopes.domain(call.scope), call.key, call.is_prefix)
         answer = None
         if call.life == life and not call.after:
@@ -88,7 +89,7 @@ class Watchers:
 
     def _current(self, call: WatchCall, span: Span, shows: Shows) -> WatchAnswer:
         """Return the current entry of a key, or the next page of a prefix."""
-        store, life = self._core.replication.store, self._catch_up.life
+        store, life = self._core.replication.store, self.life
         if not call.is_prefix:
             ranks = [rank_of(payload) for _, payload in self._catch_up.versions(span)]
             return WatchAnswer(life, store.revision, store.entry(span.full), ranks=ranks)
