@@ -14,11 +14,15 @@ from swarm import command
 from swarm.plan import LIMITS, SETTINGS, Step, draw
 from swarm.run import Run
 
-from mpreg_client import leases
+from mpreg_client import barriers, leases
 from mpreg_client.wire.jobs import Kept
 from mpreg_core import limits
+from mpreg_dns.responder import Responder
+from mpreg_gateway import proxy
 from mpreg_node import Access
 from mpreg_node.api.commands import Commands
+from mpreg_node.api.key_access import PrefixView
+from mpreg_node.api.service_access import ServiceAccess
 from mpreg_node.features.operations.findings import Findings
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_queues import broker, deduplication
@@ -69,6 +73,12 @@ def ignores_the_keys(self, call, answer, *more, put=broker.QueueBroker.put):
     put(self, structs.replace(call, jobs=tuple(structs.replace(job, key="") for job in call.jobs)), answer, *more)
 
 
+def forgets_who_passed(self, through, came):
+    return []
+
+
+LOST_GRANTS = "lost_grants", (("lost_grants",),)
+
 PLANTED = {
     "blind swap": (
         Commands,
@@ -85,6 +95,12 @@ PLANTED = {
     ),
     "early put": (broker.QueueBroker, "put", acknowledges_at_once, "queues", (("queues",), "partition", "blackout")),
     "no refusal": (Access, "require", lambda *_: None, "teams", (("teams",),)),
+    "stale names": (Responder, "on_change", lambda *_: None, "dns", (("dns",),)),
+    "repeated post": (proxy, "IDEMPOTENT", {b"POST"}, "gateway", (("gateway",),)),
+    "party counts twice": (barriers.Barrier, "_earlier_rounds", forgets_who_passed, "barriers", (("barriers",),)),
+    "renewal without a grant": (ServiceAccess, "_change", lambda *given: given[-1].unfiltered(), *LOST_GRANTS),
+    "job without a grant": (ServiceAccess, "_queues", lambda _, it: it.unfiltered(), *LOST_GRANTS),
+    "stale watch": (PrefixView, "of", lambda *_: PrefixView(), *LOST_GRANTS),
     "silent doctor": (Findings, "known", lambda self: [], "doctor", ((), "crash")),
 }
 

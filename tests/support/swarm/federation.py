@@ -37,6 +37,9 @@ Program = Callable[["Host"], Awaitable[None]]
 CLEANUP_S = 10
 plugins = cache(load_plugins)
 
+LISTENERS = {"dns": {"port": 8600, "allow": ["198.18.0.0/15"]}, "gateway": {"port": 8090}}
+"""The options of the listener that the workload of the same name needs."""
+
 
 SECRET = "5f1c9a7e" * 8
 
@@ -164,6 +167,8 @@ class NodeHost(Host):
     zone = refusal = ""
 
     role: Mapping[str, Any] = MappingProxyType({})
+    tenant: Mapping[str, Any] = EVERYTHING
+    """The grants of the role `tenant`."""
 
     @property
     def folder(self) -> Path:
@@ -198,7 +203,9 @@ class NodeHost(Host):
         self.refusal = ""
         try:
             self.config = self.federation.config_of(self)
-            self.embedded = Node(self.config, plugins=plugins())
+            listens = bool(self.federation.listeners_at(self))
+            loaded = plugins(block=("admin-http", "consul")) if listens else plugins()
+            self.embedded = Node(self.config, plugins=loaded, services=listens)
             async with self.embedded as node:
                 await self._serve(node)
         except StorageError as error:
@@ -293,6 +300,10 @@ class Federation:
         host.start()
         return host
 
+    def listeners_at(self, host: NodeHost) -> list[str]:
+        """The first of the `entries` and the last hub have the listeners that the workloads need."""
+        return [name for name in LISTENERS if name in self.plan.workloads and host in (self.entries[0], self.hubs[-1])]
+
     def quorum_of(self, voters: int) -> int:
         """As `docs/consensus.md` says. After a swap, the pool may run either engine."""
         return max(voters // 2 + 1, ceil(voters * self.plan.settings.get("quorum.threshold", 0.6)))
@@ -326,6 +337,8 @@ class Federation:
                 options[first][rest] = value
             else:
                 overrides[key] = value
+        for name in self.listeners_at(host):
+            overrides[f"plugins.options.{name}"] = LISTENERS[name] | {"host": host.machine.name}
         data = {
             "node": node,
             "federation": federation,
@@ -338,6 +351,8 @@ class Federation:
         if plan.has_roles:
             data["security"]["authentication"] = {"method": "jwt", "secret_key": SECRET}
             data["security"]["authorization"] = {"roles": {"program": EVERYTHING, "team0": dict(host.role)}}
+        if "lost_grants" in plan.workloads:
+            data["security"]["authorization"]["roles"]["tenant"] = dict(host.tenant)
         config, problems = read_config(data=data, overrides=overrides, env={})
         assert not problems, problems
         return config

@@ -4,6 +4,7 @@ So a process can be paused, which stops its loop, and killed, which cuts it off 
 """
 
 import asyncio
+import socket
 import traceback
 from asyncio import _set_running_loop
 from collections import deque
@@ -262,6 +263,13 @@ class Process(asyncio.AbstractEventLoop):
         if handle is not None:
             self._watched[descriptor, reads] = handle
             self.poll(descriptor)
+
+    async def getaddrinfo(self, host: bytes, port: int, **how: int) -> list[Any]:
+        return [(socket.AF_INET, how["type"], 0, "", (host.decode(), port))]
+
+    async def sock_accept(self, listener: Any) -> None:
+        """Only DNS over TCP accepts in this way, and no workload connects to it."""
+        await self.create_future()
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         if self.is_alive:

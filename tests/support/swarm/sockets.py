@@ -175,7 +175,14 @@ class Socket:
     def recvfrom(self, size: int) -> tuple[bytes, tuple[str, int]]:
         return self._take()
 
-    def recvmsg(self, *_: int) -> tuple[bytes, list[Any], int, tuple[str, int]]:
+    def sendmsg(self, parts: tuple[bytes], ancillary: list[Any], flags: int, address: tuple[str, int]) -> int:
+        return self.sendto(b"".join(parts), address)
+
+    def recvmsg(self, size: int, ancillary_size: int, flags: int = 0) -> tuple[bytes, list[Any], int, tuple[str, int]]:
+        if not flags:  # a socket that is read in this way has not asked for a queue of errors
+            self._refusals.clear()
+            data, source = self._take()
+            return data, [], 0, source
         if not self._refusals:
             raise _error(errno.EAGAIN)
         extended = struct.pack("=I12x", errno.ECONNREFUSED)

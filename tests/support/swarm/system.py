@@ -18,7 +18,8 @@ from unittest.mock import patch
 import anyio.to_thread
 from anyio._backends import _asyncio
 
-from mpreg_core import limits
+from mpreg_core import durable_files, limits
+from mpreg_gateway import streams
 from mpreg_node.storage.threads import DiskThreads
 from mpreg_queues import batcher
 from swarm.processes import Process
@@ -26,7 +27,7 @@ from swarm.sockets import Internet, Socket
 
 PACKAGES = (
     "core client node queues recorder applications transport_tcp consensus_quorum consensus_raft detector_swim "
-    "detector_phi gossip_epidemic gossip_plumtree routing_hub routing_graph"
+    "detector_phi gossip_epidemic gossip_plumtree routing_hub routing_graph dns gateway"
 )
 
 CLOCKS: dict[str, Callable[[Process], float]] = {
@@ -76,7 +77,7 @@ async def _run_here(function: Callable[..., Any], *arguments: Any, **_: Any) -> 
 
 
 class OrderedSet(dict):
-    """For anyio, which cancels tasks in the order of a set. That is the order of their addresses."""
+    """For anyio and the gateway, which go through sets of objects. Their order is that of their addresses."""
 
     add, remove = dict.setdefault, dict.__delitem__
 
@@ -117,10 +118,12 @@ def replaced(
         put(socket, "socket", Socket)
         put(Socket, "internet", internet)
         put(_asyncio, "set", OrderedSet)
+        put(streams, "set", OrderedSet)
         put(DiskThreads, "_begin", lambda threads: Disk(threads))
         put(anyio.to_thread, "run_sync", _run_here)
         for name in ("fsync", "fdatasync"):
             put(os, name, lambda file: None)
+        put(durable_files, "FULL_SYNC", None)
         put(os, "urandom", chance.randbytes)
         put(random, "_urandom", chance.randbytes)
         seed = random.Random.seed

@@ -23,6 +23,7 @@ import anyio
 from anyio.abc import TaskGroup
 from msgspec import Struct, structs
 
+from mpreg_client.runtime.timers import loop_clock
 from mpreg_client.wire.services import CATALOG_LOCATION
 from mpreg_core.api.catalog import Instance
 from mpreg_core.api.clusters import NODE_FAILED, Cluster, Coordinates
@@ -184,6 +185,7 @@ class CatalogCache:
         self.index = clock.wall_ms()
         self.observers = []
         self.error = "it has not been read yet"
+        self._now = loop_clock()  # a callback of the event loop may ask for the node's health, too
         self._swept_s = -inf
         self._reads = 0  # the number of the latest read
         self._read_of: dict[str, int] = {}  # service -> the latest read that was applied, if later than `_sweep_read`
@@ -202,7 +204,7 @@ class CatalogCache:
     @property
     def age_s(self) -> float:
         """The time since the last successful sweep began."""
-        return anyio.current_time() - self._swept_s
+        return self._now() - self._swept_s
 
     @property
     def is_stale(self) -> bool:

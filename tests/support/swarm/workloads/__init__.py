@@ -1,8 +1,12 @@
 """What programs do during a run. Each workload checks the row of `docs/guarantees.md` that is about it."""
 
+from swarm.workloads.barriers import Barriers
+from swarm.workloads.gateway import Gateway
+from swarm.workloads.grants import LostGrants
 from swarm.workloads.keys import Counters, ExpiringKeys, LargeWrites, OwnWrites, Registers, Watches, WriteBursts
 from swarm.workloads.locks import Locks, Semaphores
 from swarm.workloads.messages import Messages
+from swarm.workloads.names import Names
 from swarm.workloads.queues import OperatedQueues, Queues
 from swarm.workloads.services import OwnedServices, Registrations, Requests
 from swarm.workloads.streams import Streams
@@ -23,6 +27,10 @@ WORKLOADS = {
     "registrations": Registrations,
     "owned_services": OwnedServices,
     "teams": Teams,
+    "lost_grants": LostGrants,
+    "barriers": Barriers,
+    "dns": Names,
+    "gateway": Gateway,
     "versions": Versions,
     "streams": Streams,
     "operated_queues": OperatedQueues,

@@ -1,0 +1,165 @@
+"""The HTTP gateway, between programs that are both its clients and its applications."""
+
+import socket
+from collections import Counter
+from contextlib import suppress
+from functools import partial
+from random import Random
+from typing import Any
+
+import anyio
+import h11
+from anyio.abc import TaskStatus
+
+from mpreg_core import Cluster, Endpoint
+from mpreg_core.sockets import send_all
+from mpreg_core.sockets.dialer import dial
+from swarm.chance import impatiently, log_uniform
+from swarm.federation import LISTENERS, Host, NodeHost, token_of
+from swarm.workloads.workload import Workload
+
+SERVICES = ("cart", "stock")
+PORT = 9000
+NOT_SENT = (b"no_route", b"overloaded")
+
+SERVE_S = 60.0
+"""Time for a gateway to reach a new instance, once all is mended."""
+
+
+def _body_of(number: int) -> bytes:
+    return b"%d," % number * (1, 30, 20_000)[(number % 3 > 0) + (number % 17 == 0)]
+
+
+class Peer:
+    """One end of an HTTP connection. Its calls raise `OSError` and `h11.RemoteProtocolError`."""
+
+    def __init__(self, connected: socket.socket, role: Any) -> None:
+        self._socket, self.http = connected, h11.Connection(role)
+
+    async def send(self, *events: Any) -> None:
+        await send_all(self._socket, b"".join(map(self.http.send, events)))
+
+    async def receive(self) -> tuple[Any, bytes]:
+        """Return the head and the body of the next whole message."""
+        head, body = None, b""
+        while not isinstance(event := self.http.next_event(), h11.EndOfMessage):
+            if event is h11.NEED_DATA:
+                await anyio.wait_readable(self._socket)
+                self.http.receive_data(self._socket.recv(65_536))
+            elif isinstance(event, h11.ConnectionClosed):
+                raise ConnectionResetError
+            elif isinstance(event, h11.Data):
+                body += event.data
+            else:
+                head = event
+        return head, body
+
+
+class Gateway(Workload):
+    """A request reaches its own service unchanged, and a whole response is its own, although applications break off.
+
+    A POST runs at most once, and not at all after `no_route` or `overloaded`.
+    """
+
+    def prepare(self) -> None:
+        self.gateways = [hub for hub in self.federation.hubs if self.federation.listeners_at(hub)]
+        self.posts: Counter[int] = Counter()  # how often each has run
+        self.refused: set[int] = set()
+        self.breaks = self.rng.choice((0, 0.05, 0.2))  # the share of requests at which an application breaks off
+
+    async def run(self, host: Host, rng: Random) -> None:
+        service = Random(f"{self.federation.plan.seed}/{host.machine.name}").choice(SERVICES)  # an address keeps it
+        async with anyio.create_task_group() as tasks:
+            cluster = await tasks.start(self._application, service, rng, self.breaks)
+            while not (
+                self.federation.is_over or (await self.attempt(rng, partial(host.api.register, cluster))).is_done
+            ):
+                await anyio.sleep(1)
+            await super().run(host, rng)
+            tasks.cancel_scope.cancel()
+
+    async def act(self, host: Host, rng: Random) -> None:
+        async def ask() -> None:
+            with impatiently(rng), anyio.move_on_after(10):
+                await self._ask(gateway, service, rng.choice(("GET", "POST", "POST")))
+
+        gateway, service = rng.choice(self.gateways), rng.choice(SERVICES)
+        async with anyio.create_task_group() as tasks:
+            for _ in range(rng.choice((1, 1, 5))):
+                tasks.start_soon(ask)
+
+    async def _ask(self, gateway: NodeHost, service: str, method: str) -> str:
+        """Send one request, and check the response. Return why it failed, or nothing."""
+        number = next(self.numbers)
+        sent = _body_of(number) * (method == "POST")
+        headers = [("Host", f"{service}.service.mpreg"), ("Content-Length", str(len(sent)))]
+        if self.federation.plan.has_roles:
+            headers.append(("Proxy-Authorization", f"Bearer {token_of('browser', 'program')}"))
+        try:
+            with await dial(Endpoint(gateway.machine.name, LISTENERS["gateway"]["port"])) as connected:
+                peer, request = (
+                    Peer(connected, h11.CLIENT),
+                    h11.Request(method=method, target=f"/{number}", headers=headers),
+                )
+                await peer.send(request, h11.Data(sent), h11.EndOfMessage())
+                response, body = await peer.receive()
+        except (OSError, h11.RemoteProtocolError) as error:
+            return repr(error)
+        said = f"request {number} got {response.status_code} {body[:200]!r} of {len(body)} bytes from {gateway.name}"
+        if response.status_code == 200:
+            self.require(body == _body_of(number), said)
+            return ""
+        code = dict(response.headers).get(b"x-mpreg-error")
+        self.require(code and response.status_code in (502, 503, 504), said)
+        if code in NOT_SENT:
+            self.refused.add(number)
+        return said
+
+    async def _application(self, service: str, rng: Random, breaks: float, task_status: TaskStatus[Cluster]) -> None:
+        with socket.socket() as listener:
+            listener.bind(("0.0.0.0", PORT))
+            address = listener.getsockname()[0]
+            async with anyio.create_task_group() as tasks:
+                task_status.started(
+                    Cluster(id=f"app-{address}", services=(service,), endpoints=(f"http://{address}:{PORT}",))
+                )
+                while True:
+                    await anyio.wait_readable(listener)
+                    tasks.start_soon(self._serve, listener.accept()[0], service, rng, breaks)
+
+    async def _serve(self, connected: socket.socket, service: str, rng: Random, breaks: float) -> None:
+        peer = Peer(connected, h11.SERVER)
+        with connected, suppress(OSError, h11.RemoteProtocolError):
+            while True:
+                request, body = await peer.receive()
+                number, is_post = int(request.target[1:]), request.method == b"POST"
+                self.posts[number] += is_post
+                name = dict(request.headers)[b"host"].decode()
+                self.require(name == f"{service}.service.mpreg", f"request {number} for {name} reached {service}")
+                self.require(body == _body_of(number) * is_post, f"request {number} arrived as {body[:200]!r}")
+                self.require(self.posts[number] <= 1, f"the POST {number} ran twice")
+                answer = _body_of(number)
+                headers = rng.choice(([], [("Content-Length", str(len(answer)))]))
+                parts = (h11.Response(status_code=200, headers=headers), h11.Data(answer[:1]))
+                for events in (parts, (h11.Data(answer[1:]), h11.EndOfMessage())):
+                    await anyio.sleep(log_uniform(rng, 0.000_1, 0.3))
+                    if rng.random() < breaks / 2:
+                        return
+                    await peer.send(*events)
+                if peer.http.our_state is not h11.DONE or peer.http.their_state is not h11.DONE:
+                    return
+                peer.http.start_next_cycle()
+
+    async def check(self, client: Any) -> None:
+        """The programs' applications have ended, and are still registered. Each gateway must find the new one."""
+        ran = sorted(number for number in self.refused if self.posts[number])
+        self.require(not ran, f"the POSTs {ran} ran, and were refused as if no instance had received them")
+        async with anyio.create_task_group() as tasks:
+            await client.register(await tasks.start(self._application, SERVICES[0], self.rng, 0))
+            for gateway in self.gateways:
+                failure = "no response"
+                with anyio.move_on_after(SERVE_S):
+                    while failure := await self._ask(gateway, SERVICES[0], "POST"):
+                        await anyio.sleep(1)
+                self.require(not failure, f"{gateway.name} does not reach a running instance: {failure}")
+            tasks.cancel_scope.cancel()
