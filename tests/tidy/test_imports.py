@@ -59,7 +59,7 @@ PURE_LAYERS = (
     node("features"),
 )
 IMPURE_LAYERS = (
-    below("mpreg_core", "sockets"),
+    below("mpreg_core", "sockets durable_files"),
     ("mpreg_client",),
     node("config storage"),
     node("plugins observe"),
