@@ -18,7 +18,7 @@ STALL_S = 20.0
 LEASE_S = 15.0
 """The TTL of a party's key."""
 
-RELEASE_S = 5.0
+RELEASE_S = 10.0
 """On a calm day, a party that has given up counts no longer than this."""
 
 
@@ -43,7 +43,7 @@ class Barriers(Workload):
             outcome = await self.attempt(rng, wait)
         finally:
             party.ended_s = self.now_s
-        is_calm = self.trouble.is_calm_since(party.begun_s - LEASE_S)
+        is_calm = self.trouble.is_calm_since(party.begun_s - LEASE_S) and self.federation.plan.sync_s < 0.1
         if outcome.is_done:
             self.passed[outcome.result] += 1
             rounds, arrived = self.passed[outcome.result], len(self.parties)

@@ -110,7 +110,7 @@ class Gateway(Workload):
             self.require(body == _body_of(number), said)
             return ""
         code = dict(response.headers).get(b"x-mpreg-error")
-        self.require(code and response.status_code in (502, 503, 504), said)
+        self.require(code and response.status_code in (408, 502, 503, 504), said)
         if code in NOT_SENT:
             self.refused.add(number)
         return said

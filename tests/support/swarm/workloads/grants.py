@@ -98,7 +98,9 @@ class LostGrants(Queues):
         if (choice := rng.random()) < 0.4:
             await self._put(host, host.api.queue(self.queue, scope=self.scope), rng)
         elif choice < 0.8:
-            await self.attempt(rng, partial(state.put, key, next(self.numbers), scope=self.scope))
+            await self.attempt(
+                rng, partial(state.put, key, next(self.numbers), scope=self.scope, consistency="linearizable")
+            )
         else:
             await self.attempt(rng, partial(state.delete, key, scope=self.scope))
 

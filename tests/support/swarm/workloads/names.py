@@ -116,7 +116,8 @@ class Names(Workload):
             with suppress(NotFoundError):
                 listed = [it for each in await client.services(service) for it in each.instances]
             for region in sorted({hub.region for hub in self.federation.hubs}):
-                available = (it for it in listed if it.region == region and it.is_available)
+                live = [it for it in listed if it.region == region and it.status in ("healthy", "degraded")]
+                available = [it for it in live if it.is_available] or live
                 wanted = {url.split("/")[2].partition(":")[0] for it in available for url in it.endpoints}
                 for server in self.servers:
                     if (found := await self._ask(server, service, region)) != wanted:
