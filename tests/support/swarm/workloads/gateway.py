@@ -18,7 +18,7 @@ from swarm.chance import impatiently, log_uniform
 from swarm.federation import LISTENERS, Host, NodeHost, token_of
 from swarm.workloads.workload import Workload
 
-SERVICES = ("cart", "stock")
+SERVICES = ("search", "stock")
 PORT = 9000
 NOT_SENT = (b"no_route", b"overloaded")
 
