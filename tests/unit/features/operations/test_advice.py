@@ -61,7 +61,7 @@ def test_a_long_text_is_cut_after_a_word():
     assert shortened("x" * 300) == "x" * 300
 
 
-@pytest.mark.parametrize("name", _CHECKS)
+@pytest.mark.parametrize("name", [*_CHECKS, "admin-http", "consul", "dns", "gateway"])
 def test_a_health_check_that_fails_has_advice(name):
     report = HealthReport("degraded", {name: Check("degraded", {"reasons": ["it fails"]})})
     assert {each.kind for each in findings_of(report, "r-eu", 0)} <= ADVICE.keys()

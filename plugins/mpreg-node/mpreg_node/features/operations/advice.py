@@ -241,6 +241,21 @@ ADVICE: dict[str, tuple[str, str]] = {
         "A revoked token may still be accepted, or a new key of the issuer is not known.",
         "Correct the file that the finding names. The node reloads it within a second.",
     ),
+    **dict.fromkeys(
+        ("dns", "consul"),
+        (
+            "Clients of this listener get no answers, or answers that lack instances.",
+            "If it cannot listen, free its port or set another; the node retries. If its catalog is stale or "
+            "incomplete, restore the hubs that it names. Until then, point its clients at another node.",
+        ),
+    ),
+    **dict.fromkeys(
+        ("gateway", "admin-http"),
+        (
+            "Clients cannot connect to this port of the node.",
+            "If it cannot listen, free its port or set another; the node retries. Its log has the cause.",
+        ),
+    ),
     "configuration": (
         "The node keeps its old configuration, and would fail to restart with the new one.",
         "Correct its file. `mpreg validate` shows the errors, and `mpreg reload` applies it.",
