@@ -27,7 +27,7 @@ from mpreg_core import (
     RoundTrip,
 )
 from mpreg_node import CounterKey
-from mpreg_node.api.listeners import not_listening
+from mpreg_node.api.running_node import not_listening
 
 MEASURED = (RoundTrip, Delivered, PoolJoined, Decided)
 """The events that feed a histogram, or that set from when on it counts."""

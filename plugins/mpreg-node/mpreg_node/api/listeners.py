@@ -63,11 +63,6 @@ class Listener:
         return Check("healthy", details)
 
 
-def not_listening(node: NodeApi) -> list[str]:
-    """Return the services that are starting, and the listeners that are down. A probe must wait for them."""
-    return sorted(node.outages) if isinstance(node, RunningNode) else []
-
-
 @asynccontextmanager
 async def listening(node: NodeApi, name: str) -> AsyncIterator[Listener]:
     """Follow the catalog, and report the listener as the health check `name`.

@@ -595,6 +595,11 @@ class RunningNode(Federation, NodeApi):
         return [msgspec.structs.replace(hub, **below.get(hub.id, {})) for hub in hubs]
 
 
+def not_listening(node: object) -> list[str]:
+    """Return the services that are starting, and the listeners that are down. A probe must wait for them."""
+    return sorted(node.outages) if isinstance(node, RunningNode) else []
+
+
 def _outage_check(failure: str, has_served: bool, others: Mapping[str, Check]) -> Check:
     """A listener that only restarts is degraded, so that a reload raises no alarm."""
     if failure:
