@@ -18,7 +18,7 @@ from mpreg_client.runtime.handler_call import Served, outcome_of
 from mpreg_client.runtime.slots import Slots
 from mpreg_client.wire.error_details import RETRY_AFTER_MS_MAX, details_of
 from mpreg_client.wire.frames import RequestEnvelope
-from mpreg_core.errors import DeclinedError, InvalidInputError, MpregError, OverloadedError, RequestTimeoutError
+from mpreg_core.errors import DeclinedError, InvalidInputError, MpregError, OverloadedError
 
 pytestmark = pytest.mark.anyio
 anywhere = pytest.mark.parametrize("kind", ["client", "embedded"])
@@ -283,15 +283,12 @@ async def test_the_loop_turns_between_handlers_that_block_it_and_other_services_
 @pytest.mark.slow
 @pytest.mark.parametrize("concurrency", [1, 45])
 async def test_threads_that_have_timed_out_keep_their_slots_and_no_others(node, concurrency):
-    started, refused, go_on = [], [], threading.Event()
+    started, stored, go_on = [], [], threading.Event()
 
     def hangs(request):
         started.append(request.id)
         go_on.wait(30)
-        try:
-            client.request("other", None)
-        except RequestTimeoutError as error:
-            refused.append(error.definite)
+        stored.append(client.request("other", None, reply=int, timeout=30))
 
     async with (runner := node("g", "global", "us")) as hub, sync_client(runner) as client:
         serve = partial(client.serve, "s", hangs, concurrency=concurrency)
@@ -308,8 +305,8 @@ async def test_threads_that_have_timed_out_keep_their_slots_and_no_others(node, 
             assert await hub.request("other", None, reply=int) == 1
         finally:
             go_on.set()
-        await until(lambda: len(refused) == concurrency)
-    assert (len(started), all(refused)) == (concurrency, True)
+        await until(lambda: len(stored) == concurrency)
+    assert (len(started), set(stored)) == (concurrency, {1})
 
 
 @pytest.mark.slow
