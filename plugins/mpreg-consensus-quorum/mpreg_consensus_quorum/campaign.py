@@ -33,6 +33,7 @@ class Campaign:
         self.nacked: set[NodeId] = set()
         """Acceptors that have promised a higher ballot."""
         self.attempts = 0
+        self.phase_began_ns = 0
         self.parked = False
         """True after the proposal timed out: no more requests are sent, but late votes still count."""
         self.epoch = 0

@@ -18,7 +18,7 @@ class QuorumOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     - `max_proposals`: proposals of this node that may be in flight. Further writes wait for room. The node also
       retains this many finished ones.
     - `retry_interval`: the first retransmission timeout. It doubles with each retry, up to eight times this. Set it
-      above the pool's slowest round trip plus the disk sync time.
+      above the pool's slowest round trip plus the disk sync time. If the pool becomes slower, the timeouts follow.
     - `voters_max`: how many members of a pool vote: the first to join, as far as their failure domains allow. More
       voters make commits slower. If a voter leaves, or has been dead for a minute, another member replaces it.
     - `voting`: `auto` accepts every valid proposal immediately. `manual` lets the operator of each node vote; proposals

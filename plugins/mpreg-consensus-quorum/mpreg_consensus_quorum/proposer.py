@@ -183,6 +183,7 @@ class Proposer:
         voter_set = self._state.voter_set
         if not voter_set.is_quorum(campaign.promises.keys(), campaign.key):
             return
+        state.on_phase_done(now_ns - campaign.phase_began_ns)
         is_config = campaign.key == VOTERS_KEY  # its refusal is not final: see `acceptor`
         final_refusals = {} if is_config else campaign.refusals
         value = possibly_chosen(campaign.promises, final_refusals, voter_set.ids, voter_set.needed, voter_set.epoch)
@@ -195,7 +196,7 @@ class Proposer:
             self._found_empty(now_ns, campaign.key)
             return
         campaign.begin_accept(value)
-        self._broadcast(now_ns, campaign)
+        self._begin_phase(now_ns, campaign)
 
     def on_vote(self, now_ns: int, sender: NodeId, message: Vote) -> None:
         """Count a phase 2b response. A quorum chooses the value; enough refusals block it."""
@@ -210,6 +211,8 @@ class Proposer:
         if message.yes:
             campaign.yes.add(sender)
             if voter_set.is_quorum(campaign.yes, campaign.key):
+                if self._state.is_auto_voting:
+                    self._state.on_phase_done(now_ns - campaign.phase_began_ns)
                 self._on_chosen(now_ns, campaign, value)
             return
         campaign.no.add(sender)
@@ -333,7 +336,7 @@ class Proposer:
         first = 1 if key == VOTERS_KEY else first_round(state.voter_set.epoch)
         slot.round = max(slot.round + 1, slot.promised.round + 1, first)
         campaign.begin_prepare(Ballot(slot.round, state.me, state.ledger.boot), state.voter_set.epoch)
-        self._broadcast(now_ns, campaign)
+        self._begin_phase(now_ns, campaign)
 
     def _accept_round_zero(self, now_ns: int, campaign: Campaign, proposal: Proposal) -> None:
         """Phase 2a without phase 1, in round 0, which only this node owns and uses once."""
@@ -341,12 +344,16 @@ class Proposer:
         self._campaigns[campaign.key] = campaign
         campaign.begin_prepare(Ballot(0, state.me, state.ledger.boot), state.voter_set.epoch)
         campaign.begin_accept(proposal)
+        self._begin_phase(now_ns, campaign)
+
+    def _begin_phase(self, now_ns: int, campaign: Campaign) -> None:
+        campaign.phase_began_ns = now_ns
         self._broadcast(now_ns, campaign)
 
     def _broadcast(self, now_ns: int, campaign: Campaign) -> None:
         """Send the phase's request to the acceptors that have not responded, and arm the retry timer."""
         state = self._state
-        delay_ns = state.backoff_ns(state.retry_ns, campaign.attempts)
+        delay_ns = state.patience_ns(state.retry_ns, campaign.attempts)
         state.timers.set(("campaign", campaign.key), now_ns + delay_ns)
         responders = campaign.responders()
         request = self._request(campaign)
@@ -406,7 +413,7 @@ class Proposer:
         if campaign.parked:
             return
         campaign.phase = "idle"
-        delay_ns = self._state.backoff_ns(self._state.retry_ns // _BACKOFF_SHARE, campaign.attempts)
+        delay_ns = self._state.patience_ns(self._state.retry_ns // _BACKOFF_SHARE, campaign.attempts)
         campaign.attempts += 1
         self._state.timers.set(("campaign", campaign.key), now_ns + delay_ns)
 

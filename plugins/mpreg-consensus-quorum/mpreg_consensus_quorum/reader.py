@@ -191,7 +191,7 @@ class Reader:
         if current is None:
             return
         current.attempts += 1
-        state.timers.set(("round", ""), now_ns + state.backoff_ns(state.retry_ns, current.attempts))
+        state.timers.set(("round", ""), now_ns + state.patience_ns(state.retry_ns, current.attempts))
         for voter in state.voter_set.others:
             if voter not in current.reported:
                 self._request_inventory(voter, current.nonce)
@@ -266,7 +266,7 @@ class Reader:
             return
         self._nonce += 1
         current = self._round = ReadRound(self._nonce, tuple(self._waiting))
-        state.timers.set(("round", ""), now_ns + state.backoff_ns(state.retry_ns, 0))
+        state.timers.set(("round", ""), now_ns + state.patience_ns(state.retry_ns, 0))
         for voter in state.voter_set.others:
             self._request_inventory(voter, current.nonce)
         if state.is_voter:
