@@ -246,7 +246,9 @@ SEEN_ITEMS_MAX = 65_536  # ids that a duplicate filter remembers
 """Harmless: a cache. A copy that comes later than so many others is taken once more."""
 PROPOSALS_MAX = 1_000  # open proposals at one member
 """Refused: `OverloadedError`."""
-PROPOSED_BYTES_MAX = 256 * 1024  # of a node's open writes above 1 KiB in one pool, and again of its jobs, plus one more
+PROPOSED_BYTES_MIN = 256 * 1024  # of a node's large writes in flight to one pool, whatever delay they add
+"""Harmless: further ones wait, and are refused with `UnavailableError` if their time is up."""
+PROPOSED_BYTES_MAX = 16 * MIB  # of these writes, while they add little delay
 """Harmless: further ones wait, and are refused with `UnavailableError` if their time is up."""
 QUESTIONS_MAX = 4 * PROPOSALS_MAX  # that wait for the companion of one engine
 """Finding `limit_exceeded`."""

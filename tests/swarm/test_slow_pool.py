@@ -68,6 +68,34 @@ def test_the_attempts_of_many_holders_do_not_fill_a_slow_engine(federation):
     assert not federation.wait(lambda: lost, 70)
 
 
+@pytest.mark.parametrize(("engine", "layout"), [("quorum", "planet:1")])
+def test_proposers_do_not_preempt_each_other_for_ever(federation):
+    """A read at another hub finds the open instance, and begins a ballot to complete it."""
+    holder = Holder(federation, connected(federation, "holder", federation.hubs[-1]), "lock", 60)
+    holder.acquire()
+    slow_down(federation, 2.3)
+    federation.world.run(10)
+    for hub in federation.deciders * 4:
+        hub.process.spawn(partial(hub.api.state.get, "key", consistency="linearizable", timeout=60))
+        federation.world.run(10)
+    assert (holder.holds, holder.loss) == (True, "")
+    assert holder.slowest_s < 20
+
+
+@pytest.mark.parametrize(("engine", "settings"), [("quorum", {}), ("raft", {"raft.election_timeout": 10})])
+def test_a_slow_pool_passes_a_released_lock_on(federation):
+    first, second = (
+        Holder(federation, connected(federation, it.name[-1], it), "lock", 120) for it in federation.hubs[:2]
+    )
+    first.acquire()
+    assert federation.wait(lambda: first.holds, 5)
+    second.acquire()
+    slow_down(federation, 2.2)
+    federation.world.run(10)
+    first.stop()
+    assert federation.wait(lambda: second.holds, 50)
+
+
 async def put_values(api, number):
     await api.state.put(f"import/{number}", "x" * 200_000, consistency="linearizable", timeout=30)
 
@@ -94,7 +122,7 @@ def test_an_import_waits_and_holds_up_neither_leases_nor_small_writes(federation
     puts = [importer.process.spawn(partial(put, importer.api, number)) for number in range(30)]
     assert federation.wait(lambda: all(it.done() for it in puts), 30)
     assert (holder.holds, holder.loss) == (True, "")
-    assert holder.slowest_s < 0.4
+    assert holder.slowest_s < 0.8
 
 
 @pytest.mark.parametrize(("engine", "layout"), [("quorum", "hubs:1"), ("quorum", "planet:1")])

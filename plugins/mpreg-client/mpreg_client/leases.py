@@ -105,7 +105,7 @@ class Lease:
         self.is_lost = self.is_given_back = False
         self.trouble: MpregError | None = None  # why it is not acquired or renewed yet
         self._refusal = refusal  # why no hub accepts the client, such as an expired token
-        self._is_taken = False
+        self._has_ended = False  # the pool has said so
         self._keys = keys
         self._key = key
         self._value = {"holder": who, "since": round(time.time(), 3), "id": token_hex(8)}
@@ -212,7 +212,7 @@ class Lease:
         try:
             await self._keys.renew(self._key, self.token, scope=self._scope, timeout=decision_s(self._ttl_s))
         except (ConflictError, NotFoundError):
-            self.is_lost = self._is_taken = True
+            self.is_lost = self._has_ended = True
             keeping.cancel()
         except MpregError as error:
             if self._renew_at <= sent_at:  # else another attempt has succeeded since
@@ -233,9 +233,9 @@ class Lease:
 
         :meta private:
         """
-        if self._is_taken:
+        if self._has_ended:
             return "its lease expired, or another client holds it"
-        return str(self._refusal() or self.trouble or f"{self._key}: a lease renewal timed out")
+        return f"{self._key} was not renewed in time: {self._refusal() or self.trouble or 'a lease renewal timed out'}"
 
     async def give_back(self) -> None:
         """Release the lock, also if it was only requested. After a timeout, continue in the background.

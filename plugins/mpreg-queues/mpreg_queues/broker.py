@@ -337,6 +337,7 @@ class QueueBroker:
         proposed = self.consensus.open.pop(event.proposal, None)
         if proposed is not None and not proposed.is_compaction:
             if proposed.queue:
+                self.consensus.on_page_ended(proposed, others_wait=self._batcher.bytes > 0)
                 self._on_page_decided(proposed, event)
             else:
                 self._on_deliveries_decided(proposed, is_taken=event.status == "committed")

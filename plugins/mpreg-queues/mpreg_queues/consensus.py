@@ -4,8 +4,8 @@ from collections.abc import Callable, Iterator
 
 from mpreg_core import NS_PER_S, Proposal, ReadDone
 from mpreg_core.errors import WrongVersionError
-from mpreg_core.limits import PROPOSED_BYTES_MAX
 from mpreg_node.compat.peers import has_metadata
+from mpreg_node.features.state.byte_window import ByteLimit
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_queues.slot import PageSlot
@@ -30,6 +30,7 @@ class ConsensusClient:
         self._stack = stack
         self.pool = stack.pool
         self.open: dict[str, OpenProposal] = {}
+        self._limit = ByteLimit()
         self._read = ""  # id of the running read barrier, or empty
         self._read_ns = self._confirmed_ns = state.now_ns  # its start; that of the last successful one
         self._reading: list[Callable[[bool], None]] = []
@@ -46,7 +47,7 @@ class ConsensusClient:
     @property
     def has_room_for_page(self) -> bool:
         """False while many bytes are under way, behind which lease renewals would wait."""
-        return not self.open or (not self.is_busy and sum(it.size for it in self.open.values()) < PROPOSED_BYTES_MAX)
+        return not self.open or (not self.is_busy and sum(it.size for it in self.open.values()) < self._limit.bytes)
 
     @property
     def may_be_behind(self) -> bool:
@@ -64,6 +65,14 @@ class ConsensusClient:
         """Propose a value that commits only if `after` is still the key's latest index (compare-and-swap)."""
         proposed.due_ns, proposed.size = self._state.now_ns + DECISION_TIMEOUT_NS + GRACE_NS, len(value)
         self.open[self.propose_untracked(key, value, after)] = proposed
+
+    def on_page_ended(self, proposed: OpenProposal, *, others_wait: bool) -> None:
+        """Adapt the limit of bytes to the time that a page has taken."""
+        if self.open or others_wait:
+            begun_ns = proposed.due_ns - DECISION_TIMEOUT_NS - GRACE_NS
+            self._limit.on_end(proposed.size, self._state.now_ns - begun_ns, others_wait=others_wait)
+        else:
+            self._limit.reset()
 
     def propose_untracked(self, key: str, value: bytes, after: int) -> str:
         """Propose as `propose` does, without an entry in `open`. Return the id of the proposal."""

@@ -78,7 +78,17 @@ class LocksApi:
         return await self._take(call)
 
     async def release(self, call: StateCall, remove: Callable[[], Awaitable[object]]) -> None:
-        """Release a key to the next waiter. `remove` does that locally, if no other node owns the wait queue."""
+        """Release a key to the next waiter. `remove` does that locally, if no other node owns the wait queue.
+
+        In a slow pool, the decision goes on after the caller's timeout.
+        """
+        timeout_s = call.timeout
+        call.timeout = max(timeout_s, seconds(self._locks.timeout_ns(call.scope, call.key)))
+        with anyio.move_on_after(timeout_s + OWNER_TIMEOUT_S):
+            return await self._release(call, remove)
+        raise NoQuorumError("the pool has not decided the release yet: its outcome is unknown", where=call.key)
+
+    async def _release(self, call: StateCall, remove: Callable[[], Awaitable[object]]) -> None:
         may_be_gone = False
         if owner := self._owner(call):
             try:

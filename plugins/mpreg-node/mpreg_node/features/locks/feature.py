@@ -3,7 +3,7 @@
 from mpreg_core import Json, NodeId, NodeStateChanged, PoolId, Scope, StateChanged
 from mpreg_node.crdt.keys import FullKey
 from mpreg_node.crdt.registers import Decision, holder_of
-from mpreg_node.features.locks.leases import LockLeases
+from mpreg_node.features.locks.leases import LockLeases, decision_ns
 from mpreg_node.features.locks.wait_queues import WaitQueues
 from mpreg_node.features.spec import FeatureContext
 from mpreg_node.features.state.scopes import Scopes
@@ -44,6 +44,12 @@ class Locks(Feature):
     def below(self, scope: Scope, prefix: str) -> list[tuple[str, Json]]:
         """Return the rest of the name and the value of each key with a prefix, as this node knows them."""
         return [(it.key.removeprefix(prefix), it.value) for it in self._context.replication.entries(prefix, scope)]
+
+    def timeout_ns(self, scope: Scope, key: str) -> int:
+        """Return the timeout of a decision about a key's lease."""
+        replication = self._context.replication
+        held = replication.store.state(replication.scopes.full(scope, key))
+        return decision_ns(held.lease if isinstance(held, Decision) else None)
 
     def owner(self, scope: Scope, key: str) -> NodeId:
         """Return the owner of a leased key's wait queue. Empty if that is this node, or there is no lease."""

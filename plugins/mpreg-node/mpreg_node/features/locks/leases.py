@@ -302,7 +302,7 @@ class LockLeases(Scheduled):
 
 def _not_proposed(key: str) -> MpregError:
     """Return the error of a renewal that has waited in vain. A hub below would retry an `UnavailableError` itself."""
-    return NoQuorumError("the pool was still deciding an earlier renewal; retry", where=key, definite=True)
+    return NoQuorumError("the pool was still deciding an earlier renewal", where=key, definite=True)
 
 
 def decision_ns(lease: Lease | None) -> int:

@@ -42,7 +42,7 @@ WAITING_MAX = 5_000
 """Programs that wait for keys at one node."""
 
 TRY_NS = 2 * NS_PER_S
-"""Timeout of a revocation."""
+"""Interval between the attempts to revoke a grant."""
 
 SOON_NS = NS_PER_S // 2
 """Least wait of a caller that arrives while a proposal for the key is in flight."""
@@ -126,9 +126,9 @@ class WaitQueues:
         if waiter is not None and waiter.answer is answer:
             self._drop(full, text)
 
-    def hand_over(self, answer: Answer, full: FullKey, timeout_ns: int) -> bool:
+    def hand_over(self, answer: Answer, full: FullKey) -> bool:
         """Grant a released key to the next waiter instead of removing it. Return False if that is not possible."""
-        return full not in self._deciding and self._grant(full, answer, timeout_ns)
+        return full not in self._deciding and self._grant(full, answer)
 
     def on_deadline(self) -> None:
         """Fail the waiters that timed out, and drop those that did not retry."""
@@ -200,19 +200,15 @@ class WaitQueues:
                     if waiter.answer is not None:
                         waiter.answer(error)
 
-    def _grant(self, full: FullKey, answer: Answer, within_ns: int = 0) -> bool:
-        """Propose the first active waiter as the holder. Return False if there is none.
-
-        Without `within_ns`, the decision has the time that suits the waiter's lease.
-        """
+    def _grant(self, full: FullKey, answer: Answer) -> bool:
+        """Propose the first active waiter as the holder. Return False if there is none."""
         for text, waiter in self._queues.get(full, {}).items():
             if waiter.answer is not None:
                 ttl_ms = waiter.lease.ttl_ms if waiter.lease is not None else 0
                 lease = waiter.lease and structs.replace(waiter.lease, expires_ms=self._state.wall_ms + ttl_ms)
                 granted = partial(self._on_granted, full, text, waiter.answer, answer)
-                within_ns = within_ns or decision_ns(lease)
                 proposal = self._decisions.propose(
-                    granted, full.scope, full.key, waiter.value, within_ns, exactly_next=True, lease=lease
+                    granted, full.scope, full.key, waiter.value, decision_ns(lease), exactly_next=True, lease=lease
                 )
                 self._deciding[full] = Grant(stem_of(proposal), self._decisions.newest(full))
                 return True
@@ -269,13 +265,18 @@ class WaitQueues:
             self.overdue.cancel((full, REVOKE))
             return
         self._unclaimed[full] = grants
-        self.overdue.set((full, REVOKE), self._state.now_ns + TRY_NS)
+        self._revoke_soon(full)
         is_free = held is None or not held.alive()
         if full not in self._deciding and (is_free or any(it.proposal == holder for it in grants)):
+            within_ns = decision_ns(held.lease if isinstance(held, Decision) else None)
             try:
-                self._decisions.remove(lambda _: None, full.scope, full.key, TRY_NS)
+                self._decisions.remove(lambda _: self._revoke_soon(full), full.scope, full.key, within_ns)
+                self.overdue.cancel((full, REVOKE))
             except MpregError:
                 self._state.count("mpreg_state_refused_total", code="not_given_back")
+
+    def _revoke_soon(self, full: FullKey) -> None:
+        self.overdue.set((full, REVOKE), self._state.now_ns + TRY_NS)
 
     def _drop(self, full: FullKey, text: bytes) -> None:
         queue = self._queues.get(full, {})

@@ -1,7 +1,8 @@
 """Flow control for large linearizable writes: a bound on the bytes that a node has in flight to one pool.
 
 A lease renewal goes before other writes, but on the network and on the disk it follows the bytes that have left
-already. So few bytes may be under way, and further writes wait.
+already. So the bytes that are under way may add little delay, and further writes wait. The limit follows that delay,
+as in LEDBAT (RFC 6817), so that a long and fast link is still used well.
 
 Small writes pass. The others take turns by size, so that an import does not starve writes of a few kilobytes. A write
 never passes an earlier one of its key.
@@ -10,12 +11,35 @@ never passes an earlier one of its key.
 from collections.abc import Hashable
 from typing import Generic, NamedTuple, TypeVar
 
-from mpreg_core.limits import PROPOSED_BYTES_MAX
+from mpreg_core.limits import PROPOSED_BYTES_MAX, PROPOSED_BYTES_MIN
+from mpreg_core.units import NEVER_NS, NS_PER_MS
 from mpreg_node.features.requests.fair_queue import FairQueue
 
 Write = TypeVar("Write", bound=Hashable)
 
 SMALL_BYTES = 1_024
+
+DELAY_NS = 200 * NS_PER_MS
+"""The delay that open writes may add to the quickest one."""
+
+
+class ByteLimit:
+    """A limit on the `bytes` in flight. It doubles in each round trip that adds little delay."""
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        """Begin anew, because nothing is in flight."""
+        self.bytes, self._quickest_ns = PROPOSED_BYTES_MIN, NEVER_NS
+
+    def on_end(self, size: int, took_ns: int, *, others_wait: bool) -> None:
+        """Take the duration of a write that has ended."""
+        self._quickest_ns = min(self._quickest_ns, took_ns)
+        if took_ns > self._quickest_ns + DELAY_NS:
+            self.bytes = max(PROPOSED_BYTES_MIN, self.bytes - size)
+        elif others_wait:
+            self.bytes = min(PROPOSED_BYTES_MAX, self.bytes + size)
 
 
 class _Lane(NamedTuple):
@@ -32,10 +56,11 @@ class ByteWindow(Generic[Write]):
         self._queue: FairQueue[Write] = FairQueue()
         self._waiting: dict[Write, tuple[Hashable, int]] = {}  # their keys and sizes
         self._lanes: dict[Hashable, _Lane] = {}  # by key
-        self._open: dict[Write, int] = {}
+        self._open: dict[Write, tuple[int, int]] = {}  # their sizes, and when they began
+        self._limit = ByteLimit()
         self._open_bytes = 0
 
-    def enter(self, write: Write, key: Hashable, size: int) -> bool:
+    def enter(self, now_ns: int, write: Write, key: Hashable, size: int) -> bool:
         """Return True if a write may go on now. Otherwise it waits until it is `first`, and is admitted."""
         if size <= SMALL_BYTES and key not in self._lanes:
             return True
@@ -44,25 +69,31 @@ class ByteWindow(Generic[Write]):
         self._queue.add(lane.size_class, write)
         if len(self._queue) > 1 or self.first is None:
             return False
-        self.admit_first()
+        self.admit_first(now_ns)
         return True
 
     @property
     def first(self) -> Write | None:
         """The waiting write whose turn it is. None if there is none, or no room."""
-        return self._queue.heads()[0] if self._queue and self._open_bytes < PROPOSED_BYTES_MAX else None
+        return self._queue.heads()[0] if self._queue and self._open_bytes < self._limit.bytes else None
 
-    def admit_first(self) -> None:
-        """Count the write that is `first` as open."""
+    def admit_first(self, now_ns: int) -> None:
+        """Count the write that is `first` as open, also if the limit has fallen since it was told so."""
         write = self._queue.pop()
-        self._open[write] = size = self._stop_waiting(write)
+        size = self._stop_waiting(write)
+        self._open[write] = size, now_ns
         self._open_bytes += size
 
-    def leave(self, write: Write) -> None:
+    def leave(self, now_ns: int, write: Write) -> None:
         """Forget a write that has ended, or waits no longer."""
         if write in self._waiting:
             self._stop_waiting(write)
-        self._open_bytes -= self._open.pop(write, 0)
+        elif write in self._open:
+            size, begun_ns = self._open.pop(write)
+            self._open_bytes -= size
+            self._limit.on_end(size, now_ns - begun_ns, others_wait=bool(self._waiting))
+        if not (self._open or self._waiting):
+            self._limit.reset()
 
     def _stop_waiting(self, write: Write) -> int:
         key, size = self._waiting.pop(write)

@@ -62,7 +62,10 @@ GRACE_NS = NS_PER_S
 INDEXES_MAX = 100_000
 
 NO_ROOM = "the consensus engine has too many pending proposals"
-NO_WINDOW = "earlier large writes took all the time: nothing was written; write fewer at once, or raise the timeout"
+NO_WINDOW = (
+    "the pool did not decide earlier large writes in time, so nothing was written; "
+    "if it has its quorum, write fewer at once, or raise the timeout"
+)
 
 RESERVE_DIVISOR = 4
 """A write waits for room until only this part of its timeout is left."""
@@ -189,7 +192,7 @@ class Decisions(Feature):
         self._indexes: dict[FullKey, int] = {}
         self._deciders: dict[FullKey, NodeId] = {}
         self.on_leased: Callable[[FullKey], None] = lambda full: None
-        self.hand_on: Callable[[Answer, FullKey, int], bool] = lambda answer, full, timeout_ns: False
+        self.hand_on: Callable[[Answer, FullKey], bool] = lambda answer, full: False
         self.guard_read: Callable[[PoolId, Answer], Answer] = lambda pool, answer: answer
         self.events = {
             Decided: self.on_decided,
@@ -240,7 +243,7 @@ class Decisions(Feature):
     def remove(self, answer: Answer, scope: Scope, key: str, timeout_ns: int, above: int = 0) -> None:
         """Propose that a key is gone, as it is known here. Raises as `propose`."""
         full = self._replication.scopes.full(scope, key)
-        if above > self._state.wall_ms or not self.hand_on(answer, full, timeout_ns):
+        if above > self._state.wall_ms or not self.hand_on(answer, full):
             self.propose(answer, scope, key, None, timeout_ns, gone=True, exactly_next=True, above=above)
 
     def follow(
@@ -358,14 +361,14 @@ class Decisions(Feature):
         """Return True if a write may go on to the engine now."""
         name, window = it.proposal.id, self._windows[it.pool]
         self._waiting[name] = partial(self._leave_window, window, name, self._waiting[name])
-        if window.enter(name, it.proposal.key, len(it.proposal.value)):
+        if window.enter(self._state.now_ns, name, it.proposal.key, len(it.proposal.value)):
             return True
         self._held[name] = it
         self._overdue.set(name, it.end_ns - it.reserve_ns)
         return False
 
     def _leave_window(self, window: ByteWindow[str], name: str, answer: Answer, result: Struct | MpregError) -> None:
-        window.leave(name)
+        window.leave(self._state.now_ns, name)
         self._held.pop(name, None)
         if window.first is not None:
             self._overdue.set(RESUBMIT, self._state.now_ns + 1)
@@ -374,7 +377,7 @@ class Decisions(Feature):
     def _admit_held(self) -> None:
         for window in self._windows.values():
             while (name := window.first) is not None:
-                window.admit_first()
+                window.admit_first(self._state.now_ns)
                 self._defer(it := self._held.pop(name))
                 self._overdue.set(name, it.end_ns + GRACE_NS)
 
