@@ -50,7 +50,7 @@ def stop():
     os.kill(os.getpid(), signal.SIGTERM)
 
 feed = (subscriptions := Subscriptions()).add("news")
-for options in ({"end_loops": False}, {}):
+for options in ({"end_loops": "never"}, {}):
     threading.Thread(target=stop).start()
     sync.until_stopped(**options) if sys.argv[1] == "sync" else anyio.run(partial(until_stopped, **options))
     print(feed.is_stopped)

@@ -11,6 +11,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
+from math import inf
 from ssl import SSLContext
 from typing import Any, Never, get_args
 from weakref import WeakSet
@@ -186,8 +187,6 @@ class Client(Federation):
         for cached in ("_loops", "_queue_channel", "_handlers"):
             self.__dict__.pop(cached, None)
         self._subscriptions = Subscriptions(self._loops)
-        if self._drain_timeout is not None:
-            self._loops.drain_timeout_s = self._drain_timeout
         self._registered = ClientRegistrations()
         self._entered: HubConnection | None = None  # it knows the event loop
         self._order = WriteOrder(lambda: self._attached.clock.now_ms())
@@ -207,6 +206,9 @@ class Client(Federation):
     @property
     def _default_scope(self) -> Scope:
         return self._attached.default_scope
+
+    def _drain_timeout_s(self) -> float:
+        return inf if self._drain_timeout is None else self._drain_timeout
 
     def _refusal(self) -> MpregError | None:
         return self._selector.refusal
@@ -571,7 +573,7 @@ class Client(Federation):
         attached = self._attached
         async with self._handlers.serving(service, given, offer.concurrency) as handler:
             self._serving.add(offer, handler)
-            self._loops.has_served = True
+            self._loops.services.add(service)
             try:
                 await self._done(lambda number: structs.replace(offer, number=number), timeout, again=True)
             except BaseException:

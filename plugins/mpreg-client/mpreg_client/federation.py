@@ -5,6 +5,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from functools import cached_property, partial
+from math import inf
 from typing import TYPE_CHECKING
 
 import anyio
@@ -525,7 +526,11 @@ class Federation(MessagesApi, ABC):
 
     @cached_property
     def _loops(self) -> Loops:
-        return Loops()
+        return Loops(self.stop_serving, self._drain_timeout_s)
+
+    def _drain_timeout_s(self) -> float:
+        """Return the time for which the program waits for its handlers when it stops."""
+        return inf
 
 
 def _check_wait(timeout_s: float | None) -> None:

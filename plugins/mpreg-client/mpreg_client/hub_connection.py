@@ -119,7 +119,7 @@ class HubConnection:
             self.put(Took(message.id, queue))
 
     async def finish(self, within_s: float) -> None:
-        """Withdraw all services, and wait for the running handlers, and then for the loops that a signal stops.
+        """Withdraw all services, and wait for the running handlers and the loops that a signal stops.
 
         The wait ends `within_s` after the first call.
         """
@@ -127,17 +127,17 @@ class HubConnection:
         for service in services:
             self._serving.withdraw(service)
         with anyio.move_on_after(within_s) as scope:
-            scope.deadline = self._drain_until = min(self._drain_until, scope.deadline - loops.overrun_s)
-            with loops.draining():
-                if services and self.link is not None:
-                    for service in services:
-                        self.link.put(Offer(0, service, False))
-                    await self._heard(self.link)
+            scope.deadline = self._drain_until = min(self._drain_until, scope.deadline)
+            if services and self.link is not None:
                 for service in services:
-                    self._serving.remove(service)
-                while any(map(len, self._calls.values())):
-                    await anyio.sleep(FINISH_POLL_S)
+                    self.link.put(Offer(0, service, False))
+                with loops.withdrawing():
+                    await self._heard(self.link)
+            for service in services:
+                self._serving.remove(service)
             await loops.wait(within_s)
+            while any(map(len, self._calls.values())):
+                await anyio.sleep(FINISH_POLL_S)
 
     async def hear_late_answers(self) -> None:
         """If the hub may have answered a call that was cancelled, wait until that answer has come."""

@@ -3,9 +3,9 @@
 Each `for` statement gets an iterator of its own, which lives as long as the statement runs. So a closing client knows
 which loops to wait for, however they end, and in whichever task or thread they run.
 
-A running handler may wait for what a loop reads, so loops end after the handlers. A program may in turn wait for its
-loops before it withdraws its services, and then new requests never cease. So loops wait for the handlers that run at
-the signal, for those that begin meanwhile, and for a drain that has begun.
+A running handler may wait for what a loop reads, so loops end once no handler runs. A program may in turn wait for its
+loops before it withdraws its services. So if new requests keep it busy after a grace period, they are withdrawn here.
+A stream may never end, or only with a loop, so it counts only during the grace period.
 """
 
 import asyncio
@@ -13,17 +13,18 @@ import logging
 import os
 import sys
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from math import inf
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Generic, Literal, Self, TypeAlias, TypeVar
 from weakref import WeakKeyDictionary, WeakSet
 
 import anyio
 
 from mpreg_client.runtime.background import spawn_detached
 from mpreg_client.runtime.nesting import RunningCall, running_call, running_calls
-from mpreg_core.names import INTERNAL
+from mpreg_core.errors import MpregError
+from mpreg_core.names import INTERNAL, PARTS
 from mpreg_core.sockets import running_asyncio_loop
 
 logger = logging.getLogger("mpreg.client")
@@ -32,11 +33,13 @@ T = TypeVar("T")
 
 POLL_S = 0.02
 
-WITHDRAW_S = 0.05
-"""Time after the signal in which a program that serves may begin to drain, and calls that were under way arrive."""
+GRACE_S, GRACE_SHARE = 4.0, 0.25
+"""The grace period, and its largest share of the drain timeout."""
 
 HANDLERS_SHARE = 0.75
-"""Share of the drain timeout for which loops wait for handlers. A stream may never end, and a job needs the rest."""
+"""Share of the drain timeout for which loops wait for handlers. Their current items need the rest."""
+
+EndLoops: TypeAlias = Literal["after_handlers", "at_once", "never"]
 
 
 class Source(ABC, Generic[T]):
@@ -82,15 +85,18 @@ class Loop(Generic[T]):
 class Loops:
     """The sources of one client or node, each with the call whose handler has opened it.
 
-    The owner sets its `drain_timeout_s`, and whether it `has_served`. `overrun_s` is the time that loops have waited in
-    vain for handlers. It counts against a drain that begins later.
+    `services` are the names that the owner has served. `stop_serving` and `drain_timeout_s` are the owner's.
     """
 
-    def __init__(self) -> None:
-        self.drain_timeout_s = inf
-        self.has_served = False
-        self.overrun_s = 0.0
-        self._is_draining = False
+    def __init__(
+        self,
+        stop_serving: Callable[[str], Awaitable[None]] | None = None,
+        drain_timeout_s: Callable[[], float] = lambda: inf,
+    ) -> None:
+        self.services: set[str] = set()
+        self._stop_serving = stop_serving
+        self._drain_timeout_s = drain_timeout_s
+        self._is_withdrawing = False
         self._sources: WeakKeyDictionary[Source[Any], RunningCall | None] = WeakKeyDictionary()
         self._warns = False  # once after each stop
 
@@ -105,27 +111,41 @@ class Loops:
             logger.warning(text, extra={"event": "LoopAfterStop"})
         _event_loops[self] = current_event_loop()
 
-    def stop(self) -> None:
+    def stop(self, at_once: bool = False) -> None:
         """Stop the open sources once the handlers have ended. Those that a running handler has opened go on."""
         self._warns = True
         for source, call in self._sources.items():
             source.is_stopping |= call is None or call.is_over
-        if self._sources and (self.has_served or _running_handlers()):
+        if self._sources and (self.services or _running(INTERNAL)) and not at_once:
             spawn_detached(self._stop_after_handlers)
         else:
             self._stop_sources()
 
     async def _stop_after_handlers(self) -> None:
-        most_s = HANDLERS_SHARE * self.drain_timeout_s
-        with anyio.move_on_after(most_s) as waiting:
-            await anyio.sleep(WITHDRAW_S)
-            await _handlers_ended()
-            await _handlers_ended()  # those that began meanwhile
-            while self._is_draining:
-                await anyio.sleep(POLL_S)
-        if waiting.cancelled_caught:
-            self.overrun_s = most_s
+        drain_s = self._drain_timeout_s()
+        with anyio.move_on_after(HANDLERS_SHARE * drain_s):
+            with anyio.move_on_after(min(GRACE_S, GRACE_SHARE * drain_s)):
+                await self._until_idle(INTERNAL)
+            for call in _running(INTERNAL, PARTS):
+                while not call.is_over:
+                    await anyio.sleep(POLL_S)
+            if _running(INTERNAL, PARTS):
+                await self._withdraw()
+                await self._until_idle(INTERNAL, PARTS)
         self._stop_sources()
+
+    async def _until_idle(self, *ignored: str) -> None:
+        """Wait until two polls in a row find no handler: a call may be on its way to the slot of one that has ended."""
+        idle_polls = 0
+        while idle_polls < 2:
+            await anyio.sleep(POLL_S)
+            idle_polls = 0 if self._is_withdrawing or _running(*ignored) else idle_polls + 1
+
+    async def _withdraw(self) -> None:
+        for service in sorted(self.services):
+            if self._stop_serving is not None and not service.startswith((INTERNAL, PARTS)):
+                with suppress(MpregError):  # without a hub, no request comes either
+                    await self._stop_serving(service)
 
     def _stop_sources(self) -> None:
         for source in list(self._sources):
@@ -133,13 +153,13 @@ class Loops:
                 source.stop()
 
     @contextmanager
-    def draining(self) -> Iterator[None]:
-        """Keep the loops going while the owner withdraws its services, and waits for their last calls."""
-        self._is_draining = True
+    def withdrawing(self) -> Iterator[None]:
+        """Keep the loops going while the owner withdraws its services: calls may still be on their way."""
+        self._is_withdrawing = True
         try:
             yield
         finally:
-            self._is_draining = False
+            self._is_withdrawing = False
 
     async def wait(self, within_s: float) -> None:
         """Wait until the loops that the signal stops have ended, or the time is up."""
@@ -148,31 +168,28 @@ class Loops:
                 await anyio.sleep(POLL_S)
 
 
-def _running_handlers() -> list[RunningCall]:
-    """Return the calls of the program's handlers, at all its clients and nodes. An open stream always has one."""
-    return [call for call, service in running_calls.copy().items() if not service.startswith(INTERNAL)]
+def _running(*ignored: str) -> list[RunningCall]:
+    """Return the calls at all clients and nodes of the program, except for services with these prefixes.
+
+    An open stream always has a call of a service with the prefix `PARTS`.
+    """
+    return [call for call, service in running_calls.copy().items() if not service.startswith(ignored)]
 
 
-async def _handlers_ended() -> None:
-    """Wait for the handlers that run now."""
-    for call in _running_handlers():
-        while not call.is_over:
-            await anyio.sleep(POLL_S)
-
-
-def stop_loops() -> None:
+def stop_loops(when: EndLoops = "after_handlers") -> None:
     """Stop the sources of all clients and nodes of this process. Any thread may call this."""
-    for reference in _event_loops.keyrefs():
+    at_once = when == "at_once"
+    for reference in _event_loops.keyrefs() if when != "never" else ():
         if (loops := reference()) is None:
             continue
         event_loop = _event_loops[loops]
         with suppress(RuntimeError):  # the event loop has ended
             if event_loop in (None, current_event_loop()):
-                loops.stop()
+                loops.stop(at_once)
             elif isinstance(event_loop, asyncio.AbstractEventLoop):
-                event_loop.call_soon_threadsafe(loops.stop)
+                event_loop.call_soon_threadsafe(loops.stop, at_once)
             else:
-                event_loop.run_sync_soon(loops.stop)
+                event_loop.run_sync_soon(loops.stop, at_once)
 
 
 def current_event_loop() -> Any:

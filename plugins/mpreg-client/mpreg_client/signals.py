@@ -5,10 +5,12 @@ import signal
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import get_args
 
 import anyio
 
-from mpreg_client.loops import stop_loops
+from mpreg_client.arguments import check_choice
+from mpreg_client.loops import EndLoops, stop_loops
 
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
@@ -16,23 +18,24 @@ _waiters: set[object] = set()
 _forking = threading.local()
 
 
-async def until_stopped(*, end_loops: bool = True) -> None:
+async def until_stopped(*, end_loops: EndLoops = "after_handlers") -> None:
     """Wait for SIGINT or SIGTERM. Then leave the client's context, which drains its requests in flight.
 
     Once the running handlers have ended, the open loops over jobs and messages finish their current item and end, and
     prefetched jobs return to their queues. The client waits for these loops, too.
 
-    :param end_loops: if false, the loops go on until the program ends them.
+    :param end_loops: when loops end: `after_handlers`, `at_once` or `never`.
+    :raises InvalidInputError: `end_loops` is none of these.
 
     Example::
 
         async with Client("hub-1:8084", drain_timeout=20) as client:
             await until_stopped()
     """
+    check_choice("end_loops", end_loops, get_args(EndLoops))
     with defaults_in_children(), anyio.open_signal_receiver(*STOP_SIGNALS) as signals:
         await anext(signals)
-    if end_loops:
-        stop_loops()
+    stop_loops(end_loops)
 
 
 @contextmanager

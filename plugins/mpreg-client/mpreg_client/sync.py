@@ -10,15 +10,27 @@ from inspect import getdoc, unwrap
 from operator import attrgetter
 from os import getpid
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeAlias, TypeVar, Unpack, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    Generic,
+    ParamSpec,
+    Self,
+    TypeAlias,
+    TypeVar,
+    Unpack,
+    get_args,
+    overload,
+)
 
-from mpreg_client.arguments import check_concurrency, explains_wrong_calls
+from mpreg_client.arguments import check_choice, check_concurrency, explains_wrong_calls
 from mpreg_client.client import Client as AsyncClient
 from mpreg_client.consumers import Consumer, as_blocking
 from mpreg_client.federation import LEADERS, LOCKS, once
 from mpreg_client.hub_keys import HubKeys
 from mpreg_client.leases import Lease as AsyncLease
-from mpreg_client.loops import stop_loops
+from mpreg_client.loops import EndLoops, stop_loops
 from mpreg_client.middleware import MiddlewareChain
 from mpreg_client.operation import Middleware
 from mpreg_client.prefix_watch import PrefixWatch as AsyncPrefixWatch
@@ -50,19 +62,21 @@ _SIGNAL_POLL_S = 0.05
 """Python runs signal handlers in the main thread, but a signal for another thread does not wake that one."""
 
 
-def until_stopped(*, end_loops: bool = True) -> None:
+def until_stopped(*, end_loops: EndLoops = "after_handlers") -> None:
     """Wait for SIGINT or SIGTERM, in the main thread. Then close the client, which drains its requests in flight.
 
     Once the running handlers have ended, the open loops over jobs and messages in other threads finish their current
     item and end, and prefetched jobs return to their queues. The client waits for these loops, too.
 
-    :param end_loops: if false, the loops go on until the program ends them.
+    :param end_loops: when loops end: `after_handlers`, `at_once` or `never`.
+    :raises InvalidInputError: `end_loops` is none of these.
 
     Example::
 
         with sync.Client("hub-1:8084", drain_timeout=20) as client:
             sync.until_stopped()
     """
+    check_choice("end_loops", end_loops, get_args(EndLoops))
     received: list[int] = []
     with defaults_in_children():
         try:
@@ -75,8 +89,7 @@ def until_stopped(*, end_loops: bool = True) -> None:
         finally:
             for each, handler in before.items():
                 signal.signal(each, handler or signal.SIG_DFL)
-    if end_loops:
-        stop_loops()
+    stop_loops(end_loops)
 
 
 class _Blocking:

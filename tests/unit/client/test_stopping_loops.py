@@ -9,8 +9,8 @@ import anyio
 import pytest
 from real_nodes import port_of, until
 
-from mpreg_client import Client
-from mpreg_client.loops import WITHDRAW_S, stop_loops
+from mpreg_client import Client, NoRouteError, loops
+from mpreg_client.loops import POLL_S, stop_loops
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
@@ -35,8 +35,8 @@ class Shop:
                 await item.ack()
         self.has_loop = False
 
-    async def buy(self, number):
-        self.replies.append((await self.hub.request("order", number, timeout=20)).payload)
+    async def buy(self, number, timeout=20):
+        self.replies.append((await self.hub.request("order", number, timeout=timeout)).payload)
 
     async def buy_stream(self, number):
         async with self.hub.stream("order_stream", number) as items:
@@ -44,7 +44,7 @@ class Shop:
 
     async def pay(self, number):
         """Pay after the loop has had the time to end wrongly."""
-        await anyio.sleep(3 * WITHDRAW_S)
+        await anyio.sleep(5 * POLL_S)
         await self.hub.publish("paid", number)
         await self.hub.queue("paid").put(number)
         await until(lambda: number in self.replies)
@@ -80,7 +80,7 @@ async def test_a_loop_outlasts_the_handlers_of_the_signal_and_those_that_begin_m
         tasks.start_soon(call, shop, 1)
         await until(lambda: 1 in shop.paid)
         stop_loops()
-        await anyio.sleep(2 * WITHDRAW_S)
+        await anyio.sleep(4 * POLL_S)
         tasks.start_soon(call, shop, 2)
         await until(lambda: 2 in shop.paid)
         await shop.pay(1)
@@ -100,23 +100,38 @@ async def test_a_loop_outlasts_all_calls_of_a_drain(node):
             await shop.pay([*shop.paid][paid])
 
 
-async def test_requests_that_always_overlap_do_not_keep_a_loop(node):
-    async with running(node) as (shop, tasks):
+@pytest.mark.parametrize("server", ["client", "node"])
+async def test_requests_that_always_overlap_are_withdrawn_and_none_loses_its_loop(node, server, monkeypatch):
+    monkeypatch.setattr(loops, "GRACE_S", 0.2)
+    async with running(node, server, server) as (shop, tasks):
+
+        async def buy_until_refused(number):
+            try:
+                await shop.buy(number, timeout=3)
+            except NoRouteError:
+                shop.paid[number].set()
+
         for number in count():
-            tasks.start_soon(shop.buy, number)
+            tasks.start_soon(buy_until_refused, number)
             await until(partial(shop.paid.__contains__, number))
             if not number:
                 stop_loops()
-            elif not shop.has_loop:
+                continue
+            await shop.hub.publish("paid", number - 1)
+            await until(partial(shop.replies.__contains__, number - 1))
+            if shop.paid[number].is_set():
                 break
-            await anyio.sleep(WITHDRAW_S)
-            shop.paid[number - 1].set()
-            assert number < 50
 
 
-async def test_an_endless_stream_leaves_a_loop_a_part_of_the_drain_timeout(node):
+async def test_an_endless_stream_keeps_a_loop_only_for_the_grace_period(node):
     async with running(node, drain_timeout=0.4) as (shop, tasks):
         tasks.start_soon(shop.buy_stream, 1)
         await until(lambda: shop.paid)
         stop_loops()
-    assert shop.client._loops.overrun_s == pytest.approx(0.3)
+
+
+async def test_loops_can_end_before_the_handlers(node):
+    async with running(node) as (shop, tasks):
+        tasks.start_soon(shop.buy, 1)
+        await until(lambda: shop.paid)
+        stop_loops("at_once")

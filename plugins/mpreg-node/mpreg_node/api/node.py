@@ -270,7 +270,7 @@ class Node:
             if warning not in before.warnings:
                 logger.warning("%s", warning, extra={"event": "ConfigDoubted"})
         if config.node.drain_timeout != before.config.node.drain_timeout:
-            self.grace_s = self._node.subscriptions.loops.drain_timeout_s = config.node.drain_timeout
+            self.grace_s = config.node.drain_timeout
         if config.logging != before.config.logging:
             self._write_log(config)
         self._config, self._plan = config, after
@@ -302,9 +302,7 @@ class Node:
         self.grace_s = 0.0  # leaving the context must not wait for the requests again
         begun_s = anyio.current_time()
         if self._node is not None:
-            loops = self._node.subscriptions.loops
-            begun_s -= loops.overrun_s
-            await loops.wait(within_s)  # a draining node would refuse their requests
+            await self._node.subscriptions.loops.wait(within_s)  # a draining node would refuse their requests
         await finish(self.driver, within_s, anyio.current_time() - begun_s)
         self._unused_s = max(self._unused_s, begun_s + within_s - anyio.current_time())
 

@@ -153,7 +153,6 @@ class RunningNode(Federation, NodeApi):
         events.on_change = self._on_listeners
         self._on_listeners()
         self.subscriptions = Subscriptions(self._loops)
-        self._loops.drain_timeout_s = plan.config.node.drain_timeout
         self._queues: dict[int, str] = {}  # the queue group of a subscriber, by its token
         self.keys = Keys(driver, self.commands, self.feature)
         self.recent = EventRing(f"{self.name}/{self._state.settings.started_ms:x}", self.registrations.services_of)
@@ -163,6 +162,9 @@ class RunningNode(Federation, NodeApi):
         self.has_served = False  # all services have started once
         self.roles_changed_at = 0  # the revision of the keys when a reload last changed the roles
         self.features: dict[str, Any] = {}  # the outer parts of plugins' features; None if one failed
+
+    def _drain_timeout_s(self) -> float:
+        return self.plan.config.node.drain_timeout
 
     @property
     def state(self) -> Keys:
@@ -364,7 +366,7 @@ class RunningNode(Federation, NodeApi):
             with self._driver.step() as core:
                 core.registry.serve(service, None, concurrency, tags_of(tags))
             self.add_handler(service, adapted, concurrency or 0)
-            self._loops.has_served = True
+            self._loops.services.add(service)
 
     def access(self, identity: Identity, door: str, source: str = "") -> Access:
         """Return what a caller may do here. `door` and `source` say where it came in, for reports.
