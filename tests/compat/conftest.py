@@ -5,6 +5,7 @@ The head is reached only through imports, the `mpreg` program and HTTP, so its f
 """
 
 import json
+from collections import Counter, defaultdict
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,25 @@ from release_hubs import Hub
 from releases import HEAD, RELEASES, install
 
 PROBES = Path(__file__).with_name("probes")
+
+
+def pytest_addoption(parser):
+    group = parser.getgroup("old tests", "the tests of earlier releases, in tests/compat/test_old_tests.py")
+    group.addoption("--old-tests-part", action="store_true", help="run only the part that CI runs")
+    group.addoption("--old-tests-match", default="", metavar="REGEX", help="run only those whose id has a match")
+    group.addoption("--old-tests-at", metavar="COMMIT", help="run them against this commit instead of the working tree")
+
+
+def pytest_terminal_summary(terminalreporter):
+    """Add up what the shards of `test_old_tests.py` have counted."""
+    totals = defaultdict(Counter)
+    for report in (*terminalreporter.getreports("passed"), *terminalreporter.getreports("failed")):
+        for title, counts in report.user_properties if report.when == "call" else ():
+            totals[title].update(counts)
+    if totals:
+        terminalreporter.section("tests of earlier releases")
+    for title, counts in sorted(totals.items()):
+        terminalreporter.line(f"{title}: " + ", ".join(f"{count} {what}" for what, count in counts.most_common()))
 
 
 @pytest.fixture(scope="session", params=RELEASES)

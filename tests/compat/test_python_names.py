@@ -1,45 +1,12 @@
 """Every public Python name of a release still imports, and takes the calls that it took."""
 
-import re
-from collections import defaultdict
-
 import pytest
-from releases import HEAD
+from releases import HEAD, public_modules
 
 pytestmark = [pytest.mark.compat, pytest.mark.timeout(300)]
 
 NOT_CONSTRUCTED = {"mpreg_core.inside.Requests", "mpreg_core.sim.SimNode"}
 """Classes that only mpreg instantiates, and whose constructors differ between the releases. Their attributes count."""
-
-
-def public_modules(source):
-    """Module -> its public names, as a release's reference lists them and its pages import them. `*`: its exports."""
-    modules = defaultdict(list)
-    reference = source / "docs/reference/python.md"
-    if reference.exists():
-        module = None
-        for line in reference.read_text().splitlines():
-            if line.startswith("## "):
-                module = None
-            elif found := re.search(r"`from ([\w.]+) import NAME`", line):
-                module = found[1]
-            elif found := re.match(r"#+ `(mpreg[\w.]*)`|\| `(mpreg\w*\.[\w.]+)` \|", line):
-                modules[found[1] or found[2]].append("*")
-            elif module and (found := re.match(r"\| `(\w+)` \|", line)):
-                modules[module] += ["*", found[1]]
-        modules["mpreg_testkit"].append("*")
-    else:
-        modules.update({f"mpreg_core{part}": ["*"] for part in ("", ".client", ".sim", ".testing")})
-    for page in (source / "README.md", *source.glob("docs/**/*.md")):
-        if page.parent.name != "decisions":
-            for module, names in re.findall(r"^from (mpreg[\w.]*) import ([\w, ]+)$", page.read_text(), re.M):
-                modules[module] += [name.split()[0] for name in names.split(",")]
-    guide = source / ("contrib" if (source / "contrib/mpreg/__init__.py").exists() else "contrib/mpreg")
-    for file in guide.glob("mpreg/**/*.py"):
-        parts = file.relative_to(guide).with_suffix("").parts
-        if "demo" not in parts:
-            modules[".".join(parts).removesuffix(".__init__")].append("*")
-    return modules
 
 
 def signature_breaks(old, new):

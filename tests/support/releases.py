@@ -2,12 +2,14 @@
 
 import io
 import os
+import re
 import subprocess
 import sys
 import sysconfig
 import tarfile
 import tomllib
 import venv
+from collections import defaultdict
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -56,9 +58,10 @@ class Installation:
         return self.python.with_name("mpreg")
 
     def start(self, *words, env=None, **how):
-        """Start a process that inherits no setting of mpreg and no import path."""
+        """Start a process that inherits no setting of mpreg and no import path. None in `env` unsets a variable."""
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(("MPREG_", "PYTHON"))}
         env = inherited | {"COLUMNS": "200", "NO_COLOR": "1", "PYTHONSAFEPATH": "1"} | (env or {})
+        env = {name: str(value) for name, value in env.items() if value is not None}
         return subprocess.Popen([str(word) for word in words], env=env, text=True, **how)
 
     def run(self, *words, stdin="", **how):
@@ -115,3 +118,35 @@ def register(project, site):
         lines += [f"[{group}]", *(f"{name} = {target}" for name, target in entries.items())]
     (info / "entry_points.txt").write_text("\n".join(lines))
     return table
+
+
+def public_modules(source):
+    """Module -> its public names, as a release's reference lists them and its pages import them. `*`: its exports."""
+    modules = defaultdict(list)
+    reference = source / "docs/reference/python.md"
+    if reference.exists():
+        module = None
+        for line in reference.read_text().splitlines():
+            if line.startswith("## "):
+                module = None
+            elif found := re.search(r"`from ([\w.]+) import NAME`", line):
+                module = found[1]
+            elif found := re.match(r"#+ `(mpreg[\w.]*)`|\| `(mpreg\w*\.[\w.]+)` \|", line):
+                modules[found[1] or found[2]].append("*")
+            elif module and (found := re.match(r"\| `(\w+)` \|", line)):
+                modules[module] += ["*", found[1]]
+        stubs = [stub.parent.name for stub in source.glob("plugins/*/mpreg_*/__init__.pyi")]
+        for module in (*stubs, "mpreg_client.sync", "mpreg_testkit"):
+            modules[module].append("*")
+    else:
+        modules.update({f"mpreg_core{part}": ["*"] for part in ("", ".client", ".sim", ".testing")})
+    for page in (source / "README.md", *source.glob("docs/**/*.md")):
+        if page.parent.name != "decisions":
+            for module, names in re.findall(r"^from (mpreg[\w.]*) import ([\w, ]+)$", page.read_text(), re.M):
+                modules[module] += [name.split()[0] for name in names.split(",")]
+    guide = source / ("contrib" if (source / "contrib/mpreg/__init__.py").exists() else "contrib/mpreg")
+    for file in guide.glob("mpreg/**/*.py"):
+        parts = file.relative_to(guide).with_suffix("").parts
+        if "demo" not in parts:
+            modules[".".join(parts).removesuffix(".__init__")].append("*")
+    return modules

@@ -79,5 +79,6 @@ def names_of(path, wanted):
     return found
 
 
-warnings.simplefilter("ignore", DeprecationWarning)
-json.dump({path: names_of(path, wanted) for path, wanted in json.load(sys.stdin).items()}, sys.stdout)
+if __name__ == "__main__":
+    warnings.simplefilter("ignore", DeprecationWarning)
+    json.dump({path: names_of(path, wanted) for path, wanted in json.load(sys.stdin).items()}, sys.stdout)
