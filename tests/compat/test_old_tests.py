@@ -84,7 +84,7 @@ def test_only_the_listed_tests_fail(
     listed = [it for it in old_tests.must_fail(commit) if mode in it.modes and old_tests.function_of(it.test) in tests]
     folder = tmp_path_factory.mktemp(f"{commit}-{mode}-{shard}-")
     result = old_tests.run(suite, mode, tests, listed, folder)
-    record_property(f"{commit}, {mode}, cases", dict(result.counts()))
+    record_property(f"{commit}, {mode}, cases", dict(result.counts(listed)))
     for name, case in result.cases.items():
         if case["outcome"] == "flaky":
             record_property(f"FLAKY {commit} {name}", {"failure, then two passes": 1})

@@ -149,8 +149,12 @@ class Run:
     origins: dict
     hubs: list
 
-    def counts(self):
-        return Counter(case["outcome"] for case in self.cases.values())
+    def counts(self, listed):
+        counts = Counter()
+        for name, case in self.cases.items():
+            is_listed = case["outcome"] == "failed" and any(entry.covers(name) for entry in listed)
+            counts["failed as listed" if is_listed else case["outcome"]] += 1
+        return counts
 
 
 def run(suite, mode, tests, listed, folder):
