@@ -152,7 +152,9 @@ class Run:
     def counts(self, listed):
         counts = Counter()
         for name, case in self.cases.items():
-            is_listed = case["outcome"] == "failed" and any(entry.covers(name) for entry in listed)
+            is_listed = case["outcome"] == "failed" and any(
+                it.covers(name) and it.error in case["text"] for it in listed
+            )
             counts["failed as listed" if is_listed else case["outcome"]] += 1
         return counts
 
