@@ -69,15 +69,20 @@ class Loop(Generic[T]):
     def __init__(self, source: Source[T], items: AsyncIterator[T]) -> None:
         self._source = source
         self._items = items
+        self._is_running = True
         source.running.add(self)
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> T:
+        if not self._is_running:
+            self._is_running = True
+            self._source.running.add(self)
         try:
             return await self._items.__anext__()
-        except StopAsyncIteration:
+        except BaseException:  # also a cancellation, whose traceback may keep this iterator alive
+            self._is_running = False
             self._source.running.discard(self)
             raise
 

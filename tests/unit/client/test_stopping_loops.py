@@ -135,3 +135,28 @@ async def test_loops_can_end_before_the_handlers(node):
         tasks.start_soon(shop.buy, 1)
         await until(lambda: shop.paid)
         stop_loops("at_once")
+
+
+async def test_a_client_does_not_wait_for_a_loop_that_was_cancelled(node):
+    errors = []
+
+    async def read(messages):
+        try:
+            async for _ in messages:
+                pass
+        except BaseException as error:
+            errors.append(error)
+            raise
+
+    with anyio.fail_after(10):
+        async with (
+            (runner := node("g", "global", "us")),
+            Client(port_of(runner)) as client,
+            client.subscribe("paid") as messages,
+            anyio.create_task_group() as tasks,
+        ):
+            tasks.start_soon(read, messages)
+            await client.serve("order", Shop(None).order)
+            stop_loops()
+            tasks.cancel_scope.cancel()
+    assert errors
