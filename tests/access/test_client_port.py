@@ -15,6 +15,7 @@ from mpreg_client.wire import services as calls
 from mpreg_client.wire.frames import FROM_CLIENT, ClientHello, FindShortcut, Offer, Subscribe
 from mpreg_core import ForbiddenError, InvalidInputError, MpregError
 from mpreg_node import Node, tokens_of
+from mpreg_node.api.key_access import PrefixView
 from mpreg_node.config.load import read_config
 from mpreg_node.features.clients.access import RULES
 
@@ -382,6 +383,53 @@ async def test_a_prefix_watch_catches_up_with_new_grants_and_outlives_the_loss_o
         assert (await anext(watch)).key == "pay/a"
         hub.reload({"team": {"read": ["pay/"]}})
         assert (await anext(watch)).key == "pay/b"
+        await hub.node.state.put("pay/a", 2)
+        assert (await anext(watch)).value == 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("prefix", ["pay/", ""])
+async def test_a_prefix_watch_has_no_gap_if_other_grants_change(running, prefix):
+    async with running({"team": {"read": ["pay/a"]}, "other": {"read": ["x"]}}) as hub:
+        await hub.node.state.put("pay/a", 0)
+        watch = (await hub.client("team")).state.watch_prefix(prefix)
+        await anext(watch)
+        for value in (1, 2):
+            await hub.node.state.put("pay/a", value)
+        hub.reload({"team": {"read": ["pay/a", "pay/a/b"], "write": ["pay/"]}, "other": {"read": ["y"]}})
+        assert ([(await anext(watch)).value for _ in range(2)], watch.gaps) == ([1, 2], 0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("count", [3, 500], ids=["few grants", "many grants"])
+async def test_a_prefix_watch_outlives_a_lost_part_only_if_that_has_no_keys(running, count):
+    read = [f"pay/{number:06}/" for number in range(count)]
+    async with running({"team": {"read": read}}) as hub:
+        for key in (read[0], read[1], "pay/hidden"):
+            await hub.node.state.put(key, 1)
+        watch = (await hub.client("team")).state.watch_prefix("pay/")
+        assert [(await anext(watch)).key for _ in range(2)] == read[:2]
+        hub.reload({"team": {"read": read[1:]}})
+        await hub.node.state.delete(read[0])
+        change = await anext(watch)
+        assert (change.key, change.entry) == (read[0], None)
+        hub.reload({"team": {"read": read[2:]}})
+        with pytest.raises(ForbiddenError, match=read[1]):
+            await anext(watch)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("parts", [("pay/a", "pay/h"), ("pay/a", "pay/x"), None], ids=["keys", "no keys", "omitted"])
+async def test_a_view_that_the_hub_does_not_remember_tells_nothing_about_single_hidden_keys(running, parts):
+    async with running({"team": {"read": ["pay/a"]}}) as hub:
+        await hub.node.state.put("pay/a", 1)
+        watch = (await hub.client("team")).state.watch_prefix("pay/")
+        await anext(watch)
+        await hub.node.state.put("pay/hidden", 1)
+        watch._next.life = f"{hub.node.keys.watchers.life}#{PrefixView(parts).encode()}"
+        with pytest.raises(ForbiddenError, match="reading 'pay/' needs"):
+            await anext(watch)
+        await hub.node.state.delete("pay/hidden")
         await hub.node.state.put("pay/a", 2)
         assert (await anext(watch)).value == 2
 

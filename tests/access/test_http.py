@@ -502,6 +502,20 @@ async def test_a_prefix_stream_lists_again_if_it_may_read_more(node):
         assert "event: compacted" in text
 
 
+@pytest.mark.slow
+async def test_a_prefix_stream_resumes_after_a_change_of_another_role_and_outlives_a_lost_part_without_keys(node):
+    blog = {"read": ["blog/a", "blog/b"]}
+    async with Door(node, {"blog": blog, "other": team("x")}) as door:
+        since = (await door.node.state.put("blog/a", 0)).revision
+        for value in (1, 2):
+            await door.node.state.put("blog/a", value)
+        await door.reload({"blog": blog, "other": team("y")})
+        async with door.stream("blog", "/api/state/blog/watch", prefix=True, since=since) as changes:
+            assert [(await anext(changes)).get("value") for _ in range(2)] == [1, 2]
+            await door.reload({"blog": {"read": ["blog/a"]}})
+            assert [(await anext(changes)).get("value") for _ in range(2)] == [None, 2]
+
+
 async def test_a_role_that_is_not_enforced_does_what_an_operator_does(node):
     async with Door(node, {"blog": team("blog") | {"enforce": False}}) as door:
         known = await door.furnish("zebra")

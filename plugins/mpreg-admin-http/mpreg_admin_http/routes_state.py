@@ -121,7 +121,7 @@ async def watch(call: Call[WatchQuery, Nothing]) -> EventStream:
     """Every change once, in order. A frame's id is the revision, which a later watch goes on from.
 
     In a listing, only the last frame has that id. The others have one that is compacted, so that a stream which breaks
-    there begins the listing again. So does a stream whose caller may now read keys that were hidden.
+    there begins the listing again. So does a stream whose caller may now read other keys.
     """
     key, query, state, ring = key_of(call.path), call.query, call.node.state, call.node.recent
     resumed = _revision(call.last_event_id)
@@ -168,6 +168,10 @@ async def watch(call: Call[WatchQuery, Nothing]) -> EventStream:
         await sink.write(frame(json.encode({"oldest": oldest, "revision": revision}), event="compacted"))
         return await show_all(sink)
 
+    async def show_anew(sink: Sink) -> int:
+        revision = state.iterate(key, scope=scope)[1]
+        return await show_again(sink, revision, revision)
+
     def wake() -> None:
         if idle is not None and query.prefix and PrefixView.of(call.access, key) != view:
             idle.cancel()
@@ -180,8 +184,8 @@ async def watch(call: Call[WatchQuery, Nothing]) -> EventStream:
         after, number = since, ring.last
         if after is None:
             after = await show_all(sink)
-        elif query.prefix and not call.access.has_role("viewer") and after <= _roles_changed_at(call):
-            view = PrefixView()  # it is unknown
+        elif query.prefix and not call.access.has_role("viewer") and _have_roles_changed(call, after):
+            after = await show_anew(sink)
         while True:
             await call.backend.turn()
             before, now = after, PrefixView.of(call.access, key)
@@ -189,9 +193,9 @@ async def watch(call: Call[WatchQuery, Nothing]) -> EventStream:
                 if not may_list(call.access, key):
                     call.access.require("read", key)
             elif now != view:
-                view.require(call.access)
-                view, revision = now, state.iterate(key, scope=scope)[1]
-                after = await show_again(sink, revision, revision)
+                view.require(call.access, state, key, scope)
+                view = now
+                after = await show_anew(sink)
                 continue
             try:
                 recent, after = changes(before)
@@ -207,8 +211,8 @@ async def watch(call: Call[WatchQuery, Nothing]) -> EventStream:
     return call.stream(source, wake)
 
 
-def _roles_changed_at(call: AnyCall) -> int:
-    return call.node.roles_changed_at if isinstance(call.node, RunningNode) else 0
+def _have_roles_changed(call: AnyCall, since: int) -> bool:
+    return isinstance(call.node, RunningNode) and call.node.role_history.has_changed(call.identity, since)
 
 
 async def _readable(call: AnyCall, found: Iterable[StateEntry]) -> list[StateEntry]:

@@ -1,5 +1,6 @@
 """The decision: whether a set of roles may do an action to a name. Every door asks it."""
 
+import re
 from collections.abc import Collection, Iterable, Mapping
 from hashlib import sha256
 from typing import Literal, NamedTuple
@@ -10,7 +11,16 @@ from mpreg_core.api.identity import ROLES, Identity, Role
 from mpreg_core.limits import NAME_CHARACTERS_MAX
 from mpreg_core.names import INTERNAL, PARTS, is_pattern
 from mpreg_node.access.grants import VERBS, Grants, Verb, intersection
-from mpreg_node.access.reserved import lock_of, policy_of, service_of
+from mpreg_node.access.reserved import (
+    LOCK_KEYS,
+    POLICY_KEYS,
+    SHARED_LOCK_KEYS,
+    lock_of,
+    names_below,
+    overlap,
+    policy_of,
+    service_of,
+)
 
 Action = Literal[Verb, "discover", "inspect", "join", "read_counter"]
 """A verb, or one of these: see a service, see a queue, subscribe in a queue group, read a counter."""
@@ -25,6 +35,9 @@ RULES: Mapping[Action, tuple[Role, tuple[Verb, ...]]] = {
     "read_counter": ("viewer", ("count", "read")),
 }
 """Action -> the weakest built-in role that may do it, and the verbs of which another role needs one."""
+
+_WILDCARDS = re.compile(r"\.?[*#].*")
+"""A pattern from its first wildcard on."""
 
 
 class Verdict(NamedTuple):
@@ -62,11 +75,23 @@ class Authorization:
     def __init__(self, roles: Mapping[str, Grants], aliases: Mapping[str, Role] | None) -> None:
         self.roles = dict(roles)
         self.aliases = None if aliases is None else dict(aliases)
-        content = [
-            (name, (aliases or {}).get(name), grants.is_enforced, [each.all for each in grants.by_verb.values()])
-            for name, grants in sorted(roles.items())
-        ]
+        content = [self._content(name) for name in sorted(roles)]
         self.digest = sha256(json.encode(content)).hexdigest()[:16] if roles else ""
+
+    def _content(self, name: str) -> tuple[object, ...]:
+        """All that a name in a token stands for."""
+        alias, grants = (self.aliases or {}).get(name), self.roles.get(name)
+        if grants is None:
+            return name, alias
+        return name, alias, grants.is_enforced, [each.all for each in grants.by_verb.values()]
+
+    def changed_roles(self, before: "Authorization") -> set[str]:
+        """Return the role names that stand for something else than `before`.
+
+        :meta private:
+        """
+        names = {*self.roles, *before.roles, *(self.aliases or ()), *(before.aliases or ())}
+        return {name for name in names if self._content(name) != before._content(name)}
 
     def roles_of(self, identity: Identity) -> tuple[str, ...]:
         """Return a caller's built-in role, if it has one, and then its roles with grants."""
@@ -96,16 +121,35 @@ class Authorization:
         """Return patterns for exactly those topics of `pattern` that the roles may receive. They may overlap."""
         if at_least(roles, "viewer"):
             return (pattern,)
-        granted = (each for role in roles if role in self.roles for each in self.roles[role].by_verb["subscribe"].all)
-        parts = {part for each in granted if (part := intersection(pattern, each))}
+        parts = {part for each in self._granted(roles, "subscribe") if (part := intersection(pattern, each))}
         return (pattern,) if pattern in parts else tuple(sorted(parts))
 
     def prefixes(self, roles: Collection[str], prefix: str) -> tuple[str, ...]:
-        """Return the granted prefixes that the keys below `prefix` have, or `prefix` itself if the roles read that."""
+        """Return the parts of a prefix for which the roles have the grant `read`. None is within another.
+
+        :meta private:
+        """
         if self.decide(roles, "read", prefix).is_allowed:
             return (prefix,)
-        granted = (each for role in roles if role in self.roles for each in self.roles[role].by_verb["read"].all)
-        return tuple(sorted({each for each in granted if each.startswith(prefix) and not each.startswith(INTERNAL)}))
+        parts: list[str] = []
+        for each in self._granted(roles, "read"):
+            if each.startswith(prefix) and not each.startswith((INTERNAL, *parts[-1:])):
+                parts.append(each)
+        return tuple(parts)
+
+    def reserved_grants(self, roles: Collection[str], prefix: str) -> tuple[list[str], list[str]]:
+        """Return the granted locks, and the granted services, whose keys may have this prefix.
+
+        :meta private:
+        """
+        lock, service = names_below(prefix, LOCK_KEYS + SHARED_LOCK_KEYS), names_below(prefix, POLICY_KEYS)
+        locks = [it for it in self._granted(roles, "lock") if lock is not None and overlap(it, lock)]
+        patterns = self._granted(roles, "call", "serve")
+        return locks, [it for it in patterns if service is not None and overlap(_WILDCARDS.sub("", it), service)]
+
+    def _granted(self, roles: Collection[str], *verbs: Verb) -> list[str]:
+        held = [self.roles[role] for role in roles if role in self.roles]
+        return sorted({each for grants in held for verb in verbs for each in grants.by_verb[verb].all})
 
     def is_enforced(self, roles: Iterable[str]) -> bool:
         """False if one of the roles has its refusals only reported."""

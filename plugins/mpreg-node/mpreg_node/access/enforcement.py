@@ -123,12 +123,13 @@ class Access:
             self._refuse(Verdict("viewer", ("subscribe",), pattern), f"receiving all of {pattern!r}")
         return (pattern,)
 
-    def prefixes(self, prefix: str) -> tuple[str, ...]:
-        """Return the parts of a prefix of keys for which the caller has the grant `read`.
+    @property
+    def authorization(self) -> Authorization:
+        """The node's roles now.
 
         :meta private:
         """
-        return self._current().prefixes(self.roles, prefix)
+        return self._current()
 
     def _is_enforced(self, verdict: Verdict) -> bool:
         return verdict.least == "admin" or self._authorization.is_enforced(self._roles)

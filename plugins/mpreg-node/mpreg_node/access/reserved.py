@@ -25,6 +25,16 @@ def policy_of(key: str) -> str | None:
     return key.partition("/")[2] if key.startswith(POLICY_KEYS) else None
 
 
+def names_below(prefix: str, roots: tuple[str, ...]) -> str | None:
+    """Return how the names of those keys of `roots` begin that have this prefix, or None if there can be none."""
+    return prefix.partition("/")[2] if any(overlap(prefix, root) for root in roots) else None
+
+
+def overlap(one: str, other: str) -> bool:
+    """True if a name can have both prefixes."""
+    return one.startswith(other) or other.startswith(one)
+
+
 def service_of(name: str) -> str:
     """Return the service whose streamed bodies `name` carries, else `name`.
 

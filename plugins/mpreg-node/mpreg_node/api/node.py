@@ -261,10 +261,11 @@ class Node:
         assert self.driver is not None, "the node does not run"
         assert self._node is not None
         before, config = self._plan, after.config
+        core = self.driver.core.itself
+        roles = core.clients.authorization()
         change(self.driver, before, after)
+        self._node.role_history.note(roles, core.clients.authorization(), core.replication.store.revision)
         self._internal.on_reload()
-        if config.security.authorization != before.config.security.authorization:
-            self._node.roles_changed_at = self.driver.core.replication.store.revision
         after = replace(after, tls=before.tls)  # the transport holds this object, which `change` has updated
         for warning in after.warnings:
             if warning not in before.warnings:

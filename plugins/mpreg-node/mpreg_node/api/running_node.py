@@ -80,6 +80,7 @@ from mpreg_node.api.discovery import caller_of, discover_here
 from mpreg_node.api.event_ring import MEASUREMENTS, EventRing
 from mpreg_node.api.event_streams import Broadcast
 from mpreg_node.api.instance_fetch import GatherCall, Gathered, InstanceFetcher
+from mpreg_node.api.key_access import RoleHistory
 from mpreg_node.api.registration import Registrations
 from mpreg_node.api.shutdown import remaining
 from mpreg_node.api.state import Keys
@@ -160,7 +161,7 @@ class RunningNode(Federation, NodeApi):
         self.listeners: dict[str, ListenerStatus] = {}
         self.outages: dict[str, str] = {}  # service that does not listen -> its last failure, or "" while it starts
         self.has_served = False  # all services have started once
-        self.roles_changed_at = 0  # the revision of the keys when a reload last changed the roles
+        self.role_history = RoleHistory()
         self.features: dict[str, Any] = {}  # the outer parts of plugins' features; None if one failed
 
     def _drain_timeout_s(self) -> float:

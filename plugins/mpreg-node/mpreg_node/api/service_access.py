@@ -165,7 +165,7 @@ class ServiceAccess:
     async def _watch_prefix(self, access: Access, call: calls.WatchCall) -> calls.WatchAnswer | None:
         """Run one long poll. Return None if the caller's view has changed meanwhile.
 
-        A watch that has lost a part of its view is refused. After any other change of its view, it lists again.
+        After a change of its view, a watch lists again, unless `PrefixView.require` refuses it.
         """
         watchers, view = self._node.keys.watchers, PrefixView.of(access, call.key)
         life, _, before = call.life.partition(VIEW)
@@ -173,14 +173,16 @@ class ServiceAccess:
             before = PrefixView((call.key,)).encode()
         now = view.encode()
         has_changed = before not in ("", now)
-        if has_changed:
-            PrefixView.decode(before).require(access)
         call = structs.replace(call, life="" if has_changed and life == watchers.life else life)
         with self._as_long_as(lambda: PrefixView.of(access, call.key) == view) as scope:
             answer = await watchers.for_client(call, partial(may_list, access))
         if scope.cancel_called:
             return None
-        answer.is_unrelated |= has_changed  # the client took a hidden key for a removed one, and must forget that
+        if has_changed:  # only now has the node caught up with the keys that the watch saw elsewhere
+            proven = self._node.role_history.view(access.identity, call.key, before)
+            former = proven or PrefixView.decode(before)
+            former.require(access, self._node.keys, call.key, call.scope, is_proven=proven is not None)
+            answer.is_unrelated = True  # its ranks would hold back the removal of a hidden key, or its return
         if not access.has_role("viewer"):
             answer.life += VIEW + now
         return answer

@@ -27,7 +27,8 @@ FREE_S = 60.0
 
 class LostGrants(Queues):
     """Without its grant, a tenant gets no lock and no job, and what it holds expires. The others never share a lock
-    or a job with it, and no job is lost. Its watch of a prefix ends with `forbidden`, or catches up.
+    or a job with it, and no job is lost. Its watch of a prefix ends with `forbidden` if it loses all, or a part with
+    keys. Otherwise it catches up.
 
     Each client has a second connection as a tenant. The program in a hub always has all grants.
     """
