@@ -61,7 +61,7 @@ class Ready(Struct, frozen=True):
     """Whether the node accepts requests; `hub_trouble` says why it has no hub.
 
     `state` is its lifecycle state, or `no_hub` or `not_listening` if it is not ready for that reason. `not_listening`
-    names the listeners that are starting or down.
+    names the listeners that are starting.
     """
 
     ready: bool

@@ -27,7 +27,7 @@ from mpreg_core import (
     RoundTrip,
 )
 from mpreg_node import CounterKey
-from mpreg_node.api.running_node import not_listening
+from mpreg_node.api.running_node import starting_listeners
 
 MEASURED = (RoundTrip, Delivered, PoolJoined, Decided)
 """The events that feed a histogram, or that set from when on it counts."""
@@ -96,7 +96,7 @@ _HELP = {
     "mpreg_pool_members": "Members of a pool by status.",
     "mpreg_proposals_total": "Completed proposals, by outcome.",
     "mpreg_questions_dropped_total": "Requests to an external consensus store, such as etcd, dropped at a full queue.",
-    "mpreg_ready": "1 if the node is ready to accept requests, and all its listeners listen.",
+    "mpreg_ready": "1 if the node is ready to accept requests, and none of its listeners is starting.",
     "mpreg_records_rejected_total": "Member records rejected as invalid.",
     "mpreg_replies_lost_total": "Replies dropped because a node on the return path was gone.",
     "mpreg_replies_unexpected_total": "Replies that arrived after their request had ended.",
@@ -215,7 +215,7 @@ class NodeMetrics(Collector):
         gauges = {
             **self._zeros(status.pools),
             ("mpreg_build_info", (("version", node.version),)): 1.0,
-            ("mpreg_ready", ()): self._node.ready() and not not_listening(self._node),
+            ("mpreg_ready", ()): self._node.ready() and not starting_listeners(self._node),
             ("mpreg_draining", ()): node.state in ("draining", "stopped"),
             ("mpreg_uptime_seconds", ()): node.uptime_seconds,
             ("mpreg_incarnation", ()): node.incarnation,

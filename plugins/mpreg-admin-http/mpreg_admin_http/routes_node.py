@@ -38,7 +38,7 @@ from mpreg_core import (
 from mpreg_node import EventRing, event_json
 from mpreg_node import topology as topology_of
 from mpreg_node.api.event_access import may_see_entry, may_see_event
-from mpreg_node.api.running_node import not_listening
+from mpreg_node.api.running_node import starting_listeners
 
 ECHO_TIMEOUT_S = 3.0
 
@@ -73,9 +73,9 @@ async def livez(call: Call[Nothing, Nothing]) -> Alive:
 async def readyz(call: Call[Nothing, Nothing]) -> StatusOverride:
     ready, now = call.node.ready(), call.node.status()
     state = "no_hub" if now.node.state == "ready" and not ready else now.node.state
-    if (closed := not_listening(call.node)) and ready:
+    if (starting := starting_listeners(call.node)) and ready:
         ready, state = False, "not_listening"
-    return StatusOverride(200 if ready else 503, Ready(ready, state, now.hub_trouble or UNSET, closed or UNSET))
+    return StatusOverride(200 if ready else 503, Ready(ready, state, now.hub_trouble or UNSET, starting or UNSET))
 
 
 async def status(call: Call[Nothing, Nothing]) -> StatusAnswer:
@@ -215,7 +215,7 @@ ROUTES: tuple[AnyRoute, ...] = (
     ),
     Route(
         method="GET", path="/readyz", role="none", handler=readyz, query=Nothing, body=Nothing, response=Ready,
-        others=(503,), summary="Readiness probe. 503: the node accepts no requests, or a listener does not listen.",
+        others=(503,), summary="Readiness probe. 503: the node accepts no requests, or a listener is starting.",
         rule=NO_GRANT,
     ),
     Route(

@@ -94,7 +94,7 @@ async def test_a_listener_restarts_alone_and_its_outage_shows(hub):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_declared", [True, False], ids=["with listens", "without"])
-async def test_readyz_is_200_only_while_each_listener_listens(hub, roster, is_declared):
+async def test_readyz_waits_for_a_listener_that_starts_but_not_for_a_failed_one(hub, roster, is_declared, caplog):
     async def run(context, options, task_status):
         starts.append(context.node)
         await may_start.wait()
@@ -118,18 +118,22 @@ async def test_readyz_is_200_only_while_each_listener_listens(hub, roster, is_de
         tasks.start_soon(start)
         async with runner as g:
             assert await probe() == (200, None)
-            may_start, api = anyio.Event(), runner.served["http"]
-            plugins = structs.replace(runner._config.plugins, options={"roster": {"port": 1}})
-            runner.change(structs.replace(runner._config, plugins=plugins))
-            await until(lambda: len(starts) == 2 and (is_declared or runner.served["http"] is not api))
-            assert await probe() == (503, ["roster"])
-            may_start.set()
-            await runner.wait_restarted()
-            assert await probe() == (200, None)
             may_start = anyio.Event()
             must_fail.set()
-            await until(lambda: g.health().status == "unhealthy")
-            assert await probe() == (503, ["roster"])
+            await until(lambda: "service roster failed" in caplog.text)
+            assert (await probe(), await probe("health")) == ((200, None), (503 if is_declared else 200, None))
+            must_fail, api, count = anyio.Event(), runner.served["http"], len(starts)
+            plugins = structs.replace(runner._config.plugins, options={"roster": {"port": 1}})
+            runner.change(structs.replace(runner._config, plugins=plugins))
+            with anyio.CancelScope() as waiting:
+                waiting.cancel()
+                await runner.wait_restarted()
+            assert waiting.cancelled_caught == is_declared
+            await until(lambda: len(starts) > count and (is_declared or runner.served["http"] is not api))
+            assert await probe() == ((503, ["roster"]) if is_declared else (200, None))
+            may_start.set()
+            await runner.wait_restarted()
+            assert (await probe(), "roster" in g.outages) == ((200, None), False)
 
 
 @pytest.mark.slow

@@ -26,7 +26,7 @@ from mpreg_node.api.features import open_features
 from mpreg_node.api.internal_services import handlers
 from mpreg_node.api.overflows import DriverOverflows
 from mpreg_node.api.reload import change, changed_services, moves_services, refusals, waiting
-from mpreg_node.api.running_node import RunningNode
+from mpreg_node.api.running_node import RunningNode, starting_listeners
 from mpreg_node.api.service_access import ServiceAccess
 from mpreg_node.api.shutdown import finish, leave
 from mpreg_node.assembly import assemble
@@ -106,7 +106,6 @@ class Node:
         self._events: Broadcast = Broadcast()
         self._serving = anyio.CancelScope()  # if it is cancelled, the services start anew
         self._service_scopes: dict[str, anyio.CancelScope] = {}  # the same for each single service
-        self._with_ports: set[str] = set()  # the services that had endpoints when they last started
         self._event_log = EventLogger(config.node.id)
         self._node: RunningNode | None = None
         self.endpoints: Mapping[Plane, Endpoint] = {}
@@ -224,11 +223,11 @@ class Node:
         return Reloaded(changed, dict(waits))
 
     async def wait_restarted(self) -> None:
-        """Wait until each service that a reload restarts has started, or has failed to.
+        """Wait until each listener that a reload restarts has started, or has failed to.
 
         :meta private:
         """
-        while self._node is not None and "" in self._node.outages.values():
+        while starting_listeners(self._node):
             await anyio.sleep(RESTARTED_POLL_S)
 
     def _set_config_check(self, check: Check) -> None:
@@ -285,8 +284,8 @@ class Node:
             self._serving.cancel()
         for name in restarted & self._service_scopes.keys():  # the other listeners keep their connections
             self._service_scopes[name].cancel()
-            if after.listeners.get(name, True):
-                self._node.outages.setdefault(name, "")
+            if after.listeners.get(name):
+                self._node.outages[name] = ""  # also if it was down: the new attempt counts
 
     async def finish(self, within_s: float) -> None:
         """Drain the node, and wait for its requests in flight. Leaving the context does this, too.
@@ -383,17 +382,14 @@ class Node:
                 return
             if not failure:
                 node.outages.pop(name, None)
-            elif name in self._plan.listeners or name in node.listeners or name in self._with_ports:
+            elif name in self._plan.listeners or name in node.listeners:
                 node.outages[name] = failure
-            else:
-                node.outages.pop(name, None)
 
         while True:
             run = partial(self._plugins.services[name].run, context, self._plan.resolved.services[name])
             async with anyio.create_task_group() as tasks:
                 scope = self._service_scopes[name] = tasks.cancel_scope
-                self.served.update(endpoints := await tasks.start(supervise, name, run, must_start, on_state))
-                (self._with_ports.add if endpoints else self._with_ports.discard)(name)
+                self.served.update(await tasks.start(supervise, name, run, must_start, on_state))
                 task_status.started()
                 must_start, task_status = False, anyio.TASK_STATUS_IGNORED
             node.listeners.pop(name, None)

@@ -598,9 +598,13 @@ class RunningNode(Federation, NodeApi):
         return [msgspec.structs.replace(hub, **below.get(hub.id, {})) for hub in hubs]
 
 
-def not_listening(node: object) -> list[str]:
-    """Return the services that are starting, and the listeners that are down. A probe must wait for them."""
-    return sorted(node.outages) if isinstance(node, RunningNode) else []
+def starting_listeners(node: object) -> list[str]:
+    """Return the services that a probe must wait for.
+
+    One that has failed is not among them: a bad configuration that all hubs share must not empty their load balancer.
+    """
+    outages = node.outages if isinstance(node, RunningNode) else {}
+    return sorted(name for name, failure in outages.items() if not failure)
 
 
 def _outage_check(failure: str, has_served: bool, others: Mapping[str, Check]) -> Check:
