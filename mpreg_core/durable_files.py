@@ -98,39 +98,54 @@ def creating(path: Path, mode: int = ANYBODY) -> Iterator[BinaryIO]:
 
 @contextmanager
 def replacing(
-    path: Path, mode: int = ANYBODY, *, mode_max: int = 0o777, part: Path | None = None
+    path: Path, mode: int = ANYBODY, *, mode_max: int | None = None, part: Path | None = None
 ) -> Iterator[BinaryIO]:
     """Open a file that takes the place of `path` when the block ends. A crash leaves the old file or the new one.
 
-    A link is followed. A first file gets `mode`, and a later one the mode of its predecessor, within `mode_max`. The
-    block writes to `part`, by default `PATH.part`. Raises `EBUSY` if another process does that now.
+    A link is followed. A first file gets `mode`. A later one gets the mode of its predecessor, and where permitted its
+    owner and group. `mode_max` is for secrets: the file is then the writer's, and that and the umask narrow the mode.
+
+    The block writes to `part`, by default `PATH.part`. Raises `EBUSY` if another process does that now.
     """
     path = Path(os.path.realpath(path))
     part = part or Path(f"{path}.part")
     try:
-        kept = stat.S_IMODE(path.stat().st_mode) & mode_max
+        before = path.stat()
     except FileNotFoundError:
-        kept = None
+        before = None
+    else:
+        mode = stat.S_IMODE(before.st_mode) & (0o777 if mode_max is None else mode_max)
 
     def opener(name: str, flags: int) -> int:  # not truncated: another process may be writing it
-        return os.open(name, flags & ~os.O_TRUNC, (mode if kept is None else kept) | OWNER_ONLY)
+        return os.open(name, flags & ~os.O_TRUNC, mode | OWNER_ONLY)
 
     with open(part, "w+b", opener=opener) as file:
         _lock(part, file.fileno())
         with _removed_on_error(part):
-            wanted = os.fstat(file.fileno()).st_mode & mode if kept is None else kept
-            _set_mode(file, wanted | OWNER_ONLY)  # a writer that was killed may have left the file
+            if before is not None and mode_max is None:
+                _set_owner(file, before)
+            else:
+                mode &= os.fstat(file.fileno()).st_mode
+            _set_mode(file, mode | OWNER_ONLY)  # if this writer is killed, the next one must be able to open it
             file.truncate()
             yield file
-            _set_mode(file, wanted)
             _flush(file)
             part.replace(path)
+        if mode & OWNER_ONLY != OWNER_ONLY:
+            _set_mode(file, mode)
+            _flush(file)
     sync_folder(path.parent)
 
 
 def _flush(file: BinaryIO) -> None:
     file.flush()
     sync_file(file.fileno())
+
+
+def _set_owner(file: BinaryIO, like: os.stat_result) -> None:
+    for owner, group in ((-1, like.st_gid), (like.st_uid, -1)):  # a member may set the group, only root the owner
+        with suppress(OSError):
+            os.fchown(file.fileno(), owner, group)
 
 
 def _set_mode(file: BinaryIO, mode: int) -> None:

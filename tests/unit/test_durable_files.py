@@ -50,6 +50,27 @@ def test_a_secret_is_not_written_to_a_readable_part_that_a_killed_writer_left(tm
         assert Path(file.name).stat().st_mode & 0o777 == OWNER_ONLY
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root gives files away")
+@pytest.mark.parametrize(("mode_max", "owner"), [(None, (1, 2)), (OWNER_ONLY, (0, os.getegid()))])
+def test_a_file_keeps_its_owner_and_group_unless_it_is_a_secret(tmp_path, syncs, mode_max, owner):
+    (path := tmp_path / "a").touch()
+    os.chown(path, 1, 2)
+    with replacing(path, mode_max=mode_max):
+        pass
+    assert (path.stat().st_uid, path.stat().st_gid) == owner
+
+
+def test_the_part_of_a_read_only_file_is_writable_whenever_a_kill_could_leave_it(tmp_path, monkeypatch, syncs):
+    (path := tmp_path / "a").touch(0o400)
+    modes = []
+    monkeypatch.setattr(
+        os, "fsync", lambda _: modes.extend(it.stat().st_mode & 0o777 for it in tmp_path.glob("*.part"))
+    )
+    with replacing(path):
+        pass
+    assert (modes, path.stat().st_mode & 0o777) == ([0o600], 0o400)
+
+
 @pytest.mark.parametrize(("refusal", "fallbacks"), [(0, 0), (errno.ENOTSUP, 2), (errno.EINVAL, 2)])
 def test_macos_gets_a_full_sync_unless_the_file_system_refuses_it(tmp_path, monkeypatch, syncs, refusal, fallbacks):
     def control(descriptor, command):

@@ -51,7 +51,13 @@ def revoke(authority: Authority, directory: Path, owner: str, now: datetime) -> 
         entries = {entry.serial_number: entry for entry in _read(crl_file)} if crl_file.exists() else {}
         for serial in serials - set(entries):
             entries[serial] = x509.RevokedCertificateBuilder().serial_number(serial).revocation_date(now).build()
-        write_revoked(authority, directory, list(entries.values()), now)
+        try:
+            write_revoked(authority, directory, list(entries.values()), now)
+        except OSError as error:
+            why, folder = (error.strerror or "").lower(), crl_file.resolve().parent
+            link = "it is a link, and " if crl_file.is_symlink() else ""
+            message = f"cannot be replaced: {why}; {link}the new list is written in {folder}; allow that, and retry"
+            raise ConfigError(message, where=str(crl_file)) from None
     return len(serials)
 
 

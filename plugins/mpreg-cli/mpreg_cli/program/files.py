@@ -45,7 +45,7 @@ def write_atomically(
 ) -> T:
     """Replace a file by these lines, and return what `check` made of them. On failure, end the program.
 
-    A link is followed. A new file has mode 600. Another one keeps its mode, within `mode_max`.
+    A link is followed. A new file has mode 600. Another one keeps its mode, within `mode_max` and the umask.
     """
     from mpreg_core.durable_files import OWNER_ONLY, replacing
 

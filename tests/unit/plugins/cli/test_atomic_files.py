@@ -1,11 +1,16 @@
 """How a backup or a recording replaces its predecessor."""
 
 import os
+from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+from mpreg_cli.issuance import signing_authority, write_authority
 from mpreg_cli.program.files import write_atomically
+from mpreg_cli.revocation import ISSUED, REVOKED, revoke
+from mpreg_core import ConfigError
 
 
 def write(file, lines):
@@ -35,12 +40,25 @@ def test_a_link_and_the_mode_stay_and_the_part_of_a_killed_writer_goes(tmp_path)
     assert sorted(tmp_path.iterdir()) == [file, link]
 
 
-def test_a_new_backup_is_private_and_a_later_one_keeps_the_mode_that_it_was_given(tmp_path):
+@pytest.mark.parametrize(("umask", "mode"), [(0o022, 0o640), (0o077, 0o600)])
+def test_a_new_backup_is_private_and_a_later_one_keeps_its_mode_within_the_umask(tmp_path, request, umask, mode):
+    request.addfinalizer(partial(os.umask, os.umask(umask)))
     write(file := tmp_path / "copy", ["old"])
     assert file.stat().st_mode & 0o777 == 0o600
     file.chmod(0o640)
     write(file, ["new"])
-    assert file.stat().st_mode & 0o777 == 0o640
+    assert file.stat().st_mode & 0o777 == mode
+
+
+@pytest.mark.slow
+def test_a_revocation_list_that_cannot_be_replaced_names_the_folder_behind_its_link(tmp_path):
+    write_authority(tmp_path, "pay", 1)
+    (tmp_path / ISSUED).write_text("1 owner\n")
+    (shared := tmp_path / "shared").mkdir()
+    (tmp_path / REVOKED).symlink_to((tmp_path / REVOKED).rename(shared / REVOKED))
+    (shared / f"{REVOKED}.part").mkdir()  # this stops root, too
+    with pytest.raises(ConfigError, match=f"it is a link, and the new list is written in {shared};"):
+        revoke(signing_authority(tmp_path, 0), tmp_path, "owner", datetime.now(UTC))
 
 
 def test_a_pipe_is_not_replaced(tmp_path, capsys):
