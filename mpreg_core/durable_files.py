@@ -109,11 +109,9 @@ def replacing(
     """
     path = Path(os.path.realpath(path))
     part = part or Path(f"{path}.part")
-    try:
+    before = None
+    with suppress(FileNotFoundError):
         before = path.stat()
-    except FileNotFoundError:
-        before = None
-    else:
         mode = stat.S_IMODE(before.st_mode) & (0o777 if mode_max is None else mode_max)
 
     def opener(name: str, flags: int) -> int:  # not truncated: another process may be writing it
