@@ -45,6 +45,10 @@ def environment_of(commit, folder):
     return {"PYTHONPATH": os.pathsep.join(map(str, paths)), "PYTHONSAFEPATH": "1", "MPREG_PLUGINS_BLOCK": "mpreg-node"}
 
 
+SERVERS = ("celery", "gunicorn", "uvicorn")
+"""Third-party commands with which a release's tests run programs. They must import that release."""
+
+
 @dataclass(frozen=True)
 class Installation:
     """A Python environment with one release of mpreg. `source` is the release's tree."""
@@ -98,6 +102,11 @@ def install(commit, folder):
             script = installation.python.with_name(name)
             script.write_text(f"#!{installation.python}\nfrom {module} import {function}\nexit({function}())\n")
             script.chmod(0o755)
+    for name in SERVERS:
+        if (script := Path(sysconfig.get_path("scripts"), name)).exists():
+            program = script.read_text().partition("\n")[2]
+            (copy := installation.python.with_name(name)).write_text(f"#!{installation.python}\n{program}")
+            copy.chmod(0o755)
     paths = [project.parent if (project / "__init__.py").exists() else project for project in projects]
     if (source / "contrib/mpreg/__init__.py").exists():  # the package of the root's distribution
         paths.append(source / "contrib")
