@@ -122,7 +122,10 @@ async def test_readyz_waits_for_a_listener_that_starts_but_not_for_a_failed_one(
             must_fail.set()
             await until(lambda: "service roster failed" in caplog.text)
             assert (await probe(), await probe("health")) == ((200, None), (503 if is_declared else 200, None))
-            must_fail, api, count = anyio.Event(), runner.served["http"], len(starts)
+            must_fail = anyio.Event()
+            may_start.set()
+            await until(lambda: len(starts) > 1 and not g.outages)
+            may_start, api, count = anyio.Event(), runner.served["http"], len(starts)
             plugins = structs.replace(runner._config.plugins, options={"roster": {"port": 1}})
             runner.change(structs.replace(runner._config, plugins=plugins))
             with anyio.CancelScope() as waiting:

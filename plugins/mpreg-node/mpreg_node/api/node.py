@@ -285,7 +285,7 @@ class Node:
         for name in restarted & self._service_scopes.keys():  # the other listeners keep their connections
             self._service_scopes[name].cancel()
             if after.listeners.get(name):
-                self._node.outages[name] = ""  # also if it was down: the new attempt counts
+                self._node.outages.setdefault(name, "")
 
     async def finish(self, within_s: float) -> None:
         """Drain the node, and wait for its requests in flight. Leaving the context does this, too.
