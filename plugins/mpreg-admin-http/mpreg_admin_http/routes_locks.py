@@ -17,8 +17,9 @@ from mpreg_admin_http.messages import Input, Name, Nothing, Wait
 from mpreg_admin_http.route import AnyRoute, Route
 from mpreg_admin_http.rules import Rule, needs
 from mpreg_client.federation import LEADERS, LOCKS
-from mpreg_client.leases import DECISION_S_MAX, MARGIN, RETRY_S, SLOW, WAIT, next_wait_s
+from mpreg_client.leases import RETRY_S, SLOW, WAIT, next_wait_s
 from mpreg_client.releases import GRANT_S, Release
+from mpreg_client.wire.lease_times import DECISION_S_MAX, MARGIN
 from mpreg_core import (
     LEASE_S_MAX,
     LEASE_S_MIN,

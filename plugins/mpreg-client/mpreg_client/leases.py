@@ -28,6 +28,7 @@ from mpreg_client.releases import GRANT_S, Release, Releases
 from mpreg_client.runtime.background import DelayedTask, run_shielded
 from mpreg_client.runtime.timers import loop_clock
 from mpreg_client.state import KeyValueBase
+from mpreg_client.wire.lease_times import MARGIN, RENEW, decision_s
 from mpreg_core.api.state import Scope, StateEntry
 from mpreg_core.errors import (
     ConflictError,
@@ -38,23 +39,18 @@ from mpreg_core.errors import (
     NotFoundError,
     RequestTimeoutError,
 )
-from mpreg_core.limits import REQUEST_TIMEOUT_S_MAX
 
 PLACES = "places"
 """The field in the values of a semaphore's keys that has its size."""
 
-MARGIN = 0.1
-"""Share of the TTL that a holder gives up, so that its body has ended when the lease expires."""
-
-WAIT, RENEW, TRY, RETRY = 0.15, 0.3, 0.16, 0.04
-"""Shares of the TTL: the long poll for the lock, the renewal interval, the time in which a renewal is expected, and the
-delay before the next attempt. They allow at least three attempts to renew."""
+WAIT, TRY, RETRY = 0.15, 0.16, 0.04
+"""Shares of the TTL: the long poll for the lock, the time in which a renewal is expected, and the delay before the next
+attempt. They allow at least three attempts to renew."""
 
 SLOW = 0.45
 """Share of the TTL that a grant may take. A renewal that is as slow then still comes in time."""
 
 WAIT_S_MAX, TRY_S_MAX = 30.0, 2.0
-DECISION_S_MAX = 0.9 * REQUEST_TIMEOUT_S_MAX
 RETRY_S = 0.2
 REQUEST_SHARE = 0.7
 """Share of the remaining time that one request may take, so that its response comes before the end."""
@@ -64,11 +60,6 @@ GIVE_BACK_S, GIVE_BACK_TRY_S = 5.0, 1.5
 
 GIVE_UP_S = 0.25
 """Time for which a waiter that gives up waits for its release, in case it got the lock at the last moment."""
-
-
-def decision_s(ttl_s: float) -> float:
-    """Return the timeout of a renewal: from when it is due until the holder's time is up."""
-    return min((1 - MARGIN - RENEW) * ttl_s, DECISION_S_MAX)
 
 
 def next_wait_s(last_s: float, ttl_s: float) -> float:

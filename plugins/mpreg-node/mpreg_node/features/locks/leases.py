@@ -16,7 +16,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec import Struct
 
-from mpreg_client.leases import decision_s
+from mpreg_client.wire.lease_times import decision_s
 from mpreg_core import (
     NS_PER_MS,
     NS_PER_S,
