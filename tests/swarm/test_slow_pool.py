@@ -8,7 +8,7 @@ from swarm import slow_pool
 from swarm.plan import ENGINES
 from swarm.slow_pool import Holder
 
-from mpreg_core.errors import LeaseLostError, MpregError, NotFoundError, UnavailableError
+from mpreg_core.errors import LeaseLostError, MpregError, NoQuorumError, NotFoundError, UnavailableError
 
 pytestmark = pytest.mark.slow
 each_engine = pytest.mark.parametrize("engine", ENGINES)
@@ -147,3 +147,13 @@ def test_a_large_write_that_waits_too_long_is_refused_and_a_key_keeps_its_order(
     assert outcomes["c"].index < outcomes["small"].index
     with pytest.raises(NotFoundError):
         federation.call(hub, lambda node: node.state.get("d", consistency="linearizable"))
+
+
+@pytest.mark.parametrize(("engine", "layout"), [("quorum", "hubs:3")])
+def test_a_release_without_a_quorum_says_so_within_its_own_timeout(federation):
+    client = connected(federation, "holder", federation.hubs[0])
+    entry = federation.call(client, lambda api: api.state.put("mine", 1, if_absent=True, ttl=600))
+    for hub in federation.hubs[1:]:
+        hub.kill()
+    with pytest.raises(NoQuorumError):
+        federation.call(client, lambda api: api.state.delete("mine", if_version=entry.version), within_s=6)

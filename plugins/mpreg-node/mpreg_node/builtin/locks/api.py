@@ -84,7 +84,7 @@ class LocksApi:
         """
         timeout_s = call.timeout
         call.timeout = max(timeout_s, seconds(self._locks.timeout_ns(call.scope, call.key)))
-        with anyio.move_on_after(timeout_s + OWNER_TIMEOUT_S):
+        with anyio.move_on_after(timeout_s):
             return await self._release(call, remove)
         raise NoQuorumError("the pool has not decided the release yet: its outcome is unknown", where=call.key)
 
