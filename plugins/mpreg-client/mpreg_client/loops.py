@@ -52,6 +52,10 @@ class Source(ABC, Generic[T]):
         self.is_stopping = self.is_stopped = False
         self.running: WeakSet[Loop[T]] = WeakSet()
 
+    def prepare_stop(self) -> None:
+        """Yield only while handlers run. A subclass also releases what it has fetched ahead."""
+        self.is_stopping = True
+
     def stop(self) -> None:
         """Yield nothing more. A subclass also wakes its readers, and releases what they have not seen."""
         self.is_stopping = self.is_stopped = True
@@ -80,6 +84,8 @@ class Loop(Generic[T]):
             self._is_running = True
             self._source.running.add(self)
         try:
+            while self._source.is_stopping and not (self._source.is_stopped or _running(INTERNAL)):
+                await anyio.sleep(POLL_S)
             return await self._items.__anext__()
         except BaseException:  # also a cancellation, whose traceback may keep this iterator alive
             self._is_running = False
@@ -119,11 +125,11 @@ class Loops:
     def stop(self, at_once: bool = False) -> None:
         """Stop the open sources once the handlers have ended. Those that a running handler has opened go on."""
         self._warns = True
-        for source, call in self._sources.items():
-            source.is_stopping |= call is None or call.is_over
-        if self._sources and (self.services or _running(INTERNAL)) and not at_once:
-            spawn_detached(self._stop_after_handlers)
-        else:
+        for source, call in list(self._sources.items()):
+            if call is None or call.is_over:
+                source.prepare_stop()
+        may_have_handlers = self._sources and (self.services or _running(INTERNAL))
+        if at_once or not may_have_handlers or not spawn_detached(self._stop_after_handlers):
             self._stop_sources()
 
     async def _stop_after_handlers(self) -> None:

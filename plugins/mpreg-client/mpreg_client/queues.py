@@ -541,6 +541,11 @@ class Jobs(Source[Job[T]]):
         self._fetching: anyio.CancelScope | None = None
         channel.add(self)
 
+    def prepare_stop(self) -> None:
+        super().prepare_stop()
+        self._take = replace(self._take, most=1)
+        self.close()
+
     def stop(self) -> None:
         super().stop()
         self.close()
