@@ -263,7 +263,12 @@ def test_a_resource_that_does_not_check_the_token_is_found(fleet, monkeypatch):
 
 @pytest.mark.planted
 def test_hubs_that_keep_the_lock_of_a_program_that_is_gone_are_found(fleet, monkeypatch):
-    """It shows only if a holder cannot release the lock, so not with each seed."""
+    """It shows only if a holder cannot release the lock."""
+
+    async def is_cut_off(release):
+        return True
+
+    monkeypatch.setattr("mpreg_client.releases.Release.attempt", is_cut_off)
     monkeypatch.setattr(LockLeases, "_left_ns", lambda *_: NEVER_NS)
     with pytest.raises(AssertionError, match=r"taken again and again|and still is"):
-        [check(*play(fleet(seed, loss=0.01), seed)) for seed in range(2, 12)]
+        check(*play(fleet(2, loss=0.01), 2))

@@ -56,8 +56,9 @@ def test_each_setting_is_in_the_manual_and_each_limit_in_the_code():
     assert [name for name, values in LIMITS.items() if max(values) >= getattr(limits, name)] == []
 
 
-async def believes_in_its_renewal(lease, entry):
-    return True
+async def believes_in_its_renewal(lease, keeping):
+    lease._extend(lease._now())
+    keeping.deadline = lease._ends_at
 
 
 def acknowledges_at_once(self, call, answer, *more, put=broker.QueueBroker.put):
@@ -88,7 +89,7 @@ PLANTED = {
         (("registers",), "slow_link", "partition"),
     ),
     "no order": (broker.QueueBroker, "put", ignores_the_keys, "queues", (("queues",),)),
-    "no renewal": (leases.Lease, "_renewed", believes_in_its_renewal, "locks", (("locks",),)),
+    "no renewal": (leases.Lease, "_renew", believes_in_its_renewal, "locks", (("locks",),)),
     "no deduplication": (
         *(deduplication.DeduplicationIndex, "verdict", lambda *_: "give", "queues"),
         (("queues",), *["pause"] * 8),
