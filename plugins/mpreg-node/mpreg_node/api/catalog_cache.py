@@ -290,7 +290,9 @@ class CatalogCache:
             if not (after := page.next):
                 break
             await anyio.lowlevel.checkpoint()
-        self._apply(read, {name: self._as_unknown(name) if unreachable else () for name in missing}, unreachable)
+        self._apply(
+            read, {name: self._as_unknown(name) if unreachable else () for name in sorted(missing)}, unreachable
+        )
         self._sweep_read, self._swept_s, self.error = read, began_s, "no read has ended in time"
         self._read_of = {name: number for name, number in self._read_of.items() if number > read}
         self._update_topology(tuple(sorted(unreachable)))
@@ -473,7 +475,7 @@ class CatalogCache:
         if len(names) + len(self._reading) > READS_MAX:
             self._sweep_wanted.set()
             return
-        for name in names:
+        for name in sorted(names):
             self._reading.add(name)
             tasks.start_soon(self._read_changed, name)
 
