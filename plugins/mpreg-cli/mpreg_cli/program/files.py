@@ -40,12 +40,10 @@ def read_record(
     return record
 
 
-def write_atomically(
-    file: Path, lines: Iterable[str], what: str, check: Callable[[Path], T], mode_max: int = 0o777
-) -> T:
+def write_atomically(file: Path, lines: Iterable[str], what: str, check: Callable[[Path], T], mode: int = 0o666) -> T:
     """Replace a file by these lines, and return what `check` made of them. On failure, end the program.
 
-    A link is followed. A new file has mode 600. Another one keeps its mode, within `mode_max` and the umask.
+    A link is followed. A new file has mode 600. Another one keeps its mode, within `mode` and the umask.
     """
     from mpreg_core.durable_files import OWNER_ONLY, replacing
 
@@ -54,7 +52,7 @@ def write_atomically(
         if file.exists() and not file.is_file():
             next(iter(lines), None)  # an unreachable node has its own exit code, which goes first
             fail(f"{refusal}: expected a regular file, got a directory, pipe or device; choose another path")
-        with replacing(file, OWNER_ONLY, mode_max=mode_max) as out:
+        with replacing(file, OWNER_ONLY, mode_max=mode) as out:
             out.writelines(f"{line}\n".encode() for line in lines)
             out.flush()
             return check(Path(out.name))
