@@ -43,6 +43,7 @@ CLOCKS: dict[str, Callable[[Process], float]] = {
 @cache
 def modules() -> list[ModuleType]:
     """All modules of a node and a client. They are imported before a run, so that none keeps a replaced name."""
+    import_module("uvicorn")  # the gateway loads it, and that draws random bytes once
     for name in PACKAGES.split():
         package = import_module(f"mpreg_{name}")
         for found in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
