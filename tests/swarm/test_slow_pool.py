@@ -1,5 +1,6 @@
 """Leases in a pool that is slow, or busy with large values. The hubs and clients are whole, as in the swarm."""
 
+from contextlib import suppress
 from functools import partial
 
 import anyio
@@ -123,6 +124,36 @@ def test_an_import_waits_and_holds_up_neither_leases_nor_small_writes(federation
     assert federation.wait(lambda: all(it.done() for it in puts), 30)
     assert (holder.holds, holder.loss) == (True, "")
     assert holder.slowest_s < 0.8
+
+
+@pytest.mark.parametrize(("engine", "layout"), [("quorum", "hubs:1")])
+@pytest.mark.parametrize("verb", ["eventual", "linearizable", "propose"])
+def test_a_leader_keeps_its_lease_during_its_own_import(federation, verb):
+    client = connected(federation, "holder", federation.hubs[0])
+    holder = Holder(federation, client, "lead", 5)
+    holder.acquire()
+    assert federation.wait(lambda: holder.holds, 5)
+    federation.world.network.faults.bandwidth_bytes_s = slow_pool.BANDWIDTH_BYTES_S / 5
+    write = client.api.propose if verb == "propose" else partial(client.api.state.put, consistency=verb)
+    puts = [client.process.spawn(partial(write, f"import/{it}", "x" * 200_000, timeout=30)) for it in range(70)]
+    assert federation.wait(lambda: all(it.done() for it in puts), 30)
+    assert not holder.loss
+
+
+@pytest.mark.parametrize(("engine", "layout"), [("quorum", "hubs:3")])
+def test_large_writes_without_a_quorum_hold_up_no_eventual_ones(federation):
+    client = connected(federation, "importer", federation.hubs[0])
+    for hub in federation.hubs[1:]:
+        hub.kill()
+
+    async def put(number):
+        with suppress(MpregError):
+            await put_values(client.api, number)
+
+    for number in range(15):
+        client.process.spawn(partial(put, number))
+    federation.world.run(0.1)
+    assert federation.call(client, lambda api: api.state.put("other", "x" * 200_000, timeout=0.5)).key == "other"
 
 
 @pytest.mark.parametrize(("engine", "layout"), [("quorum", "hubs:1"), ("quorum", "planet:1")])

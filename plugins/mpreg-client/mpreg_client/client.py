@@ -33,6 +33,7 @@ from mpreg_client.compat import lacks_service, return_unread_jobs
 from mpreg_client.consumers import receiving
 from mpreg_client.environment import default_hubs, default_name, default_tls, default_token
 from mpreg_client.federation import Federation
+from mpreg_client.flow_control.outgoing_writes import OutgoingWrites
 from mpreg_client.handlers import adapt
 from mpreg_client.hub_connection import HubConnection
 from mpreg_client.hub_keys import ANSWER_S, HubKeys
@@ -103,7 +104,7 @@ from mpreg_core.errors import (
     WrongVersionError,
     did_you_mean,
 )
-from mpreg_core.limits import MESSAGE_BYTES_MAX, NAME_CHARACTERS_MAX, REQUEST_TIMEOUT_S_MAX
+from mpreg_core.limits import CLIENT_WRITES_BYTES_MIN, MESSAGE_BYTES_MAX, NAME_CHARACTERS_MAX, REQUEST_TIMEOUT_S_MAX
 from mpreg_core.names import INTERNAL, PARTS
 from mpreg_core.units import NS_PER_MS
 
@@ -190,6 +191,7 @@ class Client(Federation):
         self._registered = ClientRegistrations()
         self._entered: HubConnection | None = None  # it knows the event loop
         self._order = WriteOrder(lambda: self._attached.clock.now_ms())
+        self._outgoing = OutgoingWrites(self.name, CLIENT_WRITES_BYTES_MIN)
         self._exit = Teardown()
 
     @property
@@ -615,12 +617,20 @@ class Client(Federation):
 
     @property
     def state(self) -> HubKeys:
-        return HubKeys(self._ask, lambda: self._default_scope, self._order, lambda ms: self._attached.clock.set(ms))
+        return HubKeys(
+            self._ask, lambda: self._default_scope, self._order, lambda ms: self._attached.clock.set(ms), self._outgoing
+        )
 
     async def propose(self, key: str, value: Value, *, scope: Scope = DEFAULT_SCOPE, timeout: float = 10.0) -> Decision:
         value = calls.to_json(value, from_program=True)
-        call = calls.ProposeCall(key, value, scope, timeout)
-        return ended(await self._ask(calls.PROPOSE, call, Decision, timeout))
+        check_timeout(timeout)
+        if scope is DEFAULT_SCOPE:
+            scope = self._default_scope
+
+        async def send(left_s: float) -> Decision:
+            return await self._ask(calls.PROPOSE, calls.ProposeCall(key, value, scope, left_s), Decision, left_s)
+
+        return ended(await self._outgoing.send(str(scope), str(key), value, timeout, send))
 
     async def discover(self, service: str, *, near: Coordinates | None = None, limit: int = 10) -> Sequence[Candidate]:
         call = calls.DiscoverCall(service, near, limit)

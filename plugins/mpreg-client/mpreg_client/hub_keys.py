@@ -1,11 +1,13 @@
 """`client.state`: the replicated keys, through the hub's internal services."""
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Protocol
 
 import msgspec
 
 from mpreg_client.arguments import check_timeout, explains_wrong_calls
+from mpreg_client.flow_control.outgoing_writes import OutgoingWrites
 from mpreg_client.state import KeyValueBase
 from mpreg_client.typed import typed_entry
 from mpreg_client.wire import services as calls
@@ -19,9 +21,13 @@ from mpreg_core.api.state import (
     Scope,
     StateEntry,
 )
+from mpreg_core.limits import CLIENT_WRITES_BYTES_MIN
 
 ANSWER_S = 5.0
 """Time for a response, beyond the time that a long poll waits for a change."""
+
+AT_HUB = None
+"""The destination of eventual writes, which wait for no pool."""
 
 
 class CallHub(Protocol):
@@ -42,7 +48,9 @@ class HubKeys(KeyValueBase):
         default_scope: Callable[[], Scope],
         order: WriteOrder | None = None,
         on_time: Callable[[int], None] = lambda wall_ms: None,
+        outgoing: OutgoingWrites | None = None,
     ) -> None:
+        self._outgoing = outgoing or OutgoingWrites("", CLIENT_WRITES_BYTES_MIN)
         self._order = order or WriteOrder(lambda: 0)
         self._on_time = on_time
         self._ask = call
@@ -68,16 +76,23 @@ class HubKeys(KeyValueBase):
     ) -> StateEntry:
         value = calls.to_json(value, from_program=True)
         call = calls.PutCall(key, value, scope, policy, if_version, if_absent, consistency, timeout, ttl, ephemeral)
-        return await self._write(calls.PUT, call, StateEntry, timeout)
+        is_decided = consistency != "eventual" or policy == "consensus" or if_version is not None or bool(if_absent)
+        return await self._write(calls.PUT, call, StateEntry, timeout, value, is_decided)
 
     async def take(self, key: str, value: Json, *, ttl: float, wait: float, scope: Scope = DEFAULT_SCOPE) -> StateEntry:
         call = calls.TakeCall(key, value, ttl, wait, scope)
         return await self._write(calls.TAKE, call, StateEntry, wait + ANSWER_S)
 
     async def _write(
-        self, service: str, call: calls.PutCall | calls.TakeCall | calls.DeleteCall, kind: type[T], timeout: float
+        self,
+        service: str,
+        call: calls.PutCall | calls.TakeCall | calls.DeleteCall,
+        kind: type[T],
+        timeout: float,
+        value: Json = None,
+        is_decided: bool = True,
     ) -> T:
-        """Send a write in order with this client's other writes of the key."""
+        """Send a write in order with this client's other writes of the key. A large `value` waits for its turn."""
         check_timeout(timeout)
         if call.scope is DEFAULT_SCOPE:
             call.scope = self._default_scope()
@@ -98,7 +113,8 @@ class HubKeys(KeyValueBase):
                 answer = written.result
             return msgspec.convert(answer, kind)
 
-        return await self._order.write(call.scope, call.key, timeout, send)
+        write = partial(self._order.write, call.scope, call.key, send=send)
+        return await self._outgoing.send(call.scope if is_decided else AT_HUB, call.key, value, timeout, write)
 
     async def find(self, key: str, scope: Scope, consistency: Consistency, timeout: float) -> StateEntry:
         call = calls.GetCall(key, scope, consistency, timeout)

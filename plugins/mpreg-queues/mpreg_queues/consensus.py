@@ -2,10 +2,10 @@
 
 from collections.abc import Callable, Iterator
 
+from mpreg_client.flow_control.byte_window import ByteLimit
 from mpreg_core import NS_PER_S, Proposal, ReadDone
 from mpreg_core.errors import WrongVersionError
 from mpreg_node.compat.peers import has_metadata
-from mpreg_node.features.state.byte_window import ByteLimit
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_queues.slot import PageSlot

@@ -80,14 +80,16 @@ class Holder:
 
 
 def check(federation: Federation, clients: list[Host], rng: Random) -> None:
-    """Run one of the two situations. The first of the `clients` may hold the lease, and the second imports."""
+    """Run one of the two situations. The first of the `clients` may hold the lease, and the second may import."""
     host = rng.choice((clients[0], clients[0], rng.choice(federation.entries)))
     holder = Holder(federation, host, rng.choice(("lock", "lead", "semaphore")), rng.choice(TTLS_S))
     federation.world.run(3)
     if rng.random() < 0.5:
         _check_slow_disks(federation, holder, rng)
     else:
-        _check_import(federation, holder, clients[1])
+        importer = rng.choice((clients[1], host))
+        is_eventual = importer in clients and rng.random() < 0.3
+        _check_import(federation, holder, importer, "eventual" if is_eventual else "linearizable")
     holder.stop()
 
 
@@ -107,11 +109,11 @@ def _check_slow_disks(federation: Federation, holder: Holder, rng: Random) -> No
         raise Violation("leases", f"{what}; syncs took {sync_s:.2f} s, and decisions up to {holder.slowest_s:.2f} s")
 
 
-def _check_import(federation: Federation, holder: Holder, importer: Host) -> None:
+def _check_import(federation: Federation, holder: Holder, importer: Host, consistency: str) -> None:
     async def put(key: str) -> None:
         with suppress(MpregError):
             value = "x" * VALUE_BYTES
-            await importer.api.state.put(key, value, scope=federation.scope, consistency="linearizable", timeout=8)
+            await importer.api.state.put(key, value, scope=federation.scope, consistency=consistency, timeout=8)
 
     holder.ttl_s = max(min(TTLS_S), 8 * holder.slowest_s)  # the pool may be slow without an import
     holder.acquire()
@@ -122,4 +124,4 @@ def _check_import(federation: Federation, holder: Holder, importer: Host) -> Non
     federation.wait(lambda: holder.loss or all(it.done() for it in puts), 30)
     federation.world.network.faults.bandwidth_bytes_s = 0
     if holder.loss:
-        raise Violation("leases", f"during an import at {importer.hubs[0].name}, {holder.loss}")
+        raise Violation("leases", f"during an import of {consistency} writes by {importer.name}, {holder.loss}")

@@ -9,6 +9,7 @@ import msgspec
 from msgspec import Struct
 
 from mpreg_client.arguments import request_payload
+from mpreg_client.flow_control.outgoing_writes import OutgoingWrites
 from mpreg_client.wire.outcomes import error_in
 from mpreg_client.wire.payload import decode_payload
 from mpreg_client.wire.selectors import Selector
@@ -23,8 +24,8 @@ from mpreg_core.errors import (
     PayloadTooLargeError,
 )
 from mpreg_core.ids import NodeId, PoolTier
+from mpreg_core.limits import PROPOSED_BYTES_MIN
 from mpreg_core.units import ns, seconds
-from mpreg_node.api.forwarded_writes import ForwardedWrites
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.requests.request_state import Outcome
 from mpreg_node.features.shared.journaled_store import STATE_JOURNAL, not_synced, not_writable
@@ -43,7 +44,7 @@ class Commands:
 
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
-        self.forwarded = ForwardedWrites(driver.core.state.id)
+        self.forwarded = OutgoingWrites(driver.core.state.id, PROPOSED_BYTES_MIN)
 
     async def request(
         self,

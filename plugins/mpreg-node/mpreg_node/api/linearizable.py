@@ -110,10 +110,14 @@ class LinearizableAccess:
             call.undecided = self._is_undecided(call)
         if above is not None:
             ask = partial(self._commands.ask_above, above, STATE_SERVICE)
+
+            async def send(left_s: float) -> Any:
+                call.timeout = left_s
+                return await forward(call, lambda it: ask(to_json(it), it.timeout))
+
             if call.verb not in ("put", "delete"):
-                return await forward(call, lambda it: ask(to_json(it), it.timeout))
-            async with self._commands.forwarded.turn(above, call.key, call.value, call.timeout) as call.timeout:
-                return await forward(call, lambda it: ask(to_json(it), it.timeout))
+                return await send(call.timeout)
+            return await self._commands.forwarded.send(above, str(call.key), call.value, call.timeout, send)
         if call.verb == "take":  # its caller may have given up long ago
             place_in(call.window, 0, self._core.state.wall_ms)
         if call.verb in ("take", "renew"):

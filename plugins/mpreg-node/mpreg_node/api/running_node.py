@@ -509,9 +509,12 @@ class RunningNode(Federation, NodeApi):
         value = to_json(value, from_program=True)
         above, timeout_s = self._core.replication.scopes.above(scope), timeout or self._proposal_timeout_s
         if above is not None:
-            async with self.commands.forwarded.turn(above, key, value, timeout_s) as left_s:
+
+            async def send(left_s: float) -> object:
                 call = to_json(ProposeCall(key, value, scope, left_s))
-                answer = await self.commands.ask_above(above, PROPOSE, call, left_s)
+                return await self.commands.ask_above(above, PROPOSE, call, left_s)
+
+            answer = await self.commands.forwarded.send(above, str(key), value, timeout_s, send)
             decision = msgspec.convert(answer, Decision)
             self._views.decided_above.append(decision)
             return ended(decision)

@@ -17,10 +17,10 @@ from typing import Literal, Protocol, TypeAlias
 
 from msgspec import Struct
 
+from mpreg_client.flow_control.fair_queue import FairQueue
 from mpreg_core.api.catalog import Concurrency
 from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.features.requests.adaptive_limit import UNLIMITED, AdaptiveLimit, Sample
-from mpreg_node.features.requests.fair_queue import FairQueue
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import TimerQueue
 

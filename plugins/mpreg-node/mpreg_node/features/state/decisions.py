@@ -20,6 +20,7 @@ from typing import Any, TypeAlias
 import msgspec
 from msgspec import Struct, structs
 
+from mpreg_client.flow_control.byte_window import NO_WINDOW, RESERVE_DIVISOR, SMALL_BYTES, ByteWindow
 from mpreg_core.api.messages import Json
 from mpreg_core.api.state import Scope, StateEntry
 from mpreg_core.contracts.consensus import Horizon, Proposal, ProposalView
@@ -48,7 +49,6 @@ from mpreg_node.crdt.version import decode
 from mpreg_node.features.registry.policies import (
     check_policy,
 )
-from mpreg_node.features.state.byte_window import SMALL_BYTES, ByteWindow
 from mpreg_node.features.state.origins import horizon_of, is_decided_by, marked, stem_of
 from mpreg_node.features.state.replication import Replication, state_item
 from mpreg_node.kernel.feature import Feature
@@ -62,13 +62,6 @@ GRACE_NS = NS_PER_S
 INDEXES_MAX = 100_000
 
 NO_ROOM = "the consensus engine has too many pending proposals"
-NO_WINDOW = (
-    "the pool did not decide earlier large writes in time, so nothing was written; "
-    "if it has its quorum, write fewer at once, or raise the timeout"
-)
-
-RESERVE_DIVISOR = 4
-"""A write waits for room until only this part of its timeout is left."""
 
 RESUBMIT, RESUBMIT_NS = "resubmit", 100 * NS_PER_MS
 """The timer that retries deferred proposals, in case that no proposal ends and makes room."""

@@ -1,4 +1,4 @@
-"""Flow control for large linearizable writes: a bound on the bytes that a node has in flight to one pool.
+"""Flow control for large writes: a bound on the bytes that a client or node has in flight to one pool.
 
 A lease renewal goes before other writes, but on the network and on the disk it follows the bytes that have left
 already. So the bytes that are under way may add little delay, and further writes wait. The limit follows that delay,
@@ -11,9 +11,9 @@ never passes an earlier one of its key.
 from collections.abc import Hashable
 from typing import Generic, NamedTuple, TypeVar
 
+from mpreg_client.flow_control.fair_queue import FairQueue
 from mpreg_core.limits import PROPOSED_BYTES_MAX, PROPOSED_BYTES_MIN
 from mpreg_core.units import NEVER_NS, NS_PER_MS
-from mpreg_node.features.requests.fair_queue import FairQueue
 
 Write = TypeVar("Write", bound=Hashable)
 
@@ -22,22 +22,31 @@ SMALL_BYTES = 1_024
 DELAY_NS = 200 * NS_PER_MS
 """The delay that open writes may add to the quickest one."""
 
+NO_WINDOW = (
+    "earlier large writes did not end in time, so nothing was written; "
+    "if the pool has its quorum, write fewer at once, or raise the timeout"
+)
+
+RESERVE_DIVISOR = 4
+"""A write waits for room until only this part of its timeout is left."""
+
 
 class ByteLimit:
     """A limit on the `bytes` in flight. It doubles in each round trip that adds little delay."""
 
-    def __init__(self) -> None:
+    def __init__(self, bytes_min: int = PROPOSED_BYTES_MIN) -> None:
+        self._bytes_min = bytes_min
         self.reset()
 
     def reset(self) -> None:
         """Begin anew, because nothing is in flight."""
-        self.bytes, self._quickest_ns = PROPOSED_BYTES_MIN, NEVER_NS
+        self.bytes, self._quickest_ns = self._bytes_min, NEVER_NS
 
     def on_end(self, size: int, took_ns: int, *, others_wait: bool) -> None:
         """Take the duration of a write that has ended."""
         self._quickest_ns = min(self._quickest_ns, took_ns)
         if took_ns > self._quickest_ns + DELAY_NS:
-            self.bytes = max(PROPOSED_BYTES_MIN, self.bytes - size)
+            self.bytes = max(self._bytes_min, self.bytes - size)
         elif others_wait:
             self.bytes = min(PROPOSED_BYTES_MAX, self.bytes + size)
 
@@ -52,25 +61,29 @@ class _Lane(NamedTuple):
 class ByteWindow(Generic[Write]):
     """The large writes that are open or wait. Each one that has entered must leave."""
 
-    def __init__(self) -> None:
+    def __init__(self, bytes_min: int = PROPOSED_BYTES_MIN) -> None:
         self._queue: FairQueue[Write] = FairQueue()
         self._waiting: dict[Write, tuple[Hashable, int]] = {}  # their keys and sizes
         self._lanes: dict[Hashable, _Lane] = {}  # by key
         self._open: dict[Write, tuple[int, int]] = {}  # their sizes, and when they began
-        self._limit = ByteLimit()
+        self._limit = ByteLimit(bytes_min)
         self._open_bytes = 0
 
     def enter(self, now_ns: int, write: Write, key: Hashable, size: int) -> bool:
         """Return True if a write may go on now. Otherwise it waits until it is `first`, and is admitted."""
         if size <= SMALL_BYTES and key not in self._lanes:
             return True
+        if not self._waiting and self._open_bytes < self._limit.bytes:
+            self._begin(now_ns, write, size)
+            return True
         lane = self._lanes.get(key) or _Lane(size.bit_length(), 0)
         self._lanes[key], self._waiting[write] = lane._replace(writes=lane.writes + 1), (key, size)
         self._queue.add(lane.size_class, write)
-        if len(self._queue) > 1 or self.first is None:
-            return False
-        self.admit_first(now_ns)
-        return True
+        return False
+
+    def has_waiting(self, key: Hashable) -> bool:
+        """True if a write of the key waits."""
+        return key in self._lanes
 
     @property
     def first(self) -> Write | None:
@@ -80,7 +93,9 @@ class ByteWindow(Generic[Write]):
     def admit_first(self, now_ns: int) -> None:
         """Count the write that is `first` as open, also if the limit has fallen since it was told so."""
         write = self._queue.pop()
-        size = self._stop_waiting(write)
+        self._begin(now_ns, write, self._stop_waiting(write))
+
+    def _begin(self, now_ns: int, write: Write, size: int) -> None:
         self._open[write] = size, now_ns
         self._open_bytes += size
 

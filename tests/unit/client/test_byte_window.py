@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
+from mpreg_client.flow_control.byte_window import DELAY_NS, SMALL_BYTES, ByteLimit, ByteWindow
 from mpreg_core.limits import PROPOSED_BYTES_MAX, PROPOSED_BYTES_MIN
-from mpreg_node.features.state.byte_window import DELAY_NS, SMALL_BYTES, ByteLimit, ByteWindow
 
 
 def admitted(window):

@@ -1,0 +1,1 @@
+"""Flow control for large writes, which clients and nodes share."""
