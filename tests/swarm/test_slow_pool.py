@@ -97,6 +97,24 @@ def test_a_slow_pool_passes_a_released_lock_on(federation):
     assert federation.wait(lambda: second.holds, 50)
 
 
+@pytest.mark.parametrize(
+    ("engine", "layout", "within_s", "sync_s"),
+    [("quorum", "hubs:3", 30, 2.2), ("quorum", "planet:1", 120, 6), ("raft", "hubs:1", 120, 11)],
+)
+def test_a_job_is_delivered_extended_and_acknowledged_by_slow_decisions(federation, within_s, sync_s):
+    client = connected(federation, "worker", federation.hubs[-1])
+    federation.call(client, lambda api: api.queue("slow").put(1))
+    slow_down(federation, sync_s)
+
+    async def work(api):
+        job = await anext(api.queue("slow").work(within=within_s))
+        await job.extend()
+        await job.ack()
+        return job.attempt
+
+    assert federation.call(client, work, within_s=within_s) == 1
+
+
 async def put_values(api, number):
     await api.state.put(f"import/{number}", "x" * 200_000, consistency="linearizable", timeout=30)
 

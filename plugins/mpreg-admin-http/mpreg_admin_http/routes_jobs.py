@@ -281,7 +281,7 @@ async def nak(call: Call[Nothing, NakBody]) -> Nothing:
 async def extend(call: Call[Nothing, ExtendBody]) -> Nothing:
     receipt, within_s = _receipt(call), call.body.visibility_timeout
     end = End(receipt.job, receipt.attempt, round(within_s * 1000) if within_s else receipt.within_ms, must=True)
-    await call.backend.queues.ask(Settle(receipt.queue, receipt.scope, (end,)))
+    await call.backend.queues.ask(Settle(receipt.queue, receipt.scope, (end,), end.free_ms))
     return Nothing()
 
 

@@ -162,8 +162,7 @@ class QueueChannel:
         Only a node can give the `identity` of a producer.
         """
         request = self._request if identity is None else partial(self._request, identity=identity)
-        wait_s = call.wait_ms / 1000 if isinstance(call, Take) else 0.0
-        service, timeout_s = wire.service_of(call), wait_s + ANSWER_S
+        service, timeout_s = wire.service_of(call), wire.extra_time_s(call) + ANSWER_S
         try:
             reply = await request(service, wire.encode(call), timeout=timeout_s, idempotent=wire.is_idempotent(call))
         except InvalidInputError as error:
@@ -497,7 +496,7 @@ class Job(Generic[T]):
         """
         asked_at, take = anyio.current_time(), self._take
         end = End(self.given.id, self.given.attempt, take.within_ms, must=True)
-        await self._channel.ask(Settle(take.queue, take.scope, (end,)))
+        await self._channel.ask(Settle(take.queue, take.scope, (end,), take.within_ms))
         self._ends_at = asked_at + take.within_ms / 1000
 
     async def _settle(self, free_ms: int, reason: str = "") -> None:
@@ -512,16 +511,21 @@ class Job(Generic[T]):
             raise
 
     async def _tell(self, end: End) -> None:
-        """Send it to the pool. While the pool has no quorum, retry until the visibility timeout ends."""
-        take = self._take
+        """Send it to the pool. While the pool has no quorum, retry until the visibility timeout ends.
+
+        The pool may only be slow. So the first attempt goes in a batch, and later ones give the decision more time.
+        """
+        take, channel = self._take, self._channel
+        attempt = channel.together.add((Settle, take.queue, take.scope), (end,))
         while True:
             try:
-                check_kept(await self._channel.together.add((Settle, take.queue, take.scope), (end,)), end, take.queue)
+                check_kept(await attempt, end, take.queue)
                 return
             except MpregError as error:
                 if not error.retryable or self.left_s <= 0:
                     raise
             await anyio.sleep(uniform(0, RETRY_S))
+            attempt = channel.ask(Settle(take.queue, take.scope, (end,), min(take.within_ms, int(self.left_s * 1000))))
 
 
 class Jobs(Source[Job[T]]):

@@ -29,6 +29,7 @@ from mpreg_client.wire.jobs import (
     Put,
     Settle,
     Take,
+    decision_timeout_s,
     shortened_reason,
 )
 from mpreg_core import (
@@ -191,7 +192,8 @@ class QueueBroker:
 
     def settle(self, settle: Settle, reply: Reply) -> None:
         """Apply acks, nacks and new visibility timeouts from workers."""
-        pending = PendingReply(reply, len(settle.ends), self._state.now_ns + DECISION_TIMEOUT_NS, queue=settle.queue)
+        end_ns = self._state.now_ns + ns(decision_timeout_s(settle.within_ms))
+        pending = PendingReply(reply, len(settle.ends), end_ns, queue=settle.queue)
         for end in settle.ends:
             if end.is_begun:
                 self._begun.setdefault(end.id.place, []).append((end, settle.queue))
@@ -228,7 +230,7 @@ class QueueBroker:
         """Make jobs that no worker has begun visible at once, without counting the attempt."""
         if given:
             ends = tuple(job.unseen for job in given)
-            self.settle(Settle(consumer.take.queue, consumer.take.scope, ends), ignore)
+            self.settle(Settle(consumer.take.queue, consumer.take.scope, ends, consumer.take.within_ms), ignore)
 
     def dismiss(self) -> None:
         """End all waiting takes, so that their workers go to another hub. Called if this node drains or leaves the
@@ -491,9 +493,8 @@ class QueueBroker:
         if proposed.ends or proposed.claims or proposed.discards:
             self._backoff_until[slot.number] = NEVER_NS  # until this is decided
             value = encode(DeliveryStates(slot.page.number, found))
-            self.consensus.propose(
-                f"{DELIVERIES_PREFIX}{slot.number}", value, slot.deliveries_index, OpenProposal(slot, "", [], proposed)
-            )
+            key, timeout_ns = f"{DELIVERIES_PREFIX}{slot.number}", _timeout_ns(proposed, self._state.now_ns)
+            self.consensus.propose(key, value, slot.deliveries_index, OpenProposal(slot, "", [], proposed), timeout_ns)
         return has_missed
 
     def _apply_end(
@@ -574,6 +575,12 @@ class QueueBroker:
             consumer.reply(Given(consumer.given, (consumer.proposed_ns - consumer.since_ns) // NS_PER_MS))
         else:
             self._requeue_consumer(slot, consumer, page, [])
+
+
+def _timeout_ns(change: SlotChange, now_ns: int) -> int:
+    """Return the longest time that a worker allows for the decision of a change."""
+    within_ms = max([it.take.within_ms for it, _, _ in change.claims if it.is_worker], default=0)
+    return max([ns(decision_timeout_s(within_ms)), *(pending.end_ns - now_ns for _, pending in change.ends)])
 
 
 def _given(slot: PageSlot, page: int, positions: list[int]) -> tuple[GivenJob, ...]:

@@ -3,7 +3,8 @@
 from collections.abc import Callable, Iterator
 
 from mpreg_client.flow_control.byte_window import ByteLimit
-from mpreg_core import NS_PER_S, Proposal, ReadDone
+from mpreg_client.wire.jobs import DECISION_S_MIN
+from mpreg_core import NS_PER_S, Proposal, ReadDone, ns
 from mpreg_core.errors import WrongVersionError
 from mpreg_node.compat.peers import has_metadata
 from mpreg_node.kernel.pool_stack import PoolStack
@@ -11,8 +12,8 @@ from mpreg_node.kernel.state import NodeState
 from mpreg_queues.slot import PageSlot
 from mpreg_queues.waiters import OpenProposal
 
-DECISION_TIMEOUT_NS = 5 * NS_PER_S
-"""Time limit of a proposal or a read barrier."""
+DECISION_TIMEOUT_NS = ns(DECISION_S_MIN)
+"""Time limit of a read barrier, and the least one of a proposal."""
 
 GRACE_NS = NS_PER_S
 OPEN_MAX = 16
@@ -61,10 +62,12 @@ class ConsensusClient:
             message = f"pool {self.pool} has a member that is too old for jobs with headers or a delay: update {old[0]}"
             raise WrongVersionError(message, where=old[0])
 
-    def propose(self, key: str, value: bytes, after: int, proposed: OpenProposal) -> None:
+    def propose(
+        self, key: str, value: bytes, after: int, proposed: OpenProposal, timeout_ns: int = DECISION_TIMEOUT_NS
+    ) -> None:
         """Propose a value that commits only if `after` is still the key's latest index (compare-and-swap)."""
-        proposed.due_ns, proposed.size = self._state.now_ns + DECISION_TIMEOUT_NS + GRACE_NS, len(value)
-        self.open[self.propose_untracked(key, value, after)] = proposed
+        proposed.due_ns, proposed.size = self._state.now_ns + timeout_ns + GRACE_NS, len(value)
+        self.open[self.propose_untracked(key, value, after, timeout_ns)] = proposed
 
     def on_page_ended(self, proposed: OpenProposal, *, others_wait: bool) -> None:
         """Adapt the limit of bytes to the time that a page has taken."""
@@ -74,7 +77,7 @@ class ConsensusClient:
         else:
             self._limit.reset()
 
-    def propose_untracked(self, key: str, value: bytes, after: int) -> str:
+    def propose_untracked(self, key: str, value: bytes, after: int, timeout_ns: int = DECISION_TIMEOUT_NS) -> str:
         """Propose as `propose` does, without an entry in `open`. Return the id of the proposal."""
         state = self._state
         proposal = Proposal(
@@ -83,7 +86,7 @@ class ConsensusClient:
             value=value,
             proposer=state.id,
             created_ms=state.wall_ms,
-            timeout_ns=DECISION_TIMEOUT_NS,
+            timeout_ns=timeout_ns,
             after=after,
             above=max(after, state.wall_ms),
         )

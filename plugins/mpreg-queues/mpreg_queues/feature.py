@@ -25,12 +25,13 @@ from mpreg_client.wire.jobs import (
     Withdraw,
     answers,
     encode,
+    extra_time_s,
     is_idempotent,
     service_of,
 )
 from mpreg_client.wire.outcomes import error_of
-from mpreg_core import NS_PER_MS, NS_PER_S, Decided, NodeStateChanged, PoolLeft, Principal, ReadDone, UnavailableError
-from mpreg_core.units import NEVER_NS
+from mpreg_core import NS_PER_S, Decided, NodeStateChanged, PoolLeft, Principal, ReadDone, UnavailableError
+from mpreg_core.units import NEVER_NS, ns
 from mpreg_node import Feature, FeatureContext, Timer
 from mpreg_node.features.requests.request_state import Outcome
 from mpreg_node.kernel.context import CounterKey
@@ -45,7 +46,7 @@ from mpreg_queues.records import DELIVERIES_PREFIX, HISTORY_ID_KEY, NO_ORIGINS, 
 from mpreg_queues.waiters import Consumer, Reply
 
 PARENT_TIMEOUT_NS = 8 * NS_PER_S
-"""Time limit of a forwarded call, in addition to the time that a worker wants to wait."""
+"""Time limit of a forwarded call, in addition to its `extra_time_s`."""
 
 
 class Queues(Feature, Timer):
@@ -152,14 +153,13 @@ class Queues(Feature, Timer):
                 message = f"the consensus engine of {broker.consensus.pool} has failed at this node; restart the node"
                 raise UnavailableError(message, where=self._state.id)
             return PendingCall(self, broker, self._begin(broker, call, reply, producer))
-        wait_ns = call.wait_ms * NS_PER_MS if isinstance(call, Take) else 0
         on_reply = partial(_on_parent_reply, call, reply)
         payload = b"\0" + encode(call)
         request = self._context.requests.ask(
             on_reply,
             service_of(call),
             payload,
-            wait_ns + PARENT_TIMEOUT_NS,
+            ns(extra_time_s(call)) + PARENT_TIMEOUT_NS,
             idempotent=is_idempotent(call),
             climb=above,
             identity=producer,

@@ -33,7 +33,7 @@ class RecentDeliveries:
             return None
         _, request, ends = self._by_take.pop(take)
         self._jobs -= len(ends)
-        return Settle(request.queue, request.scope, ends)
+        return Settle(request.queue, request.scope, ends, request.within_ms)
 
     def expire(self, now_ns: int) -> None:
         """Drop the deliveries that are too old, or too many."""

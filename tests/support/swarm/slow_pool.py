@@ -1,7 +1,7 @@
 """Liveness of leases in a pool that is slow, but decides.
 
 With slow disks, a lease is granted and kept whenever a decision takes less than a third of its TTL. With an import of
-large values, it is kept in any case: the importer must wait.
+large values, it is kept in any case: the importer must wait. A job's visibility timeout is a lease, too.
 """
 
 from contextlib import suppress
@@ -13,7 +13,7 @@ from typing import Any
 
 import anyio
 
-from mpreg_core import MpregError
+from mpreg_core.errors import LeaseLostError, MpregError
 from swarm.federation import Federation, Host, Violation
 
 TTLS_S = (5, 5, 15, 40)
@@ -39,7 +39,9 @@ class Holder:
         self._writes: list[Write] = []
         self._scopes: list[anyio.CancelScope] = []
         self.holds, self.loss = False, ""
+        self.is_ready = verb != "job"
         self._begin(self._measure)
+        self._begin(self._put_job)
 
     def _begin(self, work: Any) -> None:
         async def run() -> None:
@@ -70,20 +72,39 @@ class Holder:
             await anyio.sleep(self.ttl_s / 25)
 
     async def _hold(self, api: Any) -> None:
-        size = (2,) if self._verb == "semaphore" else ()
         try:
-            async with getattr(api, self._verb)("slow", *size, ttl=self.ttl_s, scope=self._federation.scope):
-                self.holds = True
-                await anyio.sleep_forever()
+            await (self._hold_job if self._verb == "job" else self._hold_lock)(api)
         except MpregError as error:
             self.loss = f"{self._host.name} lost its {self._verb} with a TTL of {self.ttl_s:g} s: {error}"
+
+    async def _hold_lock(self, api: Any) -> None:
+        size = (2,) if self._verb == "semaphore" else ()
+        async with getattr(api, self._verb)("slow", *size, ttl=self.ttl_s, scope=self._federation.scope):
+            self.holds = True
+            await anyio.sleep_forever()
+
+    async def _hold_job(self, api: Any) -> None:
+        async for job in api.queue("slow", scope=self._federation.scope).work(within=self.ttl_s):
+            self.holds = True
+            while job.attempt == 1 and job.left_s:
+                await anyio.sleep(max(0, job.left_s - 0.7 * self.ttl_s))
+                await job.extend()
+            raise LeaseLostError(f"its visibility timeout has ended, in attempt {job.attempt}")
+
+    async def _put_job(self, api: Any) -> None:
+        while not self.is_ready:
+            with suppress(MpregError):
+                await api.queue("slow", scope=self._federation.scope).put(1, id="slow")
+                self.is_ready = True
+            await anyio.sleep(0.5)
 
 
 def check(federation: Federation, clients: list[Host], rng: Random) -> None:
     """Run one of the two situations. The first of the `clients` may hold the lease, and the second may import."""
     host = rng.choice((clients[0], clients[0], rng.choice(federation.entries)))
-    holder = Holder(federation, host, rng.choice(("lock", "lead", "semaphore")), rng.choice(TTLS_S))
+    holder = Holder(federation, host, rng.choice(("lock", "lead", "semaphore", "job")), rng.choice(TTLS_S))
     federation.world.run(3)
+    federation.wait(lambda: holder.is_ready, 30)
     if rng.random() < 0.5:
         _check_slow_disks(federation, holder, rng)
     else:

@@ -10,6 +10,7 @@ from typing import Annotated, Literal, TypeAlias
 import msgspec
 from msgspec import Meta, Struct
 
+from mpreg_client.wire.lease_times import decision_s
 from mpreg_client.wire.services import QUEUES as QUEUES
 from mpreg_client.wire.services import WORK as WORK
 from mpreg_core.api.headers import HeaderBlock, needs_support
@@ -33,6 +34,9 @@ ENDS_MAX = 1_000
 
 DAY_MS = 86_400_000
 """Longest visibility timeout, and longest delay of a job."""
+
+DECISION_S_MIN = 5.0
+"""Timeout of a decision about jobs, unless a visibility timeout allows more."""
 
 REASON_BYTES_MAX = 256
 """Longest reason of a nak. The reasons of a whole page are in one record."""
@@ -176,11 +180,15 @@ class Take(Struct, frozen=True, array_like=True, tag=2):
 
 
 class Settle(Struct, frozen=True, array_like=True, tag=3):
-    """Acknowledge or return jobs. The response is `Kept`, once the pool has committed that."""
+    """Acknowledge or return jobs. The response is `Kept`, once the pool has committed that.
+
+    `within_ms` is the visibility timeout that is at stake. The longer it is, the longer the decision may take.
+    """
 
     queue: QueueName
     scope: Scope
     ends: Annotated[tuple[End, ...], Meta(min_length=1, max_length=ENDS_MAX)]
+    within_ms: Annotated[int, Meta(ge=0, le=DAY_MS)] = 0
 
 
 class Look(Struct, frozen=True, array_like=True, tag=4):
@@ -250,6 +258,18 @@ Call: TypeAlias = Put | StrictPut | Take | Settle | Look | Withdraw | Show | Rem
 def service_of(call: Call) -> str:
     """Return the internal service for a call."""
     return WORK if isinstance(call, Take) else QUEUES
+
+
+def decision_timeout_s(within_ms: int) -> float:
+    """Return the timeout of a decision about a visibility timeout, which is a lease."""
+    return max(DECISION_S_MIN, decision_s(within_ms / 1000))
+
+
+def extra_time_s(call: Call) -> float:
+    """Return by how much a call may take longer than usual: a long poll, or a slow decision."""
+    if isinstance(call, Settle) and call.within_ms:
+        return decision_timeout_s(call.within_ms) - DECISION_S_MIN
+    return call.wait_ms / 1000 if isinstance(call, Take) else 0.0
 
 
 def is_idempotent(call: Call) -> bool:

@@ -316,15 +316,15 @@ async def test_an_ack_is_repeated_until_the_time_for_the_job_is_over(node, monke
         mail, asked = hub.queue("mail", scope="pool"), []
         await mail.put("a")
         job = await anext(mail.work())
-        add = job._channel.together.add
+        ask = job._channel.ask
 
         async def undecided(*what):
             asked.append(what)
             if len(asked) != 2:
                 raise NoQuorumError("the pool did not decide in time")
-            return await add(*what)
+            return await ask(*what)
 
-        monkeypatch.setattr(job._channel.together, "add", undecided)
+        monkeypatch.setattr(job._channel, "ask", undecided)
         with anyio.fail_after(10):
             await job.ack()
         assert (len(asked), await hub.feature("queues").seen("pool")) == (2, ())
