@@ -6,6 +6,7 @@ Systems Are Not Created Equal"). All functions raise `OSError`.
 
 import errno
 import fcntl
+import io
 import os
 import stat
 from collections.abc import Iterator
@@ -80,10 +81,19 @@ def rename(old: Path, new: Path) -> None:
 
 @contextmanager
 def appending(path: Path) -> Iterator[BinaryIO]:
-    """Open a file at its end, or create it. It is durable when the block ends."""
-    with open(path, "ab") as file:
-        yield file
-        _flush(file)
+    """Append to a file, or create it. The new bytes are durable when the block ends, and gone if that fails."""
+    with open(path, "ab", buffering=0) as file, io.BytesIO() as added:
+        yield added
+        with suppress(OSError):  # the file system has no locks
+            fcntl.flock(file, fcntl.LOCK_EX)  # the truncation must not remove another writer's bytes
+        size, rest = file.seek(0, os.SEEK_END), added.getvalue()
+        try:
+            while rest:
+                rest = rest[file.write(rest) :]
+            sync_file(file.fileno())
+        except BaseException:
+            file.truncate(size)
+            raise
     sync_folder(path.parent)
 
 

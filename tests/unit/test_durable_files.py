@@ -32,7 +32,7 @@ def test_the_content_is_synced_first_and_the_name_last(tmp_path, syncs, opened, 
     assert syncs == [(False, {first_name: b"new"}), (True, {"a": b"new"})]
 
 
-@pytest.mark.parametrize(("opened", "name"), [(replacing, "old"), (creating, "new")])
+@pytest.mark.parametrize(("opened", "name"), [(replacing, "old"), (creating, "new"), (appending, "old")])
 def test_a_failed_sync_leaves_the_folder_as_it_was(tmp_path, monkeypatch, syncs, opened, name):
     def fail(descriptor):
         raise OSError(errno.ENOSPC, "full")

@@ -2,8 +2,10 @@
 
 import errno
 import os
+from collections.abc import Callable
 from datetime import datetime
 from pathlib import Path
+from typing import TypeAlias
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
@@ -17,6 +19,9 @@ from mpreg_node.security.authority import Authority, key_pem, sign
 
 PEM_BYTES_MAX = 1024 * 1024
 
+Record: TypeAlias = Callable[[x509.Certificate], None]
+"""Records a certificate before it is written. The CA can revoke only those that it has recorded."""
+
 
 def read_pem(file: Path) -> bytes:
     """Return a file with certificates or a key, as UTF-8. Raises `OSError`, and `ConfigError` if it is too large."""
@@ -27,7 +32,9 @@ def read_pem(file: Path) -> bytes:
     return decode_text(raw).encode()
 
 
-def renew(authority: Authority, cert_file: Path, now: datetime, days: int) -> x509.Certificate:
+def renew(
+    authority: Authority, cert_file: Path, now: datetime, days: int, record: Record = lambda _: None
+) -> x509.Certificate:
     """Replace a certificate by one that lasts longer, for the same name and key, and give it.
 
     So the key file stays as it is, and always belongs to the certificate. Raises `OSError`, and `ConfigError` if the
@@ -46,6 +53,7 @@ def renew(authority: Authority, cert_file: Path, now: datetime, days: int) -> x5
     assert isinstance(key, ec.EllipticCurvePublicKey), "the CA signs no other certificates"
     certificate = sign(authority, names, key, now, days)
     with replacing(cert_file) as file:
+        record(certificate)
         file.write(certificate.public_bytes(serialization.Encoding.PEM))
     return certificate
 
@@ -72,11 +80,23 @@ def load_authority(cert_file: Path, key_file: Path) -> Authority:
     return Authority(certificate, key)
 
 
-def write(certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey, cert_file: Path, key_file: Path) -> None:
+def write(
+    certificate: x509.Certificate,
+    key: ec.EllipticCurvePrivateKey,
+    cert_file: Path,
+    key_file: Path,
+    record: Record = lambda _: None,
+) -> None:
     """Write both as PEM, the key with owner-only access. Raises `OSError`; never overwrites (`FileExistsError`)."""
     if cert_file.exists():
         raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(cert_file))
     with creating(key_file, OWNER_ONLY) as file:
         file.write(key_pem(key))
-    with creating(cert_file) as file:
-        file.write(certificate.public_bytes(serialization.Encoding.PEM))
+    try:
+        with creating(cert_file) as file:
+            record(certificate)
+            file.write(certificate.public_bytes(serialization.Encoding.PEM))
+    except BaseException:
+        if not cert_file.exists():
+            key_file.unlink()  # it would block the next attempt
+        raise

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 
 from mpreg_cli.authority import load_authority, write
@@ -37,5 +38,4 @@ def signing_authority(directory: Path, days: int) -> Authority:
 def issue_files(authority: Authority, directory: Path, uri: str, hosts: Sequence[str], days: int, file: Path) -> None:
     """Write a certificate and its `.key` file, and record it in the CA's `directory`. Raises `OSError`."""
     certificate, key = issue(authority, uri, datetime.now(UTC), days, hosts)
-    write(certificate, key, file, file.with_suffix(".key"))
-    note(directory, certificate)
+    write(certificate, key, file, file.with_suffix(".key"), partial(note, directory))

@@ -1,5 +1,6 @@
 """`mpreg tls`: an authority for a federation, and the certificates of its nodes and clients. No node is asked."""
 
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -52,7 +53,7 @@ def create_ca(
         make_folder(directory)
         write_authority(directory, federation, days)
     except OSError as error:
-        fail(f"cannot write {error.filename}: {(error.strerror or '').lower()}")
+        fail(f"cannot write {error.filename or directory}: {(error.strerror or '').lower()}")
     print(f"{cert_file}\n{key_file}\n{directory / REVOKED}")
 
 
@@ -116,7 +117,7 @@ def create_cert(
         issue_files(authority, directory, uri, names, days, cert_file)
     except OSError as error:
         advice = f"; to renew it: mpreg tls cert renew {cert_file} --dir {directory}" if cert_file.exists() else ""
-        fail(f"cannot write {error.filename}: {(error.strerror or '').lower()}{advice}")
+        fail(f"cannot write {error.filename or cert_file}: {(error.strerror or '').lower()}{advice}")
     print(f"{cert_file}\n{key_file}")
 
 
@@ -141,7 +142,7 @@ def renew_certs(
     for file in files:
         try:
             check_good(directory, file)
-            note(directory, renew(authority, file, datetime.now(UTC), days))
+            renew(authority, file, datetime.now(UTC), days, partial(note, directory))
             print(file)
         except (ConfigError, OSError) as error:
             why = error.message if isinstance(error, ConfigError) else (error.strerror or "").lower()

@@ -209,3 +209,13 @@ def test_a_certificate_has_the_names_by_which_https_finds_its_node_also_after_a_
             ]
         )
     assert found == [["spiffe://planet/node/a", "a", "localhost", "10.0.0.7"], ["spiffe://planet/client/b/operator"]]
+
+
+def test_a_certificate_that_cannot_be_recorded_is_not_written(cli, folder):
+    cert, _ = created(cli, folder, "--client", "old")
+    before = cert.read_bytes()
+    (folder / "issued.txt").unlink()
+    (folder / "issued.txt").mkdir()
+    assert cli("tls", "cert", "renew", str(cert), "--dir", str(folder)).exit_code == 1
+    assert cli("tls", "cert", "create", "--client", "new", "--dir", str(folder), "--out", str(folder)).exit_code == 1
+    assert (cert.read_bytes(), list(folder.glob("new.*"))) == (before, [])
