@@ -6,6 +6,8 @@ which loops to wait for, however they end, and in whichever task or thread they 
 A running handler may wait for what a loop reads, so loops end once no handler runs. A program may in turn wait for its
 loops before it withdraws its services. So if new requests keep it busy after a grace period, they are withdrawn here.
 A stream may never end, or only with a loop, so it counts only during the grace period.
+
+A job may wait for a message, too. So loops over messages end last.
 """
 
 import asyncio
@@ -45,15 +47,32 @@ EndLoops: TypeAlias = Literal["after_handlers", "at_once", "never"]
 class Source(ABC, Generic[T]):
     """An iterator over jobs or messages. `running` are the loops that read it now.
 
-    It `is_stopping` from the signal on, and `is_stopped` once the handlers have ended.
+    It `is_stopping` from the signal on, and `is_stopped` once the handlers have ended. `late_job_at` is when it last
+    yielded a job in between.
     """
+
+    yields_jobs = False
 
     def __init__(self) -> None:
         self.is_stopping = self.is_stopped = False
+        self.late_job_at = -inf
         self.running: WeakSet[Loop[T]] = WeakSet()
 
+    @property
+    def has_running_job(self) -> bool:
+        """True if a loop may be working on a job."""
+        return False
+
+    @property
+    def may_be_awaited(self) -> bool:
+        """True if a handler or a job runs that may wait for an item."""
+        return bool(_running(INTERNAL)) or (not self.yields_jobs and _is_job_running())
+
+    def abandon(self) -> None:
+        """Report the items that loops have not finished in time."""
+
     def prepare_stop(self) -> None:
-        """Yield only while handlers run. A subclass also releases what it has fetched ahead."""
+        """Yield only while an item `may_be_awaited`. A subclass also releases what it has fetched ahead."""
         self.is_stopping = True
 
     def stop(self) -> None:
@@ -84,7 +103,7 @@ class Loop(Generic[T]):
             self._is_running = True
             self._source.running.add(self)
         try:
-            while self._source.is_stopping and not (self._source.is_stopped or _running(INTERNAL)):
+            while self._source.is_stopping and not (self._source.is_stopped or self._source.may_be_awaited):
                 await anyio.sleep(POLL_S)
             return await self._items.__anext__()
         except BaseException:  # also a cancellation, whose traceback may keep this iterator alive
@@ -128,8 +147,8 @@ class Loops:
         for source, call in list(self._sources.items()):
             if call is None or call.is_over:
                 source.prepare_stop()
-        may_have_handlers = self._sources and (self.services or _running(INTERNAL))
-        if at_once or not may_have_handlers or not spawn_detached(self._stop_after_handlers):
+        may_be_awaited = any(self.services or source.may_be_awaited for source in self._sources)
+        if at_once or not may_be_awaited or not spawn_detached(self._stop_after_handlers):
             self._stop_sources()
 
     async def _stop_after_handlers(self) -> None:
@@ -143,6 +162,9 @@ class Loops:
             if _running(INTERNAL, PARTS):
                 await self._withdraw()
                 await self._until_idle(INTERNAL, PARTS)
+            self._stop_sources(only_jobs=True)
+            while _is_job_running():
+                await anyio.sleep(POLL_S)
         self._stop_sources()
 
     async def _until_idle(self, *ignored: str) -> None:
@@ -158,9 +180,9 @@ class Loops:
                 with suppress(MpregError):  # without a hub, no request comes either
                     await self._stop_serving(service)
 
-    def _stop_sources(self) -> None:
+    def _stop_sources(self, *, only_jobs: bool = False) -> None:
         for source in list(self._sources):
-            if source.is_stopping and not source.is_stopped:
+            if source.is_stopping and not source.is_stopped and (source.yields_jobs or not only_jobs):
                 source.stop()
 
     @contextmanager
@@ -177,6 +199,21 @@ class Loops:
         with anyio.move_on_after(within_s):
             while any(source.is_stopping and source.running for source in self._sources):
                 await anyio.sleep(POLL_S)
+
+    async def wait_for_late_jobs(self) -> None:
+        """End a drain. A job that began after the signal gets as much time as one that began before it."""
+        sources, drain_s = [it for it in self._sources if it.is_stopping], self._drain_timeout_s()
+        while any(it.running and anyio.current_time() - it.late_job_at < drain_s for it in sources):
+            await anyio.sleep(POLL_S)
+        for source in sources:
+            source.abandon()
+
+
+def _is_job_running() -> bool:
+    """True if any client or node of the program has a running job. They may be in other threads."""
+    owners = filter(None, (it() for it in _event_loops.keyrefs()))
+    sources = filter(None, (it() for loops in owners for it in loops._sources.keyrefs()))
+    return any(source.has_running_job for source in sources)
 
 
 def _running(*ignored: str) -> list[RunningCall]:

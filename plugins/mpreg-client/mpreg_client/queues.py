@@ -535,6 +535,8 @@ class Jobs(Source[Job[T]]):
     queue.
     """
 
+    yields_jobs = True
+
     def __init__(self, channel: QueueChannel, take: Take, kind: Any) -> None:
         super().__init__()
         self._channel = channel
@@ -544,6 +546,14 @@ class Jobs(Source[Job[T]]):
         self._kind = kind
         self._fetching: anyio.CancelScope | None = None
         channel.add(self)
+
+    @property
+    def has_running_job(self) -> bool:
+        return bool(self.running and self._channel.unsettled)
+
+    def abandon(self) -> None:
+        if self.running:
+            self._channel.unsettled.close()
 
     def prepare_stop(self) -> None:
         super().prepare_stop()
@@ -582,6 +592,9 @@ class Jobs(Source[Job[T]]):
             self._ready.extend([job] if job else ())
             await self.__aexit__()
             raise StopAsyncIteration
+        if self.is_stopping:
+            self.late_job_at = anyio.current_time()
+            self.close()  # a fetch from before the signal may have brought more
         self._channel.unsettled.add(job, self._take.queue, job._ends_at)
         return job
 

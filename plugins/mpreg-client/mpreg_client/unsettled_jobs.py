@@ -30,6 +30,9 @@ class UnsettledJobs:
         self._timer: DelayedTask | None = None
         self._due_at = inf
 
+    def __len__(self) -> int:
+        return len(self._queues)
+
     def add(self, job: HeldJob, queue: str, ends_at: float) -> None:
         """Note that the program has a job, whose visibility timeout `ends_at` a time of the event loop."""
         self._queues[job] = queue

@@ -130,6 +130,49 @@ async def test_an_endless_stream_keeps_a_loop_only_for_the_grace_period(node):
         stop_loops()
 
 
+@pytest.mark.parametrize("reader", ["client", "node"])
+async def test_a_loop_over_messages_outlasts_the_running_job_and_no_other_job_begins(node, reader):
+    async with running(node, reader=reader) as (shop, tasks):
+
+        async def work():
+            async for job in shop.client.queue("orders").work():
+                shop.replies.append(await shop.order(job))
+                await job.ack()
+
+        await shop.hub.queue("orders").put(1, 2)
+        tasks.start_soon(work)
+        await until(lambda: shop.paid)
+        stop_loops()
+        await shop.pay(1)
+    assert [*shop.paid] == [1]
+
+
+@pytest.mark.usefixtures("virtual_clock")
+@pytest.mark.parametrize(("job_s", "is_finished"), [(1.5, True), (60, False)])
+async def test_a_job_that_begins_after_the_signal_has_a_drain_timeout_of_its_own(node, caplog, job_s, is_finished):
+    async with running(node, drain_timeout=2) as (shop, tasks):
+
+        async def work():
+            async for job in shop.client.queue("late").work(ahead=10):
+                assert (await anext(shop.hub.queue("late").work())).attempt == 1  # it was not kept as prefetched
+                await anyio.sleep(job_s)
+                await job.ack()
+                shop.replies.append("job")
+
+        async def put_late():
+            await anyio.sleep(0.7)
+            await shop.hub.queue("late").put(1, 2)
+
+        tasks.start_soon(work)
+        tasks.start_soon(shop.buy, 1)
+        await until(lambda: shop.paid)
+        stop_loops()
+        tasks.start_soon(put_late)
+        await shop.client._attached.finish(2)
+        assert ("job" in shop.replies) == is_finished
+        assert ("when its worker stopped" in caplog.text) != is_finished
+
+
 async def test_loops_can_end_before_the_handlers(node):
     async with running(node) as (shop, tasks):
         tasks.start_soon(shop.buy, 1)
