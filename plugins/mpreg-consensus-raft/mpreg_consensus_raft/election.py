@@ -22,6 +22,8 @@ class Election:
         """Voters that granted the current pre-vote or vote."""
         self._self_vote_token = 0
         """The journal record that holds the candidate's vote for itself."""
+        self._voted_ns = LONG_AGO_NS
+        """Time of this node's last vote, for itself or another candidate."""
         self._forgetful: set[NodeId] = set()
         """Voters last known to have lost their state."""
         self._abstained: set[NodeId] = set()
@@ -38,6 +40,8 @@ class Election:
         """Start a pre-vote if this node may campaign. If it lost its state, announce that: no voter may be asking."""
         state = self._state
         state.reset_election_timer(now_ns)
+        if state.leader_contact_ns < self._voted_ns and now_ns - self._voted_ns < state.disk_grace_ns(now_ns):
+            return  # the votes of this term may still be on their way to the disks
         if state.role != "leader" and state.is_voter and state.cluster is not None:
             self._pre_campaign(now_ns)
         elif state.is_amnesiac and state.cluster is not None and state.config is not None:
@@ -49,7 +53,7 @@ class Election:
     def on_leader_failed(self, now_ns: int) -> None:
         """Shorten the election timeout, because the leader is reported as failed or has left."""
         state = self._state
-        state.leader_contact_ns = LONG_AGO_NS
+        state.leader_contact_ns = self._voted_ns = LONG_AGO_NS
         state.set_leader("")
         config = state.config
         voters = [node for node in members(config) if node not in state.gone] if config is not None else []
@@ -67,7 +71,7 @@ class Election:
         state.set_leader("")
         state.reset_election_timer(now_ns)
         self._granted, self._abstained = set(), set()
-        self._self_vote_token = state.last_token
+        self._self_vote_token, self._voted_ns = state.last_token, now_ns
         request = RequestVote(state.cluster, state.term, state.log.last_index, state.log.last_term, forced=forced)
         for node in members(config):
             if node != state.me:
@@ -163,6 +167,7 @@ class Election:
         granted = is_up_to_date and state.vote in ("", sender)
         if granted and not state.vote:
             state.set_term(state.term, sender)
+            self._voted_ns = now_ns
             state.reset_election_timer(now_ns)
         state.send_after_persist(sender, RequestVoteResponse(state.cluster, state.term, granted, False))
 

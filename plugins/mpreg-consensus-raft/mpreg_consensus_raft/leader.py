@@ -243,7 +243,8 @@ class Leader:
 
     def _is_active(self, now_ns: int, node: NodeId) -> bool:
         progress = self._progress.get(node)
-        return progress is not None and now_ns - progress.last_contact_ns <= self._state.election_ns
+        within_ns = max(self._state.election_ns, self._state.disk_grace_ns(now_ns))
+        return progress is not None and now_ns - progress.last_contact_ns <= within_ns
 
     def _replicate(self, *, empty: bool = False) -> None:
         for node, progress in self._progress.items():

@@ -203,7 +203,7 @@ class Raft:
     def on_persisted(self, now_ns: int, token: int) -> Effects:
         """Handle a durable record: release held messages, and count this node's own vote and entries."""
         state = self._state
-        state.on_durable(token)
+        state.on_durable(now_ns, token)
         self._election.on_durable(now_ns)
         if state.role == "leader":
             self._leader.maybe_commit(now_ns)
@@ -474,4 +474,4 @@ class Raft:
             self._leader_seen = state.leader
             if state.leader:
                 self._requests.on_leader(now_ns)
-        return state.take_effects()
+        return state.take_effects(now_ns)

@@ -51,6 +51,12 @@ TAIL_BYTES_MAX = 16 * 1024 * 1024
 
 CHECKPOINT_BYTES_MIN = 4 * 1024 * 1024
 
+GRACE_SYNCS = 3
+"""Syncs that a response may wait for: this node's, one that the voter has in progress, and the voter's next."""
+
+GRACE_TIMEOUTS_MAX = 10
+"""Limit on that wait, in election timeouts, so that a cut-off leader steps down even if its disk hangs."""
+
 LONG_AGO_NS = -1 << 62
 """A time further in the past than any timeout."""
 
@@ -125,8 +131,10 @@ class RaftState:
         self.position = 0
         """Token of the last record that the journal had at the start."""
         self._token = 0
-        self._in_flight: dict[int, int] = {}
-        """Token of a record being written -> last log index at the time of the write."""
+        self._in_flight: dict[int, tuple[int, int]] = {}
+        """Token of a record being written -> last log index at the time of the write, and that time, ns."""
+        self._sync_ns = 0
+        """Time that the last record took to become durable."""
         self._effects: list[Effect] = []
         self._record: Persist | None = None
         self._awaiting_persist: deque[tuple[int, Send]] = deque()
@@ -169,6 +177,11 @@ class RaftState:
     def is_durable(self, token: int) -> bool:
         """True if this record and all earlier ones are durable."""
         return token <= self._token and token < min(self._in_flight, default=inf)
+
+    def disk_grace_ns(self, now_ns: int) -> int:
+        """Return how long slow disks may delay a response. The other disks are assumed to be like this node's."""
+        _, oldest_ns = next(iter(self._in_flight.values()), (0, now_ns))
+        return min(GRACE_SYNCS * max(self._sync_ns, now_ns - oldest_ns), GRACE_TIMEOUTS_MAX * self.election_ns)
 
     def is_too_high(self, now_ns: int, message: RaftMessage) -> bool:
         """True if a message carries a term or an index that no correct member can have reached."""
@@ -263,16 +276,17 @@ class RaftState:
             self.leader = leader
             self.emit(LeaderChanged(leader or None, self.term))
 
-    def on_durable(self, token: int) -> None:
+    def on_durable(self, now_ns: int, token: int) -> None:
         """Advance `durable_index` after a record has reached the disk."""
-        index = self._in_flight.pop(token, None)
-        if index is not None:
+        if token in self._in_flight:
+            index, written_ns = self._in_flight.pop(token)
+            self._sync_ns = now_ns - written_ns
             self.durable_index = max(self.durable_index, min(index, self.log.last_index))
 
-    def take_effects(self) -> Effects:
+    def take_effects(self, now_ns: int) -> Effects:
         """End the step: persist what changed, release held messages, and return the effects."""
         if self._is_dirty:
-            self._write()
+            self._write(now_ns)
         oldest = min(self._in_flight, default=inf)
         while self._awaiting_persist and self._awaiting_persist[0][0] < oldest:
             self._effects.append(self._awaiting_persist.popleft()[1])
@@ -316,7 +330,7 @@ class RaftState:
         self.durable_index = self.log.last_index
         self.journal_bytes = sum(map(len, found))
 
-    def _write(self) -> None:
+    def _write(self, now_ns: int) -> None:
         log = self.log
         self._token += 1
         if self._checkpoint_due or self.journal_bytes > max(CHECKPOINT_BYTES_MIN, 2 * self.checkpoint_bytes):
@@ -330,7 +344,7 @@ class RaftState:
             data = encode(Batch(self.cluster, self.term, self.vote, first or 0, entries, self.is_amnesiac, self._token))
             self.journal_bytes += len(data) + 32
             is_checkpoint = False
-        self._in_flight[self._token] = log.last_index
+        self._in_flight[self._token] = (log.last_index, now_ns)
         self._record = Persist(self._token, data, is_checkpoint)
         self._hard_state_changed = self._checkpoint_due = False
         self._first_changed = None
