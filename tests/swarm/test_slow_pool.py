@@ -27,7 +27,9 @@ def slow_down(federation, sync_s):
 
 
 @each_engine
-@pytest.mark.parametrize(("layout", "ttl_s", "sync_s"), [("hubs:1", 60, 6), ("planet:1", 5, 0.42), ("hubs:3", 15, 1)])
+@pytest.mark.parametrize(
+    ("layout", "ttl_s", "sync_s"), [("hubs:1", 60, 6), ("planet:1", 5, 0.42), ("hubs:3", 15, 1), ("hubs:3", 30, 2.2)]
+)
 def test_a_lease_is_granted_kept_and_ended_by_slow_decisions(federation, ttl_s, sync_s):
     slow_down(federation, sync_s)
     client = connected(federation, "holder", federation.hubs[-1])
@@ -83,7 +85,7 @@ def test_proposers_do_not_preempt_each_other_for_ever(federation):
     assert holder.slowest_s < 20
 
 
-@pytest.mark.parametrize(("engine", "settings"), [("quorum", {}), ("raft", {"raft.election_timeout": 10})])
+@each_engine
 def test_a_slow_pool_passes_a_released_lock_on(federation):
     first, second = (
         Holder(federation, connected(federation, it.name[-1], it), "lock", 120) for it in federation.hubs[:2]
@@ -99,7 +101,12 @@ def test_a_slow_pool_passes_a_released_lock_on(federation):
 
 @pytest.mark.parametrize(
     ("engine", "layout", "within_s", "sync_s"),
-    [("quorum", "hubs:3", 30, 2.2), ("quorum", "planet:1", 120, 6), ("raft", "hubs:1", 120, 11)],
+    [
+        ("quorum", "hubs:3", 30, 2.2),
+        ("quorum", "planet:1", 120, 6),
+        ("raft", "hubs:3", 30, 2.2),
+        ("raft", "hubs:1", 120, 11),
+    ],
 )
 def test_a_job_is_delivered_extended_and_acknowledged_by_slow_decisions(federation, within_s, sync_s):
     client = connected(federation, "worker", federation.hubs[-1])

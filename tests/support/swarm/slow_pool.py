@@ -20,6 +20,9 @@ TTLS_S = (5, 5, 15, 40)
 BANDWIDTH_BYTES_S = 12_500_000
 """100 Mbit/s from each machine."""
 
+SYNCS_MAX = 16
+"""A decision that takes longer than so many syncs excuses no lost lease: the engine does not cope with the disks."""
+
 IMPORTED, VALUE_BYTES = 100, 200_000
 
 
@@ -116,6 +119,7 @@ def check(federation: Federation, clients: list[Host], rng: Random) -> None:
 
 def _check_slow_disks(federation: Federation, holder: Holder, rng: Random) -> None:
     ttl_s, sync_s = holder.ttl_s, holder.ttl_s * rng.uniform(0.02, 0.1)
+    usual_s = 2 * holder.slowest_s
     holder.acquire()
     if rng.random() < 0.7:  # else the grant is slow, too
         federation.wait(lambda: holder.holds, ttl_s)
@@ -125,7 +129,8 @@ def _check_slow_disks(federation: Federation, holder: Holder, rng: Random) -> No
     federation.wait(lambda: holder.loss, 2 * ttl_s)
     for hub in federation.deciders:
         hub.machine.sync_s = federation.plan.sync_s
-    if holder.slowest_s < ttl_s / 3 and (holder.loss or not holder.holds):
+    is_excused = ttl_s / 3 <= holder.slowest_s <= usual_s + SYNCS_MAX * sync_s
+    if not is_excused and (holder.loss or not holder.holds):
         what = holder.loss or f"a free lease with a TTL of {ttl_s:g} s was not granted"
         raise Violation("leases", f"{what}; syncs took {sync_s:.2f} s, and decisions up to {holder.slowest_s:.2f} s")
 
