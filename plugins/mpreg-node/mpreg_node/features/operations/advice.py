@@ -225,7 +225,8 @@ ADVICE: dict[str, tuple[str, str]] = {
     "storage": (
         "A full store refuses new keys or jobs. Writes made while the disk is full are lost if the node restarts.",
         "Free space in the named store, or on the disk of `node.data_dir`: the node then recovers. After any other "
-        "error of the disk, fix its cause and restart the node. If its files are gone, try `mpreg backup` first.",
+        "error of the disk, fix its cause and restart the node. If its files are gone, try `mpreg backup` first. "
+        "If the disk is only slow, move its other load away, or move `node.data_dir` to a faster one.",
     ),
     "journals": (
         "The node gets the records back from its pools. Eventual writes and messages that only it had are lost.",
