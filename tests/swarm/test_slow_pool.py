@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 from functools import partial
+from types import SimpleNamespace
 
 import anyio
 import pytest
@@ -9,7 +10,8 @@ from swarm import slow_pool
 from swarm.plan import ENGINES
 from swarm.slow_pool import Holder
 
-from mpreg_core.errors import LeaseLostError, MpregError, NoQuorumError, NotFoundError, UnavailableError
+from mpreg_admin_http import routes_locks
+from mpreg_core.errors import ExistsError, LeaseLostError, MpregError, NoQuorumError, NotFoundError, UnavailableError
 
 pytestmark = pytest.mark.slow
 each_engine = pytest.mark.parametrize("engine", ENGINES)
@@ -120,6 +122,19 @@ def test_a_job_is_delivered_extended_and_acknowledged_by_slow_decisions(federati
         return job.attempt
 
     assert federation.call(client, work, within_s=within_s) == 1
+
+
+@pytest.mark.parametrize("engine", ["quorum"])
+def test_a_free_lock_is_granted_over_http_without_a_wait_and_a_held_one_is_refused_at_once(federation):
+    def acquire(holder, node):
+        body, backend = routes_locks.AcquireBody(holder=holder, id=holder), SimpleNamespace(keys=node.state)
+        call = SimpleNamespace(body=body, path={"name": "a"}, backend=backend, begin_work=lambda: None)
+        return routes_locks.acquire(routes_locks.LOCKS, call)
+
+    slow_down(federation, 0.3)
+    assert federation.call(federation.hubs[0], partial(acquire, "first")).token
+    with pytest.raises(ExistsError):
+        federation.call(federation.hubs[0], partial(acquire, "second"), within_s=1)
 
 
 async def put_values(api, number):

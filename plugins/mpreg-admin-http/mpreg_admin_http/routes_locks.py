@@ -17,7 +17,7 @@ from mpreg_admin_http.messages import Input, Name, Nothing, Wait
 from mpreg_admin_http.route import AnyRoute, Route
 from mpreg_admin_http.rules import Rule, needs
 from mpreg_client.federation import LEADERS, LOCKS
-from mpreg_client.leases import RETRY_S, SLOW, WAIT, next_wait_s
+from mpreg_client.leases import RETRY_S, SLOW, TRY_S_MAX, WAIT, next_wait_s
 from mpreg_client.releases import GRANT_S, Release
 from mpreg_client.wire.lease_times import DECISION_S_MAX, MARGIN
 from mpreg_core import (
@@ -28,6 +28,7 @@ from mpreg_core import (
     InvalidInputError,
     Json,
     MpregError,
+    NoQuorumError,
     NotFoundError,
     Scope,
     StateEntry,
@@ -108,11 +109,12 @@ async def acquire(prefix: str, call: Call[Nothing, AcquireBody]) -> LeaseAnswer:
     value: Json = {"holder": body.holder or call.identity.subject, "id": body.id or token_hex(8), "ttl": float(ttl_s)}
     release = Release(keys, key, body.scope, value, ttl_s)
     most_s = usual_s = min(WAIT * ttl_s, ATTEMPT_S_MAX)
+    end_s = begun_s + body.wait
     try:
         while True:
             call.begin_work()
             asked_s = anyio.current_time()
-            wait_s = max(0.0, min(most_s, begun_s + body.wait - asked_s))
+            wait_s = max(0.0, min(most_s, end_s - asked_s))
             most_s = next_wait_s(wait_s, ttl_s)
             doubt_ends_at, release.doubt_ends_at = release.doubt_ends_at, asked_s + wait_s + GRANT_S
             try:
@@ -120,7 +122,9 @@ async def acquire(prefix: str, call: Call[Nothing, AcquireBody]) -> LeaseAnswer:
             except MpregError as error:
                 if error.definite:
                     release.doubt_ends_at = doubt_ends_at
-                is_over = anyio.current_time() >= begun_s + body.wait
+                # the grant of a free lock takes time, also if the caller waits for no holder
+                end_s = begun_s + max(body.wait, TRY_S_MAX if isinstance(error, NoQuorumError) else 0)
+                is_over = anyio.current_time() >= end_s
                 if is_over or not (error.retryable or isinstance(error, ExistsError)):
                     raise
                 most_s, pause_s = (usual_s, 0.0) if isinstance(error, ExistsError) else (most_s, RETRY_S)
