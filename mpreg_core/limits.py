@@ -248,8 +248,6 @@ PROPOSALS_MAX = 1_000  # open proposals at one member
 """Refused: `OverloadedError`."""
 PROPOSED_BYTES_MIN = 256 * 1024  # of a node's large writes in flight to one pool, whatever delay they add
 """Harmless: further ones wait, and are refused with `UnavailableError` if their time is up."""
-CLIENT_WRITES_BYTES_MIN = 2 * MIB  # of a client's large writes in flight to one pool, whatever delay they add
-"""Harmless: further ones wait, and are refused with `UnavailableError` if their time is up."""
 PROPOSED_BYTES_MAX = 16 * MIB  # of these writes, while they add little delay
 """Harmless: further ones wait, and are refused with `UnavailableError` if their time is up."""
 QUESTIONS_MAX = 4 * PROPOSALS_MAX  # that wait for the companion of one engine

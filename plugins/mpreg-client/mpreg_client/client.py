@@ -33,7 +33,7 @@ from mpreg_client.compat import lacks_service, return_unread_jobs
 from mpreg_client.consumers import receiving
 from mpreg_client.environment import default_hubs, default_name, default_tls, default_token
 from mpreg_client.federation import Federation
-from mpreg_client.flow_control.outgoing_writes import OutgoingWrites
+from mpreg_client.flow_control.outgoing_writes import ClientWrites
 from mpreg_client.handlers import adapt
 from mpreg_client.hub_connection import HubConnection
 from mpreg_client.hub_keys import ANSWER_S, HubKeys
@@ -104,7 +104,7 @@ from mpreg_core.errors import (
     WrongVersionError,
     did_you_mean,
 )
-from mpreg_core.limits import CLIENT_WRITES_BYTES_MIN, MESSAGE_BYTES_MAX, NAME_CHARACTERS_MAX, REQUEST_TIMEOUT_S_MAX
+from mpreg_core.limits import MESSAGE_BYTES_MAX, NAME_CHARACTERS_MAX, REQUEST_TIMEOUT_S_MAX
 from mpreg_core.names import INTERNAL, PARTS
 from mpreg_core.units import NS_PER_MS
 
@@ -191,7 +191,7 @@ class Client(Federation):
         self._registered = ClientRegistrations()
         self._entered: HubConnection | None = None  # it knows the event loop
         self._order = WriteOrder(lambda: self._attached.clock.now_ms())
-        self._outgoing = OutgoingWrites(self.name, CLIENT_WRITES_BYTES_MIN)
+        self._outgoing = ClientWrites(self.name)
         self._exit = Teardown()
 
     @property

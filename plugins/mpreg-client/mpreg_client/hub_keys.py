@@ -7,10 +7,11 @@ from typing import Any, Protocol
 import msgspec
 
 from mpreg_client.arguments import check_timeout, explains_wrong_calls
-from mpreg_client.flow_control.outgoing_writes import OutgoingWrites
+from mpreg_client.flow_control.outgoing_writes import ClientWrites
 from mpreg_client.state import KeyValueBase
 from mpreg_client.typed import typed_entry
 from mpreg_client.wire import services as calls
+from mpreg_client.wire.lease_times import decision_s
 from mpreg_client.write_order import WriteOrder, raise_if_late
 from mpreg_core.api.messages import Json, T, TypeForm, Value
 from mpreg_core.api.state import (
@@ -21,7 +22,6 @@ from mpreg_core.api.state import (
     Scope,
     StateEntry,
 )
-from mpreg_core.limits import CLIENT_WRITES_BYTES_MIN
 
 ANSWER_S = 5.0
 """Time for a response, beyond the time that a long poll waits for a change."""
@@ -48,9 +48,9 @@ class HubKeys(KeyValueBase):
         default_scope: Callable[[], Scope],
         order: WriteOrder | None = None,
         on_time: Callable[[int], None] = lambda wall_ms: None,
-        outgoing: OutgoingWrites | None = None,
+        outgoing: ClientWrites | None = None,
     ) -> None:
-        self._outgoing = outgoing or OutgoingWrites("", CLIENT_WRITES_BYTES_MIN)
+        self._outgoing = outgoing or ClientWrites("")
         self._order = order or WriteOrder(lambda: 0)
         self._on_time = on_time
         self._ask = call
@@ -81,7 +81,9 @@ class HubKeys(KeyValueBase):
 
     async def take(self, key: str, value: Json, *, ttl: float, wait: float, scope: Scope = DEFAULT_SCOPE) -> StateEntry:
         call = calls.TakeCall(key, value, ttl, wait, scope)
-        return await self._write(calls.TAKE, call, StateEntry, wait + ANSWER_S)
+        entry: StateEntry = await self._write(calls.TAKE, call, StateEntry, wait + ANSWER_S)
+        self._outgoing.on_lease(decision_s(ttl))
+        return entry
 
     async def _write(
         self,
@@ -161,6 +163,7 @@ class HubKeys(KeyValueBase):
     async def renew(self, key: str, index: int, *, scope: Scope = DEFAULT_SCOPE, timeout: float = 3.0) -> None:
         call = calls.RenewCall(key, index, scope, timeout)
         await self._ask(calls.RENEW, call, type(None), timeout, idempotent=True)
+        self._outgoing.on_lease(timeout)
 
     async def look(self, call: calls.WatchCall) -> calls.WatchAnswer:
         return await self._ask(calls.WATCH, call, calls.WatchAnswer, call.wait + ANSWER_S, idempotent=True)

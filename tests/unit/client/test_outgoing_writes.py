@@ -14,7 +14,7 @@ pytestmark = pytest.mark.anyio
 
 @pytest.mark.parametrize("seed", range(10))
 async def test_each_write_that_is_not_cancelled_is_sent_in_the_order_of_its_key(seed):
-    rng, outgoing, scopes, sent = Random(seed), OutgoingWrites("me", 5_000), [], defaultdict(list)
+    rng, outgoing, scopes, sent = Random(seed), OutgoingWrites("me"), [], defaultdict(list)
 
     async def pause(turns_max):
         for _ in range(rng.randrange(turns_max)):
@@ -29,7 +29,7 @@ async def test_each_write_that_is_not_cancelled_is_sent_in_the_order_of_its_key(
 
         with anyio.CancelScope() as scope:
             scopes.append(scope)
-            await outgoing.send(rng.randrange(2), key, "x" * rng.choice((1, 2_000, 9_000)), 10, write)
+            await outgoing.send(rng.randrange(2), key, "x" * rng.choice((1, 50_000, 200_000)), 10, write)
 
     async with anyio.create_task_group() as tasks:
         for _ in range(60):

@@ -8,7 +8,7 @@ Small writes pass. The others take turns by size, so that an import does not sta
 never passes an earlier one of its key.
 """
 
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
 from typing import Generic, NamedTuple, TypeVar
 
 from mpreg_client.flow_control.fair_queue import FairQueue
@@ -24,7 +24,7 @@ DELAY_NS = 200 * NS_PER_MS
 
 NO_WINDOW = (
     "earlier large writes did not end in time, so nothing was written; "
-    "if the pool has its quorum, write fewer at once, or raise the timeout"
+    "write fewer at once, raise the timeout, or run `mpreg doctor`"
 )
 
 RESERVE_DIVISOR = 4
@@ -34,19 +34,18 @@ RESERVE_DIVISOR = 4
 class ByteLimit:
     """A limit on the `bytes` in flight. It doubles in each round trip that adds little delay."""
 
-    def __init__(self, bytes_min: int = PROPOSED_BYTES_MIN) -> None:
-        self._bytes_min = bytes_min
+    def __init__(self) -> None:
         self.reset()
 
     def reset(self) -> None:
         """Begin anew, because nothing is in flight."""
-        self.bytes, self._quickest_ns = self._bytes_min, NEVER_NS
+        self.bytes, self._quickest_ns = PROPOSED_BYTES_MIN, NEVER_NS
 
     def on_end(self, size: int, took_ns: int, *, others_wait: bool) -> None:
         """Take the duration of a write that has ended."""
         self._quickest_ns = min(self._quickest_ns, took_ns)
         if took_ns > self._quickest_ns + DELAY_NS:
-            self.bytes = max(self._bytes_min, self.bytes - size)
+            self.bytes = max(PROPOSED_BYTES_MIN, self.bytes - size)
         elif others_wait:
             self.bytes = min(PROPOSED_BYTES_MAX, self.bytes + size)
 
@@ -59,27 +58,34 @@ class _Lane(NamedTuple):
 
 
 class ByteWindow(Generic[Write]):
-    """The large writes that are open or wait. Each one that has entered must leave."""
+    """The large writes that are open or wait. Each one that has entered must leave.
 
-    def __init__(self, bytes_min: int = PROPOSED_BYTES_MIN) -> None:
+    `bytes_min` returns how many bytes may be open whatever delay they add.
+    """
+
+    def __init__(self, bytes_min: Callable[[], float] = lambda: 0) -> None:
+        self._bytes_min = bytes_min
         self._queue: FairQueue[Write] = FairQueue()
         self._waiting: dict[Write, tuple[Hashable, int]] = {}  # their keys and sizes
         self._lanes: dict[Hashable, _Lane] = {}  # by key
         self._open: dict[Write, tuple[int, int]] = {}  # their sizes, and when they began
-        self._limit = ByteLimit(bytes_min)
+        self._limit = ByteLimit()
         self._open_bytes = 0
 
     def enter(self, now_ns: int, write: Write, key: Hashable, size: int) -> bool:
         """Return True if a write may go on now. Otherwise it waits until it is `first`, and is admitted."""
         if size <= SMALL_BYTES and key not in self._lanes:
             return True
-        if not self._waiting and self._open_bytes < self._limit.bytes:
+        if not self._waiting and self._has_room():
             self._begin(now_ns, write, size)
             return True
         lane = self._lanes.get(key) or _Lane(size.bit_length(), 0)
         self._lanes[key], self._waiting[write] = lane._replace(writes=lane.writes + 1), (key, size)
         self._queue.add(lane.size_class, write)
         return False
+
+    def _has_room(self) -> bool:
+        return self._open_bytes < self._limit.bytes or self._open_bytes < self._bytes_min()
 
     def has_waiting(self, key: Hashable) -> bool:
         """True if a write of the key waits."""
@@ -88,7 +94,7 @@ class ByteWindow(Generic[Write]):
     @property
     def first(self) -> Write | None:
         """The waiting write whose turn it is. None if there is none, or no room."""
-        return self._queue.heads()[0] if self._queue and self._open_bytes < self._limit.bytes else None
+        return self._queue.heads()[0] if self._queue and self._has_room() else None
 
     def admit_first(self, now_ns: int) -> None:
         """Count the write that is `first` as open, also if the limit has fallen since it was told so."""

@@ -11,20 +11,30 @@ import msgspec
 from mpreg_client.flow_control.byte_window import NO_WINDOW, RESERVE_DIVISOR, SMALL_BYTES, ByteWindow
 from mpreg_core.api.messages import Json
 from mpreg_core.errors import UnavailableError
+from mpreg_core.limits import OUTBOX_BYTES_MAX, PROPOSED_BYTES_MIN
 
 T = TypeVar("T")
 
+BUFFERED_BYTES = OUTBOX_BYTES_MAX - PROPOSED_BYTES_MIN
+"""Open bytes after which one more write still fits into a client's send buffer."""
+
+BYTES_PER_S = 850_000
+"""Open bytes for each second that a renewal may take. At 100 Mbit/s, they and their responses take 0.14 s."""
+
 
 class OutgoingWrites:
-    """The writes of one `sender`. Each destination has its own window, which begins at `bytes_min`.
+    """The writes of one `sender`. Each destination has its own window.
 
     So the writes for a pool that has lost its quorum hold up no others.
     """
 
-    def __init__(self, sender: str, bytes_min: int) -> None:
+    def __init__(self, sender: str) -> None:
         self._sender = sender
-        self._windows = defaultdict[Hashable, ByteWindow[object]](lambda: ByteWindow(bytes_min))
+        self._windows = defaultdict[Hashable, ByteWindow[object]](lambda: ByteWindow(self._bytes_min))
         self._turns: dict[object, anyio.Event] = {}  # of the writes that wait
+
+    def _bytes_min(self) -> float:
+        return 0
 
     def send(
         self,
@@ -83,3 +93,24 @@ class OutgoingWrites:
     def _wake_first(self, window: ByteWindow[object]) -> None:
         if self._turns and (first := window.first) is not None:
             self._turns[first].set()
+
+
+class ClientWrites(OutgoingWrites):
+    """The writes of a client, which delay only its own renewals. So its windows are as large as its leases allow.
+
+    A smaller window would make an import take more syncs, and fail on a slow disk.
+    """
+
+    def __init__(self, sender: str) -> None:
+        super().__init__(sender)
+        self._renewal_s = self._leased_until = 0.0  # of the shortest lease
+
+    def on_lease(self, renewal_s: float) -> None:
+        """Note that a lease was granted or renewed, whose renewals have this timeout. It ends within twice that."""
+        now = time.monotonic()
+        if renewal_s <= self._renewal_s or now >= self._leased_until:
+            self._renewal_s, self._leased_until = renewal_s, now + 2 * renewal_s
+
+    def _bytes_min(self) -> float:
+        has_lease = time.monotonic() < self._leased_until
+        return min(BUFFERED_BYTES, self._renewal_s * BYTES_PER_S) if has_lease else BUFFERED_BYTES

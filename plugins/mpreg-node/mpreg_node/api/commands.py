@@ -24,7 +24,6 @@ from mpreg_core.errors import (
     PayloadTooLargeError,
 )
 from mpreg_core.ids import NodeId, PoolTier
-from mpreg_core.limits import PROPOSED_BYTES_MIN
 from mpreg_core.units import ns, seconds
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.requests.request_state import Outcome
@@ -44,7 +43,7 @@ class Commands:
 
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
-        self.forwarded = OutgoingWrites(driver.core.state.id, PROPOSED_BYTES_MIN)
+        self.forwarded = OutgoingWrites(driver.core.state.id)
 
     async def request(
         self,
