@@ -137,6 +137,18 @@ def test_a_free_lock_is_granted_over_http_without_a_wait_and_a_held_one_is_refus
         federation.call(federation.hubs[0], partial(acquire, "second"), within_s=1)
 
 
+@pytest.mark.parametrize("engine", ["quorum"])
+def test_an_extension_without_a_quorum_fails_while_the_worker_still_has_its_job(federation):
+    client = connected(federation, "worker", federation.hubs[0])
+    federation.call(client, lambda api: api.queue("slow").put(1))
+    job = federation.call(client, lambda api: anext(api.queue("slow").work(within=30)))
+    for hub in federation.hubs[1:]:
+        hub.kill()
+    federation.world.run(15)
+    with pytest.raises(NoQuorumError):
+        federation.call(client, lambda api: job.extend(), within_s=12)
+
+
 async def put_values(api, number):
     await api.state.put(f"import/{number}", "x" * 200_000, consistency="linearizable", timeout=30)
 
@@ -180,6 +192,14 @@ def test_a_leader_keeps_its_lease_during_its_own_import(federation, verb):
     assert not holder.loss
 
 
+@pytest.mark.parametrize(("engine", "layout"), [("quorum", "hubs:1")])
+def test_the_eventual_writes_that_fit_into_the_send_buffer_share_their_syncs(federation):
+    client = connected(federation, "importer", federation.hubs[0])
+    slow_down(federation, 1)
+    puts = [client.process.spawn(partial(client.api.state.put, f"import/{it}", "x" * 200_000)) for it in range(40)]
+    assert federation.wait(lambda: all(it.done() for it in puts), 3)
+
+
 @pytest.mark.parametrize(("engine", "layout"), [("quorum", "hubs:3")])
 def test_large_writes_without_a_quorum_hold_up_no_eventual_ones(federation):
     client = connected(federation, "importer", federation.hubs[0])
@@ -190,7 +210,7 @@ def test_large_writes_without_a_quorum_hold_up_no_eventual_ones(federation):
         with suppress(MpregError):
             await put_values(client.api, number)
 
-    for number in range(15):
+    for number in range(50):
         client.process.spawn(partial(put, number))
     federation.world.run(0.1)
     assert federation.call(client, lambda api: api.state.put("other", "x" * 200_000, timeout=0.5)).key == "other"

@@ -121,7 +121,7 @@ class HubConnection:
     async def finish(self, within_s: float) -> None:
         """Withdraw all services, and wait for the running handlers and the loops that a signal stops.
 
-        The wait ends `within_s` after the first call, unless a job began after the signal.
+        The wait ends `within_s` after the first call.
         """
         services, loops = self._serving.for_new_work, self._subscriptions.loops
         for service in services:
@@ -138,7 +138,6 @@ class HubConnection:
             await loops.wait(within_s)
             while any(map(len, self._calls.values())):
                 await anyio.sleep(FINISH_POLL_S)
-        await loops.wait_for_late_jobs()
 
     async def hear_late_answers(self) -> None:
         """If the hub may have answered a call that was cancelled, wait until that answer has come."""

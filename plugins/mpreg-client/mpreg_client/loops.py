@@ -14,6 +14,7 @@ import asyncio
 import logging
 import os
 import sys
+import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -47,15 +48,15 @@ EndLoops: TypeAlias = Literal["after_handlers", "at_once", "never"]
 class Source(ABC, Generic[T]):
     """An iterator over jobs or messages. `running` are the loops that read it now.
 
-    It `is_stopping` from the signal on, and `is_stopped` once the handlers have ended. `late_job_at` is when it last
-    yielded a job in between.
+    It `is_stopping` from the signal on, and `is_stopped` once the handlers have ended. The drain `ends_at` a
+    monotonic time.
     """
 
     yields_jobs = False
 
     def __init__(self) -> None:
         self.is_stopping = self.is_stopped = False
-        self.late_job_at = -inf
+        self.ends_at = inf
         self.running: WeakSet[Loop[T]] = WeakSet()
 
     @property
@@ -68,12 +69,9 @@ class Source(ABC, Generic[T]):
         """True if a handler or a job runs that may wait for an item."""
         return bool(_running(INTERNAL)) or (not self.yields_jobs and _is_job_running())
 
-    def abandon(self) -> None:
-        """Report the items that loops have not finished in time."""
-
-    def prepare_stop(self) -> None:
+    def prepare_stop(self, within_s: float) -> None:
         """Yield only while an item `may_be_awaited`. A subclass also releases what it has fetched ahead."""
-        self.is_stopping = True
+        self.is_stopping, self.ends_at = True, time.monotonic() + within_s
 
     def stop(self) -> None:
         """Yield nothing more. A subclass also wakes its readers, and releases what they have not seen."""
@@ -93,6 +91,7 @@ class Loop(Generic[T]):
         self._source = source
         self._items = items
         self._is_running = True
+        self._yielded_at = inf
         source.running.add(self)
 
     def __aiter__(self) -> Self:
@@ -103,13 +102,22 @@ class Loop(Generic[T]):
             self._is_running = True
             self._source.running.add(self)
         try:
-            while self._source.is_stopping and not (self._source.is_stopped or self._source.may_be_awaited):
-                await anyio.sleep(POLL_S)
-            return await self._items.__anext__()
+            if self._source.is_stopping:
+                await self._until_needed()
+            item = await self._items.__anext__()
         except BaseException:  # also a cancellation, whose traceback may keep this iterator alive
             self._is_running = False
             self._source.running.discard(self)
+            self._yielded_at = inf
             raise
+        self._yielded_at = time.monotonic()
+        return item
+
+    async def _until_needed(self) -> None:
+        """Wait for the stop, unless an item may be awaited, and one as long as the last would end within the drain."""
+        source, took_s = self._source, time.monotonic() - self._yielded_at
+        while not (source.is_stopped or (source.may_be_awaited and time.monotonic() + took_s < source.ends_at)):
+            await anyio.sleep(POLL_S)
 
 
 class Loops:
@@ -126,7 +134,7 @@ class Loops:
         self.services: set[str] = set()
         self._stop_serving = stop_serving
         self._drain_timeout_s = drain_timeout_s
-        self._is_withdrawing = False
+        self._is_withdrawing = self._has_timed_out = False
         self._sources: WeakKeyDictionary[Source[Any], RunningCall | None] = WeakKeyDictionary()
         self._warns = False  # once after each stop
 
@@ -146,7 +154,7 @@ class Loops:
         self._warns = True
         for source, call in list(self._sources.items()):
             if call is None or call.is_over:
-                source.prepare_stop()
+                source.prepare_stop(self._drain_timeout_s())
         may_be_awaited = any(self.services or source.may_be_awaited for source in self._sources)
         if at_once or not may_be_awaited or not spawn_detached(self._stop_after_handlers):
             self._stop_sources()
@@ -195,18 +203,19 @@ class Loops:
             self._is_withdrawing = False
 
     async def wait(self, within_s: float) -> None:
-        """Wait until the loops that the signal stops have ended, or the time is up."""
-        with anyio.move_on_after(within_s):
-            while any(source.is_stopping and source.running for source in self._sources):
-                await anyio.sleep(POLL_S)
+        """Wait until the loops that the signal stops have ended. Warn of those for which the time is up."""
+        try:
+            with anyio.move_on_after(within_s):
+                while self._count_unfinished():
+                    await anyio.sleep(POLL_S)
+        finally:  # the caller has a deadline, too
+            if (count := self._count_unfinished()) and not self._has_timed_out:
+                self._has_timed_out = True
+                text = "loops whose job or message did not end in time: %d; raise `drain_timeout`"
+                logger.warning(text, count, extra={"event": "DrainTimedOut"})
 
-    async def wait_for_late_jobs(self) -> None:
-        """End a drain. A job that began after the signal gets as much time as one that began before it."""
-        sources, drain_s = [it for it in self._sources if it.is_stopping], self._drain_timeout_s()
-        while any(it.running and anyio.current_time() - it.late_job_at < drain_s for it in sources):
-            await anyio.sleep(POLL_S)
-        for source in sources:
-            source.abandon()
+    def _count_unfinished(self) -> int:
+        return sum(len(source.running) for source in self._sources if source.is_stopping)
 
 
 def _is_job_running() -> bool:

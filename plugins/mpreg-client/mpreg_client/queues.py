@@ -496,8 +496,13 @@ class Job(Generic[T]):
         """
         asked_at, take = anyio.current_time(), self._take
         end = End(self.given.id, self.given.attempt, take.within_ms, must=True)
-        await self._channel.ask(Settle(take.queue, take.scope, (end,), take.within_ms))
+        await self._channel.ask(self._in_time(end))
         self._ends_at = asked_at + take.within_ms / 1000
+
+    def _in_time(self, end: End) -> Settle:
+        """Return a call whose decision may take a part of the time that the job has left."""
+        take = self._take
+        return Settle(take.queue, take.scope, (end,), min(take.within_ms, int(self.left_s * 1000)))
 
     async def _settle(self, free_ms: int, reason: str = "") -> None:
         """Send an ack or a nak, also if the caller is cancelled meanwhile."""
@@ -525,7 +530,7 @@ class Job(Generic[T]):
                 if not error.retryable or self.left_s <= 0:
                     raise
             await anyio.sleep(uniform(0, RETRY_S))
-            attempt = channel.ask(Settle(take.queue, take.scope, (end,), min(take.within_ms, int(self.left_s * 1000))))
+            attempt = channel.ask(self._in_time(end))
 
 
 class Jobs(Source[Job[T]]):
@@ -551,12 +556,8 @@ class Jobs(Source[Job[T]]):
     def has_running_job(self) -> bool:
         return bool(self.running and self._channel.unsettled)
 
-    def abandon(self) -> None:
-        if self.running:
-            self._channel.unsettled.close()
-
-    def prepare_stop(self) -> None:
-        super().prepare_stop()
+    def prepare_stop(self, within_s: float) -> None:
+        super().prepare_stop(within_s)
         self._take = replace(self._take, most=1)
         self.close()
 
@@ -593,7 +594,6 @@ class Jobs(Source[Job[T]]):
             await self.__aexit__()
             raise StopAsyncIteration
         if self.is_stopping:
-            self.late_job_at = anyio.current_time()
             self.close()  # a fetch from before the signal may have brought more
         self._channel.unsettled.add(job, self._take.queue, job._ends_at)
         return job

@@ -147,30 +147,36 @@ async def test_a_loop_over_messages_outlasts_the_running_job_and_no_other_job_be
     assert [*shop.paid] == [1]
 
 
-@pytest.mark.usefixtures("virtual_clock")
-@pytest.mark.parametrize(("job_s", "is_finished"), [(1.5, True), (60, False)])
-async def test_a_job_that_begins_after_the_signal_has_a_drain_timeout_of_its_own(node, caplog, job_s, is_finished):
-    async with running(node, drain_timeout=2) as (shop, tasks):
+async def test_a_job_that_begins_after_the_signal_prefetches_none_and_is_reported_if_it_is_cut_off(node, caplog):
+    async with running(node) as (shop, tasks):
 
         async def work():
             async for job in shop.client.queue("late").work(ahead=10):
-                assert (await anext(shop.hub.queue("late").work())).attempt == 1  # it was not kept as prefetched
-                await anyio.sleep(job_s)
-                await job.ack()
-                shop.replies.append("job")
-
-        async def put_late():
-            await anyio.sleep(0.7)
-            await shop.hub.queue("late").put(1, 2)
+                await shop.order(job)
 
         tasks.start_soon(work)
         tasks.start_soon(shop.buy, 1)
         await until(lambda: shop.paid)
         stop_loops()
-        tasks.start_soon(put_late)
-        await shop.client._attached.finish(2)
-        assert ("job" in shop.replies) == is_finished
-        assert ("when its worker stopped" in caplog.text) != is_finished
+        await shop.hub.queue("late").put(2, 3)
+        await until(lambda: 2 in shop.paid)
+        with anyio.fail_after(10):
+            assert (await anext(shop.hub.queue("late").work())).attempt == 1
+        stop_loops("at_once")
+        await shop.client._attached.finish(0.3)
+        assert "did not end in time: 1;" in caplog.text
+
+
+async def test_a_loop_begins_no_job_that_would_outlast_the_drain(node):
+    async with running(node, drain_timeout=0.4) as (shop, tasks):
+        await shop.hub.queue("long").put(1, 2)
+        tasks.start_soon(shop.buy, 1)
+        await until(lambda: shop.paid)
+        async for job in shop.client.queue("long").work():
+            assert job.payload == 1
+            await anyio.sleep(0.5)
+            await job.ack()
+            stop_loops()
 
 
 async def test_loops_can_end_before_the_handlers(node):

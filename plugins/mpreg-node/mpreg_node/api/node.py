@@ -302,10 +302,7 @@ class Node:
         self.grace_s = 0.0  # leaving the context must not wait for the requests again
         begun_s = anyio.current_time()
         if self._node is not None:
-            loops = self._node.subscriptions.loops
-            await loops.wait(within_s)  # a draining node would refuse their requests
-            if within_s >= self._node.plan.config.node.drain_timeout:  # else the program wants to stop sooner
-                await loops.wait_for_late_jobs()
+            await self._node.subscriptions.loops.wait(within_s)  # a draining node would refuse their requests
         await finish(self.driver, within_s, anyio.current_time() - begun_s)
         self._unused_s = max(self._unused_s, begun_s + within_s - anyio.current_time())
 
