@@ -18,6 +18,12 @@ def _split(percent: int) -> Any:
     return {"split": [{"tags": {"version": "2"}, "percent": percent}]}
 
 
+async def _available(client: Any) -> dict[object, str]:
+    """Return the version of each available instance."""
+    listed = [it for service in await client.services() if service.name == SERVICE for it in service.instances]
+    return {(it.node, it.id): it.tags["version"] for it in listed if it.is_available}
+
+
 class Versions(Workload):
     """Only an instance with its tags runs a request, and at most once unless it is idempotent.
 
@@ -74,13 +80,16 @@ class Versions(Workload):
             runs = self.runs[number]
             self.require(runs <= 1 or is_idempotent, f"request {number} ran {runs} times")
             self.require(not (runs and outcome.is_void), f"request {number} ran, after the definite {outcome.error!r}")
-        listed = [it for service in await client.services() if service.name == SERVICE for it in service.instances]
-        versions = sorted({it.tags["version"] for it in listed if it.is_available})
+        available = await _available(client)
+        versions = sorted({*available.values()})
         for version in versions:
             ask = partial(client.request, SERVICE, [0, version], tags={"version": version}, key="user-7")
             replies = [await ask() for _ in range(4)]
             reached = {(it.served_by, it.instance) for it in replies}
-            self.require(len(reached) == 1, f"one key has reached {sorted(reached)}")
+            if len(reached) > 1:  # only an ejection, or its end, may move the key
+                await anyio.sleep(1)
+                changed = available.items() ^ (await _available(client)).items()
+                self.require(version in dict(changed).values(), f"one key has reached {sorted(reached)}")
         policy = next(iter(await client.state.list(POLICY, scope="federation")), None)
         if policy is not None and len(versions) == len(VERSIONS):
             percent = policy.value["split"][0]["percent"]
