@@ -81,6 +81,10 @@ LATER_PARTS = (
 )
 """No plan of those seeds had these."""
 
+FAILED_WITH_ALL_PARTS = (
+    (866556060, "raft"),  # hubs listed an application that had registered in two regions in different ones
+)
+
 
 def as_it_failed(seed, engine, *without):
     plan = draw(seed, engine)
@@ -104,6 +108,8 @@ def test_all_checks_hold(plan):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("plan", [as_it_failed(*each) for each in FAILED_ONCE], ids=name_of)
+@pytest.mark.parametrize(
+    "plan", [as_it_failed(*each) for each in FAILED_ONCE] + [draw(*each) for each in FAILED_WITH_ALL_PARTS], ids=name_of
+)
 def test_a_seed_that_failed_once(plan):
     check(plan)

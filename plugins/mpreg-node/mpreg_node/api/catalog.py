@@ -69,11 +69,16 @@ def catalog_of(
 
 
 def once_each(instances: Sequence[Instance]) -> list[Instance]:
-    """While a hub drains, another one has its applications, too. The available one stands for both."""
-    best: dict[object, Instance] = {}
+    """While a hub drains, another one has its applications, too. The available one stands for both.
+
+    An application that has registered in two regions gets requests in both, so both list it.
+    """
+    copies: dict[object, list[Instance]] = {}
     for number, it in enumerate(sorted(instances, key=lambda it: not it.is_available)):
-        best.setdefault((it.service, it.id, it.endpoints) if it.kind == "application" else number, it)
-    return list(best.values())
+        kept = copies.setdefault((it.service, it.id, it.endpoints) if it.kind == "application" else number, [])
+        if not kept or (it.is_available and all(other.region != it.region for other in kept)):
+            kept.append(it)
+    return [it for kept in copies.values() for it in kept]
 
 
 def _check_known(what: str, name: str, known: Collection[str]) -> None:
