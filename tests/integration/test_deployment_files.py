@@ -137,6 +137,7 @@ def test_ansible_merges_settings_and_restarts_a_node_only_for_a_change_that_need
     (tmp_path / "play.yml").write_text(json.dumps([play]))
     parent, secret = tools.peer_of(tools.free_ports()), "x7Kq9$a3f A8(bZ1;cD5e'G2hJ6kL0mN4pR"  # a shell reads its file
     settings = {
+        "node": {"data_dir": str(tmp_path / "data")},
         "security": {"authentication": {"token_expiry": 600}},
         "monitoring": {"metrics_port": ports.pop("metrics_port")},
         "network": {"listen_host": "127.0.0.1", **ports},

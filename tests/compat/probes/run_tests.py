@@ -3,11 +3,15 @@
 The order has `tests`, the ids of test functions, and `must_fail`, the ids of functions or cases that get no second try.
 """
 
+import fcntl
 import json
 import sys
 from pathlib import Path
 
 import pytest
+
+EXCLUSIVE = {"test_ansible_merges_settings_and_restarts_a_node_only_for_a_change_that_needs_it"}
+"""Tests that use a fixed data directory, so that their copies of two releases cannot run at once."""
 
 
 class Reporter:
@@ -27,6 +31,13 @@ class Reporter:
         for item in items:
             if not self._must_fail.isdisjoint((item.nodeid, function_of(item.nodeid))):
                 item.add_marker(pytest.mark.xfail(reason="listed", strict=False), append=False)
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_call(self, item):
+        with Path(__file__).open() as lock:
+            if item.name in EXCLUSIVE:
+                fcntl.flock(lock, fcntl.LOCK_EX)
+            return (yield)
 
     def pytest_runtest_logreport(self, report):
         is_listed = report.skipped and getattr(report, "wasxfail", "") == "listed"
