@@ -1,5 +1,7 @@
 """The seeds of the swarm that CI runs. `tox -e swarm` runs fresh ones."""
 
+from dataclasses import replace
+
 import pytest
 from swarm.command import replay_command
 from swarm.plan import draw
@@ -83,7 +85,9 @@ LATER_PARTS = (
 
 FAILED_WITH_ALL_PARTS = (
     (866556060, "raft"),  # hubs listed an application that had registered in two regions in different ones
+    (204664577, "quorum"),  # nobody missed a hub without a vote after a blackout: a limit in the manual
 )
+"""They failed in their first round."""
 
 
 def as_it_failed(seed, engine, *without):
@@ -109,7 +113,9 @@ def test_all_checks_hold(plan):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "plan", [as_it_failed(*each) for each in FAILED_ONCE] + [draw(*each) for each in FAILED_WITH_ALL_PARTS], ids=name_of
+    "plan",
+    [as_it_failed(*each) for each in FAILED_ONCE] + [replace(draw(*each), rounds=1) for each in FAILED_WITH_ALL_PARTS],
+    ids=name_of,
 )
 def test_a_seed_that_failed_once(plan):
     check(plan)

@@ -164,7 +164,8 @@ class Run:
         decides = self._check_progress(core, clients)
         for client in clients:
             client.stop()
-        dead = {each.victim.name for each in self.trouble.active if each.is_fatal and not each.victim.is_alive}
+        deaths = [each for each in self.trouble.active if each.is_fatal and not each.victim.is_alive]
+        dead = {each.victim.name for each in deaths if any(map(each.is_remembered_by, core))}
         self._check_doctor(core, dead - self.trouble.removed, decides)
 
     def _end(self) -> None:

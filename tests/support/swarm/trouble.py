@@ -1,7 +1,7 @@
 """Plays the steps of a round, and keeps what they have broken until it is mended."""
 
 from collections.abc import Callable, Collection, Generator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 from random import Random
@@ -22,11 +22,19 @@ AFTERMATH_S = 15.0
 
 @dataclass(eq=False)
 class Disturbance:
-    """`is_fatal` if the victim's process has died without a word, so that `doctor` must name it."""
+    """`is_fatal` if the victim's process has died without a word, so that `doctor` must name it.
+
+    `lives` has the life of each hub that was running when it began.
+    """
 
     victim: Host
     mend: Callable[[], object]
     is_fatal: bool = False
+    lives: dict[Host, int] = field(default_factory=dict)
+
+    def is_remembered_by(self, hub: NodeHost) -> bool:
+        """A restarted hub knows its voters, but no other member that has failed before."""
+        return self.lives.get(hub) == hub.life or self.victim.name in hub.voters()
 
 
 class Trouble:
@@ -53,7 +61,8 @@ class Trouble:
 
     def begin(self, victim: Host, what: str, mend: Callable[[], object], *, is_fatal: bool = False) -> Disturbance:
         self.note(f"{victim.name} {what}")
-        self.active.append(Disturbance(victim, mend, is_fatal))
+        lives = {hub: hub.life for hub in self.federation.hubs if hub.is_alive}
+        self.active.append(Disturbance(victim, mend, is_fatal, lives))
         return self.active[-1]
 
     def end(self, disturbance: Disturbance) -> None:
