@@ -95,11 +95,11 @@ def test_jobs_of_one_key_keep_their_order_if_their_first_page_is_put_again(fleet
     broker = fed.world.nodes["l-us-1"].core.plugin_features["queues"].brokers["regional:us"]
     propose, lost = ConsensusClient.propose_untracked, []
 
-    def lose_first(engine, key, value, after):
+    def lose_first(engine, key, *more):
         if engine is broker.consensus and not lost and key.startswith("queues.jobs."):
             lost.append("lost")
             return lost[0]
-        return propose(engine, key, value, after)
+        return propose(engine, key, *more)
 
     pages = [letter * 100_000 for letter in (b"a", b"b", b"c")]
     with patch.object(ConsensusClient, "propose_untracked", lose_first):
