@@ -7,7 +7,8 @@ A running handler may wait for what a loop reads, so loops end once no handler r
 loops before it withdraws its services. So if new requests keep it busy after a grace period, they are withdrawn here.
 A stream may never end, or only with a loop, so it counts only during the grace period.
 
-A job may wait for a message, too. So loops over messages end last.
+A job may wait for a message, too. So loops over messages end last, except those of queue groups, whose messages any
+member may get.
 """
 
 import asyncio
@@ -48,14 +49,12 @@ EndLoops: TypeAlias = Literal["after_handlers", "at_once", "never"]
 class Source(ABC, Generic[T]):
     """An iterator over jobs or messages. `running` are the loops that read it now.
 
-    It `is_stopping` from the signal on, and `is_stopped` once the handlers have ended. The drain `ends_at` a
-    monotonic time.
+    It `is_stopping` from the signal on, and `is_stopped` once the handlers have ended, and the jobs if it
+    `outlasts_jobs`. The drain `ends_at` a monotonic time.
     """
 
-    yields_jobs = False
-
     def __init__(self) -> None:
-        self.is_stopping = self.is_stopped = False
+        self.is_stopping = self.is_stopped = self.outlasts_jobs = False
         self.ends_at = inf
         self.running: WeakSet[Loop[T]] = WeakSet()
 
@@ -67,7 +66,7 @@ class Source(ABC, Generic[T]):
     @property
     def may_be_awaited(self) -> bool:
         """True if a handler or a job runs that may wait for an item."""
-        return bool(_running(INTERNAL)) or (not self.yields_jobs and _is_job_running())
+        return bool(_running(INTERNAL)) or (self.outlasts_jobs and _is_job_running())
 
     def prepare_stop(self, within_s: float) -> None:
         """Yield only while an item `may_be_awaited`. A subclass also releases what it has fetched ahead."""
@@ -170,7 +169,7 @@ class Loops:
             if _running(INTERNAL, PARTS):
                 await self._withdraw()
                 await self._until_idle(INTERNAL, PARTS)
-            self._stop_sources(only_jobs=True)
+            self._stop_sources(jobs_may_run=True)
             while _is_job_running():
                 await anyio.sleep(POLL_S)
         self._stop_sources()
@@ -188,9 +187,9 @@ class Loops:
                 with suppress(MpregError):  # without a hub, no request comes either
                     await self._stop_serving(service)
 
-    def _stop_sources(self, *, only_jobs: bool = False) -> None:
+    def _stop_sources(self, *, jobs_may_run: bool = False) -> None:
         for source in list(self._sources):
-            if source.is_stopping and not source.is_stopped and (source.yields_jobs or not only_jobs):
+            if source.is_stopping and not source.is_stopped and not (jobs_may_run and source.outlasts_jobs):
                 source.stop()
 
     @contextmanager

@@ -540,8 +540,6 @@ class Jobs(Source[Job[T]]):
     queue.
     """
 
-    yields_jobs = True
-
     def __init__(self, channel: QueueChannel, take: Take, kind: Any) -> None:
         super().__init__()
         self._channel = channel

@@ -72,6 +72,7 @@ class Subscriptions:
     def add(self, pattern: str, queue: str = "") -> Feed[Message]:
         """Add a subscription, and return its feed."""
         feed: Feed[Message] = Feed(f"messages on {pattern}", self.drops)
+        feed.outlasts_jobs = not queue
         self.loops.add(feed)
         queues = self._feeds.get(pattern) or self._feeds.put(pattern, {})
         queues.setdefault(queue, []).append(feed)
