@@ -64,7 +64,7 @@ class Contender(NamedTuple):
 class BackendChoice(Struct, eq=False):
     """A backend in a plan: a local instance, or the instances of one region and zone behind `target`.
 
-    `key` identifies it in `PendingRequest.tried`. `weight` is the available part of its `capacity`, and 0 for a last
+    `key` identifies it in `Search.tried`. `weight` is the available part of its `capacity`, and 0 for a last
     resort. Unless it `is_live`, it gets no request and only its capacity counts. `backend` is None if this node tracks
     no health for it. `is_known` is false for a hub that is only a default route. `ramp` is the fraction of
     its weight that slow start leaves it. Only a plan for keys has `contenders`.
@@ -180,15 +180,22 @@ class BalancerPlan:
         turn = health.turn = (health.turn + GOLDEN) % 1.0
         if self._only is not None and not health.failing:
             return self._only
+        if self._probes and (probe := self._next_probe(health, caller, now_ns)) is not None:
+            return probe
+        return self._take_turn(health, bisect_right(self._bounds, turn), caller, now_ns) if self.picks else None
+
+    def _next_probe(self, health: ServiceHealth, caller: Caller, now_ns: int) -> BackendChoice | None:
+        """Return a half-open backend that this caller's request may probe."""
         for choice in self._probes:
             assert choice.backend is not None
             if choice.backend.is_skipped(now_ns):
                 choice.backend.skips -= 1
             elif not choice.backend.is_probed and not health.fails_elsewhere(caller):
                 return choice
-        if not self.picks:
-            return None
-        at = bisect_right(self._bounds, turn)
+        return None
+
+    def _take_turn(self, health: ServiceHealth, at: int, caller: Caller, now_ns: int) -> BackendChoice:
+        """Return `picks[at]`, or another choice if that one is silent, failing, full or busy."""
         choice = self.picks[at]
         backend = choice.backend
         if backend is None:
@@ -196,24 +203,18 @@ class BalancerPlan:
         if backend.skips and (substitute := self._substitute(backend, at, now_ns)) is not None:
             backend.skips -= 1
             return substitute
-        if health.failing and turn * MIXING % 1 < health.canary_share(backend, caller):
-            others = (it for level in self.levels for it in level if it.backend not in (None, backend))
-            return next((it for it in others if it.backend is not None and not it.backend.is_ejected), choice)
+        if health.failing and health.turn * MIXING % 1 < health.canary_share(backend, caller):
+            return self._canary(backend) or choice
         if backend.active >= backend.room:
-            free = [it for it in self._level_of[at] if it.ramp >= choice.ramp and _has_room(it.backend, now_ns)]
-            return choice if choice in free or not free else free[int(turn * 1e6) % len(free)]
-        is_busy = backend.active and (backend.active > 1 or now_ns - backend.progress_ns > STALLED_NS)
-        if is_busy and len(self._level_of[at]) > 1:
-            level, start = self._level_of[at], int(turn * 1e6)
-            for step in range(min(OTHERS_COMPARED, len(level))):
-                other = level[(start + step) % len(level)]
-                if other is choice or other.backend is None:
-                    continue
-                if _is_busier(backend, choice, other.backend, other, now_ns) and (
-                    health.has_erred(backend) or not health.has_erred(other.backend)  # failing fast keeps it idle
-                ):
-                    return other
+            return _with_room(choice, self._level_of[at], health.turn, now_ns)
+        if backend.active and (backend.active > 1 or now_ns - backend.progress_ns > STALLED_NS):
+            return _less_busy(choice, backend, self._level_of[at], now_ns)
         return choice
+
+    def _canary(self, failing: Backend) -> BackendChoice | None:
+        """Return the nearest other backend that is not ejected."""
+        others = (it for level in self.levels for it in level if it.backend is not failing)
+        return next((it for it in others if it.backend is not None and not it.backend.is_ejected), None)
 
     def _substitute(self, backend: Backend, at: int, now_ns: int) -> BackendChoice | None:
         """Return the choice that takes the turn of `picks[at]`, if that is skipped and another one is not."""
@@ -228,6 +229,25 @@ class BalancerPlan:
             if others:
                 return others[backend.skips % len(others)]
         return None
+
+
+def _with_room(choice: BackendChoice, level: list[BackendChoice], turn: float, now_ns: int) -> BackendChoice:
+    """Return a peer with a free slot if the choice has none, or else the choice."""
+    free = [it for it in level if it.ramp >= choice.ramp and _has_room(it.backend, now_ns)]
+    return choice if choice in free or not free else free[int(turn * 1e6) % len(free)]
+
+
+def _less_busy(choice: BackendChoice, backend: Backend, level: list[BackendChoice], now_ns: int) -> BackendChoice:
+    """Return one of a few peers that is far less busy, or else the choice. Failing fast also keeps a peer idle."""
+    health = backend.service
+    start = int(health.turn * 1e6)
+    for step in range(min(OTHERS_COMPARED, len(level))):
+        other = level[(start + step) % len(level)]
+        if other is choice or other.backend is None or not _is_busier(backend, choice, other.backend, other, now_ns):
+            continue
+        if health.has_erred(backend) or not health.has_erred(other.backend):
+            return other
+    return choice
 
 
 def _has_room(backend: Backend | None, now_ns: int) -> bool:
