@@ -41,7 +41,7 @@ PURE_LAYERS = (
     below("mpreg_core", "backoff errors ids names units limits __version__"),
     below("mpreg_core", "api compat contracts frames hookspecs"),
     ("mpreg_core", "mpreg_core.toolbox"),
-    below("mpreg_client", "arguments instance_checks shortcuts.flow shortcuts.keepalive trie wire"),
+    below("mpreg_client", "arguments calls instance_checks shortcuts.flow shortcuts.keepalive trie wire"),
     below("mpreg_client.flow_control", "byte_window fair_queue"),
     node("access wire __version__"),
     node("kernel"),

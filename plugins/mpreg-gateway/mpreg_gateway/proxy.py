@@ -226,7 +226,7 @@ class Proxy:
                 if pending.client not in self._reserved:
                     attempt.end("abandoned" if attempt.is_delivered else None)
             if refusal is None:
-                if search.first_full and search.first_full != ticket.key:
+                if search.spillover is not None and ticket.key not in search.spillover.first:
                     self._balancer.count_shed(ticket.service, local.pick)
                 return
             search.fail(ticket.key, refusal, is_delivered=attempt.is_delivered)
@@ -248,8 +248,9 @@ class Proxy:
                 else:
                     local.is_first = not search.failed
                     return local
-            if not search.begin_second_pass():
+            if search.spillover is None or not search.spillover.has_second_pass:
                 return None
+            search.avoid, search.sheds = search.spillover.begin_second_pass(search.avoid), 0
 
     async def _ticket(self, attempt: HttpAttempt, search: Search) -> Ticket | None:
         """Return the instance of an attempt, or None if the request has to pick again."""
@@ -259,13 +260,13 @@ class Proxy:
         else:
             ticket = await self.tickets.take(pick, search.avoid, is_retry=bool(search.failed))
         if isinstance(ticket, Picked):
-            if search.overloaded is None:
+            if search.spillover is None:
                 attempt.end("timeout" if ticket.is_timeout else None)
                 search.fail(pick.key, search.failure or RefusalError("no_route", ticket.reason), is_delivered=False)
             else:
                 search.skip(pick.key)
             return None
-        if search.needs_health and (pick.is_last_resort or ticket.is_last_resort):
+        if search.spillover and search.spillover.needs_health and (pick.is_last_resort or ticket.is_last_resort):
             search.skip(pick.key if pick.is_last_resort else ticket.key)
             search.sheds += 1
             return None
@@ -277,9 +278,10 @@ class Proxy:
         """Wait for a slot. Return False if the request has to pick again."""
         pending, local = attempt.pending, attempt.local
         budget_ns, waited_ns, caller = self.budget_ns(pending), pending.waited_ns, pending.client.peer[0]
+        is_first_pass = search.spillover is None or not search.spillover.is_second_pass
         try:
             verdict, retry_after_s = await local.wait(
-                caller, seconds(waited_ns), seconds(max(0, budget_ns - waited_ns)), may_spill=not search.is_second_pass
+                caller, seconds(waited_ns), seconds(max(0, budget_ns - waited_ns)), may_spill=is_first_pass
             )
         except UnavailableError as error:
             raise RefusalError("unavailable", error.message) from None
@@ -295,7 +297,7 @@ class Proxy:
         search.shed(ticket.key, refusal, is_busy=verdict == "busy", is_healthy=is_healthy)
         if verdict == "expired":
             raise search.outcome()
-        if search.sheds > 1 and not search.is_second_pass:
+        if search.sheds > 1 and is_first_pass:
             search.skip(*self._balancer.saturated(ticket.service))
         return False
 

@@ -54,7 +54,7 @@ HEADS = {
 ERROR = "message"
 """The field of a reply that has the text of an error. It may be a program's own."""
 
-ERRORS = (ERROR, "doubt", "why")
+ERRORS = (ERROR, "in_doubt", "no_route", "why")
 """The fields of structs that have such a text."""
 
 QUOTED = re.compile(r"\b((?:errors|rejections|although it is idle): )(.+?)(\)?)\Z", re.DOTALL)

@@ -7,6 +7,7 @@ from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.features.requests.frames import NO_ENVELOPE, FlowKey
 from mpreg_node.features.requests.hold_policy import GONE_NS, LOST_NS, REMEMBERED_MAX, WAITS_NS, HoldPolicy
 from mpreg_node.features.requests.request_state import PendingRequest
+from mpreg_node.features.requests.search import Search
 from mpreg_node.features.topology.hierarchy import VIEW_NS
 
 
@@ -29,7 +30,14 @@ def policy(core):
 
 def asks(service="pay", *, previous=None, is_known=False, holds=0, **target):
     return PendingRequest(
-        "x", FlowKey(service, **target), NO_ENVELOPE, ("n",), 0, 0, previous=previous, is_known=is_known, holds=holds
+        "x",
+        FlowKey(service, **target),
+        NO_ENVELOPE,
+        ("n",),
+        0,
+        0,
+        previous=previous,
+        search=Search(is_known=is_known, holds=holds),
     )
 
 

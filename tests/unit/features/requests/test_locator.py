@@ -11,6 +11,7 @@ from mpreg_node.features.registry.policies import (
 from mpreg_node.features.requests.frames import NO_ENVELOPE, FlowKey
 from mpreg_node.features.requests.locator import CACHE_NS, Locator
 from mpreg_node.features.requests.request_state import PendingRequest
+from mpreg_node.features.requests.search import Search
 
 
 @pytest.fixture(scope="module")
@@ -98,7 +99,7 @@ def test_the_places_for_a_request_best_first(world, at, target, expected):
 def test_no_place_is_tried_twice(world, monkeypatch, service, tried, expected):
     core = world.nodes["l-us-1"].core
     monkeypatch.setattr(core.state, "actions", [])
-    pending = PendingRequest("x", FlowKey(service), NO_ENVELOPE, ("a", "l-us-1"), 0, 0, tried=tried)
+    pending = PendingRequest("x", FlowKey(service), NO_ENVELOPE, ("a", "l-us-1"), 0, 0, search=Search(tried))
     for _ in range(3):
         core.requests.dispatcher.dispatch(pending)
     assert [attempt.to for attempt in pending.attempts] == expected

@@ -23,6 +23,7 @@ from itertools import takewhile
 from operator import countOf
 from typing import NamedTuple
 
+from mpreg_client.calls.states import TRANSITIONS
 from mpreg_client.wire.jobs import QUEUES
 from mpreg_client.wire.services import CLUSTERS, ECHO, LEASE_AGES, RENEW, WAITS
 from mpreg_core.limits import REQUESTS_BYTES_MAX, REQUESTS_PENDING_MAX, WATCHES_WAITING_MAX
@@ -144,7 +145,8 @@ class AdmissionControl(Timer):
         return True
 
     def leave(self, pending: PendingRequest) -> None:
-        """Release the slot and the timer of a request that has ended."""
+        """End a request, and release its slot and its timer."""
+        pending.state = TRANSITIONS[pending.state]["end"]
         del self.pending[pending.id]
         if pending.host:
             self._bytes -= len(pending.envelope.payload)

@@ -2,9 +2,11 @@
 
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
+from typing import NamedTuple
 
 from msgspec import structs
 
+from mpreg_client.calls.states import TRANSITIONS
 from mpreg_client.wire import outcomes
 from mpreg_client.wire.frames import Call, CancelCall
 from mpreg_client.wire.reasons import Reason
@@ -33,6 +35,12 @@ HEDGE_HUBS = 4
 
 
 BREAKDOWN_POLL_NS = Backoff(10 * NS_PER_MS, 50 * NS_PER_MS)
+
+
+class NoRoute(NamedTuple):
+    """A candidate cannot be reached."""
+
+    reason: str
 
 
 class Dispatcher:
@@ -65,8 +73,14 @@ class Dispatcher:
         if pending.route:
             return self._relay(pending)
         flow, caller = pending.flow, (pending.path[0], pending.envelope.client)
-        if flow.service in self.intercepted and pending.client and flow.node == self._state.id and not pending.tried:
-            pending.tried, pending.attempts = (HANDLER,), (Attempt(pending.id, self._state.now_ns),)
+        if (
+            flow.service in self.intercepted
+            and pending.client
+            and flow.node == self._state.id
+            and not pending.search.tried
+        ):
+            pending.search.tried, pending.attempts = (HANDLER,), (Attempt(pending.id, self._state.now_ns),)
+            pending.state = TRANSITIONS[pending.state]["send"]
             self.intercepted[flow.service](pending)
             return None
         if flow.selection is not None or flow.service in self._split_services:
@@ -75,14 +89,17 @@ class Dispatcher:
                 return None
         if flow.instance is None and not pending.is_retry:
             pending.sample = caller
-        avoid, reason, is_surplus = pending.path + pending.tried, "", False
+        return self._try_candidates(pending, flow, caller)
+
+    def _try_candidates(self, pending: PendingRequest, flow: FlowKey, caller: Caller) -> ReplyFrame | None:
+        """Go through the candidates, until the request is sent or queued."""
+        avoid, reason, is_surplus = pending.path + pending.search.tried, "", False
         for candidate in self._locator.candidates(flow, caller):
             backend = candidate.backend
             if candidate.key in avoid or (pending.is_retry and not self._takes_retry(pending, candidate)):
                 if self._is_senders_own(pending, candidate):
                     return pending.refusal(self._state.id, outcomes.NO_WAY, Reason.RETURNED.value)
-                if flow.beyond_pool and candidate.key in pending.path and not candidate.is_last_resort:
-                    is_surplus = True  # the local hub before has healthy instances
+                is_surplus |= _is_surplus_of(pending, candidate)
                 continue
             if candidate.is_last_resort and _is_spared(pending, backend, is_surplus=is_surplus):
                 continue
@@ -93,24 +110,31 @@ class Dispatcher:
                 if shed := self._ask_limiter(pending, candidate, backend):
                     self._shed(pending, candidate, shed)
                     continue
-                if pending.waiter is not None:
+                if pending.state == "queued":
                     return None
-            if not (reason := self._start(pending, candidate)):
+            if (failure := self._start(pending, candidate)) is None:
                 return None
-        if (spillover := pending.spillover) is not None and not pending.attempts:
-            if not spillover.deferred or spillover.is_second_pass or pending.may_spill:
-                return spillover.outcome()
-            pending.tried = spillover.begin_second_pass(pending.tried)
-            return self.dispatch(pending)
-        self._set_timer(pending)
-        return pending.refusal(self._state.id, outcomes.NO_WAY, self._locator.why_not(flow, reason))
+            reason = failure.reason
+        return self._on_exhausted(pending, reason)
+
+    def _on_exhausted(self, pending: PendingRequest, reason: str) -> ReplyFrame | None:
+        """Begin a second pass after the last candidate, or return the refusal. `reason` is that of the last route."""
+        search = pending.search
+        if search.spillover is None or pending.state == "sent":
+            self._set_timer(pending)
+            return pending.refusal(self._state.id, outcomes.NO_WAY, self._locator.why_not(pending.flow, reason))
+        if pending.may_spill or not search.spillover.has_second_pass:
+            return search.no_room()
+        search.tried = search.spillover.begin_second_pass(search.tried)
+        return self.dispatch(pending)
 
     def _await_breakdowns(self, pending: PendingRequest) -> bool:
         """Hold a new request for a moment, within the first half of its time. Return True if it is held."""
-        until_ns = self._state.now_ns + BREAKDOWN_POLL_NS.delay(pending.holds)
-        if pending.tried or 2 * until_ns > pending.started_ns + pending.deadline_ns:
+        until_ns = self._state.now_ns + BREAKDOWN_POLL_NS.delay(pending.search.holds)
+        if pending.search.tried or 2 * until_ns > pending.started_ns + pending.deadline_ns:
             return False
-        pending.why, pending.holds = "other hubs have not reported their instances yet", pending.holds + 1
+        pending.hold("other hubs have not reported their instances yet")
+        pending.search.holds += 1
         self._admission.schedule(pending, until_ns)
         return True
 
@@ -119,39 +143,40 @@ class Dispatcher:
         it = pending.flow.selection
         if it is None or it.is_returned or not (it.key or it.subset) or candidate.key != pending.previous:
             return False
-        is_first = not (pending.tried or pending.is_retry or candidate.is_last_resort)
+        is_first = not (pending.search.tried or pending.is_retry or candidate.is_last_resort)
         return is_first and candidate.flow.node == pending.previous and self._state.lower == "local"
 
     def _takes_retry(self, pending: PendingRequest, candidate: Candidate) -> bool:
         """Return True if a candidate leads to another instance than the one whose handler has failed."""
         if pending.failed_at:
             return candidate.target is not None or pending.failed_at != self._state.id
-        return pending.error is None or candidate.backend is not None
+        return pending.errors.of_handler is None or candidate.backend is not None
 
-    def _start(self, pending: PendingRequest, candidate: Candidate) -> str:
-        """Start an attempt. Return why the candidate has no route, or an empty string."""
+    def _start(self, pending: PendingRequest, candidate: Candidate) -> NoRoute | None:
+        """Start an attempt, unless the candidate has no route."""
         headers = pending.envelope.headers
         if candidate.target is None:
             if headers and (client := self._old_client(candidate)) and needs_support(headers):
                 return _pass_over(pending, candidate, f"the instance {client}", "headers")
             attempt = self._run(pending, candidate)
         else:
-            hop = next_hop(self._state, pending.flow, candidate, frozenset(pending.path + pending.tried))
+            hop = next_hop(self._state, pending.flow, candidate, frozenset(pending.path + pending.search.tried))
             if isinstance(hop, str):
-                pending.is_known = pending.is_known or candidate.is_known
-                return hop or outcomes.NO_WAY.when
+                pending.search.is_known = pending.search.is_known or candidate.is_known
+                return NoRoute(hop or outcomes.NO_WAY.when)
             if (headers or pending.flow.selection) and not has_metadata(hop.member) and pending.metadata:
                 return _pass_over(pending, candidate, f"the node {hop.member.id}", pending.metadata)
             attempt = self._take_shortcut(pending, candidate, hop) or self._forward(pending, candidate, hop)
         attempt.begin(len(pending.envelope.payload))
         pending.attempts += (attempt,)
-        if pending.spillover is not None:
+        pending.state = TRANSITIONS[pending.state]["send"]
+        if pending.search.spillover is not None:
             is_abroad = candidate.region not in ("", self._state.settings.region)
-            pending.spillover.on_attempt(candidate.key or attempt.to, is_abroad=is_abroad)
+            pending.search.on_spilled(candidate.key or attempt.to, is_abroad=is_abroad)
         if pending.idempotent:  # no other request may get a second attempt while this one runs
             attempt.limit_probe(pending.deadline_ns)
             self._set_timer(pending)
-        return ""
+        return None
 
     def _old_client(self, candidate: Candidate) -> str:
         """Return the name of a local instance if it is a client without `has_metadata`."""
@@ -159,7 +184,7 @@ class Dispatcher:
         return "" if client is None or client.has_metadata or candidate.local is None else candidate.local.id
 
     def _ask_limiter(self, pending: PendingRequest, candidate: Candidate, backend: Backend) -> Shed:
-        """Return why a backend does not take a request. Else the request may start, unless it now has a `waiter`."""
+        """Return why a backend does not take a request. Else the request may start, unless it is now queued."""
         limiter, has_choice = backend.limiter, pending.has_choice(backend)
         if has_choice and limiter.would_refuse:
             return "busy"
@@ -171,7 +196,7 @@ class Dispatcher:
         elsewhere = partial(self._has_room_elsewhere, pending, backend, caller)
         waiter = Waiter(limiter, caller, pending.started_ns, pending.deadline_ns, has_choice, resume, elsewhere)
         if not (shed := limiter.enqueue(waiter)):
-            pending.waiter = waiter
+            pending.state, pending.waiter = TRANSITIONS[pending.state]["queue"], waiter
         return shed
 
     def _has_room_elsewhere(self, pending: PendingRequest, backend: Backend, caller: Caller) -> bool:
@@ -183,15 +208,15 @@ class Dispatcher:
         return any(it is not backend and (backend.is_ejected or it.limiter.has_room) for it in healthy)
 
     def _resume(self, pending: PendingRequest, candidate: Candidate, verdict: Verdict) -> None:
-        pending.waiter = None
+        pending.search_again()
         if verdict == "busy" or verdict == "full":
             self._shed(pending, candidate, verdict)
         if verdict == "gone" and not pending.is_retry:
-            pending.tried, pending.spillover, pending.has_spilled = (), None, False
+            pending.search.on_room()
         if verdict == "expired":
             pending.deadline_ns = self._state.now_ns
             self._shed(pending, candidate, "full")
-        if verdict != "start" or self._start(pending, candidate):
+        if verdict != "start" or self._start(pending, candidate) is not None:
             self._dispatch_again(pending)
 
     def _shed(self, pending: PendingRequest, candidate: Candidate, shed: Shed) -> None:
@@ -201,8 +226,10 @@ class Dispatcher:
         why = f"{backend.name} is at its limit, with {backend.active} requests for {pending.flow.service!r} in flight"
         advice = "retry later, or add instances"
         refusal = pending.refusal(self._state.id, outcomes.FULL, f"{why}; {advice}", backend.limiter.retry_after_ms)
-        pending.tried += (candidate.key,)
-        pending.spill(structs.replace(refusal, shed=shed), candidate.key, is_healthy=not candidate.is_last_resort)
+        pending.search.tried += (candidate.key,)
+        pending.search.on_full(
+            structs.replace(refusal, shed=shed), candidate.key, is_healthy=not candidate.is_last_resort
+        )
 
     def _set_timer(self, pending: PendingRequest) -> None:
         """Schedule the hedged request, or after that the end of a probe."""
@@ -237,7 +264,7 @@ class Dispatcher:
     def _run(self, pending: PendingRequest, candidate: Candidate) -> Attempt:
         """Call a local instance: a client, an application, or this node's own handler."""
         state, local, service = self._state, candidate.local, pending.flow.service
-        pending.tried += (candidate.key,)
+        pending.search.tried += (candidate.key,)
         if local is not None and local.kind == "client":
             client, budget_ms = self._clients[candidate.key], (pending.deadline_ns - state.now_ns) // NS_PER_MS
             call = Call.of(pending.id, service, pending.envelope, pending.path, budget_ms, pending.deadline_ns)
@@ -258,7 +285,7 @@ class Dispatcher:
         is_to_hub = hop.flow.node is None  # the hub knows more candidates, so it hedges first
         if pending.hedge_ms and (is_to_hub or pending.hedge_ns <= now_ns):  # the first attempt, or held past the delay
             pending.hedge_ns = now_ns + pending.hedge_ms * NS_PER_MS * (HEDGE_HUBS if is_to_hub else 1)
-        pending.tried += (member.id, candidate.key or member.id)
+        pending.search.tried += (member.id, candidate.key or member.id)
         to, hedge_ms = endpoint_of(member.address, "routing"), pending.hedge_ms if is_to_hub else 0
         self._send(pending, to, hop.flow, hedge_ms=hedge_ms, may_spill=pending.has_choice(candidate.backend))
         return Attempt(pending.id, now_ns, candidate.backend, to=member.id, pool=hop.stack.pool)
@@ -268,8 +295,7 @@ class Dispatcher:
 
         The candidate does not count as tried, so the next attempt may reach it along the tree.
         """
-        is_first = not (pending.tried or pending.holds or pending.failed or pending.is_retry or pending.is_hedge)
-        if not is_first or pending.hedge_ms or pending.spillover is not None:
+        if not pending.search.is_new or pending.is_retry or pending.is_hedge or pending.hedge_ms:
             return None
         selection = pending.flow.selection
         if selection is not None and selection.key:  # a shortcut only knows shares
@@ -288,13 +314,14 @@ class Dispatcher:
         state, to = self._state, pending.route[0]
         if state.refuses(pending.flow.service):
             return self._draining(pending)
-        if pending.failed is not None or to.id in pending.path:
+        if pending.search.last_failed is not None or to.id in pending.path:
             return pending.refusal(state.id, outcomes.NO_WAY, f"{to.id} cannot be reached from {state.id}")
         endpoint = Endpoint(to.host, to.port)
         self._send(pending, endpoint, pending.flow, route=pending.route[1:], may_spill=pending.may_spill)
         attempt = Attempt(pending.id, state.now_ns, to=to.id, endpoint=endpoint)
         attempt.begin()
         pending.attempts += (attempt,)
+        pending.state = TRANSITIONS[pending.state]["send"]
         return None
 
     def _send(
@@ -331,15 +358,20 @@ class Dispatcher:
         return pending.refusal(self._state.id, outcomes.DRAINING, Reason.DRAINING.value)
 
 
-def _pass_over(pending: PendingRequest, candidate: Candidate, peer: str, feature: str) -> str:
+def _pass_over(pending: PendingRequest, candidate: Candidate, peer: str, feature: str) -> NoRoute:
     """Note that a candidate is too old for a request, or lies behind a node that is."""
-    pending.too_old = outcomes.too_old(peer, feature)
-    pending.tried += (candidate.key,)
-    return outcomes.TOO_OLD.when
+    pending.errors.old_peer = outcomes.too_old(peer, feature)
+    pending.search.tried += (candidate.key,)
+    return NoRoute(outcomes.TOO_OLD.when)
+
+
+def _is_surplus_of(pending: PendingRequest, candidate: Candidate) -> bool:
+    """Return True if a candidate is the local hub that has passed the request on although it has healthy instances."""
+    return pending.flow.beyond_pool and candidate.key in pending.path and not candidate.is_last_resort
 
 
 def _is_spared(pending: PendingRequest, backend: Backend | None, *, is_surplus: bool) -> bool:
     """Return True if a last resort does not get a request, because it is the surplus of healthy backends."""
     if backend is None:
-        return pending.needs_health
-    return (pending.needs_health or is_surplus) and (backend.state != "half_open" or backend.is_probed)
+        return pending.search.needs_health
+    return (pending.search.needs_health or is_surplus) and (backend.state != "half_open" or backend.is_probed)

@@ -79,16 +79,16 @@ class HoldPolicy:
 
     def wait_ns(self, pending: PendingRequest) -> int | None:
         """Return the delay until the next route lookup, or None if the request must fail now."""
-        if pending.holds < VIEW_WAITS and any(stack.view_dirty for stack in self._state.stacks.values()):
+        if pending.search.holds < VIEW_WAITS and any(stack.view_dirty for stack in self._state.stacks.values()):
             return VIEW_NS
         if not self._uplink.is_moving() and not self._is_expected(pending):
             return None
-        return WAITS_NS.delay(pending.holds)
+        return WAITS_NS.delay(pending.search.holds)
 
     def is_transient(self, pending: PendingRequest) -> bool:
         """Return True if a request has no route because its target may be moving between hubs."""
         flow, directory = pending.flow, self._directory
-        if pending.is_transient:
+        if pending.search.is_transient:
             return True
         if flow.node is not None or flow.climb is not None:
             return False
@@ -105,7 +105,7 @@ class HoldPolicy:
             return False
         now_ns = self._state.now_ns
         seen = self._last_seen.get(now_ns, flow.target)
-        if seen is not None and (pending.is_known or now_ns < sum(seen)):
+        if seen is not None and (pending.search.is_known or now_ns < sum(seen)):
             return True
         is_early = pending.previous is None and flow.node is None and now_ns < pending.started_ns + GONE_NS
         may_move = is_early or (seen is not None and pending.previous is None and flow.node is None)

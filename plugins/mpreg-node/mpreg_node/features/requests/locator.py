@@ -45,7 +45,7 @@ class Candidate(Struct, frozen=True):
     """A destination to try. If `target` is None, it is local: the instance `local`, or else this node's handler.
 
     `flow` is the key narrowed to this destination. `is_known` is false for the default route to the parent hub.
-    `key` identifies the candidate in `PendingRequest.tried`. `backend` tracks its health. One that `is_last_resort` is
+    `key` identifies the candidate in `Search.tried`. `backend` tracks its health. One that `is_last_resort` is
     degraded, ejected or a fallback.
     """
 

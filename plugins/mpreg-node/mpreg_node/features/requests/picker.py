@@ -10,6 +10,7 @@ from typing import NamedTuple, TypeAlias
 
 from msgspec import Struct, structs
 
+from mpreg_client.calls.states import TRANSITIONS, CallState
 from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_core.ids import NodeId
 from mpreg_core.limits import HOPS_MAX
@@ -55,12 +56,13 @@ class Pick(NamedTuple):
 
 
 class Claim(Struct):
-    """An attempt of a listener, and its claim to a slot of `instance`. It has one once `in_flight` is set."""
+    """An attempt of a listener, and its claim to a slot of `instance`. It was sent as one of `in_flight` there."""
 
     attempt: Attempt
     instance: Backend | RemoteInstance | None = None
     waiter: Waiter | None = None
     in_flight: int = 0
+    state: CallState = "routing"
 
 
 class Picker(Feature):
@@ -117,7 +119,7 @@ class Picker(Feature):
         instance = claim.instance = self._remote.use(service, key, concurrency)
         if instance.active < instance.room:
             self._start(claim)
-        return claim.in_flight > 0
+        return claim.state == "sent"
 
     def wait(
         self, answer: Callable[[object], None], number: int, caller: str, waited_ns: int, left_ns: int, may_spill: bool
@@ -135,6 +137,7 @@ class Picker(Feature):
         else:
             who = claim.attempt.id, caller
             claim.waiter = Waiter(limiter, who, now_ns - waited_ns, now_ns + left_ns, may_spill, resume)
+            claim.state = TRANSITIONS[claim.state]["queue"]
             if shed := limiter.enqueue(claim.waiter):
                 resume(shed)
 
@@ -186,7 +189,7 @@ class Picker(Feature):
 
     def _start(self, claim: Claim) -> None:
         attempt, instance = claim.attempt, claim.instance
-        attempt.sent_ns = self._state.now_ns
+        claim.state, attempt.sent_ns = TRANSITIONS[claim.state]["send"], self._state.now_ns
         if instance is None or instance is attempt.backend:
             attempt.begin()
             claim.in_flight = attempt.in_flight
@@ -195,7 +198,8 @@ class Picker(Feature):
 
     def _resume(self, claim: Claim, answer: Callable[[object], None], verdict: Verdict) -> None:
         assert claim.instance is not None
-        claim.waiter = None
+        if claim.state == "queued":
+            claim.state, claim.waiter = TRANSITIONS[claim.state]["search"], None
         if verdict == "start":
             self._start(claim)
         answer((verdict, claim.instance.limiter.retry_after_ms))

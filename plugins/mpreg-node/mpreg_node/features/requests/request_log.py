@@ -78,7 +78,9 @@ class RequestLog:
         return reply
 
     def _hop(self, pending: PendingRequest, reply: ReplyFrame, stay_ns: int, others: int) -> Hop:
-        last = pending.attempts[-1] if pending.attempts else pending.failed  # None: the request is still here
+        last = (
+            pending.attempts[-1] if pending.attempts else pending.search.last_failed
+        )  # None: the request is still here
         attempt = pending.attempt_to(reply.hops[-1].node if reply.hops else "") or last  # by which the answer came
         before_ns = attempt.sent_ns - pending.started_ns if attempt is not None else 0
         to = attempt.to if attempt is not None else ""

@@ -1,21 +1,21 @@
 """State of a request at a node: its attempts and its outcome.
 
-A request stays until it is answered, refused, timed out or cancelled. It has one attempt, at a local handler or a next
-hop, or two if it is a hedged request (Dean and Barroso 2013, "The Tail at Scale"). Without a route it may be held, and
-the node looks up a route again after a moment. It also has no attempt while it waits for a slot (`limiter.py`).
+`mpreg_client/calls/states.py` has the states and their transitions. A request that is `sent` has one attempt, at a
+local handler or a next hop, or two if it is a hedged request (Dean and Barroso 2013, "The Tail at Scale").
 
 An attempt is open until it returns the reply or fails: the next hop refuses the request or is lost, or no handler
 started. Two rules follow:
 
 - The first reply wins, and only the failure of the last open attempt causes a retry (`decide_retry`).
-- `doubt` is set by the first attempt in which a handler may have started, and stays set. So an error is definite only
-  if no attempt can have taken effect. Each `Ending` says whether that is certain.
+- `in_doubt` is set by the first attempt in which a handler may have started, and stays set. So an error is definite
+  only if no attempt can have taken effect. Each `Ending` says whether that is certain.
 """
 
 from collections.abc import Callable
 
-from msgspec import Struct
+from msgspec import Struct, field
 
+from mpreg_client.calls.states import TRANSITIONS, CallState
 from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_client.wire.outcomes import TOO_OLD, Ending
 from mpreg_client.wire.retries import Failure, is_refusal
@@ -27,7 +27,20 @@ from mpreg_node.features.requests.attempt import Attempt, ConnectedClient
 from mpreg_node.features.requests.breakers import Backend, Caller
 from mpreg_node.features.requests.frames import FlowKey, ReplyFrame, Waypoint
 from mpreg_node.features.requests.limiter import Waiter
-from mpreg_node.features.requests.spillover import Spillover
+from mpreg_node.features.requests.search import Search
+
+
+class EarlierErrors(Struct):
+    """What has gone wrong for a request so far. It decides the error if no attempt succeeds."""
+
+    in_doubt: str = ""
+    """Of the first attempt that may have run a handler. Never cleared."""
+    of_handler: ReplyFrame | None = None
+    """Of the first handler, kept while another instance is tried."""
+    no_route: str = ""
+    """The reason for the last hold."""
+    old_peer: str = ""
+    """About the last peer that was too old for the request's `metadata`. It explains a lack of other routes."""
 
 
 class PendingRequest(Struct):
@@ -65,37 +78,19 @@ class PendingRequest(Struct):
     may_spill: bool = False
     failed_at: NodeId = ""
 
+    state: CallState = "routing"
     sample: Caller | None = None
     """The caller, while the outcomes are a fair sample for outlier detection."""
     is_indexed: bool = False
     """True once admission control has given it a timer, and counts it for its host."""
     attempts: tuple[Attempt, ...] = ()
     """Open attempts: none while held, two while hedged."""
-    tried: tuple[str, ...] = ()
-    """Next hops and candidate keys tried since the last hold."""
-    doubt: str = ""
-    """Error of the first attempt that may have run a handler, or empty. Never cleared."""
+    waiter: Waiter | None = None
+    """While queued: its place in the queue of a local instance."""
     hedge_ns: int = 0
     """When to send the hedged request."""
-    why: str = ""
-    """While held: why there is no route."""
-    holds: int = 0
-    """Number of times that the request was held."""
-    is_known: bool = False
-    """True if a known candidate had no route."""
-    failed: Attempt | None = None
-    """The last attempt that failed since the last hold."""
-    error: ReplyFrame | None = None
-    """Error of the first handler, kept while another instance is tried."""
-    has_spilled: bool = False
-    """True if a backend has refused it as overloaded."""
-    spillover: Spillover | None = None
-    waiter: Waiter | None = None
-    """Its place in the queue of a local instance."""
-    is_transient: bool = False
-    """True if a refusal since the last hold said that the route has only just disappeared."""
-    too_old: str = ""
-    """The error about the last peer that was too old for `metadata`. It explains a lack of other routes."""
+    search: Search = field(default_factory=Search)
+    errors: EarlierErrors = field(default_factory=EarlierErrors)
 
     @property
     def metadata(self) -> str:
@@ -109,27 +104,20 @@ class PendingRequest(Struct):
         """True if a client of another hub has sent it here."""
         return self.previous is None and self.flow.hub is not None
 
-    @property
-    def is_second_pass(self) -> bool:
-        """True if it has found no backend with a short wait."""
-        return self.spillover is not None and self.spillover.is_second_pass
-
-    @property
-    def needs_health(self) -> bool:
-        """True if a healthy backend was full, so that no degraded or ejected one gets the request."""
-        return self.spillover is not None and self.spillover.needs_health
-
     def has_choice(self, backend: Backend | None) -> bool:
         """Return True if the request may go elsewhere, rather than wait long for this backend."""
         if self.may_spill:
             return True
         has_others = backend is not None and len(backend.service.backends) > 1
-        return has_others and self.flow.instance is None and not self.is_second_pass
+        return has_others and self.flow.instance is None and not self.search.is_second_pass
 
-    def spill(self, refusal: ReplyFrame, *keys: str, is_healthy: bool) -> None:
-        """Note that the backend with these keys has no room."""
-        self.spillover = self.spillover or Spillover(refusal, is_healthy)
-        self.spillover.add(refusal, *keys)
+    def hold(self, reason: str) -> None:
+        """Wait for a route."""
+        self.state, self.errors.no_route = TRANSITIONS[self.state]["hold"], reason
+
+    def search_again(self) -> None:
+        """Leave a hold or a queue, or go on after the last open attempt."""
+        self.state, self.waiter, self.attempts = TRANSITIONS[self.state]["search"], None, ()
 
     def bounces(self, reply: ReplyFrame) -> bool:
         """Return True if the reply only sends the client back to its own hub, so that it is no outcome yet."""
@@ -144,25 +132,27 @@ class PendingRequest(Struct):
             delivered=error.delivered,
             idempotent=self.idempotent,
             is_of_route=is_of_route,
-            is_in_doubt=bool(self.doubt),
+            is_in_doubt=bool(self.errors.in_doubt),
             is_last=now_ns >= self.deadline_ns or is_from_target,
             is_hedged=len(self.attempts) > 1,
             is_balanced=backend is not None,
             has_others=backend is not None and len(backend.service.backends) > 1 and flow.instance is None,
             was_retried=error.was_retried or self.is_retry,
-            has_spilled=self.has_spilled and (not error.shed or self.is_second_pass),
+            has_spilled=self.search.has_spilled and (not error.shed or self.search.is_second_pass),
             is_shortcut=attempt.shortcut is not None,
             tree_has_others=attempt.shortcut is not None and attempt.shortcut[0].has_others,
         )
 
     def close(self, attempt: Attempt, reply: ReplyFrame) -> bool:
         """Remove an attempt that has failed. Return True if no attempt remains open."""
-        self.is_transient = self.is_transient or reply.is_transient
+        self.search.is_transient = self.search.is_transient or reply.is_transient
         if reply.code == TOO_OLD.code and not reply.delivered:
-            self.too_old = reply.message
-        if reply.delivered and not self.doubt:
-            self.doubt = reply.message or reply.code
-        self.attempts, self.failed = tuple([each for each in self.attempts if each is not attempt]), attempt
+            self.errors.old_peer = reply.message
+        if reply.delivered and not self.errors.in_doubt:
+            self.errors.in_doubt = reply.message or reply.code
+        self.attempts, self.search.last_failed = tuple([each for each in self.attempts if each is not attempt]), attempt
+        if not self.attempts:
+            self.search_again()
         return not self.attempts
 
     def attempt_to(self, node: NodeId) -> Attempt | None:

@@ -187,7 +187,7 @@ class Requests(Feature):
         if pending.deadline_ns <= self._state.now_ns:
             self._time_out(pending)
         elif (refusal := self.dispatcher.dispatch(pending)) is not None and not self._hold(pending, refusal):
-            self._finish(pending, pending.error or refusal)
+            self._finish(pending, pending.errors.of_handler or refusal)
 
     def flush(self, service: str, key: str) -> None:
         """Pass its queue to a program that is about to withdraw a service. Its own slots keep its `concurrency`."""
@@ -319,7 +319,8 @@ class Requests(Feature):
             return False
         attempt.end(self._breakers, pending.sample, None)
         pending.flow = structs.replace(pending.flow, selection=structs.replace(selection, is_returned=True))
-        pending.attempts, pending.tried = (), tuple(key for key in pending.tried if key != attempt.to)
+        pending.search.tried = tuple(key for key in pending.search.tried if key != attempt.to)
+        pending.search_again()
         self._dispatch_again(pending)
         return True
 
@@ -434,9 +435,14 @@ class Requests(Feature):
         retry = decide_retry(pending.failure(attempt, error, self._state.now_ns, is_of_route=is_of_route))
         health = attempt.backend.service if attempt.backend is not None else None
         if retry is Retry.OTHER_INSTANCE:
-            pending.error, pending.is_retry, pending.sample = error, True, None
+            pending.errors.of_handler, pending.is_retry, pending.sample = error, True, None
         elif retry is Retry.REROUTE and error.delivered and not is_of_route:  # the tree retries after a shortcut
-            pending.error, pending.is_retry, pending.sample, pending.failed_at = error, True, None, error.where
+            pending.errors.of_handler, pending.is_retry, pending.sample, pending.failed_at = (
+                error,
+                True,
+                None,
+                error.where,
+            )
         if retry is Retry.NEVER or (retry is Retry.OTHER_INSTANCE and not self._breakers.may_retry(health)):
             return False
         if not pending.close(attempt, error):
@@ -444,13 +450,15 @@ class Requests(Feature):
         if pending.previous is None and (error.delivered or error.reason is Reason.DRAINING):
             self._hold_policy.expect(pending.flow, LOST_NS)
         is_full = error.code == outcomes.FULL.code
-        pending.has_spilled = pending.has_spilled or (is_full and health is not None and error.shed != "busy")
+        pending.search.has_spilled = pending.search.has_spilled or (
+            is_full and health is not None and error.shed != "busy"
+        )
         if retry is not Retry.GIVE_UP and (retry is not Retry.SPILL or self._breakers.may_retry(health)):
             may_hold = not is_full  # waiting for an overloaded backend adds to its load
             if (refusal := self.dispatcher.dispatch(pending)) is None or (may_hold and self._hold(pending, error)):
                 return True
             error = refusal if refusal.shed else error
-        self._finish(pending, pending.error or error)
+        self._finish(pending, pending.errors.of_handler or error)
         return True
 
     def _note_refusal(self, pending: PendingRequest, attempt: Attempt, error: ReplyFrame) -> None:
@@ -460,8 +468,8 @@ class Requests(Feature):
             return
         if error.shed:
             keys = (attempt.to, backend.key) if backend is not None else (attempt.to,)
-            pending.spill(error, *keys, is_healthy=backend is None or not backend.is_ejected)
-        if backend is not None and pending.spillover is not None:
+            pending.search.on_full(error, *keys, is_healthy=backend is None or not backend.is_ejected)
+        if backend is not None and pending.search.spillover is not None:
             backend.limiter.on_refusal(is_decline=bool(error.shed) and attempt.to == HERE)
             if error.shed and attempt.to == HERE and not backend.active:
                 backend.on_failure(self._state.now_ns, f"it refuses although it is idle: {error.message}")
@@ -479,14 +487,14 @@ class Requests(Feature):
         for pending in self.admission.due(now_ns):
             if pending.deadline_ns <= now_ns:
                 self._time_out(pending)
-            elif not pending.attempts:
-                if pending.waiter is None:
-                    self._dispatch_again(pending)
+            elif pending.state == "held":
+                pending.search_again()
+                self._dispatch_again(pending)
             elif (attempt := next((it for it in pending.attempts if 0 < it.expires_ns <= now_ns), None)) is not None:
                 self.dispatcher.cancel(attempt)
                 error = pending.refusal(self._state.id, outcomes.NO_ANSWER, outcomes.NO_ANSWER.when)
                 self._fail(pending, attempt, error, "timeout")
-            elif pending.hedge_ms and pending.hedge_ns <= now_ns:
+            elif pending.state == "sent" and pending.hedge_ms and pending.hedge_ns <= now_ns:
                 pending.hedge_ms = 0
                 if pending.attempt_to(HERE) is None and self.dispatcher.dispatch(pending) is None:
                     self._state.count("mpreg_requests_hedged_total")
@@ -496,10 +504,12 @@ class Requests(Feature):
             pending.waiter.limiter.cancel(pending.waiter)
         if waiting := " and ".join(attempt.to or "the handler" for attempt in pending.attempts):
             error = pending.refusal(self._state.id, outcomes.NO_ANSWER, f"timed out waiting for a reply from {waiting}")
-        elif pending.waiter is not None or pending.spillover is not None:
+        elif pending.state == "queued" or pending.search.spillover is not None:
             error = self._overloaded(pending, "no instance had room before the deadline; retry later, or add instances")
         else:
-            error = pending.refusal(self._state.id, outcomes.TIME_SPENT, f"no route before the deadline: {pending.why}")
+            error = pending.refusal(
+                self._state.id, outcomes.TIME_SPENT, f"no route before the deadline: {pending.errors.no_route}"
+            )
         for attempt in pending.attempts:
             self._report_to_router(attempt, ok=False)
             attempt.end(self._breakers, pending.sample, "timeout")
@@ -514,12 +524,17 @@ class Requests(Feature):
         is_final = refusal.reason is Reason.DRAINING and (pending.previous is not None or pending.flow.node is not None)
         is_final = is_final or refusal.reason is Reason.RETURNED
         is_final = is_final or bool(pending.route) or pending.is_from_shortcut  # its sender decides
-        is_final = is_final or pending.spillover is not None or pending.error is not None or bool(pending.failed_at)
-        wait_ns = None if is_final or pending.too_old else self._hold_policy.wait_ns(pending)
+        is_final = (
+            is_final
+            or pending.search.spillover is not None
+            or pending.errors.of_handler is not None
+            or bool(pending.failed_at)
+        )
+        wait_ns = None if is_final or pending.errors.old_peer else self._hold_policy.wait_ns(pending)
         if wait_ns is None:
             return False
-        pending.why, pending.holds, pending.tried, pending.failed = refusal.message, pending.holds + 1, (), None
-        pending.is_transient = False
+        pending.hold(refusal.message)
+        pending.search.on_hold()
         self.admission.schedule(pending, self._state.now_ns + wait_ns)
         return True
 
@@ -546,13 +561,15 @@ class Requests(Feature):
                     attempt.end(self._breakers, pending.sample, "abandoned")
         state, flow, trace = self._state, pending.flow, pending.envelope.trace
         if reply.code:
-            reply = self._annotated(pending, reply, was_retried=by is not None and pending.error is not None)
+            reply = self._annotated(
+                pending, reply, was_retried=by is not None and pending.errors.of_handler is not None
+            )
             reply = self._count_shed(pending, reply)
             if reply.code not in ROUTE_ERRORS:
                 self._hold_policy.on_served(flow)
             is_logged = not pending.bounces(reply)
         else:
-            if reply.spilled or pending.spillover is not None:
+            if reply.spilled or pending.search.spillover is not None:
                 reply = self._count_shed(pending, reply)
             self._hold_policy.on_served(flow)
             is_slow = state.now_ns - pending.started_ns >= SLOW_NS and flow.service not in WAITS
@@ -563,9 +580,9 @@ class Requests(Feature):
 
     def _count_shed(self, pending: PendingRequest, reply: ReplyFrame) -> ReplyFrame:
         """Mark the reply to a request that has moved on. Its first node counts that, or its refusal."""
-        spillover, has_run = pending.spillover, reply.delivered or not reply.code
-        if spillover is not None and spillover.spilled and has_run:
-            reply = structs.replace(reply, spilled=spillover.destination(self._state, reply))
+        has_run = reply.delivered or not reply.code
+        if pending.search.moved and has_run:
+            reply = structs.replace(reply, spilled=pending.search.destination(self._state, reply))
         is_refused = reply.code == outcomes.FULL.code and not has_run
         if (reply.spilled or is_refused) and pending.previous is None and not pending.bounces(reply):
             self._breakers.overload.add(self._state.now_ns, pending.flow.service, reply.spilled or "refused")
@@ -575,15 +592,15 @@ class Requests(Feature):
         """Add to an error what earlier hops need for their own decisions."""
         if was_retried:
             error = structs.replace(error, was_retried=True)
-        if pending.too_old and error.code == outcomes.NO_WAY.code and not (error.delivered or error.reason):
-            error = pending.refusal(self._state.id, outcomes.TOO_OLD, pending.too_old)
+        if pending.errors.old_peer and error.code == outcomes.NO_WAY.code and not (error.delivered or error.reason):
+            error = pending.refusal(self._state.id, outcomes.TOO_OLD, pending.errors.old_peer)
         if error.code == outcomes.NO_WAY.code and pending.previous and self._hold_policy.is_transient(pending):
             error = structs.replace(error, is_transient=True)
         is_unknown = error.code == outcomes.NO_WAY.code and not (error.delivered or error.is_transient)
         if is_unknown and (hint := self._suggestions.for_request(pending)):
             error = structs.replace(error, message=(error.message + hint)[:ERROR_CHARACTERS_MAX])
-        if pending.doubt and not error.delivered:
-            message = f"{error.message}; an earlier attempt may have run: {pending.doubt}"
+        if pending.errors.in_doubt and not error.delivered:
+            message = f"{error.message}; an earlier attempt may have run: {pending.errors.in_doubt}"
             error = structs.replace(error, message=message[:ERROR_CHARACTERS_MAX], delivered=True)
         return error
 
