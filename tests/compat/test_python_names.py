@@ -5,7 +5,12 @@ from releases import HEAD, public_modules
 
 pytestmark = [pytest.mark.compat, pytest.mark.timeout(300)]
 
-NOT_CONSTRUCTED = {"mpreg_core.inside.Requests", "mpreg_core.sim.SimNode"}
+NOT_CONSTRUCTED = {
+    "mpreg_core.inside.Requests",
+    "mpreg_core.sim.SimNode",
+    "mpreg_client.ReplyBody",
+    "mpreg_core.client.ReplyBody",
+}
 """Classes that only mpreg instantiates, and whose constructors differ between the releases. Their attributes count."""
 
 
