@@ -81,7 +81,8 @@ class Cluster(Struct, frozen=True, kw_only=True):
     - `endpoints`: URLs that take a request as a POST, if the instance is no member of the federation.
     - `capacity`: its weight in load balancing. It limits nothing.
     - `concurrency`: the most requests that its hub sends at once, to each endpoint for each service. None: the limit
-      adapts.
+      adapts. At the gateway, a request counts until the head of its response.
+    - `streams`: the same for whole responses, WebSockets and tunnels, until they end. None: any number.
     - `ttl`: how many seconds it lives without a heartbeat. None: until it is deregistered.
     - `check`: the health check that its hub runs every `check_interval` seconds. `http(s)://...` expects a
       status of 2xx, `tcp://host:port` a connection, `command:...` exit code 0. `grpc://host:port[/service]` calls
@@ -114,6 +115,7 @@ class Cluster(Struct, frozen=True, kw_only=True):
     owner: str = ""
     checks: tuple[HealthCheck, ...] = ()
     reported: ClusterStatus | None = None
+    streams: int | None = None
 
     if TYPE_CHECKING:  # any sequences will do
 
@@ -140,6 +142,7 @@ class Cluster(Struct, frozen=True, kw_only=True):
             owner: str = "",
             checks: Sequence[HealthCheck] = (),
             reported: ClusterStatus | None = None,
+            streams: int | None = None,
         ) -> None: ...
 
     def __post_init__(self) -> None:

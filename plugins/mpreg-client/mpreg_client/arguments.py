@@ -166,11 +166,11 @@ def check_timeout(timeout_s: float) -> None:
         raise InvalidInputError(f"expected a timeout over 0 and up to {REQUEST_TIMEOUT_S_MAX} s, got {timeout_s!r:.80}")
 
 
-def check_concurrency(concurrency: int | None) -> None:
+def check_concurrency(concurrency: int | None, name: str = "concurrency") -> None:
     """Raise `InvalidInputError` unless the concurrency limit is None, or a positive integer that a frame can carry."""
     if concurrency is not None and not (type(concurrency) is int and 0 < concurrency < 2**63):
         hint = "leave it out for a limit that adapts"
-        raise InvalidInputError(f"concurrency: expected a positive integer, got {concurrency!r:.80}; {hint}")
+        raise InvalidInputError(f"{name}: expected a positive integer, got {concurrency!r:.80}; {hint}")
 
 
 def check_hedge(hedge_s: float | None, *, idempotent: bool) -> None:

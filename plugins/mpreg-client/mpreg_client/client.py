@@ -29,7 +29,7 @@ from mpreg_client.arguments import (
     explains_wrong_calls,
     request_payload,
 )
-from mpreg_client.compat import lacks_service, return_unread_jobs
+from mpreg_client.compat.hubs import lacks_service, return_unread_jobs
 from mpreg_client.consumers import receiving
 from mpreg_client.environment import default_hubs, default_name, default_tls, default_token
 from mpreg_client.federation import Federation
@@ -40,6 +40,7 @@ from mpreg_client.hub_keys import ANSWER_S, HubKeys
 from mpreg_client.hub_selection import HubSelector
 from mpreg_client.instance_checks import check_instance, place
 from mpreg_client.link import Link
+from mpreg_client.parts.path import CallPath, Opening
 from mpreg_client.registrations import ClientRegistrations
 from mpreg_client.runtime.background import run_shielded, spawn_detached
 from mpreg_client.runtime.nesting import parent_of
@@ -104,7 +105,7 @@ from mpreg_core.errors import (
     WrongVersionError,
     did_you_mean,
 )
-from mpreg_core.limits import MESSAGE_BYTES_MAX, NAME_CHARACTERS_MAX, REQUEST_TIMEOUT_S_MAX
+from mpreg_core.limits import MESSAGE_BYTES_MAX, NAME_CHARACTERS_MAX, REQUEST_TIMEOUT_S_MAX, STREAMS_OPEN_MAX
 from mpreg_core.names import INTERNAL, PARTS
 from mpreg_core.units import NS_PER_MS
 
@@ -270,7 +271,10 @@ class Client(Federation):
             if kind is None and self._entered is not None:
                 await self._entered.finish(self._drain_timeout)
         finally:
-            await run_shielded(partial(self._releases.close, is_connected=self.hub is not None))
+            try:
+                await self._handlers.close()
+            finally:
+                await run_shielded(partial(self._releases.close, is_connected=self.hub is not None))
 
     async def _give_jobs_back(self) -> None:
         with anyio.move_on_after(GIVE_BACK_S, shield=True):
@@ -377,8 +381,40 @@ class Client(Federation):
                 operation.result = came
             return came if reply is None else read_reply(service, came.payload, reply, answer.where)
 
+    async def _open_call(self, it: Opening, path: CallPath) -> Reply:
+        """Send the request of a call with parts. `OutgoingCall` does what `request` does around that."""
+        encoded = request_payload(it.service, it.payload, it.target, it.timeout_s, None, idempotent=it.idempotent)
+        begun_ns, shortcuts = time.monotonic_ns(), self._attached.shortcuts
+        selector = selector_of(it.tags, it.key, it.target)
+        is_open = it.target is None and selector is None and not it.service.startswith(PARTS)
+        flow = shortcuts.flows.get(it.service) if is_open else None
+        upstream = shortcuts.pick(it.service, flow, begun_ns) if flow is not None else None
+        budget_ms, headers = round(it.timeout_s * 1000) or 1, encode_headers(it.headers)
+        request = ClientRequest.of(
+            self._attached.pending.new_number(),
+            it.service,
+            RequestEnvelope(encoded, budget_ms, trace=it.trace, headers=headers, credit=it.credit),
+            idempotent=it.idempotent,
+            target=it.target,
+            scope=upstream.scope if upstream is not None else None,
+            selector=selector,
+        )
+        if flow is not None and upstream is not None:
+            answer = await self._by_shortcut(request, flow, upstream, begun_ns, path)
+        else:
+            answer = await self._outcome(request, it.timeout_s + SPARE_S, again=it.idempotent, path=path)
+        if is_open and len(answer.path) > 1 and it.service not in shortcuts.flows:
+            shortcuts.on_forwarded(it.service)
+        took_s, payload = (time.monotonic_ns() - begun_ns) / 1e9, decode_payload(answer.payload)
+        return Reply(payload, answer.where, answer.path, took_s, answer.instance, decode_headers(answer.headers))
+
     async def _by_shortcut(
-        self, request: ClientRequest, flow: ClientFlow, upstream: ClientUpstream, begun_ns: int
+        self,
+        request: ClientRequest,
+        flow: ClientFlow,
+        upstream: ClientUpstream,
+        begun_ns: int,
+        path: CallPath | None = None,
     ) -> Answer:
         """Send a request over a shortcut. If that fails and a retry is safe, the client's own hub routes it.
 
@@ -387,19 +423,22 @@ class Client(Federation):
         upstreams = flow.upstreams
         errors: list[Answer] = []
         upstream.acquire(len(request.payload))
+        if path is not None:
+            path.on_accepted = upstream.on_accepted
         try:
             timeout_s = request.budget_ms / 1000 + SPARE_S
             answer: Answer = await self._outcome(
-                request, timeout_s, again=request.idempotent, link=upstream.path.link, errors=errors
+                request, timeout_s, again=request.idempotent, link=upstream.path.link, errors=errors, path=path
             )
         except MpregError as error:
             failure = error
         else:
             now_ns = time.monotonic_ns()
-            flow.on_success(upstream, now_ns, now_ns - begun_ns, len(answer.payload))
+            answered_ns = now_ns if path is None else path.first_item_ns or path.accepted_ns or now_ns
+            flow.on_success(upstream, now_ns, answered_ns - begun_ns, len(answer.payload))
             return answer
         finally:
-            upstream.release()
+            upstream.release(path is not None and path.accepted_ns > 0)
         now_ns, code, delivered = (
             time.monotonic_ns(),
             effective_code(failure.code, failure.status if isinstance(failure, HandlerError) else 0),
@@ -412,13 +451,15 @@ class Client(Federation):
             delivered=delivered,
             idempotent=request.idempotent,
             is_of_route=code == NODE_LOST.code or reason_of(failure.message) in _LOST,
-            is_last=left_ms <= 0,
+            is_last=left_ms <= 0 or (path is not None and not path.may_move(failure)),
             was_retried=request.is_retry or any(it.was_retried for it in errors),
             is_shortcut=True,
             tree_has_others=flow.has_others,
         )
         if decide_retry(attempt) is not Retry.REROUTE:
             raise failure
+        if path is not None:
+            path.detach()
         request = structs.replace(request, number=self._attached.pending.new_number(), budget_ms=left_ms, scope=None)
         others = [it for it in upstreams if it is not upstream and it.path.state == "up" and it.path.link is not None]
         if is_of_handler := delivered and not attempt.is_of_route:
@@ -426,8 +467,8 @@ class Client(Federation):
         try:
             if others and is_of_handler:
                 other = min(others, key=lambda it: (it.score, it.active))
-                return await self._by_shortcut(structs.replace(request, scope=other.scope), flow, other, now_ns)
-            answer = await self._outcome(request, left_ms / 1000 + SPARE_S, again=request.idempotent)
+                return await self._by_shortcut(structs.replace(request, scope=other.scope), flow, other, now_ns, path)
+            answer = await self._outcome(request, left_ms / 1000 + SPARE_S, again=request.idempotent, path=path)
         except MpregError as error:
             if is_of_handler and error.definite:
                 raise failure from None
@@ -548,7 +589,7 @@ class Client(Federation):
             gets `InvalidInputError`. It may then take the `Request` as a second parameter. To send headers, it returns
             a `Response`. With `yield`, it serves `stream`. If it raises `DeclinedError`, the request goes to another
             instance.
-        :param concurrency: the most calls that run at once. Without it, the limit adapts, or is 256 for streams.
+        :param concurrency: the most calls that run at once. Without it, the limit adapts, up to 256 streams.
         :param tags: up to 16 names and values, such as `{"version": "2"}`, by which requests and splits select it.
         :param timeout: seconds to wait for the hub's response.
         :raises InvalidInputError: the name is invalid, the handler is not such an async function, or
@@ -573,7 +614,9 @@ class Client(Federation):
         check_texts(service=service)
         check_timeout(timeout)
         attached = self._attached
-        async with self._handlers.serving(service, given, offer.concurrency) as handler:
+        if isinstance(given, Producer) and not offer.concurrency:
+            offer = structs.replace(offer, concurrency=STREAMS_OPEN_MAX)
+        async with self._handlers.serving(service, given, offer.concurrency, is_set=not offer.is_adaptive) as handler:
             self._serving.add(offer, handler)
             self._loops.services.add(service)
             try:
@@ -787,14 +830,17 @@ class Client(Federation):
         again: bool,
         link: Link | None = None,
         errors: list[Answer] | None = None,
+        path: CallPath | None = None,
     ) -> Any:
         """Send a message to the client's own hub, or on another `link`. Return its `Answer` or `Done`.
 
-        An `Answer` with an error is raised, and also added to `errors`.
+        An `Answer` with an error is raised, and also added to `errors`. `path` gets the parts of a request.
         """
         attached, number = self._attached, message.number
         pending = attached.pending
         waiting = pending.enter(number, message, timeout_s, again=again)
+        if path is not None:
+            pending.paths[number] = path
         try:
             if link is None:
                 attached.send(waiting)
@@ -811,6 +857,8 @@ class Client(Federation):
             raise
         finally:
             pending.leave(number)
+            if path is not None:
+                del pending.paths[number]
             if waiting.link is not None and not waiting.is_over and isinstance(waiting.message, ClientRequest):
                 waiting.link.put(CancelRequest(number))  # the caller was cancelled
         hub = waiting.link.hub if waiting.link is not None else self.hub  # the client may have left that hub since

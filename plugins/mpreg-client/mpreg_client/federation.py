@@ -159,6 +159,7 @@ class Federation(MessagesApi, ABC):
         headers: Mapping[str, str] | None = None,
         tags: Mapping[str, str] | None = None,
         key: str | None = None,
+        idempotent: bool = False,
     ) -> "Stream[T]":
         """Call a service whose handler has `yield`. The request is sent when a loop or an `async with` begins.
 
@@ -172,6 +173,7 @@ class Federation(MessagesApi, ABC):
         :param headers: as in `request`.
         :param tags: as in `request`.
         :param key: as in `request`.
+        :param idempotent: the handler may run twice, so the stream is retried if it fails before its first item.
         :returns: the `Stream`.
         :raises ReplyTypeError: an item is not of the type `item`.
 
@@ -187,7 +189,7 @@ class Federation(MessagesApi, ABC):
         from mpreg_client.streams.caller import Stream, StreamCall  # most programs need none
 
         _check_wait(timeout)
-        routing: RequestOptions = {"target": target, "tags": tags, "key": key}
+        routing: RequestOptions = {"target": target, "tags": tags, "key": key, "idempotent": idempotent}
         return Stream(self, self._middleware, StreamCall(service, payload, item, timeout, headers, routing))
 
     # services

@@ -3,6 +3,7 @@
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing, asynccontextmanager
 from typing import TYPE_CHECKING, Any
+from weakref import WeakSet
 
 from mpreg_client.arguments import check_handler, is_streaming
 from mpreg_client.middleware import MiddlewareChain
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
     from mpreg_client.streams.server import StreamServer
 
 CALLS_PER_STREAM = 4
-"""Most requests in flight for one open stream: one of each kind."""
+"""Most requests in flight for one open stream, if it is polled."""
 
 
 def adapt(function: Callable[..., Any]) -> Handler | Producer:
@@ -39,18 +40,25 @@ class HandlerFactory:
         self._server = server
         self._chain = chain
         self._streams: dict[str, StreamServer] = {}
+        self._all: WeakSet[StreamServer] = WeakSet()  # also the retired ones
 
     @asynccontextmanager
-    async def serving(self, service: str, given: Handler | Producer, concurrency: int | None) -> AsyncIterator[Handler]:
-        """Yield the handler to register for a service. It replaces an earlier one, unless the block raises."""
+    async def serving(
+        self, service: str, given: Handler | Producer, limit: int, *, is_set: bool
+    ) -> AsyncIterator[Handler]:
+        """Yield the handler to register for a service. It replaces an earlier one, unless the block raises.
+
+        `limit` is the most open streams. It `is_set` if the program has asked for it.
+        """
         if not isinstance(given, Producer):
             yield self._chain.around(given)
             self.retire(service)
             return
         from mpreg_client.streams.server import StreamServer  # most programs need none
 
-        streams = StreamServer(self._server, service, given, self._chain, concurrency)
-        await self._server.serve(streams.parts, streams.follow, concurrency=CALLS_PER_STREAM * streams.concurrency)
+        streams = StreamServer(self._server, service, given, self._chain, limit, is_set=is_set)
+        self._all.add(streams)
+        await self._server.serve(streams.calls.parts, streams.follow, concurrency=CALLS_PER_STREAM * limit)
         try:
             yield streams.open
         except BaseException:
@@ -63,3 +71,8 @@ class HandlerFactory:
         """Note that a service gets no new requests. Its open streams go on."""
         if service in self._streams:
             spawn_detached(self._streams.pop(service).retire)
+
+    async def close(self) -> None:
+        """Abort the open streams. Else they would wait for the client's next connection."""
+        for streams in sorted(self._all, key=lambda it: it.calls.parts):
+            await streams.calls.close()

@@ -1,8 +1,8 @@
 """The client's connection to the nearest healthy hub, with failover to the next one.
 
 A hub that drains sends `MoveOn`. The client then sends new calls to the next hub at once, and calls in flight finish on
-the old connection, however long they take. If a connection breaks, its calls are retried at the next hub if that is
-safe; the others fail.
+the old connection, however long they take. Streams move to the new one. If a connection breaks, its calls are retried
+at the next hub if that is safe; the others fail.
 
 A frozen hub sends nothing. If the client has other hubs, it soon treats that hub as draining, and retries what is
 idempotent. So a hub that was only slow still answers the rest. With one address, the client does the same once a new
@@ -37,6 +37,7 @@ from mpreg_client.wire.frames import (
     Done,
     MoveOn,
     Offer,
+    Part,
     Pong,
     QueueDelivery,
     ShortcutOffer,
@@ -44,6 +45,7 @@ from mpreg_client.wire.frames import (
     Took,
 )
 from mpreg_client.wire.outcomes import HUB_LOST, TIME_SPENT, error_at, error_of, too_old
+from mpreg_client.wire.parts import GO_AWAY
 from mpreg_client.write_order import HubClock
 from mpreg_core.api.messages import Message
 from mpreg_core.api.state import Scope
@@ -63,6 +65,8 @@ pings it after the first check, and fails over after the last one. That takes 2 
 
 FINISH_POLL_S = 0.02
 """Interval at which the client checks whether a draining hub has answered all calls."""
+
+MOVE_S = 0.5
 
 WITHDRAW_S = 5.0
 """Time for a draining hub to confirm that it sends no more calls."""
@@ -103,7 +107,7 @@ class HubConnection:
     def send(self, waiting: PendingCall) -> None:
         """Send a call to the hub, or hold it for the next one.
 
-        A part of an open body goes to the draining hub if there is no other one.
+        What continues an open call goes to the draining hub if there is no other one.
         """
         link = self.link
         if link is None and isinstance(waiting.message, ClientRequest) and waiting.message.service.startswith(PARTS):
@@ -185,6 +189,7 @@ class HubConnection:
                 tasks.start_soon(self._ping, link)
                 tasks.start_soon(link.watch, CHECK_S / 2)
                 tasks.start_soon(self._watch, link, calls)
+                tasks.start_soon(self._move_streams, link, calls)
                 await link.run(tasks, partial(self._on_messages, link, calls, tasks))
         except* BrokenLinkError:
             pass
@@ -238,6 +243,8 @@ class HubConnection:
                 self._on_done(link, message)
             elif isinstance(message, Delivery):
                 self._subscriptions.take(message)
+            elif isinstance(message, Part):
+                self._on_part(link, calls, message)
             elif isinstance(message, QueueDelivery):
                 if message.to_acknowledge:
                     self._to_acknowledge[message.message.id, message.queues[0]] = None
@@ -256,6 +263,26 @@ class HubConnection:
                 raise BrokenLinkError("the hub no longer has this client's session")
             elif isinstance(message, Pong):
                 link.on_pong(message)
+
+    def _on_part(self, link: Link, calls: HandlerPool, part: Part) -> None:
+        if isinstance(part.call, int):
+            self.pending.on_part(link, part.call, part)
+        elif (path := calls.path_of(part.call)) is not None:
+            path.receive(part.payload, part.has_items)
+
+    async def _move_streams(self, link: Link, calls: HandlerPool) -> None:
+        """Once the client has left a connection, keep asking its streams to move to the next one."""
+        await link.left.wait()
+        while True:
+            link.next_hub = "" if self.link is None else self.link.hub
+            if link.next_hub:
+                self.pending.go_away(link)
+                for path in calls.paths.values():
+                    path.next_hub = link.next_hub
+                    path.on_part(GO_AWAY)
+                await anyio.sleep(MOVE_S)
+            else:
+                await self._linked.wait()
 
     def _on_done(self, link: Link, done: Done) -> None:
         if done.number:

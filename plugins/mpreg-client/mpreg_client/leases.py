@@ -23,7 +23,7 @@ from secrets import token_hex
 
 import anyio
 
-from mpreg_client.compat import race_for_lock
+from mpreg_client.compat.hubs import race_for_lock
 from mpreg_client.releases import GRANT_S, Release, Releases
 from mpreg_client.runtime.background import DelayedTask, run_shielded
 from mpreg_client.runtime.timers import loop_clock

@@ -25,6 +25,7 @@ from mpreg_client.wire.frames import (
     ClientHello,
     ClientRequest,
     ClientWelcome,
+    Part,
     Ping,
     Pong,
     Publish,
@@ -59,6 +60,8 @@ FLUSH_S, FLUSH_LOOK_S = 0.2, 0.001
 BURST = 16
 """Frames per write within one iteration, so that the hub can begin with them meanwhile."""
 
+PARTS_BACKLOG_BYTES = 256 * 1024
+
 CHECK_CLOCK_S = 0.25
 """Least time between two pings that expired requests cause."""
 
@@ -82,11 +85,12 @@ class Link:
     """An open connection that `hub` has welcomed. `run` must be running.
 
     `heard_at` is when bytes last arrived, or when the hub last accepted buffered bytes. The owner sets `left` when it
-    moves to another hub: then only calls in flight go on. `rtt_ns` is the round trip of the handshake.
+    moves to another hub: then only calls in flight go on. It sets `next_hub` once it has that one. `rtt_ns` is the
+    round trip of the handshake, and `name` is the client's.
     """
 
     def __init__(self, connected: socket.socket, frames: FrameEncoder) -> None:
-        self.hub: str = ""
+        self.hub = self.next_hub = self.name = ""
         self.default_scope: Scope = "federation"  # the hub's
         self.clock = HubClock()
         self.has_shortcuts = self.has_metadata = False
@@ -125,6 +129,7 @@ class Link:
         except (OSError, ValueError) as error:
             raise BrokenLinkError(reason_of(error)) from error
         link, hint = cls(connected, FrameEncoder(CLIENT_CHANNEL, name)), MAYBE_TLS if tls is None else ""
+        link.name = name
         try:
             padding = bytes(PADDING_BYTES if shortcut_to else 0)
             if shortcut_to and await link._exchange(Ping(True, padding), hint) != Pong(False, shortcut_to, padding):
@@ -306,6 +311,22 @@ class Link:
         while self._out_bytes >= OUTBOX_BYTES_MAX:
             if self._writable is None:
                 self._writable = anyio.Event()
+            await self._writable.wait()
+
+    def put_part(self, call: int | str, payload: bytes, has_items: bool) -> None:
+        """Queue a `Part`."""
+        self.put(Part(call, payload, has_items))
+
+    @property
+    def has_room_for_parts(self) -> bool:
+        """True unless the backlog is so long that items should wait, and leave the buffer to requests and replies."""
+        return self._out_bytes < PARTS_BACKLOG_BYTES
+
+    async def wait_for_room(self) -> None:
+        """Wait until the backlog has moved, or for a moment: the call may get another path."""
+        if self._writable is None:
+            self._writable = anyio.Event()
+        with anyio.move_on_after(FLUSH_S):
             await self._writable.wait()
 
     def _end_turn(self) -> None:

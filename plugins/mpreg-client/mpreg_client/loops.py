@@ -227,7 +227,7 @@ def _is_job_running() -> bool:
 def _running(*ignored: str) -> list[RunningCall]:
     """Return the calls at all clients and nodes of the program, except for services with these prefixes.
 
-    An open stream always has a call of a service with the prefix `PARTS`.
+    An open stream or body counts as a call of its private service, which has the prefix `PARTS`.
     """
     return [call for call, service in running_calls.copy().items() if not service.startswith(ignored)]
 

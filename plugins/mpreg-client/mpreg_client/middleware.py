@@ -74,6 +74,11 @@ class MiddlewareChain:
         return handle
 
 
+def middleware_of(owner: object) -> MiddlewareChain:
+    """Return the middleware of a client or node. Any other `MessagesApi` has only tracing."""
+    return getattr(owner, "_middleware", None) or MiddlewareChain()
+
+
 def handling(layers: Sequence[Middleware], request: Request) -> AbstractContextManager[Operation]:
     """Wrap the call of a handler."""
     name = request.service.removeprefix(BODY)

@@ -2,13 +2,16 @@
 
 import time
 from collections.abc import Callable
+from functools import partial
 
 from msgspec import Struct, structs
 
 from mpreg_client.link import Link
+from mpreg_client.parts.path import CallPath
 from mpreg_client.runtime.timers import Deadlines, OneShot, one_shots
-from mpreg_client.wire.frames import Answer, ClientRequest, Done, Offer, Publish
+from mpreg_client.wire.frames import Answer, ClientRequest, Done, Offer, Part, Publish
 from mpreg_client.wire.outcomes import TOO_OLD, error_at, too_old
+from mpreg_client.wire.parts import GO_AWAY
 from mpreg_core.api.headers import needs_support
 from mpreg_core.errors import MpregError, UnavailableError
 
@@ -90,6 +93,7 @@ class PendingCalls:
         self._deadlines = Deadlines[int](self._late, self._calls.__contains__)
         self._one_shot = one_shots()
         self._last = 0
+        self.paths: dict[int, CallPath] = {}  # of the requests that take parts
         self._unread: dict[int, Callable[[bytes], None]] = {}
         self.run = self._deadlines.run
 
@@ -121,6 +125,20 @@ class PendingCalls:
         elif answer.number in self._unread and isinstance(answer, Answer) and not answer.code:
             self._unread.pop(answer.number)(answer.payload)
 
+    def on_part(self, link: Link, number: int, part: Part) -> None:
+        """Handle a part of a request. From the first one on, the request has no deadline, and is not sent again."""
+        path, waiting = self.paths.get(number), self._calls.get(number)
+        if path is not None and waiting is not None and waiting.link is link:
+            if path.buffer is not link:
+                waiting.again, path.buffer, path.send = False, link, partial(link.put_part, number)
+            path.receive(part.payload, part.has_items)
+
+    def go_away(self, link: Link) -> None:
+        """Have the open calls of a connection look for another path."""
+        for path in self.paths.values():
+            if path.buffer is link:
+                path.on_part(GO_AWAY)
+
     def cancelled(self, number: int, unread: Callable[[bytes], None]) -> None:
         """Note that the caller was cancelled. If there is a response, or one still comes, `unread` gets its payload."""
         answer = self._calls[number].answer
@@ -143,4 +161,5 @@ class PendingCalls:
         return [waiting for waiting in self._calls.values() if waiting.link is link and not waiting.is_over]
 
     def _late(self, number: int) -> None:
-        self._calls[number].end(None)
+        if number not in self.paths or not self.paths[number].accepted_ns:
+            self._calls[number].end(None)

@@ -13,7 +13,7 @@ from typing import Any, Generic, NamedTuple
 
 from msgspec.structs import replace
 
-from mpreg_client.compat import poll_with_fallback
+from mpreg_client.compat.hubs import poll_with_fallback
 from mpreg_client.typed import typed_entry
 from mpreg_client.watch import RECHECK_S, WAIT_S, with_retries
 from mpreg_client.watch_progress import NO_RANK, Content, Order, note_answer, note_version

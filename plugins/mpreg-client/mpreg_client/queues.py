@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from mpreg_client.arguments import check_choice, check_texts, explains_wrong_calls
 from mpreg_client.batcher import BATCH_BYTES_MAX, Batcher
-from mpreg_client.compat import explain_refusal, lacks_withdraw
+from mpreg_client.compat.hubs import explain_refusal, lacks_withdraw
 from mpreg_client.consumers import working
 from mpreg_client.loops import Loops, Source
 from mpreg_client.middleware import MiddlewareChain

@@ -1,10 +1,12 @@
 """The services that a client serves: handlers run concurrently, up to a limit, and their results go back to the hub."""
 
 import time
+from functools import partial
 from weakref import WeakValueDictionary
 
 from mpreg_client.link import Link
-from mpreg_client.runtime.calls import HandlerPool, Ran
+from mpreg_client.parts.path import ServedPath
+from mpreg_client.runtime.calls import HandlerPool, Ran, Run
 from mpreg_client.runtime.handler_call import Served
 from mpreg_client.runtime.slots import Slots
 from mpreg_client.wire.frames import Call, Handled, Offer
@@ -27,7 +29,7 @@ class ServiceTable:
 
     @property
     def for_new_work(self) -> tuple[str, ...]:
-        """The names without those that take the parts of open bodies, which must stay reachable during a drain."""
+        """The names without those that continue open calls, which must stay reachable during a drain."""
         return tuple(service for service in self.offers if not service.startswith(PARTS))
 
     def add(self, offer: Offer, handler: Handler) -> None:
@@ -61,12 +63,17 @@ class ServiceTable:
         now_s = time.monotonic()
         deadline_s = link.deadline_of(call, now_s)
 
-        async def run() -> Ran:
+        async def run(path: ServedPath | None = None) -> Ran:
             outcome = await served.run(
-                call.call, call.service, call.envelope(), call.path, deadline_s, calls.on_busy, calls.task
+                call.call, call.service, call.envelope(), call.path, deadline_s, calls.on_busy, calls.task, path
             )
             if not link.is_writable:
                 await link.wait_writable()
             return outcome
 
-        calls.start(call.call, run, deadline_s - now_s + ROUNDING_S, ended, slots)
+        work: Run = run
+        if call.credit > 0:
+            path = ServedPath(call.credit, partial(link.put_part, call.call), link.name)
+            path.buffer, path.next_hub = link, link.next_hub
+            work = partial(calls.with_path, call.call, path, partial(run, path))
+        calls.start(call.call, work, deadline_s - now_s + ROUNDING_S, ended, slots)

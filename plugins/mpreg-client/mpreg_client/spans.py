@@ -14,6 +14,7 @@ from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapProp
 
 from mpreg_client import __version__
 from mpreg_client.operation import Middleware, Operation
+from mpreg_client.wire.parts import INTERRUPTED
 from mpreg_core.api.headers import encode_headers
 from mpreg_core.api.messages import Message, Reply
 from mpreg_core.errors import InvalidInputError, MpregError
@@ -53,7 +54,9 @@ def rpc_attributes(service: str) -> dict[str, str]:
 
 
 def set_error(span: Span, error: Exception) -> None:
-    """Mark a span as failed."""
+    """Mark a span as failed, unless its call goes on along another path."""
+    if isinstance(error, MpregError) and error.code == INTERRUPTED.code:
+        return
     span.set_attribute("error.type", error.code if isinstance(error, MpregError) else type(error).__name__)
     span.set_status(StatusCode.ERROR, error.message if isinstance(error, MpregError) else None)
 

@@ -40,6 +40,7 @@ from mpreg_client.runtime.thread import ClientThread, default_threads, is_exitin
 from mpreg_client.semaphores import SEMAPHORES
 from mpreg_client.signals import STOP_SIGNALS, defaults_in_children
 from mpreg_client.streams.caller import Stream as AsyncStream
+from mpreg_client.streams.threads import CallerLeftError, unless_caller_left
 from mpreg_client.watch import Watch as AsyncWatch
 from mpreg_client.wire.frames import Offer
 from mpreg_client.wire.selectors import tags_of
@@ -241,12 +242,21 @@ class Client(_Blocking):
         headers: Mapping[str, str] | None = None,
         tags: Mapping[str, str] | None = None,
         key: str | None = None,
+        idempotent: bool = False,
     ) -> "Stream[T]":
         """Call a service whose handler has `yield`. The request is sent when a loop or a `with` block begins."""
 
         async def stream(client: AsyncClient) -> AsyncStream[T]:
             return client.stream(
-                service, payload, item=item, target=target, timeout=timeout, headers=headers, tags=tags, key=key
+                service,
+                payload,
+                item=item,
+                target=target,
+                timeout=timeout,
+                headers=headers,
+                tags=tags,
+                key=key,
+                idempotent=idempotent,
             )
 
         return Stream(self._thread, self._thread.run(stream))
@@ -463,8 +473,10 @@ class Each(_Blocking, Generic[V]):
 
     def __next__(self) -> V:
         try:
-            item: V = self._run(lambda client: anext(self._items))
+            item: V = self._run(lambda client: unless_caller_left(partial(anext, self._items)))
             return item
+        except CallerLeftError:
+            raise GeneratorExit from None
         except StopAsyncIteration:
             raise StopIteration from None
 

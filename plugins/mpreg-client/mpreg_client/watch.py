@@ -13,7 +13,7 @@ from typing import Any, Generic, TypeVar
 import anyio
 from msgspec.structs import replace
 
-from mpreg_client.compat import poll_with_fallback
+from mpreg_client.compat.hubs import poll_with_fallback
 from mpreg_client.typed import typed_entry
 from mpreg_client.watch_progress import NO_RANK, Content, Order, note_answer, note_version
 from mpreg_client.wire.services import EventsAnswer, EventsCall, WatchAnswer, WatchCall

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, TypeVar
 
 import anyio
 
-from mpreg_client.compat import lacks_field
+from mpreg_client.compat.hubs import lacks_field
 from mpreg_client.wire.services import Window
 from mpreg_client.wire.windows import STAMPS_PER_MS, LateWriteError
 from mpreg_core.api.state import Scope

@@ -10,7 +10,7 @@ from typing import Any
 
 from msgspec import MsgspecError
 
-from mpreg_client.compat import explain_refusal
+from mpreg_client.compat.hubs import explain_refusal
 from mpreg_client.wire.jobs import (
     PLACES_MAX,
     Call,

@@ -8,11 +8,13 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from mpreg_client import Client, link, reply_body, request_body, serving_body
-from mpreg_client.bodies import caller as asking
-from mpreg_client.bodies import replies as reply_bodies
+from mpreg_client import Client, ReplyBody, link, reply_body, request_body, serving_body
 from mpreg_client.bodies import server as body_server
-from mpreg_client.bodies.parts import AHEAD, PART_BYTES, Part, Stay
+from mpreg_client.bodies.parts import PART_BYTES
+from mpreg_client.compat.polling import body_replies as reply_bodies
+from mpreg_client.compat.polling import body_server as polled_server
+from mpreg_client.compat.polling import requests as asking
+from mpreg_client.compat.polling.body_messages import AHEAD, Part, Stay
 from mpreg_core.api.messages import Reply
 from mpreg_core.errors import (
     HandlerError,
@@ -61,7 +63,7 @@ async def test_a_part_that_finds_no_room_is_sent_again_more_and_more_seldom(monk
 
     monkeypatch.setattr(asking, "anyio", SimpleNamespace(sleep=rest))
     monkeypatch.setattr(asking, "random", SimpleNamespace(uniform=lambda least, most: most))
-    assert await asking.Exchange(Full(), 60, None)._ask(Stay("b")) == "taken"
+    assert await asking.request_part(Full(), "parts", "hub", Stay("b"), 60) == "taken"
     assert pauses == [0.05, 0.1, 0.2, 0.4, 0.8, 1.0, 1.0]
 
 
@@ -102,7 +104,7 @@ async def test_the_sender_waits_for_the_handler(node):
     async def source():
         for _ in range(40):
             made[0] += 1
-            yield b"x" * 1000
+            yield b"x" * PART_BYTES
 
     async with (
         hub_and_client(node) as (hub, asker),
@@ -316,9 +318,11 @@ async def fetched(asker, service, *args, **more):
         return b"".join([part async for part in parts])
 
 
-@pytest.fixture(params=["a node serves", "a client serves"])
-async def copier(request, node):
+@pytest.fixture(params=["a node serves", "a client serves", "the caller polls"])
+async def copier(request, node, monkeypatch):
     """Who asks `copy`, whose reply is what it was sent, as many times as its payload says."""
+    if request.param == "the caller polls":
+        monkeypatch.delattr(Client, "_open_call")
 
     async def copy(request, body):
         whole = b"".join([part async for part in body])
@@ -344,7 +348,7 @@ async def test_a_reply_arrives_whole_and_in_order(copier, body, times):
 
 
 async def test_a_part_that_comes_again_after_it_was_taken_is_not_kept():
-    incoming = body_server.Incoming()
+    incoming = polled_server.Incoming()
     part = Part(incoming.name, 0, b"x")
     async with aclosing(incoming.read()) as body:
         await incoming.put(part)
@@ -377,7 +381,7 @@ async def test_a_reply_that_was_read_to_its_end_is_asked_for_no_more():
         return Part("body", number, b"x", last=number >= 2)
 
     async with anyio.create_task_group() as tasks:
-        body = reply_bodies.ReplyBody(Reply(None, "hub", ("hub",), 0.0), fetch, tasks)
+        body = ReplyBody(Reply(None, "hub", ("hub",), 0.0), reply_bodies.Fetcher(fetch, tasks).receive)
         for parts in ([b"x", b"x"], []):
             assert [part async for part in body] == parts
     assert sorted(asked) == list(range(2 + AHEAD))
@@ -400,7 +404,7 @@ async def test_the_handler_waits_for_the_reader_and_is_closed_when_that_leaves(n
         try:
             while True:
                 made[0] += 1
-                yield b"x" * 1000
+                yield b"x" * PART_BYTES
         finally:
             closed.set()
 
@@ -409,7 +413,7 @@ async def test_the_handler_waits_for_the_reader_and_is_closed_when_that_leaves(n
 
     async with hub_and_client(node) as (hub, asker), serving_body(hub, "endless", endless):
         async with reply_body(asker, "endless") as parts:
-            assert len(await anext(parts)) == 1000
+            assert len(await anext(parts)) == PART_BYTES
             await anyio.wait_all_tasks_blocked()
             assert made[0] <= 1 + 3 * AHEAD
             assert not closed.is_set()
@@ -487,7 +491,8 @@ async def test_a_reply_that_breaks_off_says_why(node, monkeypatch):
 
 @pytest.mark.slow
 async def test_a_reply_over_the_limit_breaks_off(copier, monkeypatch):
-    monkeypatch.setattr(reply_bodies, "BODY_BYTES_MAX", 1_000_000)
+    for module in (body_server, reply_bodies):
+        monkeypatch.setattr(module, "BODY_BYTES_MAX", 1_000_000)
     assert len(await fetched(copier, "copy", 100, [b"x" * 10_000])) == 1_000_000
     with pytest.raises(PayloadTooLargeError, match="a reply of at most 1000000 bytes"), anyio.fail_after(5):
         await fetched(copier, "copy", 200, [b"x" * 10_000])
@@ -495,14 +500,14 @@ async def test_a_reply_over_the_limit_breaks_off(copier, monkeypatch):
 
 @pytest.mark.slow
 async def test_a_reply_that_nobody_reads_is_given_up(node, monkeypatch):
-    monkeypatch.setattr(reply_bodies, "IDLE_S", 0.1)
+    monkeypatch.setattr(body_server, "IDLE_S", 0.1)
     closed = anyio.Event()
 
     async def endless(request, body):
         async def source():
             try:
                 while True:
-                    yield b"x"
+                    yield b"x" * PART_BYTES
             finally:
                 closed.set()
 

@@ -9,9 +9,10 @@ import msgspec
 import pytest
 
 from mpreg_client import Client, reply_body, request_body, serving_body
-from mpreg_client.bodies import server as body_server
-from mpreg_client.bodies.parts import AHEAD, PART_BYTES, Ended, Fetch, Open, Opened, Part
+from mpreg_client.bodies.parts import PART_BYTES, Open
 from mpreg_client.bodies.server import BodyServer
+from mpreg_client.compat.polling import body_server
+from mpreg_client.compat.polling.body_messages import AHEAD, Ended, Fetch, Opened, Part
 from mpreg_core.api.messages import Request
 from mpreg_core.errors import HandlerError, InvalidInputError, NotFoundError
 
@@ -62,8 +63,8 @@ async def test_two_bodies_that_come_under_one_request_id_are_two(hub_and_client)
         return b"".join([part async for part in body]).decode()
 
     async with anyio.create_task_group() as tasks:
-        bodies = BodyServer(hub, joined, tasks)
-        await hub.serve(bodies.parts, bodies.take)
+        bodies = BodyServer(hub, "joined", joined, tasks, 2)
+        await hub.serve(bodies.calls.parts, bodies.follow)
         request = Request("the same id", "joined", BEGIN, "hub", ("hub",))
         both = [msgspec.convert(await bodies.open(request), Opened) for _ in range(2)]
         for opened, data in zip(both, (b"one", b"two"), strict=True):

@@ -1,5 +1,6 @@
 """A handler with `yield`, and a caller that iterates."""
 
+import threading
 from dataclasses import dataclass
 from itertools import count
 
@@ -19,9 +20,11 @@ from mpreg_client import (
     ReplyTypeError,
     Request,
     RequestTimeoutError,
+    sync,
 )
-from mpreg_client.streams.buffer import ItemBuffer
-from mpreg_client.streams.protocol import AHEAD_BYTES, AHEAD_ITEMS, STREAM
+from mpreg_client.compat.polling.stream_buffer import ItemBuffer
+from mpreg_client.compat.polling.stream_messages import AHEAD_BYTES, AHEAD_ITEMS
+from mpreg_client.streams.protocol import STREAM
 from mpreg_core.limits import STREAM_ITEM_BYTES_MAX
 
 
@@ -54,14 +57,15 @@ async def read(stream, into=None):
 
 
 @pytest.fixture
-def short_waits(monkeypatch):
+def short_polls(monkeypatch):
+    monkeypatch.delattr(Client, "_open_call")
     for name, seconds in {
         "caller.POLL_S": 0.2,
         "server.POLL_S": 0.1,
         "server.IDLE_S": 0.6,
         "server.HOLD_S": 0.3,
     }.items():
-        monkeypatch.setattr(f"mpreg_client.streams.{name}", seconds)
+        monkeypatch.setattr(f"mpreg_client.compat.polling.stream_{name}", seconds)
 
 
 @pytest.mark.slow
@@ -132,8 +136,8 @@ async def test_a_handler_waits_for_its_reader_and_ends_with_it(it):
     async with it.stream("rows", None) as items:
         assert await anext(items) == 0
         await until(lambda: endless.made >= AHEAD_ITEMS - 1)
-        with pytest.raises(OverloadedError, match="1 streams are open"):
-            await read(it.stream("rows", None))
+        with pytest.raises(OverloadedError, match=r"no instance had room|at its limit"):
+            await read(it.stream("rows", None, timeout=0.2))
     await until(lambda: endless.closed == 1)
     assert endless.made <= 3 * AHEAD_ITEMS
 
@@ -161,7 +165,7 @@ async def test_the_timeout_is_for_each_item(it):
 
 @pytest.mark.slow
 @pytest.mark.anyio
-async def test_a_slow_reader_keeps_its_stream_and_a_silent_one_loses_it(node, short_waits):
+async def test_a_slow_reader_keeps_its_polled_stream_and_a_silent_one_loses_it(node, short_polls):
     kept, lost = Endless(), Endless()
     async with (hub := node("hub", "global", "us")), Client(port_of(hub)) as client:
         await client.serve("kept", kept.rows)
@@ -226,3 +230,29 @@ async def test_a_repeated_poll_gets_the_same_batch():
     last = await buffer.take(1, 0)
     assert await buffer.take(1, 0) == last
     assert (last.items, last.is_last) == ([b"2"], True)
+
+
+@pytest.mark.slow
+@pytest.mark.anyio
+@pytest.mark.parametrize(("waits_for", "concurrency"), [("a message", 1), ("something else", None)])
+async def test_a_caller_that_leaves_frees_the_slot_of_a_waiting_thread(node, monkeypatch, waits_for, concurrency):
+    monkeypatch.setattr("mpreg_client.runtime.thread.SERVICE_THREADS", 1)
+    never = threading.Event()
+
+    def program():
+        def feed(request):
+            with client.subscribe("news") as messages:
+                yield "hello"
+                yield next(messages) if waits_for == "a message" else never.wait()
+
+        with sync.Client(port_of(hub)) as client:
+            client.serve("feed", feed, concurrency=concurrency)
+            try:
+                for _ in range(3):
+                    with client.stream("feed", None, timeout=5) as items:
+                        assert next(items) == "hello"
+            finally:
+                never.set()
+
+    async with (hub := node("hub", "global", "us")):
+        await anyio.to_thread.run_sync(program)

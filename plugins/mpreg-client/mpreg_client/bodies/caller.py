@@ -1,59 +1,30 @@
-"""The caller of a streamed body: a payload too large for one request, sent in parts with flow control.
+"""The caller of a streamed body: a payload too large for one request, sent in parts with flow control."""
 
-An ordinary request opens the body, and so picks the instance. The parts are idempotent requests to a private service at
-that instance. Each is answered when the receiver has room, and a fixed window of them is in flight: that is the
-end-to-end flow control. The response to the last part has the handler's result. If that is a body itself, its parts are
-fetched in the same way.
-
-One more request, `Stay`, is in flight while the body is open. So every node and client on the route counts the body as
-running work: one that drains waits for it, and lets its parts pass.
-"""
-
-import random
 import time
-from collections.abc import AsyncIterator, Iterable
-from contextlib import aclosing, asynccontextmanager, suppress
-from typing import TypeVar
+from collections.abc import AsyncIterator, Iterable, Iterator
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager
 
 import anyio
 import msgspec
-from anyio.abc import TaskGroup
 
-from mpreg_client.bodies.parts import (
-    AHEAD,
-    STOP_S,
-    Ended,
-    Fetch,
-    Open,
-    Opened,
-    Part,
-    Stay,
-    check_body,
-    opening,
-    pieces,
-    unwrapped,
-)
+from mpreg_client.arguments import check_timeout
+from mpreg_client.bodies.parts import BODY_FOLLOWS, WINDOW_BYTES, Open, check_body, opening, pieces
 from mpreg_client.bodies.replies import ReplyBody
-from mpreg_client.runtime.background import run_shielded, spawn_detached
-from mpreg_client.traces import current_trace
-from mpreg_client.wire.payload import carry
-from mpreg_client.wire.reasons import Reason, reason_of
+from mpreg_client.compat.polling.body_caller import polled_exchange
+from mpreg_client.middleware import OpenOperation, middleware_of
+from mpreg_client.parts.caller import OutgoingCall
+from mpreg_client.parts.messages import End
+from mpreg_client.parts.path import Opening
+from mpreg_client.wire.payload import carry, decode_payload
 from mpreg_core.api.messages import Body, Json, MessagesApi, Reply
-from mpreg_core.backoff import Backoff
 from mpreg_core.errors import (
     HandlerError,
     InvalidInputError,
     MpregError,
     NoRouteError,
     NotFoundError,
-    OverloadedError,
-    UnavailableError,
+    RequestTimeoutError,
 )
-
-T = TypeVar("T")
-
-RESEND_S = Backoff(0.05, 1.0)
-"""Delay before a part is resent after backpressure."""
 
 
 async def request_body(
@@ -87,13 +58,11 @@ async def request_body(
             reply = await request_body(client, "files.size", bytes(1_000_000))
             assert reply.payload == 1_000_000
     """
-    check_body(body)
-    async with _exchange(asker, service, payload, target, timeout) as exchange:
-        reply, is_body = await exchange.send(body)
-        if is_body:
+    async with reply_body(asker, service, payload, body, target=target, timeout=timeout) as answer:
+        if not answer.ended:
             message = f"{service} replies with a body in parts: call it with mpreg_client.reply_body"
             raise InvalidInputError(message, definite=False)  # its handler ran
-        return reply
+        return answer.reply
 
 
 @asynccontextmanager
@@ -131,152 +100,99 @@ async def reply_body(
             assert b"".join([part async for part in body]) == b"hello"
     """
     check_body(body)
-    async with _exchange(asker, service, payload, target, timeout) as exchange:
-        reply, is_body = await exchange.send(body)
-        yield ReplyBody(reply, exchange.fetch if is_body else None, exchange.tasks)
-
-
-@asynccontextmanager
-async def _exchange(
-    asker: MessagesApi, service: str, payload: Body, target: str | None, timeout_s: float
-) -> AsyncIterator["Exchange"]:
-    """Open a body, and keep it open until the context ends."""
-    with unwrapped():
-        async with anyio.create_task_group() as tasks:
-            exchange = Exchange(asker, timeout_s, tasks)
-            await exchange.open(service, payload, target)
-            tasks.start_soon(exchange.stay)
-            try:
-                yield exchange
-            finally:
-                if not exchange.is_over:
-                    await run_shielded(exchange.stop)
-            tasks.cancel_scope.cancel()
+    check_timeout(timeout)
+    begin: Json = msgspec.to_builtins(Open(*carry(payload), body_follows=True))
+    wrapper = OpenOperation(middleware_of(asker).sending("request", service, payload, None))
+    operation = wrapper.operation
+    headers, trace = (operation.headers, operation.trace) if operation else (None, "")
+    request = Opening(opening(service), begin, timeout, WINDOW_BYTES, target, headers=headers, trace=trace)
+    exchange = Exchange(OutgoingCall(asker, request), service, timeout)
+    try:
+        async with aclosing(pieces(body, InvalidInputError)) as parts, AsyncExitStack() as stack:
+            stack.push_async_callback(exchange.close)
+            if (opened := await exchange.open()) is None:
+                answer = await exchange.send(parts)
+            else:
+                polled = polled_exchange(asker, opened, parts, exchange.begun_s, timeout)
+                answer = await stack.enter_async_context(polled)
+            if operation is not None:
+                operation.result = answer.reply
+            yield answer
+    except MpregError as error:
+        wrapper.end(error)
+        raise
+    finally:
+        wrapper.end()
 
 
 class Exchange:
-    """The caller's side of one request body and its reply body."""
+    """The caller's side of one request body and its reply."""
 
-    def __init__(self, asker: MessagesApi, timeout_s: float, tasks: TaskGroup) -> None:
-        self.tasks = tasks
-        self.is_over = False  # if not, the server must be told to abort
-        self._requester = asker
-        self._begun = time.monotonic()
-        self._timeout_s = timeout_s
-        self._body = self._parts = self._server = ""
+    def __init__(self, call: OutgoingCall, service: str, timeout_s: float) -> None:
+        self._call, self._service, self._timeout_s = call, service, timeout_s
+        self.begun_s = time.monotonic()
 
-    async def open(self, service: str, payload: Body, target: str | None) -> None:
-        """Find the server. If this is cancelled, a body that is opened within `STOP_S` is stopped."""
-        scope, is_over, errors, trace = anyio.CancelScope(), anyio.Event(), list[Exception](), current_trace()
-
-        async def ask() -> None:
-            try:
-                with scope:
-                    await self._open(service, payload, target, trace)
-            except Exception as error:
-                errors.append(error)
-            is_over.set()
-
-        async def abandon() -> None:
-            scope.deadline = anyio.current_time() + STOP_S
-            await is_over.wait()
-            if self._body:
-                await self.stop()
-
-        spawn_detached(ask)
+    async def open(self) -> Reply | None:
+        """Wait until a handler reads the body, or has answered. Return the reply of an instance that must be polled."""
+        call = self._call
         try:
-            await is_over.wait()
-        except anyio.get_cancelled_exc_class():
-            spawn_detached(abandon)
-            raise
-        if errors:
-            raise errors.pop()
-
-    async def _open(self, service: str, payload: Body, target: str | None, trace: str) -> None:
-        begin: Json = msgspec.to_builtins(Open(*carry(payload), body_follows=True))
-        try:
-            answer = await self._requester.request(
-                opening(service), begin, target=target, timeout=self._timeout_s, trace=trace
-            )
+            await call.open()
         except (NoRouteError, NotFoundError) as error:
-            error.message += f"; {service} may be a service that takes no body: call such a service with `request`"
+            if error.definite:
+                advice = "may be a service that takes no body: call such a service with `request`"
+                error.message += f"; {self._service} {advice}"
             raise
-        opened = _read(answer, Opened)
-        self._body, self._parts, self._server = opened.body, opened.parts, answer.served_by
+        await self._wait_for_credit()
+        return call.reply
 
-    async def stay(self) -> None:
-        """Keep a `Stay` request in flight until the exchange is over."""
-        with suppress(MpregError):  # the requests for parts report the error
-            await self._ask(Stay(self._body))
+    async def send(self, parts: AsyncIterator[bytes]) -> ReplyBody:
+        """Send the body, and return the reply. The parts after an early reply are read and dropped."""
+        call = self._call
+        async for part in parts:
+            if await self._wait_for_credit():
+                await call.send(part)
+            else:
+                await anyio.lowlevel.checkpoint()
+        call.end(End())
+        if (head := await self.receive()) is None or (it := call.address) is None:
+            raise HandlerError("expected a response from mpreg_client.serving_body, got none", where=call.where)
+        took_s, is_body = round(time.monotonic() - self.begun_s, 6), head == BODY_FOLLOWS
+        reply = Reply(None if is_body else decode_payload(head), it.path[-1], it.path, took_s, it.instance)
+        if not is_body:
+            await self.receive()  # the outcome
+        return ReplyBody(reply, self.receive if is_body else None)
 
-    async def send(self, body: AsyncIterator[bytes] | Iterable[bytes] | bytes) -> tuple[Reply, bool]:
-        """Send the whole body. Return the reply, and whether a reply body follows."""
-        under_way = anyio.Semaphore(AHEAD)
+    async def receive(self) -> bytes | None:
+        """Return the next item of the reply, or None at its end."""
+        if self._call.is_over:
+            return await self._call.receive()
+        with self._in_time():
+            return await self._call.receive()
 
-        async def send_and_release(part: Part) -> None:
-            try:
-                await self._ask(part)
-            finally:
-                under_way.release()
+    async def close(self) -> None:
+        """Cancel the handler, unless it has ended."""
+        self._call.close(End())
+        await self._call.wait_closed()
 
-        number = 0
-        with unwrapped():
-            async with anyio.create_task_group() as tasks, aclosing(pieces(body, InvalidInputError)) as parts:
-                async for data in parts:
-                    await under_way.acquire()
-                    tasks.start_soon(send_and_release, Part(self._body, number, data))
-                    number += 1
-        reply = await self._ask(Part(self._body, number, last=True))
-        ended = _read(reply, Ended)
-        self.is_over = not ended.body_follows
-        seconds = round(time.monotonic() - self._begun, 6)
-        return Reply(ended.whole, reply.served_by, reply.path, seconds, reply.instance), ended.body_follows
+    async def _wait_for_credit(self) -> bool:
+        """Return False if the handler reads no more. Raises its error."""
+        call = self._call
+        with self._in_time():
+            while not (call.is_over or call.channel.receiver.received):
+                if call.channel.sender.has_credit and not call.is_closed:
+                    return True
+                await call.changed()
+        if call.error is not None and not call.channel.receiver.received:
+            raise call.error
+        return False
 
-    async def fetch(self, number: int) -> Part:
-        """Fetch one part of the reply body."""
-        part = _read(await self._ask(Fetch(self._body, number)), Part)
-        self.is_over = self.is_over or part.last
-        return part
-
-    async def stop(self) -> None:
-        """Tell the server to abort the exchange."""
-        with anyio.move_on_after(STOP_S, shield=True), suppress(MpregError):
-            await self._ask(Fetch(self._body, 0, stop=True))
-
-    async def _ask(self, message: Part | Fetch | Stay) -> Reply:
-        left_s = self._begun + self._timeout_s - time.monotonic()
-        try:
-            return await request_part(self._requester, self._parts, self._server, message, left_s)
-        except MpregError as error:
-            self.is_over = True
-            error.definite = False  # the handler started with the first part
-            raise
-
-
-async def request_part(asker: MessagesApi, parts: str, node: str, message: msgspec.Struct, timeout_s: float) -> Reply:
-    """Send a request to the private service of an open body or stream. After backpressure, it is sent again."""
-    sent, pause_s, begun_s = msgspec.to_builtins(message), RESEND_S.first, time.monotonic()
-    while True:
-        left_s = max(0.001, timeout_s - (time.monotonic() - begun_s))
-        try:
-            return await asker.request(parts, sent, target=node, timeout=left_s, idempotent=True)
-        except MpregError as error:
-            if not _is_backpressure(error) or pause_s >= left_s:
-                raise
-        await anyio.sleep(pause_s * random.uniform(0.5, 1.0))
-        pause_s = RESEND_S.after(pause_s)
-
-
-def _read(reply: Reply, kind: type[T]) -> T:
-    try:
-        return msgspec.convert(reply.payload, kind)
-    except msgspec.ValidationError as error:
-        why = f"expected a response from mpreg_client.serving_body, got something else: {error}"
-        raise HandlerError(why, where=reply.served_by) from None
-
-
-def _is_backpressure(error: MpregError) -> bool:
-    """True if a part was refused as overloaded on its way, and not by the handler itself."""
-    return isinstance(error, OverloadedError | UnavailableError) and (
-        error.definite or reason_of(error.message) is Reason.REPLY_DROPPED
-    )
+    @contextmanager
+    def _in_time(self) -> Iterator[None]:
+        """Raise `RequestTimeoutError` at the deadline. It counts against the instance if the caller was waiting."""
+        message = f"the exchange with {self._service!r} did not end in {self._timeout_s:g} s; raise `timeout`"
+        if (left_s := self.begun_s + self._timeout_s - time.monotonic()) > 0:
+            with anyio.move_on_after(left_s):
+                yield
+                return
+            self._call.close(End(RequestTimeoutError.code, message))
+        raise RequestTimeoutError(message, where=self._call.where, definite=False)

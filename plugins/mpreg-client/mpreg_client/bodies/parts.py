@@ -1,27 +1,25 @@
-"""The protocol of streamed bodies: part size, flow-control window and messages."""
+"""A request with a body is a call with parts in both directions: first the request's bytes, and then the reply's."""
 
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Iterator, Sequence
-from contextlib import AsyncExitStack, aclosing, contextmanager
-from typing import Any
-from uuid import uuid4
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import AsyncExitStack, aclosing
+from typing import Any, TypeAlias
 
 from msgspec import Struct
 
-from mpreg_core.api.messages import Body
-from mpreg_core.errors import HandlerError, InvalidInputError, first_of
-from mpreg_core.names import BODY, PARTS, SERVICE_CHARACTERS_MAX
+from mpreg_core.api.messages import Body, Request
+from mpreg_core.errors import HandlerError, InvalidInputError
+from mpreg_core.names import BODY
 
 PART_BYTES = 256 * 1024
-AHEAD = 4
-"""The window: most parts in flight, and most parts buffered for a reader. Both ends must use the same number."""
+WINDOW_BYTES = 4 * PART_BYTES
+"""The credit by which the sender of a body may be ahead of its reader."""
+
+BODY_FOLLOWS = b""
+"""The first item of a reply is this, or else its whole payload."""
+
+BodyHandler: TypeAlias = Callable[[Request, AsyncIterator[bytes]], Awaitable[Body | AsyncIterator[bytes]]]
 
 _BYTES = bytes | bytearray | memoryview
-
-IDLE_S = 30.0
-"""Idle timeout: a body is aborted if its next part is neither sent nor fetched for this long."""
-
-STOP_S = 1.0
-"""Time for one end to tell the other that it aborts."""
 
 
 class Carried(Struct, omit_defaults=True):
@@ -45,55 +43,6 @@ class Open(Carried, kw_only=True, forbid_unknown_fields=True):
 def opening(service: str) -> str:
     """Return the internal service that opens bodies for `service`. It exists only if `service` takes bodies."""
     return f"{BODY}{service}"
-
-
-def parts_of(service: str) -> str:
-    """Return a new name for the parts of one server's bodies: others at its node may serve the same service.
-
-    It ends with `service`, whose grants then apply, unless it would be too long.
-    """
-    name = f"{PARTS}{uuid4().hex[-16:]}"
-    return f"{name}.{service}" if 0 < len(service) < SERVICE_CHARACTERS_MAX - len(name) else name
-
-
-class Opened(Struct):
-    """The response to `Open`: where to send the parts."""
-
-    body: str
-    parts: str
-
-
-class Part(Struct, tag="part", forbid_unknown_fields=True):
-    """One part, in base64 on the wire. The `last` one has no data; that of a request is answered by `Ended`."""
-
-    body: str
-    number: int
-    data: bytes = b""
-    last: bool = False
-
-
-class Ended(Carried):
-    """The handler returned: a payload, or a body to `Fetch`."""
-
-    body_follows: bool = False
-
-
-class Fetch(Struct, tag="fetch", forbid_unknown_fields=True):
-    """Requests a part of the reply. With `stop`, it aborts the exchange instead."""
-
-    body: str
-    number: int
-    stop: bool = False
-
-
-class Stay(Struct, tag="stay", forbid_unknown_fields=True):
-    """A request that stays in flight until the body and its reply are complete.
-
-    It is under way all that time, so every node and client on the way counts the body as running work: one that drains
-    waits for it.
-    """
-
-    body: str
 
 
 def check_body(body: object) -> None:
@@ -134,12 +83,3 @@ async def _chunks(body: AsyncIterator[bytes] | Iterable[bytes] | bytes) -> Async
     else:
         for chunk in body:
             yield chunk
-
-
-@contextmanager
-def unwrapped() -> Iterator[None]:
-    """Unwrap an error from the exception groups of the tasks around it."""
-    try:
-        yield
-    except BaseExceptionGroup as group:
-        raise first_of(group) from None

@@ -1,265 +1,129 @@
-"""The server of streamed bodies: buffers request parts for the handler, and reply parts for the caller."""
+"""The server of streamed bodies: gives a handler the parts of its request, and sends those of its reply."""
 
-from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, asynccontextmanager, suppress
 from functools import partial
-from typing import TypeAlias
-from uuid import uuid4
+from itertools import count
 
 import anyio
 import msgspec
 from anyio.abc import TaskGroup
 
 from mpreg_client.arguments import check_concurrency
-from mpreg_client.bodies.parts import (
-    AHEAD,
-    IDLE_S,
-    STOP_S,
-    Ended,
-    Fetch,
-    Open,
-    Part,
-    Stay,
-    opening,
-    parts_of,
-    unwrapped,
-)
-from mpreg_client.bodies.replies import Outgoing
-from mpreg_client.runtime.background import run_shielded
-from mpreg_client.runtime.handler_call import stops_task
-from mpreg_client.runtime.nesting import running_call
-from mpreg_client.wire.payload import carry
-from mpreg_core.api.messages import Body, Json, MessagesApi, Request
+from mpreg_client.bodies.parts import BODY_FOLLOWS, WINDOW_BYTES, BodyHandler, Open, opening, pieces
+from mpreg_client.compat.polling.body_server import PolledBodies
+from mpreg_client.middleware import bypass, middleware_of
+from mpreg_client.parts.messages import STOP_S
+from mpreg_client.parts.server import CallServer, IncomingCall, served_path
+from mpreg_client.runtime.background import run_shielded, unwrapped
+from mpreg_client.wire.parts import IDLE_S
+from mpreg_client.wire.payload import encode_payload
+from mpreg_core.api.messages import Body, MessagesApi, Payload, Request
 from mpreg_core.errors import (
-    DeclinedError,
     HandlerError,
     InvalidInputError,
-    MpregError,
-    NotFoundError,
-    OverloadedError,
     PayloadTooLargeError,
     RequestTimeoutError,
     UnavailableError,
-    in_words,
 )
-from mpreg_core.limits import BODIES_OPEN_MAX, BODY_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
-
-REMEMBERED_MAX = 256
-"""Maximum number of finished bodies kept, for `IDLE_S` at most: their last parts may be requested again."""
-
-BodyHandler: TypeAlias = Callable[[Request, AsyncIterator[bytes]], Awaitable[Body | AsyncIterator[bytes]]]
-
-
-class Incoming:
-    """The server's side of a request body: the parts that the handler has not read yet, by number.
-
-    Its name is a capability to read and write it: it is random, and only the caller gets it. The sender is not
-    checked, because a client chooses its own name, and may move to another hub while the body is open.
-    """
-
-    def __init__(self) -> None:
-        self.name = uuid4().hex
-        self._parts: dict[int, Part] = {}
-        self._next = 0
-        self._bytes = 0
-        self._received = anyio.Event()
-        self._taken = anyio.Event()
-        self.ended = anyio.Event()
-        self.stays = anyio.Event()  # a `Stay` is in flight
-        self.scope = anyio.CancelScope()  # of the handler, and of the reply that it makes
-        self.over = anyio.Event()  # nothing runs for it any more, and its caller has all of the reply
-        self.result = Ended(None)
-        self.outgoing: Outgoing | None = None
-        self.error: MpregError | None = None
-
-    async def put(self, part: Part) -> None:
-        """Buffer a part as soon as the window allows it. A duplicate is ignored."""
-        while part.number >= self._next + AHEAD and not self.ended.is_set():
-            await self._taken.wait()
-        if self.error is not None:
-            raise self.error
-        if self.ended.is_set():
-            return  # the handler has stopped reading
-        if part.number >= self._next and part.number not in self._parts:
-            self._bytes += len(part.data)
-            if self._bytes > BODY_BYTES_MAX:
-                self.error = PayloadTooLargeError(f"expected a body of at most {BODY_BYTES_MAX} bytes")
-                self._received.set()
-                raise self.error
-            self._parts[part.number] = part
-            self._received.set()
-
-    async def read(self) -> AsyncGenerator[bytes]:
-        """The parts in order. Raises `RequestTimeoutError` when the next does not come, `PayloadTooLargeError`."""
-        while True:
-            while self._next not in self._parts:
-                if self.error is not None:
-                    raise self.error
-                self._received = anyio.Event()
-                with anyio.move_on_after(IDLE_S) as scope:
-                    await self._received.wait()
-                if scope.cancelled_caught:
-                    raise RequestTimeoutError(f"no part {self._next} of the body came in {IDLE_S:g} s")
-            part = self._parts.pop(self._next)
-            self._next += 1
-            self.wake()
-            if part.last:
-                return
-            yield part.data
-
-    def wake(self) -> None:
-        """Wake the waiters: there is room, or the body has ended."""
-        taken, self._taken = self._taken, anyio.Event()
-        taken.set()
-
-    def end(self, result: "Ended | MpregError") -> None:
-        """The handler has returned, or raised; or the reply that it returned broke off."""
-        if self.outgoing is not None and isinstance(result, MpregError):
-            self.outgoing.fail(result)
-        elif isinstance(result, MpregError):
-            self.error = result
-        else:
-            self.result = result
-        self._parts.clear()  # the handler takes no more
-        self.ended.set()
-        self.wake()
+from mpreg_core.limits import BODIES_OPEN_MAX, BODY_BYTES_MAX, REQUEST_BYTES_MAX
 
 
 class BodyServer:
-    """The open bodies of one service at one server."""
+    """The bodies of one service at one server. `open` handles the service, and `follow` the private one."""
 
-    def __init__(
-        self,
-        server: MessagesApi,
-        handler: BodyHandler,
-        tasks: TaskGroup,
-        concurrency: int | None = None,
-        service: str = "",
-    ) -> None:
-        self._concurrency = concurrency or BODIES_OPEN_MAX
-        self._server = server
+    def __init__(self, server: MessagesApi, service: str, handler: BodyHandler, tasks: TaskGroup, limit: int) -> None:
+        chain = middleware_of(server)
         self._handler = handler
-        self._tasks = tasks
-        self._open: dict[str, Incoming] = {}  # and those that are remembered
-        self._remembered: deque[anyio.CancelScope] = deque()  # as long as one lasts, its body is; the oldest first
-        self.parts = parts_of(service)
+        self._bypass = bypass.get()
+        self.calls = CallServer(service, self._exchange, chain, limit, is_set=True)
+        self._polled = PolledBodies(server, handler, tasks, self.calls.parts, self.calls.slots)
+        self._open_polled = chain.around(self._polled.open)
 
-    async def open(self, request: Request) -> Json:
-        """Open a body, and start its handler."""
+    async def open(self, request: Request) -> Payload:
+        """Run the handler. The hub does not count polled bodies, so no call waits here for one of those."""
+        bypass.set(self._bypass)
         try:
             opened = msgspec.convert(request.payload, Open)
         except msgspec.ValidationError as error:
             why = f"{request.service} takes a body in parts: call it with mpreg_client.request_body ({error})"
             raise InvalidInputError(why) from None
-        if sum(not incoming.over.is_set() for incoming in self._open.values()) >= self._concurrency:
-            raise DeclinedError(f"{self._concurrency} bodies are open at this program, which is the limit")
-        incoming = Incoming()
-        self._open[incoming.name] = incoming
-        untimed = Request(*(getattr(request, name) for name in Request.__struct_fields__))
-        self._tasks.start_soon(self._run, msgspec.structs.replace(untimed, payload=opened.whole), incoming)
-        self._tasks.start_soon(self._stay, request, incoming)
-        try:
-            await incoming.stays.wait()
-        except BaseException:  # the caller is gone, and will never learn the body's name
-            incoming.scope.cancel()
-            raise
-        return {"body": incoming.name, "parts": self.parts}
+        untimed = Request(**msgspec.structs.asdict(request) | {"payload": opened.whole})
+        if (path := served_path()) is None:
+            return await self._open_polled(untimed)
+        return await self.calls.open(untimed, path, 0.0 if self._polled else request.left_s)
 
-    async def _stay(self, request: Request, incoming: Incoming) -> None:
-        """Send a `Stay` through the local node, which may begin to drain before the caller's `Stay` arrives."""
-        stay: Json = msgspec.to_builtins(Stay(incoming.name))
-        here, timeout_s = request.path[-1], REQUEST_TIMEOUT_S_MAX
-        with suppress(MpregError):
-            await self._server.request(self.parts, stay, target=here, timeout=timeout_s, idempotent=True)
-        incoming.stays.set()
-
-    async def _run(self, request: Request, incoming: Incoming) -> None:
-        running_call.set(None)  # the body outlives the call that opened it
-        try:
-            with incoming.scope:
-                async with aclosing(incoming.read()) as body:
-                    result = await self._handler(request, body)
-                if isinstance(result, AsyncIterator):
-                    incoming.outgoing = Outgoing()
-                    incoming.end(Ended(None, body_follows=True))
-                    await incoming.outgoing.fill(incoming.name, result)
-                else:
-                    incoming.end(Ended(*_carried(result)))
-            if incoming.scope.cancelled_caught:
-                incoming.end(_not_open(incoming.name))
-        except DeclinedError as error:  # the body is open here, so it cannot move on
-            incoming.end(OverloadedError(error.message))
-        except MpregError as error:
-            incoming.end(error)
-        except BaseException as error:  # user code: the caller gets the error
-            if stops_task(error):
-                raise
-            incoming.end(HandlerError(in_words(error)))
-        finally:
-            incoming.over.set()
-            if not incoming.scope.cancel_called:
-                await self._remember()
-            del self._open[incoming.name]
-
-    async def _remember(self) -> None:
-        """Wait until the retention of a finished body ends."""
-        with anyio.move_on_after(IDLE_S) as scope:
-            self._remembered.append(scope)
-            if len(self._remembered) > REMEMBERED_MAX:
-                self._remembered.popleft().cancel()
-            await anyio.sleep_forever()
-
-    async def take(self, request: Request) -> Json:
-        """Handle a `Part`, a `Fetch` or a `Stay`."""
-        try:
-            asked = msgspec.convert(request.payload, Part | Fetch | Stay)
-        except msgspec.ValidationError as error:
-            raise InvalidInputError(f"expected a part of a body, or a request for one: {error}") from None
-        incoming = self._open.get(asked.body)
-        if incoming is None:
-            raise _not_open(asked.body)
-        if isinstance(asked, Stay):
-            incoming.stays.set()
-            await incoming.over.wait()
-            return None
-        answer = await (self._give(incoming, asked) if isinstance(asked, Fetch) else self._keep(incoming, asked))
-        encoded: Json = msgspec.to_builtins(answer)
-        return encoded
+    async def follow(self, request: Request) -> Payload:
+        """Handle a later request for a body."""
+        path = served_path()
+        return await (self._polled.take(request) if path is None else self.calls.resume(request, path))
 
     async def finish(self, within_s: float) -> None:
         """Wait until the open bodies have ended, or the time is up."""
         with anyio.move_on_after(within_s):
-            for incoming in tuple(self._open.values()):
-                await incoming.over.wait()
+            await self._polled.wait_idle()
+            await self.calls.wait_idle()
 
-    async def _keep(self, incoming: Incoming, part: Part) -> Ended | None:
-        await incoming.put(part)
-        if not part.last:
-            return None
-        await incoming.ended.wait()
-        if incoming.error is not None:
-            raise incoming.error
-        return incoming.result
-
-    async def _give(self, incoming: Incoming, fetch: Fetch) -> Part | None:
-        if fetch.stop:
-            incoming.scope.cancel()
-            return None
-        if incoming.outgoing is None:
-            raise InvalidInputError(f"the reply to {fetch.body!r} is no body")
-        return await incoming.outgoing.give(fetch.number)
+    async def _exchange(self, request: Request, call: IncomingCall) -> Payload:
+        upload = Upload(call)
+        async with aclosing(upload.read()) as body:
+            result = await self._handler(request, body)
+        upload.check_size()  # the handler may have caught that error
+        if not isinstance(result, AsyncIterator):
+            await call.send(_encode_reply(result))
+            return result
+        await _send_body(call, result)
+        return None
 
 
-def _not_open(body: str) -> NotFoundError:
-    return NotFoundError(f"no body {body!r} is open here: it has ended, or another instance has it")
+class Upload:
+    """The body of a request, as its handler reads it."""
+
+    def __init__(self, call: IncomingCall) -> None:
+        self._call = call
+        self._size = 0
+
+    async def read(self) -> AsyncGenerator[bytes]:
+        """Yield the parts. Raises `RequestTimeoutError` if the next one does not come, and `PayloadTooLargeError`."""
+        for number in count():
+            with anyio.move_on_after(IDLE_S) as idle:
+                part = await self._call.receive(WINDOW_BYTES)
+            if idle.cancelled_caught:
+                raise RequestTimeoutError(f"no part {number} of the body came in {IDLE_S:g} s")
+            if part is None:
+                return
+            self._size += len(part)
+            self.check_size()
+            yield part
+
+    def check_size(self) -> None:
+        """Raise `PayloadTooLargeError` if too much has come."""
+        if self._size > BODY_BYTES_MAX:
+            raise PayloadTooLargeError(f"expected a body of at most {BODY_BYTES_MAX} bytes")
 
 
-def _carried(answer: Body) -> tuple[Json, bytes | None]:
+def _encode_reply(result: Body) -> bytes:
     try:
-        return carry(answer)
+        encoded = encode_payload(result)
     except InvalidInputError as error:
         raise HandlerError(f"the handler's reply: {error.message}") from None
+    if len(encoded) > REQUEST_BYTES_MAX:
+        raise PayloadTooLargeError(f"expected a reply of at most {REQUEST_BYTES_MAX} bytes, got {len(encoded)}")
+    return encoded
+
+
+async def _send_body(call: IncomingCall, body: AsyncIterator[bytes]) -> None:
+    size = 0
+    await call.send(BODY_FOLLOWS)
+    async with aclosing(pieces(body, HandlerError)) as parts:
+        async for part in parts:
+            if (size := size + len(part)) > BODY_BYTES_MAX:
+                raise PayloadTooLargeError(f"expected a reply of at most {BODY_BYTES_MAX} bytes")
+            with anyio.move_on_after(IDLE_S) as idle:
+                if not await call.send(part):
+                    return
+            if idle.cancelled_caught:
+                raise RequestTimeoutError(f"the caller did not fetch parts of the reply for {IDLE_S:g} s")
 
 
 @asynccontextmanager
@@ -278,7 +142,7 @@ async def serving_body(
     :param handler: an async function that takes the `Request` and an async iterator over the parts of its body. It
         returns the reply's payload, or an iterator over the parts of a reply body, which is closed if the caller goes
         away.
-    :param concurrency: the most bodies that are open at once. Further ones go to another instance, or are refused.
+    :param concurrency: the most bodies that are open at once. Further ones wait, or go to another instance.
     :param drain_timeout: seconds to wait for open bodies when the context ends. After an exception, it does not wait.
     :returns: a context manager.
 
@@ -293,18 +157,33 @@ async def serving_body(
     check_concurrency(concurrency)
     with unwrapped():
         async with anyio.create_task_group() as tasks:
-            bodies = BodyServer(server, handler, tasks, concurrency, service)
+            limit = concurrency or BODIES_OPEN_MAX
+            bodies = BodyServer(server, service, handler, tasks, limit)
             offered = (opening(service), service)  # a plain request gets an error that says why
             try:
-                await server.serve(bodies.parts, bodies.take)
-                for each in offered:
-                    await server.serve(each, bodies.open)
+                await server.serve(bodies.calls.parts, bodies.follow)
+                await _offer(server, service, bodies, limit)
                 yield
                 await _withdraw(server, *offered)
                 await bodies.finish(drain_timeout)
             finally:
-                await run_shielded(partial(_withdraw, server, *offered, bodies.parts))
+                try:
+                    await run_shielded(partial(_withdraw, server, *offered, bodies.calls.parts))
+                finally:
+                    await bodies.calls.close()
                 tasks.cancel_scope.cancel()
+
+
+async def _offer(server: MessagesApi, service: str, bodies: BodyServer, limit: int) -> None:
+    token = bypass.set(True)  # `CallServer` applies the middleware to the whole call, and not to its first path
+    try:
+        if hasattr(server, "_open_call"):
+            await server.serve(opening(service), bodies.open, concurrency=limit)
+        else:  # the `serve` of a program's own `MessagesApi` may lack the argument
+            await server.serve(opening(service), bodies.open)
+        await server.serve(service, bodies.open)
+    finally:
+        bypass.reset(token)
 
 
 async def _withdraw(server: MessagesApi, *services: str) -> None:

@@ -3,14 +3,15 @@
 import asyncio
 import logging
 import sys
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from contextvars import copy_context
 from functools import partial
 from typing import Any, TypeAlias
 
 import anyio
 
-from mpreg_core.errors import MpregError
+from mpreg_core.errors import MpregError, first_of
 from mpreg_core.sockets import running_asyncio_loop
 
 logger = logging.getLogger("mpreg.client")
@@ -97,3 +98,12 @@ class DelayedTask:
             self._timer.cancel()
         if self._scope is not None:
             self._scope.cancel()
+
+
+@contextmanager
+def unwrapped() -> Iterator[None]:
+    """Unwrap an error from the exception groups of the tasks around it."""
+    try:
+        yield
+    except BaseExceptionGroup as group:
+        raise first_of(group) from None

@@ -8,6 +8,7 @@ from typing import TypeAlias
 import anyio
 from anyio.abc import TaskGroup
 
+from mpreg_client.parts.path import ServedPath
 from mpreg_client.runtime.awaiters import current_task
 from mpreg_client.runtime.slots import Slots
 from mpreg_client.runtime.timers import Deadlines, OneShot, one_shots
@@ -50,6 +51,7 @@ class HandlerPool:
         self._number = 0
         self._numbers: dict[str, int] = {}  # by call, as long as somebody waits for it
         self._scopes: dict[int, anyio.CancelScope | None] = {}  # by number; None: it has not begun yet
+        self.paths: dict[int, ServedPath] = {}  # by number, of the running calls that take parts
         self._tasks = tasks
         self._queued: deque[_Work] = deque()
         self._idle: list[OneShot[None]] = []  # one for each idle task
@@ -59,7 +61,7 @@ class HandlerPool:
         self._unlimited = self._last = Slots()  # `_last`: of the handler that started last
         self.task: object = None  # of that handler too; asking asyncio for each call takes a system call in Python 3.11
         self._one_shot = one_shots()
-        self._deadlines = Deadlines[int](self._end, self._scopes.__contains__)
+        self._deadlines = Deadlines[int](self._expire, self._scopes.__contains__)
         self.run = self._deadlines.run
 
     def __len__(self) -> int:
@@ -76,6 +78,18 @@ class HandlerPool:
         if not self._waking:
             self._busy_s = 0.0  # the event loop has had its turn
             self._wake()
+
+    async def with_path(self, call: str, path: ServedPath, run: Run) -> Ran:
+        """Run the handler of a call that takes parts."""
+        self.paths[number := self._numbers[call]] = path
+        try:
+            return await run()
+        finally:
+            del self.paths[number]
+
+    def path_of(self, call: str) -> ServedPath | None:
+        """Return the path of a running call."""
+        return self.paths.get(self._numbers.get(call, 0))
 
     def on_busy(self, took_s: float) -> None:
         """Count time for which a handler has held the event loop."""
@@ -107,6 +121,12 @@ class HandlerPool:
         """Cancel a call: end its handler, or never start it. No result is reported."""
         number = self._numbers.pop(call, None)
         if number is not None:
+            if number in self.paths:
+                self.paths[number].is_cancelled = True
+            self._end(number)
+
+    def _expire(self, number: int) -> None:
+        if number not in self.paths or not self.paths[number].is_open:
             self._end(number)
 
     def _end(self, number: int) -> None:

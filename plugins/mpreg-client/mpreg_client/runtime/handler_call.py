@@ -11,6 +11,7 @@ from typing import Any
 
 import anyio
 
+from mpreg_client.parts.path import ServedPath
 from mpreg_client.runtime.awaiters import current_task
 from mpreg_client.runtime.calls import EXPIRED, Ran
 from mpreg_client.runtime.nesting import ExpiredError, RunningCall, running_call, running_calls
@@ -52,9 +53,10 @@ class Served:
         deadline_s: float = inf,
         on_busy: Callable[[float], None] = lambda took_s: None,
         task: object = None,
+        parts: ServedPath | None = None,
     ) -> Coroutine[Any, Any, Ran]:
         """Run the handler for one call, which came along `path`. `on_busy` and `task` are its `HandlerPool`'s."""
-        running = outcome_of(self._handler, call, service, envelope, path, deadline_s, task)
+        running = outcome_of(self._handler, call, service, envelope, path, deadline_s, task, parts)
         return _run_in(self._context.copy(), running, on_busy)
 
 
@@ -66,6 +68,7 @@ async def outcome_of(
     path: tuple[str, ...],
     deadline_s: float = inf,
     task: object = None,
+    parts: ServedPath | None = None,
 ) -> Ran:
     """Run a handler: an empty code and its answer, or an error's code and message.
 
@@ -73,7 +76,7 @@ async def outcome_of(
     Only the node's own services do one thing each, so their errors say whether it took effect.
     `DeclinedError` is the handler's own word that it did nothing: no request raises it.
     """
-    running_call.set(running := RunningCall(deadline_s, task or current_task()))
+    running_call.set(running := RunningCall(deadline_s, task or current_task(), parts))
     running_calls[running] = service
     try:
         payload = decode_payload(envelope.payload)

@@ -8,6 +8,7 @@ from contextvars import ContextVar
 import anyio
 from msgspec import Struct
 
+from mpreg_client.parts.path import ServedPath
 from mpreg_client.runtime.awaiters import is_awaited_by
 from mpreg_core.errors import MpregError, OverloadedError, RequestError
 from mpreg_core.names import INTERNAL, PARTS
@@ -23,6 +24,8 @@ class RunningCall(Struct, gc=False, eq=False):
     deadline_s: float
     task: object = None
     """The task of an async handler, while it runs."""
+    path: ServedPath | None = None
+    """Set if the caller takes parts."""
     is_over: bool = False
     has_failed_request: bool = False
 

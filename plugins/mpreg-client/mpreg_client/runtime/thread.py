@@ -26,6 +26,7 @@ from mpreg_client.runtime.green import Outcome, greenlet_starter, join_threads, 
 from mpreg_client.runtime.nesting import enter_thread
 from mpreg_client.runtime.portal import ClosedError, Portal, Task, elsewhere
 from mpreg_client.streams.producer import Emit, Producer
+from mpreg_client.streams.threads import before_cleanup, interruptible
 from mpreg_client.typed import taking_requests
 from mpreg_core.api.messages import Handler, Request
 from mpreg_core.errors import InvalidInputError, MpregError
@@ -126,12 +127,13 @@ class ClientThread:
         portal, _ = self.start()
 
         def produce(request: Request, emit: Emit) -> None:
-            with closing(call(request)) as items, suppress(ClosedError):
+            with closing(call(request)) as items, suppress(ClosedError, GeneratorExit):
                 for item in items:
                     if not portal.begin(partial(emit, item)).get():
+                        before_cleanup()
                         break
 
-        return Producer(in_worker(produce))
+        return Producer(partial(interruptible, in_worker(produce)))
 
 
 class _Entered(AbstractContextManager[T]):

@@ -11,6 +11,7 @@ from itertools import accumulate
 from typing import Generic, TypeVar
 
 from mpreg_client.shortcuts.keepalive import Keepalive
+from mpreg_client.wire.parts import INTERRUPTED
 from mpreg_client.wire.retries import FAULTS, is_refusal
 from mpreg_core.backoff import Backoff
 from mpreg_core.units import NS_PER_MS, NS_PER_S
@@ -59,13 +60,13 @@ class Upstream(Generic[PathT, ScopeT]):
 
     Upstreams of one `region` are `peers`. `slow_ns` is the time of the first of a run of slow replies, else 0.
     `progress_ns` is that of the last reply, or of the first request after an idle period. `rejections` are those of its
-    `replies` that blame the request.
+    `replies` that blame the request. Calls are `active` until their reply, or until they are accepted and `streaming`.
     """
 
     def __init__(self, hub: str, region: str, share: float, path: PathT, scope: ScopeT) -> None:
         self.hub, self.region, self.share, self.path, self.scope = hub, region, share, path, scope
         self.peers: list[Upstream[PathT, ScopeT]] = []
-        self.active = self.slow_ns = self.progress_ns = self.replies = self.rejections = 0
+        self.active = self.streaming = self.slow_ns = self.progress_ns = self.replies = self.rejections = 0
         self.latency_ns = self.score = 0.0
 
     def acquire(self, size: int) -> None:
@@ -74,9 +75,16 @@ class Upstream(Generic[PathT, ScopeT]):
         self.active += 1
         self.path.active += 1
 
-    def release(self) -> None:
+    def on_accepted(self, now_ns: int) -> None:
+        """Note that a call goes on as a stream."""
+        self.active, self.streaming, self.progress_ns = self.active - 1, self.streaming + 1, now_ns
+
+    def release(self, is_accepted: bool = False) -> None:
         """Undo `acquire`."""
-        self.active -= 1
+        if is_accepted:
+            self.streaming -= 1
+        else:
+            self.active -= 1
         self.path.active -= 1
 
 
@@ -109,16 +117,16 @@ class Flow(Generic[PathT, ScopeT]):
         upstream = upstreams[bisect_right(self._bounds, turn)]
         if not upstream.active:
             upstream.progress_ns = now_ns
-        elif upstream.active > 1 and upstream.peers:
+        if (load := upstream.active + upstream.streaming) > 1 and upstream.peers:
             other = upstream.peers[int(turn * 1e6) % len(upstream.peers)]
-            if _is_stalled(upstream, other):
+            if upstream.active > 1 and _is_stalled(upstream, other):
                 self._suspend(upstream, now_ns, "get no reply")
                 return None
             is_slower = other.latency_ns and upstream.latency_ns > BUSIER * other.latency_ns + SLOW_MARGIN_NS
             margin = other.latency_ns / upstream.latency_ns if is_slower else BUSIER
-            if upstream.active / upstream.share > margin * (other.active + 1) / other.share and not _rejects_more(
-                other, upstream.rejections, upstream.replies
-            ):
+            if load / upstream.share > margin * (
+                other.active + other.streaming + 1
+            ) / other.share and not _rejects_more(other, upstream.rejections, upstream.replies):
                 other.progress_ns = other.progress_ns if other.active else now_ns
                 return other
         return upstream
@@ -183,7 +191,7 @@ class Flow(Generic[PathT, ScopeT]):
             upstream.score += SCORE_OF_TIMEOUT if code == "timeout" else 1
             if upstream.score >= SCORE_TO_SUSPEND:
                 self._suspend(upstream, now_ns, "fail")
-        elif code not in FAULTS and delivered and upstream.peers:
+        elif code not in FAULTS and delivered and upstream.peers and code != INTERRUPTED.code:
             self._on_rejection(upstream, now_ns)
 
     def _on_rejection(self, upstream: Upstream[PathT, ScopeT], now_ns: int) -> None:

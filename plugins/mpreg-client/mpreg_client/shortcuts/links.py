@@ -27,6 +27,7 @@ from mpreg_client.wire.frames import (
     HubShare,
     InstanceScope,
     MoveOn,
+    Part,
     Pong,
     ShortcutOffer,
 )
@@ -242,6 +243,7 @@ class ClientShortcuts:
     async def _finish(self, link: Link) -> None:
         await link.left.wait()
         while self._calls.of(link):
+            self._calls.go_away(link)
             await anyio.sleep(seconds(TICK_NS))
             link.ping()  # the hub ends a silent session
         raise BrokenLinkError(f"the client disconnected from {link.hub}")
@@ -252,6 +254,8 @@ class ClientShortcuts:
         for message in messages:
             if isinstance(message, Answer):
                 self._calls.answer(message)
+            elif isinstance(message, Part) and isinstance(message.call, int):
+                self._calls.on_part(link, message.call, message)
             elif isinstance(message, ClientWelcome):
                 raise BrokenLinkError(message.message)
             elif isinstance(message, Pong) and not message.known:

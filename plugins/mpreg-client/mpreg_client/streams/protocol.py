@@ -1,52 +1,28 @@
-"""The protocol of streams.
+"""A stream is a call with parts in one direction. Each item is a payload, and there is no limit of size or time."""
 
-An ordinary request with the header `STREAM` opens a stream, so routing, tags, keys and grants apply as to any other.
-Its reply has the first `Batch`. The caller polls for the others at a private service of that instance, as for the parts
-of a body. Unlike a body, a stream has no limit of size or time, and each poll returns whatever items there are.
-"""
-
-from msgspec import Struct
+from mpreg_client.wire.payload import encode_payload
+from mpreg_core.api.messages import Payload, Response
+from mpreg_core.errors import HandlerError, InvalidInputError, PayloadTooLargeError
+from mpreg_core.limits import STREAM_ITEM_BYTES_MAX
 
 STREAM = "mpreg-stream"
-"""Marks the opening request. In the reply, it has the stream's id, a space, and the service to poll."""
+"""This header marks the request that opens a stream."""
 
-AHEAD_ITEMS, AHEAD_BYTES = 256, 128 * 1024
-"""Flow control: a handler waits at its `yield` while so much waits for the next poll."""
-
-POLL_S = 10.0
-"""The longest wait of a poll, and the interval of keepalives. A stream without either for `IDLE_S` is aborted."""
+WINDOW_BYTES = 256 * 1024
+"""The credit by which a handler may be ahead of its reader: 512 small items."""
 
 
-class Batch(Struct, array_like=True):
-    """Encoded items. If it `is_last`, the handler has ended after them, with the error `code` if there is one."""
-
-    items: list[bytes]
-    is_last: bool = False
-    code: str = ""
-    message: str = ""
-    retry_after_ms: int = 0
-
-
-class Poll(Struct, tag="poll"):
-    """Acknowledges the first `received` items, and asks for a `Batch` of the next. It may be repeated."""
-
-    stream: str
-    received: int
-
-
-class KeepAlive(Struct, tag="keepalive"):
-    """The caller is still there, although it reads slowly."""
-
-    stream: str
-
-
-class Cancel(Struct, tag="cancel"):
-    """The caller wants no more items."""
-
-    stream: str
-
-
-class Hold(Struct, tag="hold"):
-    """The server's request to itself, in flight while the stream is open, so that a drain waits for the stream."""
-
-    stream: str
+def encode_item(item: Payload) -> bytes:
+    """Return what a handler has yielded as an item. Raises `HandlerError` and `PayloadTooLargeError`."""
+    if isinstance(item, Response):
+        raise HandlerError(
+            "expected an item of a stream, got a `Response`: items have no headers, so yield its payload"
+        )
+    try:
+        encoded = encode_payload(item)
+    except InvalidInputError as error:
+        raise HandlerError(f"the handler's item: {error.message}") from None
+    if len(encoded) > STREAM_ITEM_BYTES_MAX:
+        message = f"expected an item of at most {STREAM_ITEM_BYTES_MAX} bytes, got {len(encoded)}; yield it in parts"
+        raise PayloadTooLargeError(message)
+    return encoded

@@ -33,6 +33,8 @@ class RequestEnvelope(Struct, frozen=True, gc=False):
     - `trace`: the caller's `traceparent` (W3C Trace Context), or empty.
     - `identity`: the verified caller, set by the first node. No frame from a client has this field.
     - `headers`: None if a node without headers has passed the request on, so that the reply can have none.
+    - `credit`: the bytes that the handler may push in parts at first. 0 if the caller takes no parts, or if a node
+      that cannot relay them has passed the request on.
 
     On the wire, the fields are spread over `ClientRequest`, `RequestFrame` and `Call`, whose `of` and `envelope`
     convert. To add a field, append it here and to those three, with a default.
@@ -44,6 +46,7 @@ class RequestEnvelope(Struct, frozen=True, gc=False):
     trace: Name = ""
     identity: Principal | None = None
     headers: HeaderBlock | None = b""
+    credit: int = 0
 
 
 class InstanceScope(Struct, frozen=True, array_like=True, gc=False):
@@ -105,6 +108,7 @@ class ClientRequest(Struct, frozen=True, array_like=True, tag=2, gc=False):
     failed_at: Name = ""
     headers: HeaderBlock = b""
     selector: Selector | None = None
+    credit: int = 0
 
     @staticmethod
     def of(
@@ -121,12 +125,12 @@ class ClientRequest(Struct, frozen=True, array_like=True, tag=2, gc=False):
         """Return the frame that carries an envelope to the hub."""
         return ClientRequest(
             number, service, it.payload, it.budget_ms, idempotent, target, hedge_ms, it.trace, scope, 0, False, "",
-            it.headers or b"", selector,
+            it.headers or b"", selector, it.credit,
         )  # fmt: skip
 
     def envelope(self, client: str, identity: Principal | None = None) -> RequestEnvelope:
         """Return the envelope, with the name and the identity that the hub knows the client by."""
-        return RequestEnvelope(self.payload, self.budget_ms, client, self.trace, identity, self.headers)
+        return RequestEnvelope(self.payload, self.budget_ms, client, self.trace, identity, self.headers, self.credit)
 
 
 class Offer(Struct, frozen=True, array_like=True, tag=3):
@@ -243,17 +247,21 @@ class Call(Struct, frozen=True, array_like=True, tag=10, gc=False):
     deadline_ns: int = 0
     identity: Principal | None = None
     headers: HeaderBlock | None = None
+    credit: int = 0
 
     @staticmethod
     def of(call: str, service: str, it: RequestEnvelope, path: Path, budget_ms: int, deadline_ns: int = 0) -> "Call":
         """Return the frame that carries an envelope to a client's handler, with the budget that is left."""
         return Call(
-            call, service, it.payload, path, budget_ms, it.client, it.trace, deadline_ns, it.identity, it.headers
-        )
+            call, service, it.payload, path, budget_ms, it.client, it.trace, deadline_ns, it.identity, it.headers,
+            it.credit,
+        )  # fmt: skip
 
     def envelope(self) -> RequestEnvelope:
         """Return the envelope."""
-        return RequestEnvelope(self.payload, self.budget_ms, self.client, self.trace, self.identity, self.headers)
+        return RequestEnvelope(
+            self.payload, self.budget_ms, self.client, self.trace, self.identity, self.headers, self.credit
+        )
 
 
 class Delivery(Struct, frozen=True, array_like=True, tag=11, gc=False):
@@ -358,5 +366,18 @@ class ShortcutOffer(Struct, frozen=True, array_like=True, tag=20):
     needs_tls: bool = False
 
 
-FROM_CLIENT = (ClientHello, ClientRequest, Offer, Handled, Publish, Subscribe, Ping, CancelRequest, Took, FindShortcut)
-TO_CLIENT = (ClientWelcome, Answer, Call, Delivery, Done, Pong, MoveOn, CancelCall, QueueDelivery, ShortcutOffer)
+class Part(Struct, frozen=True, array_like=True, tag=21, gc=False):
+    """A part of a call with `credit`, in either direction. The instance accepts the call with its first part.
+
+    `call` is the number of a `ClientRequest`, or the id of a `Call`. Unless it `has_items`, it only controls the flow.
+    """
+
+    call: int | Name
+    payload: bytes
+    has_items: bool = False
+
+
+FROM_CLIENT = (
+    ClientHello, ClientRequest, Offer, Handled, Publish, Subscribe, Ping, CancelRequest, Took, FindShortcut, Part,
+)  # fmt: skip
+TO_CLIENT = (ClientWelcome, Answer, Call, Delivery, Done, Pong, MoveOn, CancelCall, QueueDelivery, ShortcutOffer, Part)

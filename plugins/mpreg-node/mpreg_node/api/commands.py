@@ -10,6 +10,7 @@ from msgspec import Struct
 
 from mpreg_client.arguments import request_payload
 from mpreg_client.flow_control.outgoing_writes import OutgoingWrites
+from mpreg_client.parts.path import CallPath
 from mpreg_client.wire.outcomes import error_in
 from mpreg_client.wire.payload import decode_payload
 from mpreg_client.wire.selectors import Selector
@@ -57,11 +58,13 @@ class Commands:
         hedge_s: float | None = None,
         selector: Selector | None = None,
         heard: Callable[[Outcome], None] | None = None,
+        path: CallPath | None = None,
         **envelope: Any,
     ) -> Reply:
         """Send a request. Raises its `RequestError`, `InvalidInputError` or `PayloadTooLargeError`.
 
         `heard` is called with the outcome first, also on failure. `envelope` sets fields of `RequestEnvelope`.
+        `path` sends and gets the parts of the call.
         """
         encoded = request_payload(service, payload, target, timeout_s, hedge_s, idempotent=idempotent)
         request_ids: list[str] = []
@@ -82,6 +85,8 @@ class Commands:
                 **envelope,
             )
             request_ids.append(request_id)
+            if path is not None:
+                self._driver.paths[request_id], path.send = path, partial(self._send_part, request_id)
 
         try:
             outcome: Outcome = await self._driver.perform(ask)
@@ -90,6 +95,9 @@ class Commands:
                 for request_id in request_ids:
                     core.requests.cancel(request_id)
             raise
+        finally:
+            if path is not None and request_ids:
+                del self._driver.paths[request_ids[0]]
         if heard is not None:
             heard(outcome)
         reply = outcome.reply
@@ -104,6 +112,10 @@ class Commands:
             reply.instance,
             decode_headers(reply.headers),
         )
+
+    def _send_part(self, request_id: str, payload: bytes, has_items: bool) -> None:
+        with self._driver.step() as core:
+            core.requests.parts.from_caller(request_id, payload, has_items)
 
     async def ask(self, node: NodeId, service: str, call: Struct, kind: type[ResultT], **how: Any) -> ResultT:
         """Call an internal service of another node. `how` is as in `request`."""

@@ -104,7 +104,8 @@ def _traffic(core: NodeCore, service: str, local: LocalInstance) -> Traffic:
     backend = core.requests.locator.planner.breakers.find(service, local.key)
     if backend is not None:
         return backend.traffic(core.state.now_ns)
-    return structs.replace(NO_TRAFFIC, concurrency=concurrency_of(local.concurrency, is_adaptive=local.is_adaptive))
+    limit = min(filter(None, (local.concurrency, local.streams)), default=0)
+    return structs.replace(NO_TRAFFIC, concurrency=concurrency_of(limit, is_adaptive=local.is_adaptive))
 
 
 def _described(core: NodeCore, service: str, local: LocalInstance) -> Instance:

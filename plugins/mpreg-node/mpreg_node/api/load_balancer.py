@@ -1,20 +1,24 @@
 """Pick and report: the node's load balancer and circuit breakers, for a listener that connects to instances itself."""
 
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Self, get_args
 
 import anyio
 
+from mpreg_client.wire.selectors import selector_of
 from mpreg_core.api.node import NodeApi
 from mpreg_core.errors import InvalidInputError, NoRouteError
 from mpreg_core.units import ns, seconds
 from mpreg_node.api.catalog_cache import MOVING_S
 from mpreg_node.api.running_node import RunningNode
 from mpreg_node.features.requests.breakers import Result
+from mpreg_node.features.requests.dispatcher import BREAKDOWN_POLL_NS
+from mpreg_node.features.requests.frames import FlowKey
 from mpreg_node.features.requests.hold_policy import GONE_NS, LOST_NS, WAITS_NS
 from mpreg_node.features.requests.limiter import Verdict
 from mpreg_node.features.requests.picker import Pick, RouteState
+from mpreg_node.features.requests.subsets import Selection
 
 _RESULTS = (*get_args(Result), None)
 
@@ -43,13 +47,46 @@ class LoadBalancer:
             raise NoRouteError(begun)
         return Attempt(self, begun[0], begun[1], not avoid)
 
-    def claim(self, service: str, avoid: tuple[str, ...] = ()) -> "Attempt":
-        """As `begin`, but within the instance's concurrency limit: send nothing until the attempt `has_slot`."""
+    def claim(
+        self,
+        service: str,
+        avoid: tuple[str, ...] = (),
+        *,
+        tags: Mapping[str, str] | None = None,
+        key: str | None = None,
+    ) -> "Attempt":
+        """As `begin`, but within the instance's concurrency limit: send nothing until the attempt `has_slot`.
+
+        `tags` and `key` are as in `request`. With either, await `prepare` first.
+        """
+        selector = selector_of(tags, key, None) if tags or key else None
         with self._step() as core:
-            found = core.picker.claim(self._name, service, avoid)
+            found = core.picker.claim(self._name, service, avoid, selector)
         if isinstance(found, str):
             raise NoRouteError(found)
         return Attempt(self, found[0], found[1], not avoid, found[2])
+
+    async def prepare(self, service: str, *, tags: Mapping[str, str] | None = None, key: str | None = None) -> None:
+        """Wait until other hubs have reported what a pick by `tags` or `key` needs. Raises `InvalidInputError`."""
+        if (selector := selector_of(tags, key, None)) is not None:
+            await self._await_breakdowns(FlowKey(service, selection=Selection.of(selector)))
+
+    async def prepare_picks(self, route: RouteState) -> None:
+        """As `prepare`, before `continue_picks`."""
+        if route.selection is not None:
+            await self._await_breakdowns(route.flow())
+
+    async def _await_breakdowns(self, flow: FlowKey) -> None:
+        while True:
+            with self._step() as core:
+                if not core.picker.lacks_breakdowns(flow):
+                    return
+            await anyio.sleep(seconds(BREAKDOWN_POLL_NS.delay(1)))
+
+    def count(self, requests: Sequence[tuple[str, str, int]]) -> None:
+        """Add ended requests to the services' metrics. Each has its service, error code or "", and latency in ns."""
+        with self._step() as core:
+            core.picker.count(requests)
 
     def saturated(self, service: str) -> tuple[str, ...]:
         """Return the keys of the instances that are known to have no room. The surplus of others may avoid them."""
@@ -112,11 +149,11 @@ class Attempt:
         self.is_open = True
         self.has_slot = has_slot
 
-    def claim_remote(self, service: str, key: str, concurrency: int) -> None:
+    def claim_remote(self, service: str, key: str, concurrency: int, streams: int = 0) -> None:
         """Name the instance behind the hub of a claim, as in the last hub's pick. This node keeps a limit for it."""
         if self.is_open and not self.has_slot and not self.pick.endpoint:
             with self._balancer._step() as core:
-                self.has_slot = core.picker.claim_remote(self._number, service, key, concurrency)
+                self.has_slot = core.picker.claim_remote(self._number, service, key, concurrency, streams)
 
     async def wait(self, caller: str, waited_s: float, left_s: float, *, may_spill: bool) -> tuple[Verdict, float]:
         """Wait for a slot, in turn with other callers. Return the verdict, and the retry-after of a refusal in seconds.
@@ -131,6 +168,20 @@ class Attempt:
         )
         self.has_slot = verdict == "start"
         return verdict, retry_after_ms / 1000
+
+    def on_head(self, *, budget_ms: int = 0) -> None:
+        """Report that a response has begun, and that its body follows. `budget_ms` is as in `end`.
+
+        The attempt stays in flight until `end`, and counts against the instance's `streams`.
+        """
+        if self.is_open:
+            with self._balancer._step() as core:
+                core.picker.on_head(self._balancer._name, self._number, self.is_first, budget_ms)
+
+    def on_first_byte(self) -> bool:
+        """Report, after `on_head`, that the body has begun. Return False if it was idle, and so has no latency."""
+        with self._balancer._step() as core:
+            return self.is_open and core.picker.on_first_byte(self._number)
 
     def end(self, result: Result | None, message: str = "", *, budget_ms: int = 0, is_late: bool = False) -> None:
         """Report the result to the backend's circuit breaker. Only the first call counts.

@@ -13,7 +13,9 @@ from mpreg_client.arguments import check_concurrency, check_texts, check_timeout
 from mpreg_client.consumers import receiving
 from mpreg_client.federation import Federation
 from mpreg_client.handlers import adapt
+from mpreg_client.parts.path import CallPath, Opening
 from mpreg_client.runtime.nesting import parent_of
+from mpreg_client.streams.producer import Producer
 from mpreg_client.subscriptions import Subscriptions
 from mpreg_client.traces import current_trace
 from mpreg_client.typed import read_reply, taking_requests
@@ -36,7 +38,7 @@ from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
 from mpreg_core.api.headers import decode_headers, encode_headers
 from mpreg_core.api.identity import Identity, Principal
 from mpreg_core.api.members import MemberSeen, PoolSeen
-from mpreg_core.api.messages import AnyHandler, Body, Handler, Json, Message, Payload, Value, typed_node_request
+from mpreg_core.api.messages import AnyHandler, Body, Handler, Json, Message, Payload, Reply, Value, typed_node_request
 from mpreg_core.api.node import (
     AddedCheck,
     Check,
@@ -71,7 +73,7 @@ from mpreg_core.errors import (
     MpregError,
     NotFoundError,
 )
-from mpreg_core.limits import NAME_CHARACTERS_MAX
+from mpreg_core.limits import NAME_CHARACTERS_MAX, STREAMS_OPEN_MAX
 from mpreg_core.units import ns
 from mpreg_node.access.enforcement import Access
 from mpreg_node.api.catalog import catalog_of, check_call, once_each
@@ -345,6 +347,21 @@ class RunningNode(Federation, NodeApi):
                 operation.result = came
             return came if reply is None else read_reply(service, came.payload, reply, came.served_by)
 
+    async def _open_call(self, it: Opening, path: CallPath) -> Reply:
+        with self._span(it.service, it.trace) as told:
+            return await self.commands.request(
+                it.service,
+                it.payload,
+                target=it.target,
+                timeout_s=it.timeout_s,
+                idempotent=it.idempotent,
+                selector=selector_of(it.tags, it.key, it.target),
+                path=path,
+                trace=told,
+                headers=encode_headers(it.headers),
+                credit=it.credit,
+            )
+
     def _span(self, service: str, trace: str) -> AbstractContextManager[str]:
         """A span around a request, if this node traces. Gives the `traceparent` that goes along with the request."""
         if trace:
@@ -363,9 +380,11 @@ class RunningNode(Federation, NodeApi):
         check_timeout(timeout)
         check_texts(service=service)
         check_concurrency(concurrency)
-        async with self._handlers.serving(service, adapt(handler), concurrency) as adapted:
+        given = adapt(handler)
+        streams = STREAMS_OPEN_MAX if isinstance(given, Producer) else 0
+        async with self._handlers.serving(service, given, concurrency or streams, is_set=bool(concurrency)) as adapted:
             with self._driver.step() as core:
-                core.registry.serve(service, None, concurrency, tags_of(tags))
+                core.registry.serve(service, None, concurrency, tags_of(tags), streams)
             self.add_handler(service, adapted, concurrency or 0)
             self._loops.services.add(service)
 

@@ -87,7 +87,7 @@ class NodeCore(Kernel):
         services = ClientServices(state, self.registry)
         hold_policy = HoldPolicy(state, self.uplink, self.directory)
         self.requests = Requests(state, locator, hold_policy, Suggestions(state, self.directory), services.serving)
-        self.picker = Picker(state, self.directory, locator)
+        self.picker = Picker(state, self.directory, locator, self.requests.parts.attempts)
         self.decisions = Decisions(state, self.replication)
         self.rollback = Rollback(state, self.replication, self.decisions)
         self.compaction = Compaction(state, self.replication, self.decisions, self.rollback)

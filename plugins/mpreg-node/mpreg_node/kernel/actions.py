@@ -80,6 +80,15 @@ class Abandon(Struct, frozen=True):
     call: str
 
 
+class PassPart(Struct, frozen=True):
+    """Give a part of a call to this node's own program: to its handler, or to its caller."""
+
+    call: str
+    payload: bytes
+    has_items: bool
+    is_for_handler: bool
+
+
 class CheckHealth(Struct, frozen=True):
     """Run the health `check` of a registered instance. Call `on_checked(cluster, error)` within `timeout_ns`.
 
@@ -109,5 +118,7 @@ class Resolve(Struct, frozen=True):
     hosts: tuple[str, ...]
 
 
-Action: TypeAlias = Transmit | WriteRecord | Occurrence | Invoke | Abandon | CheckHealth | AskOutside | Resolve
+Action: TypeAlias = (
+    Transmit | WriteRecord | Occurrence | Invoke | Abandon | PassPart | CheckHealth | AskOutside | Resolve
+)
 """Everything that a driver must execute. It passes an `Occurrence` to observers."""

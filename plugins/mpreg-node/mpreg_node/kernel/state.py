@@ -220,8 +220,8 @@ class NodeState:
     def refuses(self, service: str) -> bool:
         """True if this node drains, and the service is new work.
 
-        A draining node still accepts the parts of an open body. It also still lists its instances for other nodes, or
-        the catalog would have a gap during each update.
+        A draining node still accepts what continues an open call. It also still lists its instances for other nodes,
+        or the catalog would have a gap during each update.
         """
         return self.draining and not (self.phase == "draining" and (service.startswith(PARTS) or service in CONTINUED))
 

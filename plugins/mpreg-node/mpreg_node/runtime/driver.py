@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 import anyio
 from anyio.abc import TaskGroup, TaskStatus
 
+from mpreg_client.parts.path import CallPath
 from mpreg_client.runtime.timers import Alarm, OneShot, one_shots
 from mpreg_client.wire.outcomes import NODE_STOPPED, error_at
 from mpreg_core.api.identity import Identity
@@ -34,6 +35,7 @@ from mpreg_node.kernel.actions import (
     AskOutside,
     CheckHealth,
     Invoke,
+    PassPart,
     Resolve,
     Transmit,
     WriteRecord,
@@ -114,6 +116,7 @@ class Driver:
         self.cut_off: dict[PoolTier, str] = {}  # why the transport reaches nobody in the pool of a tier
         self._on_occurrences = on_occurrences
         self._waiters: set[Waiter] = set()
+        self.paths: dict[str, CallPath] = {}  # of the calls with parts that the own program has made
         self._work: list[Action] = []
         self._routed: defaultdict[Endpoint, list[bytes]] = defaultdict(list)  # frames of the work that is under way
         self._deferred: deque[Transmit] = deque()  # consensus frames of this turn of the event loop
@@ -156,13 +159,14 @@ class Driver:
         self.tasks = tasks
         self._one_shot, self._alarm, self._later = one_shots(), Alarm(), end_of_turn(tasks)
         self.outbox = Outbox(self.transport, tasks, self._on_outbox_dropped, self._input("on_unsent"))
-        self.handlers = Handlers(tasks, self._on_handled, self._input("on_checked"), self._callers)
+        self.handlers = Handlers(tasks, self._on_handled, self._input("on_checked"), self._callers, self._send_part)
         companions = Companions(tasks, self._input("on_answer"))
         self.resolver = Resolver(tasks, lambda: self.core.itself.state, self._input("on_resolved"), self._on_address)
         self._executors = {
             Resolve: self.resolver.start,
             Invoke: self.handlers.start,
             Abandon: lambda action: self.handlers.abandon(action.call),
+            PassPart: self._pass_part,
             CheckHealth: self.handlers.check,
             WriteRecord: self._append,
             AskOutside: lambda action: companions.ask(self.core, action),
@@ -304,6 +308,15 @@ class Driver:
         self.carry_out(
             self.core.on_handled(clock.now_ns(), call, code, payload, message, delivered=delivered, headers=headers)
         )
+
+    def _send_part(self, call: str, payload: bytes, has_items: bool) -> None:
+        with self.step() as core:
+            core.requests.parts.from_instance(call, payload, has_items)
+
+    def _pass_part(self, part: PassPart) -> None:
+        path = self.handlers.path_of(part.call) if part.is_for_handler else self.paths.get(part.call)
+        if path is not None:
+            path.receive(part.payload, part.has_items)
 
     def _on_outbox_dropped(self, plane: Plane, reason: str, count: int) -> None:
         self.core.state.count("mpreg_frames_out_dropped_total", count, plane=plane, reason=reason)

@@ -5,6 +5,7 @@ from functools import partial
 
 from anyio.abc import TaskGroup
 
+from mpreg_client.parts.path import ServedPath
 from mpreg_client.runtime.calls import Ended, HandlerPool, Run
 from mpreg_client.runtime.handler_call import Served
 from mpreg_client.runtime.slots import Slots
@@ -25,17 +26,25 @@ Checked = Callable[..., None]
 class Handlers:
     """This node's handlers by service. `run` must be running; `abandon` cancels the handler of a call.
 
-    `callers` make the calls to registered applications.
+    `callers` make the calls to registered applications. `send_part` takes the fields of a `Part`.
     """
 
-    def __init__(self, tasks: TaskGroup, handled: Ended, checked: Checked, callers: Callers | None = None) -> None:
+    def __init__(
+        self,
+        tasks: TaskGroup,
+        handled: Ended,
+        checked: Checked,
+        callers: Callers | None = None,
+        send_part: Callable[[str, bytes, bool], None] = lambda *part: None,
+    ) -> None:
+        self._send_part = send_part
         self._tasks = tasks
         self._handled = handled
         self._by_name: dict[str, Served] = {}
         self._slots: dict[str, Slots] = {}
         self._checked = checked
         self._calls = HandlerPool(tasks)
-        self.run, self.abandon = self._calls.run, self._calls.cancel
+        self.run, self.abandon, self.path_of = self._calls.run, self._calls.cancel, self._calls.path_of
         self.callers = callers or Callers()
         self.close = self.callers.close
 
@@ -58,9 +67,13 @@ class Handlers:
             run = partial(self.callers.post, invoke)
         elif served is not None:
             slots, deadline_s = self._slots[invoke.service], seconds(invoke.deadline_ns)
-            run = partial(served.run, invoke.call, invoke.service, invoke.envelope(), invoke.path, deadline_s)
+            envelope = invoke.envelope()
+            run = partial(served.run, invoke.call, invoke.service, envelope, invoke.path, deadline_s)
             if not invoke.service.startswith(INTERNAL):  # pauses would split the batches of writes
                 run = partial(run, self._calls.on_busy)
+                if envelope.credit > 0:
+                    path = ServedPath(envelope.credit, partial(self._send_part, invoke.call))
+                    run = partial(self._calls.with_path, invoke.call, path, partial(run, None, path))
         elif not self._by_name:  # every node serves something as soon as it has started
             message = "the node has just started, and serves nothing yet; retry"
             self._handled(invoke.call, UnavailableError.code, b"", message, False)

@@ -11,6 +11,7 @@ import anyio
 from mpreg_core import InvalidInputError, MpregError, Principal
 from swarm.chance import impatiently, log_uniform
 from swarm.federation import Host, Violation
+from swarm.slots import miscounts
 from swarm.trouble import Trouble
 
 
@@ -64,6 +65,11 @@ class Workload:
     def require(self, holds: object, text: str) -> None:
         if not holds:
             self.federation.fail(Violation(self.name, text))
+
+    def check_slots(self) -> None:
+        for hub in self.federation.hubs:
+            if hub.is_running:
+                self.require(not (found := hub.look(miscounts)), f"at {hub.name}: {found}")
 
     def identity_of(self, host: Host) -> Principal | None:
         """What receivers must see of a program."""

@@ -15,6 +15,7 @@ from mpreg_client.wire.frames import (
     FindShortcut,
     Handled,
     Offer,
+    Part,
     Ping,
     Publish,
     Subscribe,
@@ -114,7 +115,7 @@ RULES: dict[type[Struct], Callable[[ClientSession, Any, NodeId], None] | None] =
     Offer: _offer,
     Publish: lambda session, publish, _: session.access.require("publish", publish.topic),
     Subscribe: _subscribe,
-    **dict.fromkeys((CancelRequest, Handled, Ping, Took)),
+    **dict.fromkeys((CancelRequest, Handled, Part, Ping, Took)),
 }
 """The rule of each message after the hello. Those without one only continue what the session itself began."""
 

@@ -25,6 +25,7 @@ from mpreg_client.wire.frames import (
     InstanceScope,
     MoveOn,
     Offer,
+    Part,
     Ping,
     Pong,
     Publish,
@@ -32,7 +33,7 @@ from mpreg_client.wire.frames import (
     Subscribe,
     Took,
 )
-from mpreg_client.wire.outcomes import FULL, INSTANCE_LOST
+from mpreg_client.wire.outcomes import FULL, INSTANCE_LOST, Ending
 from mpreg_core.contracts.access import ANYBODY
 from mpreg_core.contracts.events import AccessRefused, Actor, NodeStateChanged, Published, ServingChanged
 from mpreg_core.errors import ForbiddenError, InvalidInputError, MpregError, RequestTimeoutError, UnauthenticatedError
@@ -40,7 +41,7 @@ from mpreg_core.frames.codec import CLIENT_CHANNEL, Envelope, MessageDecoder
 from mpreg_core.limits import FLOWS_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
 from mpreg_core.names import INTERNAL, Endpoint, is_id
 from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS, NS_PER_S
-from mpreg_node.access.authorization import Authorization
+from mpreg_node.access.authorization import Action, Authorization
 from mpreg_node.access.enforcement import Access
 from mpreg_node.features.clients.access import (
     admit,
@@ -114,6 +115,7 @@ class Clients(Feature):
             FindShortcut: self.offers.on_find,
             Ping: self._on_ping,
             CancelRequest: self._on_cancel,
+            Part: self._on_part,
         }
         self.frames = {
             CLIENTS: {
@@ -269,6 +271,13 @@ class Clients(Feature):
     def _on_cancel(self, session: ClientSession, cancel: CancelRequest) -> None:
         self._requests.cancel(session.requests.pop(cancel.number, ""))
 
+    def _on_part(self, session: ClientSession, part: Part) -> None:
+        """Relay a part. It counts only from the client that has made the call, or that serves it."""
+        if isinstance(part.call, int):
+            self._requests.parts.from_caller(session.requests.get(part.call, ""), part.payload, part.has_items)
+        elif part.call in session.calls:
+            self._requests.parts.from_instance(part.call, part.payload, part.has_items)
+
     def _on_handled(self, name: str, source: Endpoint, result: Handled) -> None:
         """Handle the result of a call. It counts only from the client that was called."""
         session = self.sessions.get(source)
@@ -309,6 +318,19 @@ class Clients(Feature):
             if not (was_operator and session.may_ask_until_ns):
                 self._services.reauthorize(session)
                 self.subscriptions.reauthorize(session)
+                self._end_ungranted_streams(session)
+
+    def _end_ungranted_streams(self, session: ClientSession) -> None:
+        """End the streams that have lost their grant. Any other call ends by its deadline."""
+        calls: dict[Action, list[str]] = {"call": [*session.requests.values()], "serve": [*session.calls]}
+        for action, ids in calls.items():
+            for pending in filter(None, map(self._requests.admission.pending.get, ids)):
+                try:
+                    if pending.envelope.credit:
+                        session.access.require(action, pending.flow.service)
+                except ForbiddenError as error:
+                    refused = Ending(error.code, True, error.message)
+                    self._requests.abort(pending, refused if action == "call" else INSTANCE_LOST)
 
     def reauthenticate(self) -> None:
         """Let the sessions without a certificate expire soon. A client with a valid token reconnects in time."""
@@ -380,6 +402,8 @@ class Clients(Feature):
         """Drain a session whose token has expired: it starts nothing new, and closes when its work has ended."""
         self.subscriptions.retire(session)
         self._services.retire(session, "its token has expired")
+        for request_id in (*session.requests.values(), *session.calls):  # a stream would never end
+            self._requests.parts.interrupt(request_id)
         if session.publishing == 0 and not session.calls and not session.requests:
             self._disconnect(session.source, expired())
 

@@ -56,6 +56,12 @@ class LocalInstance(Struct, frozen=True):
     is_adaptive: bool = True
     is_withdrawn: bool = False
     tags: Mapping[str, str] = {}
+    streams: int = 0
+
+    @property
+    def calls_max(self) -> int:
+        """The most calls at once, open streams included, or 0. The `concurrency` of an application ends at the head."""
+        return self.streams if self.kind == "application" else self.concurrency or self.streams
 
     @property
     def takes_requests(self) -> bool:
@@ -238,6 +244,7 @@ def _entries(instance: Cluster | None) -> Iterable[tuple[tuple[str, str], LocalI
             reason=instance.check_error,
             concurrency=instance.concurrency or 0,
             is_adaptive=instance.concurrency is None,
+            streams=instance.streams or 0,
             is_withdrawn=any(it.id in (MAINTENANCE, NODE_FAILED) for it in instance.checks),
             tags=instance.tags,
         )

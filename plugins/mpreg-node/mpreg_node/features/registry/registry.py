@@ -103,11 +103,16 @@ class NodeRegistry(Feature):
     # this node's own services
 
     def serve(
-        self, service: str, client: LocalInstance | None = None, concurrency: int | None = None, tags: Tags = ()
+        self,
+        service: str,
+        client: LocalInstance | None = None,
+        concurrency: int | None = None,
+        tags: Tags = (),
+        streams: int = 0,
     ) -> None:
         """This node's handler, or a client, serves a service from now on. Raises `InvalidInputError`.
 
-        `concurrency` and `tags` are those of the handler.
+        `concurrency` and `tags` are those of the handler. Without a `concurrency`, it has at most so many `streams`.
         """
         check_concurrency(concurrency)
         state = self._state
@@ -115,7 +120,13 @@ class NodeRegistry(Feature):
             expected = f"a service of 1 to {SERVICE_CHARACTERS_MAX} characters, not {INTERNAL}*"
             raise InvalidInputError(f"expected {expected}, got {service!r:.80}", where=state.id)
         local = client or LocalInstance(
-            HANDLER, state.id, "node", concurrency=concurrency or 0, is_adaptive=not concurrency, tags=dict(tags)
+            HANDLER,
+            state.id,
+            "node",
+            concurrency=concurrency or 0,
+            is_adaptive=not concurrency,
+            tags=dict(tags),
+            streams=streams,
         )
         if local.tags and state.settings.tier == "cluster":
             self._check_room_for_tags(service, local)

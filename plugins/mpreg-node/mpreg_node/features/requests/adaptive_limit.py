@@ -8,6 +8,9 @@ concurrency-limits). The target is twice the latency without a queue, which keep
 round is its lower quartile: a queue delays all requests, while a high cost delays only some (as in CoDel).
 
 The limit is lifted if the latency turns out not to depend on the concurrency: the handler itself has become slower.
+
+Of streams, the limit counts those that wait for their first item. So it bounds the queue inside the instance, and no
+number of running streams reaches it.
 """
 
 from collections import deque
@@ -54,10 +57,17 @@ UNUSED_NS = 2 * NS_PER_S
 """A limit that is not needed for this long is lifted."""
 
 
+FIRST_ITEM_NS = NS_PER_S
+"""A stream has no deadline that a queue could threaten. So any queue that delays first items for so long is limited."""
+
+STREAM_GAP_NS = 5 * NS_PER_S
+"""A queue of streams only moves when one of them ends. Its limit outlasts a pause of this length."""
+
+
 class Sample(Struct, frozen=True, gc=False):
     """A request that began as one of `in_flight`, and ended `at_ns`. It `is_late` if it missed its deadline.
 
-    It left a `backlog` of requests, running or waiting.
+    It left a `backlog` of requests, running or waiting. If it `is_stream`, only its first item has come.
     """
 
     at_ns: int
@@ -65,6 +75,7 @@ class Sample(Struct, frozen=True, gc=False):
     in_flight: int
     is_late: bool
     backlog: int
+    is_stream: bool = False
 
 
 class OperatingPoint(NamedTuple):
@@ -138,7 +149,7 @@ class AdaptiveLimit:
         self._detector = QueueDetector()
         self._late = self._late_ns = 0  # time-outs in a row, and the time of the first
         self._replied_ns = self._timeout_ns = 0
-        self._hangs = self._hung_ns = 0
+        self._hangs = self._hung_ns = self._gap_ns = 0
         self._in_time = 0  # the concurrency of the last request that met its deadline
         self._baseline_ns = self._budget_ns = 0.0
         self._round: deque[Sample] = deque(maxlen=ROUND_MAX)
@@ -174,13 +185,14 @@ class AdaptiveLimit:
         """
         if self.limit == UNLIMITED:
             return
-        if now_ns - self.needed_ns > UNUSED_NS + self._target_ns:
+        patience_ns = self._target_ns + self._gap_ns
+        if now_ns - self.needed_ns > UNUSED_NS + patience_ns:
             self._set(now_ns, UNLIMITED)
         elif active < self.limit or self._timeout_ns > self._replied_ns:
             self._progress_ns = now_ns
-        elif now_ns - max(self._progress_ns, self.needed_ns) > self._target_ns:
+        elif now_ns - max(self._progress_ns, self.needed_ns) > patience_ns:
             self._set(now_ns, UNLIMITED)
-        elif now_ns - self._progress_ns > 4 * self._target_ns:
+        elif now_ns - self._progress_ns > 4 * self._target_ns + self._gap_ns:
             self._set(now_ns, STEP_MAX * self.limit)
 
     @property
@@ -195,7 +207,8 @@ class AdaptiveLimit:
         point = self._detector.add(sample, is_urgent=expected > 1)
         self._late, self._in_time = (self._late + 1, self._in_time) if sample.is_late else (0, sample.in_flight)
         self._late_ns = sample.at_ns if self._late == 1 else self._late_ns
-        is_pressing = expected > 1 if sample.at_ns < self._doubt_ns else growth >= MORE or expected > 0.5
+        is_long = expected > 0.5 or (sample.is_stream and sample.took_ns > FIRST_ITEM_NS)
+        is_pressing = expected > 1 if sample.at_ns < self._doubt_ns else growth >= MORE or is_long
         if point is not None and not sample.is_late and growth > 1 and is_pressing:
             self._baseline_ns = self._detector.baseline_ns
             limit = point.concurrency * self._target_ns / point.latency_ns
@@ -206,6 +219,7 @@ class AdaptiveLimit:
         if active > limit:
             self._detector, self._late, self._in_time = QueueDetector(), 0, 0
             self.needed_ns, self._peak, self._evidence = sample.at_ns, point, point
+            self._gap_ns = STREAM_GAP_NS if sample.is_stream else 0
             self._set(sample.at_ns, limit)
 
     def _has_collapsed(self, sample: Sample) -> bool:

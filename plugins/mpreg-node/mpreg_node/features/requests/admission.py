@@ -23,6 +23,8 @@ from itertools import takewhile
 from operator import countOf
 from typing import NamedTuple
 
+from msgspec import structs
+
 from mpreg_client.calls.states import TRANSITIONS
 from mpreg_client.wire.jobs import QUEUES
 from mpreg_client.wire.services import CLUSTERS, ECHO, LEASE_AGES, RENEW, WAITS
@@ -162,6 +164,19 @@ class AdmissionControl(Timer):
         self._index_new()
         self._timers.set(pending.id, min(at_ns, pending.deadline_ns))
         self.due_ns = self._timers.due_ns
+
+    def stop_timer(self, pending: PendingRequest) -> None:
+        """Let a request outlast its deadline, until `schedule`."""
+        self._index_new()
+        self._timers.cancel(pending.id)
+
+    def drop_payload(self, pending: PendingRequest) -> None:
+        """Release the payload of a request without a timer that will not be sent again."""
+        self._count(pending, -1)
+        if pending.host:
+            self._bytes -= len(pending.envelope.payload)
+        pending.envelope = structs.replace(pending.envelope, payload=b"")
+        self._count(pending, 1)
 
     def due(self, now_ns: int) -> Iterator[PendingRequest]:
         """Yield the requests whose timer has fired. The caller may admit and release requests meanwhile."""

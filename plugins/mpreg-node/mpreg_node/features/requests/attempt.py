@@ -7,12 +7,14 @@ from typing import Protocol
 
 from msgspec import Struct
 
+from mpreg_client.wire.parts import INTERRUPTED
 from mpreg_client.wire.reasons import Reason
 from mpreg_client.wire.retries import FAULTS
 from mpreg_core.ids import NodeId, PoolId
 from mpreg_core.names import Endpoint
 from mpreg_node.features.requests.breakers import Backend, Caller, CircuitBreakers, Result
 from mpreg_node.features.requests.frames import ReplyFrame
+from mpreg_node.features.requests.open_attempts import OpenAttempt
 from mpreg_node.features.requests.shortcuts import HubFlow, HubUpstream
 
 HERE: NodeId = ""
@@ -54,6 +56,10 @@ class Attempt(Struct):
     """The per-try deadline of a probe, or 0."""
     in_flight: int = 0
     """The attempts at the backend when this one began, itself included."""
+    is_accepted: bool = False
+    """True once the instance has sent a part."""
+    opened: OpenAttempt | None = None
+    """From then on, this keeps the accounts of the backend."""
 
     def begin(self, size: int = 0) -> None:
         """Count the attempt as in flight, with so many payload bytes."""
@@ -75,7 +81,9 @@ class Attempt(Struct):
         `sample` is the caller, unless the request named the backend or has failed at another one.
         """
         backend = self.backend
-        if backend is not None:
+        if self.opened is not None:
+            self.opened.end(result, message)
+        elif backend is not None:
             if result is not None:
                 breakers.record(backend, sample, self.sent_ns, result, message)
             backend.active -= 1
@@ -88,7 +96,7 @@ class Attempt(Struct):
         if self.client is not None:
             del self.client.calls[self.id]
         elif self.shortcut is not None:
-            self.shortcut[1].release()
+            self.shortcut[1].release(self.is_accepted)
 
     def limit_probe(self, deadline_ns: int) -> None:
         """Give the probe of a half-open backend half of the time left, if another backend needs under a quarter."""
@@ -99,6 +107,8 @@ class Attempt(Struct):
 
     def result_of(self, error: ReplyFrame) -> Result | None:
         """Return what an error reply says about the backend. Most refusals say nothing."""
+        if error.code == INTERRUPTED.code:
+            return "abandoned" if self.is_accepted else None
         if error.effective_code not in FAULTS:
             return "rejected" if error.delivered else None
         if error.delivered:

@@ -207,7 +207,7 @@ class BalancerPlan:
             return self._canary(backend) or choice
         if backend.active >= backend.room:
             return _with_room(choice, self._level_of[at], health.turn, now_ns)
-        if backend.active and (backend.active > 1 or now_ns - backend.progress_ns > STALLED_NS):
+        if backend.streaming or (backend.active and (backend.active > 1 or now_ns - backend.progress_ns > STALLED_NS)):
             return _less_busy(choice, backend, self._level_of[at], now_ns)
         return choice
 
@@ -264,11 +264,11 @@ def _is_busier(
     margin = BUSIER * choice.ramp / other_choice.ramp
     if margin < BUSIER:
         margin *= (other.latency_ns / backend.latency_ns if 0 < other.latency_ns < backend.latency_ns else 1) / BUSIER
-    if backend.active / choice.weight > margin * (other.active + 1) / other_choice.weight and backend.active > 1:
+    if (load := backend.in_flight) > 1 and load / choice.weight > margin * (other.in_flight + 1) / other_choice.weight:
         return True
     patience_ns = STALLED_NS + SLOW_TIMES * other.latency_ns
     is_working = other.latency_ns > 0 and (not other.active or now_ns - other.progress_ns <= patience_ns)
-    return is_working and now_ns - backend.progress_ns > patience_ns
+    return is_working and backend.active > 0 and now_ns - backend.progress_ns > patience_ns
 
 
 def _levels(choices: Iterable[BackendChoice]) -> Iterator[list[BackendChoice]]:

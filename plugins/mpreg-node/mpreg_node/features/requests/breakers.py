@@ -119,7 +119,9 @@ class Backend:
     locality: str = ""
     """Backends with the same locality are peers, whose latencies are compared."""
     active: int = 0
-    """Attempts in flight."""
+    """Attempts that wait for their reply, or for their first item."""
+    streaming: int = 0
+    """All other attempts in flight."""
     room: int = UNLIMITED
     """From so many attempts on, the next one must ask the `limiter`."""
     limiter: Limiter = dataclasses.field(init=False)
@@ -145,6 +147,10 @@ class Backend:
     """True while the probe request of the half-open state is in flight."""
     is_gone: bool = False
     """True once the backend is forgotten. Late outcomes are then ignored."""
+
+    @property
+    def in_flight(self) -> int:
+        return self.active + self.streaming
 
     @property
     def is_ejected(self) -> bool:
@@ -337,15 +343,18 @@ class CircuitBreakers:
         """The services that have evidence of recent errors or time-outs."""
         return [health.name for health in self._failed if health.failing]
 
-    def record(self, backend: Backend, caller: Caller | None, sent_ns: int, result: Result, message: str = "") -> None:
+    def record(
+        self, backend: Backend, caller: Caller | None, sent_ns: int, result: Result, message: str = "", took_ns: int = 0
+    ) -> None:
         """Record the outcome of an attempt.
 
         `caller` is None for a biased sample: the request named the backend, or has already failed at another one.
+        `took_ns` is the latency of a stream. That of any other attempt ends now.
         """
         if backend.is_gone:
             return
         health, now_ns = backend.service, self._state.now_ns
-        took_ns = now_ns - sent_ns
+        took_ns = took_ns or now_ns - sent_ns
         if caller is not None:
             health.retries += RETRY_SHARE
         if backend.windows is not None:
@@ -368,14 +377,34 @@ class CircuitBreakers:
                 return
         elif result == "rejected":
             backend.refusals, backend.progress_ns = 0, now_ns
-        self._judge(backend, caller, sent_ns, result, message, peers_ns)
+        self._judge(backend, caller, sent_ns, result, message, took_ns, peers_ns)
+
+    def record_untimed(self, backend: Backend, caller: Caller | None, sent_ns: int) -> None:
+        """Record a success that has no latency. It counts as the backend's mean, which it must not be the first of."""
+        mean_ns = backend.latency_ns
+        self.record(backend, caller, sent_ns, "ok", "", round(mean_ns) or 1)
+        backend.latency_ns = mean_ns
+
+    def record_break(self, backend: Backend, caller: Caller | None, sent_ns: int, result: Result, message: str) -> None:
+        """Record the outcome of a stream that has counted as a success already. Only a failure adds anything."""
+        if result in _FAILED and not backend.is_gone:
+            if backend.windows is not None:
+                backend.window(self._state.now_ns).errors += 1
+            self._judge(backend, caller, sent_ns, "error", message, 0, 0.0)
 
     def _judge(
-        self, backend: Backend, caller: Caller | None, sent_ns: int, result: Result, message: str, peers_ns: float
+        self,
+        backend: Backend,
+        caller: Caller | None,
+        sent_ns: int,
+        result: Result,
+        message: str,
+        took_ns: int,
+        peers_ns: float,
     ) -> None:
         """Count an outcome for or against a backend. If it was slow, `peers_ns` is the latency of its peers, else 0."""
         health, now_ns = backend.service, self._state.now_ns
-        took_ns, is_timed, is_failed = now_ns - sent_ns, result in _TIMED, result in _FAILED
+        is_timed, is_failed = result in _TIMED, result in _FAILED
         is_slow = peers_ns > 0
         if result == "abandoned" and not is_slow:
             return
@@ -484,7 +513,7 @@ class CircuitBreakers:
             health.waiting.expire(since_ns)
             health.rejecting.expire(since_ns)
             for backend in list(health.backends.values()):
-                if backend.used_ns <= since_ns and not backend.active and backend.state == "closed":
+                if backend.used_ns <= since_ns and not backend.in_flight and backend.state == "closed":
                     self.forget(backend)
         self._failed = {health: None for health in self._failed if health.failing}
 

@@ -123,6 +123,7 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
     identity: Principal | None = None
     headers: HeaderBlock | None = None
     selection: Selection | None = None
+    credit: int = 0
 
     @staticmethod
     def of(
@@ -147,12 +148,14 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
             id, flow.service, it.payload, path, hops_left, budget_ms, idempotent, flow.node, flow.instance, flow.hub,
             flow.region, flow.climb, flow.policy, hedge_ms, is_hedge, it.client, it.trace, flow.served_in, flow.zone,
             flow.beyond_pool, is_retry, route, is_shortcut, may_spill, failed_at, it.identity, it.headers,
-            flow.selection,
+            flow.selection, it.credit,
         )  # fmt: skip
 
     def envelope(self) -> RequestEnvelope:
         """Return the envelope."""
-        return RequestEnvelope(self.payload, self.budget_ms, self.client, self.trace, self.identity, self.headers)
+        return RequestEnvelope(
+            self.payload, self.budget_ms, self.client, self.trace, self.identity, self.headers, self.credit
+        )
 
     def flow(self) -> FlowKey:
         """Return the key."""
@@ -232,6 +235,14 @@ class CancelFrame(Struct, frozen=True, array_like=True, tag=3):
     """Cancels a request whose sender stopped waiting. It follows the request's path."""
 
     id: Name
+
+
+class PartFrame(Struct, frozen=True, array_like=True, tag=6, gc=False):
+    """A `Part` between nodes. It follows the request's path, in either direction."""
+
+    id: Name
+    payload: bytes
+    has_items: bool = False
 
 
 class TreePath(Struct, frozen=True, array_like=True):

@@ -7,6 +7,9 @@ A request that finds no free slot waits in a fair queue, which is bounded by the
 - If requests keep being refused, the queue is a standing one, and only adds latency (CoDel, as in Maurer 2015, "Fail at
   Scale"). The callers that are refused often then get a short wait only, until the queue has emptied.
 
+There are two limits. One counts the calls that wait for their reply or first item, and may adapt. The other is fixed,
+and counts streams until they end. The one with less room is in force.
+
 A backend may also refuse requests itself: it is another hub, or its handler declines. The number of requests that it
 had in flight then is its known capacity, which grows again with time. The surplus tries other backends first.
 """
@@ -63,9 +66,14 @@ RETRY_AFTER_MS_MIN, RETRY_AFTER_MS_MAX = 50, 5_000
 
 
 class Load(Protocol):
-    """A backend with `active` requests. Below `room`, which its limiter sets, the next one may start without asking."""
+    """A backend with `active` calls that wait for their reply or first item, and others that are `streaming`.
 
+    Below `room` active ones, which its limiter sets, the next call may start without asking.
+    """
+
+    limiter: "Limiter"
     active: int
+    streaming: int
     room: int
     is_gone: bool
 
@@ -116,7 +124,11 @@ class Limiter:
     def __init__(self, limiters: Limiters, load: Load, meter: Meter | None = None) -> None:
         self._meter = meter
         self.state, self._timers, self._load = limiters.state, limiters.timers, load
-        self.limit = self._ceiling = UNLIMITED
+        self.limit = self._ceiling = self._streams_max = UNLIMITED
+        self._streams = 0  # that count against `limit`
+        self._streamed_ns = 0.0  # the mean time for which those keep their slots after the first item
+        self.answered_sent_ns = 0
+        """When the newest of the sampled calls that have their answer was sent."""
         self.queue: FairQueue[Waiter] = FairQueue()
         self.sample_ns = 0
         """`on_end` need not be called before this time."""
@@ -128,16 +140,22 @@ class Limiter:
         self._shed_from_ns = self._shed_ns = 0
         self._capacity, self._refused_ns = UNLIMITED, 0
 
-    def configure(self, concurrency: int, *, is_adaptive: bool) -> None:
-        """Set the most requests at once; 0 is any number. If the limit `is_adaptive`, it may be lower."""
-        self._ceiling = min(concurrency or UNLIMITED, UNLIMITED)
+    def configure(self, concurrency: int, *, is_adaptive: bool, streams: int = 0) -> None:
+        """Set the most active calls, and the most calls in all; 0 is any number. An adaptive limit may be lower."""
+        self._streams_max = min(streams or UNLIMITED, UNLIMITED)
+        self._ceiling = min(concurrency or UNLIMITED, self._streams_max)
         self._adaptive = (self._adaptive or AdaptiveLimit()) if is_adaptive else None
         self._review()
 
     @property
+    def is_adaptive(self) -> bool:
+        """True if the latency sets the limit of active calls."""
+        return self._adaptive is not None
+
+    @property
     def has_slot(self) -> bool:
         """True if a request may start now."""
-        return self._load.active < self.limit and not self.queue
+        return self._taken < self.limit and not self.queue
 
     @property
     def has_room(self) -> bool:
@@ -152,12 +170,12 @@ class Limiter:
     @property
     def retry_after_ms(self) -> int:
         """The time in which the backend ends the requests that it has."""
-        return retry_after_ms(self._gap_ns * (self._load.active + len(self.queue)))
+        return retry_after_ms(self._gap_ns * (self._taken + len(self.queue)))
 
     def concurrency(self) -> Concurrency:
         """Return the limit and its use, for the catalog."""
-        limit = 0 if self.limit == UNLIMITED else self.limit
-        return concurrency_of(limit, self._load.active, len(self.queue), is_adaptive=self._adaptive is not None)
+        limit, in_flight = 0 if self.limit == UNLIMITED else self.limit, self._load.active + self._load.streaming
+        return concurrency_of(limit, in_flight, len(self.queue), is_adaptive=self.is_adaptive)
 
     # refusals of the backend itself
 
@@ -240,18 +258,16 @@ class Limiter:
     def on_end(self, sent_ns: int, budget_ms: int, in_flight: int, *, is_sample: bool, is_late: bool) -> None:
         """Note the end of an attempt that began as one of `in_flight`. It `is_late` if it missed its deadline."""
         now_ns, budget_ns = self.state.now_ns, budget_ms * NS_PER_MS
+        if sent_ns > self.answered_sent_ns:
+            self.answered_sent_ns = sent_ns
         if is_sample:
             took_ns = now_ns - sent_ns or 1
-            if self._adaptive is not None:
-                sample = Sample(now_ns, took_ns, in_flight, is_late, self._load.active + len(self.queue))
-                self._adaptive.on_sample(sample, budget_ns, self._load.active)
+            self._adapt(took_ns, budget_ns, in_flight, is_late=is_late)
             if self.limit != UNLIMITED:
                 if is_late:  # it needed longer; else requests would start ever later, and all time out
                     took_ns = min(budget_ns, round(LATE_TIMES * max(took_ns, self._service_ns)))
-                is_biased = in_flight > 2 * self.limit  # of the requests from before the limit, the slow ones are left
-                self._samples = min(SAMPLES_MIN if is_biased else SAMPLES_MAX, self._samples + 1)
-                self._gap_ns += (took_ns / max(in_flight, self.limit) - self._gap_ns) / self._samples
-        if not (self._load.active or self.queue or self._shed_callers):
+                self._time_slot(took_ns, in_flight)
+        if not (self._load.active or self.queue or self._shed_callers or self._streams):
             self._samples = 0  # the next burst may be of another kind
         self._update()
         if self.queue:
@@ -259,6 +275,41 @@ class Limiter:
         elif self.limit == self._ceiling and (now_ns - sent_ns < FAST_SHARE * budget_ns or not budget_ns):
             is_baseline = in_flight < SAMPLES_MIN < self._load.active
             self.sample_ns = now_ns + max(NS_PER_MS, 0 if is_baseline else round(SAMPLE_SHARE * budget_ns))
+
+    def on_streaming(self, sent_ns: int, budget_ms: int, in_flight: int, *, is_answered: bool) -> None:
+        """Note that an active call is now streaming. Unless it `is_answered`, it is idle, and has no latency."""
+        self._update()
+        if is_answered and budget_ms:
+            self._adapt(took_ns := self.state.now_ns - sent_ns or 1, budget_ms * NS_PER_MS, in_flight, is_stream=True)
+            if self.limit != UNLIMITED and not self._streams:
+                self._time_slot(took_ns, in_flight)
+        self._on_slot()
+
+    def on_stream_end(self, sent_ns: int, streaming_ns: int) -> None:
+        """Note the end of a call that was streaming since `streaming_ns`."""
+        if self._streams:
+            self._time_slot(self.state.now_ns - sent_ns or 1, 0, self.state.now_ns - streaming_ns)
+        self._on_slot()
+
+    def _on_slot(self) -> None:
+        self._update()
+        if self.queue:
+            self._timers.set(self, self.state.now_ns)
+
+    def _adapt(
+        self, took_ns: int, budget_ns: int, in_flight: int, *, is_late: bool = False, is_stream: bool = False
+    ) -> None:
+        if self._adaptive is not None:
+            backlog = self._load.active + len(self.queue)
+            sample = Sample(self.state.now_ns, took_ns, in_flight, is_late, backlog, is_stream)
+            self._adaptive.on_sample(sample, budget_ns, self._load.active)
+
+    def _time_slot(self, took_ns: int, in_flight: int, streamed_ns: int = 0) -> None:
+        """Add the time for which a call held its slot to the means."""
+        is_biased = in_flight > 2 * self.limit  # of the requests from before the limit, the slow ones are left
+        self._samples = min(SAMPLES_MIN if is_biased else SAMPLES_MAX, self._samples + 1)
+        self._gap_ns += (took_ns / max(in_flight, self.limit) - self._gap_ns) / self._samples
+        self._streamed_ns += (streamed_ns - self._streamed_ns) / self._samples
 
     def drain(self) -> None:
         """Give the free slots to waiters. Those that can no longer meet their deadline are refused."""
@@ -268,7 +319,7 @@ class Limiter:
         self._review()
         if now_ns >= self._rebalance_ns and not (load.is_gone or self._is_standing):
             self._rebalance()
-        while self.queue and (load.active < self.limit or load.is_gone):
+        while self.queue and (self._taken < self.limit or load.is_gone):
             waiter = self._next()
             self._timers.cancel(waiter)
             if load.is_gone:
@@ -298,7 +349,7 @@ class Limiter:
     def _objection(self, waiter: Waiter) -> Shed:
         caller, position = waiter.caller, self.queue.position(waiter.caller)
         if not self._samples:
-            return "busy" if waiter.may_spill and position + self._load.active > 2 * self.limit else ""
+            return "busy" if waiter.may_spill and position + self._taken > 2 * self.limit else ""
         wait_ns, slack_ns = self._wait_ns(position), self._slack_ns(waiter)
         short = max(self.limit, SHORT_NS / self._gap_ns)
         if self._is_standing:
@@ -341,16 +392,19 @@ class Limiter:
 
     def _wait_ns(self, position: int) -> float:
         """Return the expected wait. Requests from before the limit hardly count: many of them will time out."""
-        return (position + min(self.limit, max(0, self._load.active - self.limit))) * self._gap_ns
+        return (position + min(self.limit, max(0, self._taken - self.limit))) * self._gap_ns
 
     def _slack_ns(self, waiter: Waiter) -> float:
         return waiter.deadline_ns - self.state.now_ns - self._needed_ns(waiter)
 
     def _needed_ns(self, waiter: Waiter) -> float:
         """Return the time that a request must have left at its start. It may be cheaper than the others."""
-        return min(
-            self._service_ns, (waiter.deadline_ns - waiter.since_ns) * (USABLE_SHARE if self._is_standing else 0.5)
-        )
+        answer_ns = max(0.0, self._service_ns - self._streamed_ns)
+        return min(answer_ns, (waiter.deadline_ns - waiter.since_ns) * (USABLE_SHARE if self._is_standing else 0.5))
+
+    @property
+    def _taken(self) -> int:
+        return self._load.active + self._streams
 
     @property
     def _service_ns(self) -> float:
@@ -362,7 +416,7 @@ class Limiter:
 
     def _note_demand(self, waiter: Waiter, shed: Shed) -> None:
         """Keep an adaptive limit while requests are shed, or their backlog grows or nears the deadline."""
-        backlog, now_ns = self._load.active + len(self.queue), self.state.now_ns
+        backlog, now_ns = self._taken + len(self.queue), self.state.now_ns
         is_long = backlog * self._gap_ns > (waiter.deadline_ns - waiter.since_ns) / 2
         if self._adaptive is not None and (shed or is_long or backlog > self._backlog):
             self._adaptive.needed_ns, self._backlog = now_ns, backlog
@@ -388,8 +442,11 @@ class Limiter:
         self._update()
 
     def _update(self) -> None:
-        self.limit = self._ceiling if self._adaptive is None else min(self._ceiling, self._adaptive.limit)
-        self._load.room = 0 if self.queue else min(self.limit, self._capacity) if self.has_refused else self.limit
+        load, self._streams = self._load, 0
+        room = self.limit = self._ceiling if self._adaptive is None else min(self._ceiling, self._adaptive.limit)
+        if load.streaming and self._streams_max != UNLIMITED and self._streams_max - load.streaming <= room:
+            room, self.limit, self._streams = self._streams_max - load.streaming, self._streams_max, load.streaming
+        load.room = 0 if self.queue else min(room, self._capacity) if self.has_refused else room
 
 
 def concurrency_of(limit: int, in_flight: int = 0, waiting: int = 0, *, is_adaptive: bool) -> Concurrency:

@@ -12,9 +12,12 @@ from msgspec import Struct, structs
 
 from mpreg_client.calls.states import TRANSITIONS, CallState
 from mpreg_client.wire.frames import RequestEnvelope
+from mpreg_client.wire.outcomes import too_old
+from mpreg_client.wire.selectors import Selector
 from mpreg_core.ids import NodeId
 from mpreg_core.limits import HOPS_MAX
 from mpreg_core.units import NS_PER_S
+from mpreg_node.compat.peers import has_metadata
 from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.requests.attempt import Attempt
 from mpreg_node.features.requests.breakers import Backend, Result
@@ -22,8 +25,11 @@ from mpreg_node.features.requests.frames import FlowKey, RequestFrame
 from mpreg_node.features.requests.limiter import Verdict, Waiter
 from mpreg_node.features.requests.locator import Locator
 from mpreg_node.features.requests.next_hop import next_hop
+from mpreg_node.features.requests.open_attempts import OpenAttempt, OpenAttempts
 from mpreg_node.features.requests.overload_counts import ShedOutcome
 from mpreg_node.features.requests.remote_limits import RemoteInstance, RemoteLimits
+from mpreg_node.features.requests.replies import count_call
+from mpreg_node.features.requests.subsets import Selection
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import TimerQueue
@@ -40,8 +46,9 @@ RouteState: TypeAlias = RequestFrame
 class Pick(NamedTuple):
     """The backend `key` of a service: an `endpoint` registered here, or the next hub `to`, which gets `route`.
 
-    `is_tracked`: the backend has a circuit breaker at this node. `concurrency` is the limit that the endpoint has
-    registered, or 0. A backend that `is_last_resort` is degraded or ejected. One that `is_abroad` is in another region.
+    `is_tracked`: the backend has a circuit breaker at this node. `concurrency` and `streams` are the limits that the
+    endpoint has registered, or 0. A backend that `is_last_resort` is degraded or ejected. One that `is_abroad` is in
+    another region.
     """
 
     service: str
@@ -53,6 +60,7 @@ class Pick(NamedTuple):
     concurrency: int = 0
     is_last_resort: bool = False
     is_abroad: bool = False
+    streams: int = 0
 
 
 class Claim(Struct):
@@ -63,6 +71,8 @@ class Claim(Struct):
     waiter: Waiter | None = None
     in_flight: int = 0
     state: CallState = "routing"
+    opened: tuple[OpenAttempt, ...] = ()
+    """From the state `open` on: its accounts at the instance, and at the next hub if there is one."""
 
 
 class Picker(Feature):
@@ -71,7 +81,8 @@ class Picker(Feature):
     `client` is the listener's name. Its requests are balanced as those of one client.
     """
 
-    def __init__(self, state: NodeState, directory: Directory, locator: Locator) -> None:
+    def __init__(self, state: NodeState, directory: Directory, locator: Locator, attempts: OpenAttempts) -> None:
+        self._attempts = attempts
         self._state = state
         self._directory = directory
         self._locator = locator
@@ -94,12 +105,15 @@ class Picker(Feature):
             self._start(self._claims[number])
         return number, pick
 
-    def claim(self, client: str, service: str, avoid: tuple[str, ...]) -> tuple[int, Pick, bool] | str:
+    def claim(
+        self, client: str, service: str, avoid: tuple[str, ...], selector: Selector | None = None
+    ) -> tuple[int, Pick, bool] | str:
         """As `begin`, but within the instance's limit. Also return whether the attempt has a slot."""
         state = self._state
         if state.draining and not avoid:
             return f"{state.id} is draining"
-        found = self._first(FlowKey(self._spelled(service)), client, (state.id,), HOPS_MAX, avoid)
+        flow = FlowKey(self._spelled(service), selection=Selection.of(selector) if selector else None)
+        found = self._first(flow, client, (state.id,), HOPS_MAX, avoid)
         if isinstance(found, str):
             return found
         pick, backend = found
@@ -113,10 +127,14 @@ class Picker(Feature):
             return self._number, pick, True
         return self._number, pick, False
 
-    def claim_remote(self, number: int, service: str, key: str, concurrency: int) -> bool:
+    def lacks_breakdowns(self, flow: FlowKey) -> bool:
+        """As in `Locator`."""
+        return self._locator.lacks_breakdowns(structs.replace(flow, service=self._spelled(flow.service)))
+
+    def claim_remote(self, number: int, service: str, key: str, concurrency: int, streams: int = 0) -> bool:
         """Name the instance behind the hub of an attempt. Return whether the attempt has a slot."""
         claim = self._claims[number]
-        instance = claim.instance = self._remote.use(service, key, concurrency)
+        instance = claim.instance = self._remote.use(service, key, concurrency, streams)
         if instance.active < instance.room:
             self._start(claim)
         return claim.state == "sent"
@@ -149,6 +167,34 @@ class Picker(Feature):
         limiters.update((key, it.limiter) for key, it in self._remote.of(service).items())
         return tuple(key for key, it in limiters.items() if it.queue or it.would_refuse)
 
+    def on_head(self, client: str, number: int, is_sample: bool, budget_ms: int) -> None:
+        """Note that a response has begun. That frees its slot of a fixed `concurrency`."""
+        claim, sample = self._claims[number], (self._state.id, client) if is_sample else None
+        attempt, instance = claim.attempt, claim.instance
+        if claim.state != "sent":
+            return
+        claim.state = TRANSITIONS[claim.state]["accept"]
+        if instance is not None:
+            claim.opened = (self._attempts.open(instance, sample, attempt.sent_ns, budget_ms, claim.in_flight),)
+            if not instance.limiter.is_adaptive:
+                claim.opened[0].release(is_answered=True)
+        if attempt.backend is not None and attempt.backend is not instance:
+            claim.opened += (self._attempts.open(attempt.backend, sample, attempt.sent_ns, 0, attempt.in_flight),)
+
+    def on_first_byte(self, number: int) -> bool:
+        """Note that the body of a response has begun. Return False if it had been idle, and so has no latency."""
+        claim = self._claims[number]
+        if claim.state == "open":
+            claim.state = TRANSITIONS[claim.state]["commit"]
+            for opened in claim.opened:
+                opened.on_first_item()
+        return not (claim.opened and claim.opened[0].is_idle)
+
+    def count(self, calls: Sequence[tuple[str, str, int]]) -> None:
+        """Count requests that have ended: service, error code or empty, latency in ns."""
+        for service, code, latency_ns in calls:
+            count_call(self._state, self._spelled(service), code, 0, latency_ns)
+
     def end(
         self,
         client: str,
@@ -164,6 +210,10 @@ class Picker(Feature):
         The limiter learns from the latency of an attempt that has a `budget_ms`.
         """
         claim, state = self._claims.pop(number), self._state
+        if claim.opened:
+            for opened in claim.opened:
+                opened.end(result, message)
+            return
         attempt, instance = claim.attempt, claim.instance
         is_due = instance is not None and state.now_ns >= instance.limiter.sample_ns
         if claim.waiter is not None:
@@ -257,7 +307,16 @@ class Picker(Feature):
             )
             if local is not None and local.endpoint.startswith(("http://", "https://")):
                 return Pick(
-                    service, local.key, is_tracked, local.endpoint, "", None, local.concurrency, is_last
+                    service,
+                    local.key,
+                    is_tracked,
+                    local.endpoint,
+                    "",
+                    None,
+                    local.concurrency,
+                    is_last,
+                    False,
+                    local.streams,
                 ), backend
             is_remote = local is None and candidate.target is not None
             hop = next_hop(self._state, flow, candidate, frozenset(avoid)) if is_remote else None
@@ -265,6 +324,8 @@ class Picker(Feature):
                 reason = hop
             elif hop is None or hop.member.tier == "cluster":
                 has_others = True
+            elif flow.selection is not None and flow.selection.feature and not has_metadata(hop.member):
+                reason = too_old(f"the node {hop.member.id}", flow.selection.feature)
             else:
                 to = hop.member.id
                 route = RequestFrame.of(client, hop.flow, RequestEnvelope(b"", 0, client), path, hops_left=hops_left)

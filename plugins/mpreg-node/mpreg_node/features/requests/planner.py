@@ -121,11 +121,16 @@ class Planner:
         return self._make(service, demand, is_used=False)
 
     def local_backend(self, service: str, local: LocalInstance) -> Backend:
-        """Return the backend of a local instance, with its limit. The parts of open bodies are never shed."""
+        """Return the backend of a local instance, with its limit. What continues an open call is never shed."""
         backend = self.breakers.backend(service, local.key, local.id, is_local=True)
         if not service.startswith(PARTS):
-            backend.limiter.configure(local.concurrency, is_adaptive=local.is_adaptive)
+            backend.limiter.configure(local.concurrency, is_adaptive=local.is_adaptive, streams=local.calls_max)
         return backend
+
+    def find(self, service: str, key: str) -> Backend | None:
+        """Return the backend of a local instance, or that of a member if it is in use."""
+        local = next((it for it in self._directory.instances.of(service) if it.key == key), None)
+        return self.breakers.find(service, key) if local is None else self.local_backend(service, local)
 
     def track(self, service: str) -> None:
         """Record that a service is in use, so that instances which join it start slowly."""

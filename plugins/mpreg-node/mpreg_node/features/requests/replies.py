@@ -4,13 +4,14 @@ from msgspec import structs
 
 from mpreg_client.wire.error_details import details_of
 from mpreg_client.wire.outcomes import ERRORS, FULL, HANDLER_FAILED, REPLY_DROPPED
+from mpreg_client.wire.parts import INTERRUPTED, service_of
 from mpreg_client.wire.services import UNCOUNTED
 from mpreg_core.contracts.events import RequestDone
 from mpreg_core.frames.codec import CLIENT_CHANNEL
 from mpreg_core.ids import NodeId
-from mpreg_core.names import Endpoint
+from mpreg_core.names import PARTS, Endpoint
 from mpreg_node.compat.peers import has_metadata
-from mpreg_node.features.requests.frames import ReplyFrame
+from mpreg_node.features.requests.frames import PartFrame, ReplyFrame
 from mpreg_node.features.requests.request_state import Outcome, PendingRequest, refusal
 from mpreg_node.kernel.state import NodeState, endpoint_of
 from mpreg_node.wire.channels import REQUEST_CHANNEL
@@ -30,15 +31,30 @@ def deliver_reply(state: NodeState, pending: PendingRequest, reply: ReplyFrame) 
         send_back(state, pending.previous, pending.endpoint, reply)
         return
     service, client, duration_ns = pending.flow.service, pending.client, state.now_ns - pending.started_ns
-    if service not in UNCOUNTED and not (reply.code and pending.bounces(reply)):
-        outcome, counter = _OUTCOMES.get(reply.code) or _OUTCOMES[HANDLER_FAILED.code]
-        state.counters[counter] = state.counters.get(counter, 0) + 1
-        state.report(RequestDone(service, outcome, len(reply.path) - 1, duration_ns, pending.envelope.trace))
+    if pending.envelope.credit:
+        _count_stream(state, pending, reply)
+    elif service not in UNCOUNTED and not (reply.code and pending.bounces(reply)):
+        count_call(state, service, reply.code, len(reply.path) - 1, duration_ns, pending.envelope.trace)
     if pending.answer is not None:
         pending.answer(Outcome(reply, duration_ns))
     elif client is not None and not client.is_closed:
         client.requests.pop(pending.number, None)
         state.send_to((client.source,), CLIENT_CHANNEL, "routing", reply.answer(pending.number))
+
+
+def _count_stream(state: NodeState, pending: PendingRequest, reply: ReplyFrame) -> None:
+    """Count a call with parts once, however often it was interrupted, and however many tries it took to resume it."""
+    is_unresumed = pending.stream is None and pending.flow.service.startswith(PARTS)
+    if not (reply.code == INTERRUPTED.code or is_unresumed or pending.bounces(reply)):
+        service, latency_ns = service_of(pending.flow.service), pending.latency_ns(state.now_ns)
+        count_call(state, service, reply.code, len(reply.path) - 1, latency_ns, pending.envelope.trace)
+
+
+def count_call(state: NodeState, service: str, code: str, hops: int, latency_ns: int, trace: str = "") -> None:
+    """Count a call that began at this node. `code` is empty for a success."""
+    outcome, counter = _OUTCOMES.get(code) or _OUTCOMES[HANDLER_FAILED.code]
+    state.counters[counter] = state.counters.get(counter, 0) + 1
+    state.report(RequestDone(service, outcome, hops, latency_ns, trace))
 
 
 def _is_unknown_refusal(state: NodeState, pending: PendingRequest, reply: ReplyFrame) -> bool:
@@ -51,8 +67,8 @@ def _is_unknown_refusal(state: NodeState, pending: PendingRequest, reply: ReplyF
     return pending.envelope.headers is None if previous is None else not has_metadata(previous)
 
 
-def send_back(state: NodeState, to: NodeId, endpoint: Endpoint | None, reply: ReplyFrame) -> None:
-    """Send a reply to the node that the request came from: to its address, or else on the request's connection.
+def send_back(state: NodeState, to: NodeId, endpoint: Endpoint | None, reply: ReplyFrame | PartFrame) -> None:
+    """Send a frame to the node that the request came from: to its address, or else on the request's connection.
 
     A pool routes to a new member before that one has its `Welcome`, and for a moment after it has declined it. And a
     shortcut may come from any hub. So the sender may be in none of this node's pools.

@@ -60,7 +60,7 @@ class RequestLog:
         """Log a finished request, and return its reply with this node's `Hop`. `others` are still in flight."""
         state, trace = self._state, pending.envelope.trace
         stay_ns = state.now_ns - pending.started_ns
-        is_slow, is_sampled = stay_ns >= SLOW_NS, trace[-1:] in SAMPLED
+        is_slow, is_sampled = pending.latency_ns(state.now_ns) >= SLOW_NS, trace[-1:] in SAMPLED
         times = 0
         if (is_slow or reply.code) and pending.previous is None:
             times = self._throttle.add(state.now_ns, (pending.flow.service, reply.code, reply.where))

@@ -43,6 +43,15 @@ class EarlierErrors(Struct):
     """About the last peer that was too old for the request's `metadata`. It explains a lack of other routes."""
 
 
+class StreamTimes(Struct):
+    """The times of a request that an instance has accepted."""
+
+    heard_ns: int
+    """When the last part came from the instance."""
+    latency_ns: int
+    """The time to the first item. For an idle stream or an upload, the time to the acceptance."""
+
+
 class PendingRequest(Struct):
     """A request in flight at this node. Times are on the monotonic clock.
 
@@ -91,6 +100,8 @@ class PendingRequest(Struct):
     """When to send the hedged request."""
     search: Search = field(default_factory=Search)
     errors: EarlierErrors = field(default_factory=EarlierErrors)
+    stream: StreamTimes | None = None
+    """Set from the state `open` on."""
 
     @property
     def metadata(self) -> str:
@@ -118,6 +129,11 @@ class PendingRequest(Struct):
     def search_again(self) -> None:
         """Leave a hold or a queue, or go on after the last open attempt."""
         self.state, self.waiter, self.attempts = TRANSITIONS[self.state]["search"], None, ()
+        self.stream = None
+
+    def latency_ns(self, now_ns: int) -> int:
+        """Return the latency of a request that ends now. A long stream is not a slow one."""
+        return now_ns - self.started_ns if self.stream is None else self.stream.latency_ns
 
     def bounces(self, reply: ReplyFrame) -> bool:
         """Return True if the reply only sends the client back to its own hub, so that it is no outcome yet."""

@@ -1,6 +1,7 @@
 """Request lifecycle at a node: admission, forwarding, retries, hedging, cancellation and replies.
 
-`request_state.py` describes the state of one request. Every request has a deadline.
+`request_state.py` describes the state of one request. Every request has a deadline, until its instance accepts it as a
+stream (`part_relay.py`).
 
 Each node decrements the hop limit, subtracts its own time from the budget and appends itself to `path`. It never
 forwards to a node in `path` or to one that it has tried, whatever the router says, so a faulty router cannot cause a
@@ -16,6 +17,7 @@ from msgspec import structs
 from mpreg_client.wire import outcomes
 from mpreg_client.wire.error_details import details_of
 from mpreg_client.wire.frames import RequestEnvelope
+from mpreg_client.wire.parts import INTERRUPTED
 from mpreg_client.wire.reasons import Reason
 from mpreg_client.wire.retries import Retry, decide_retry
 from mpreg_client.wire.selectors import Selector
@@ -34,6 +36,7 @@ from mpreg_node.features.requests.dispatcher import Dispatcher
 from mpreg_node.features.requests.frames import (
     CancelFrame,
     FlowKey,
+    PartFrame,
     ReplyFrame,
     RequestFrame,
     RouteFound,
@@ -42,6 +45,7 @@ from mpreg_node.features.requests.frames import (
 from mpreg_node.features.requests.hold_policy import LOST_NS, HoldPolicy
 from mpreg_node.features.requests.limiter import retry_after_ms
 from mpreg_node.features.requests.locator import Locator
+from mpreg_node.features.requests.part_relay import PartRelay
 from mpreg_node.features.requests.replies import deliver_reply, no_room, send_back, size_of
 from mpreg_node.features.requests.request_log import SAMPLED, SLOW_NS, RequestLog
 from mpreg_node.features.requests.request_state import Outcome, PendingRequest
@@ -101,12 +105,14 @@ class Requests(Feature):
         self.dispatcher = Dispatcher(state, locator, clients, self.shortcuts, self.admission, self._dispatch_again)
         # Replies of local handlers, for deduplication: a request that is repeated before its deadline runs once.
         self.answered: BoundedCache[str, ReplyFrame] = BoundedCache(DEDUPE_IDS_MAX, DEDUPE_BYTES_MAX)
-        self.timed = (self.admission, *locator.planner.timed, self.shortcuts.paths)
+        self.parts = PartRelay(state, self.admission, locator.planner, self._finish)
+        self.timed = (self.admission, *locator.planner.timed, self.shortcuts.paths, *self.parts.timed)
         self.frames = {
             REQUESTS: {
                 RequestFrame: self.on_request,
                 ReplyFrame: lambda source, _, reply: self.on_reply(source, reply),
                 CancelFrame: lambda source, _, cancel: self.on_cancel(source, cancel),
+                PartFrame: self.parts.on_frame,
                 RouteQuery: lambda source, _, query: self.shortcuts.queries.on_query(source, query),
                 RouteFound: lambda source, _, found: self.shortcuts.queries.on_found(found),
             }
@@ -206,17 +212,31 @@ class Requests(Feature):
                 self._state.count("mpreg_requests_total", outcome="cancelled")
             self._cancel(pending)
 
+    def abort(self, pending: PendingRequest, ending: outcomes.Ending) -> None:
+        """Cancel a request, and give its caller an error."""
+        self._cancel(pending)
+        deliver_reply(self._state, pending, pending.refusal(self._state.id, ending, ending.when))
+
     def on_cancel(self, source: NodeId, cancel: CancelFrame) -> None:
         """Handle a cancellation. Only the request's previous hop may send it.
 
         That hop also cancels when it times out. A request that is about to time out here does, so that breakers see it.
         """
         pending = self._pending.get(cancel.id)
-        if pending is not None and pending.previous == source and pending.deadline_ns > self._state.now_ns + JITTER_NS:
-            if pending.envelope.trace:  # for `mpreg trace`
+        if pending is None or pending.previous != source:
+            return
+        if pending.stream is not None or pending.deadline_ns > self._state.now_ns + JITTER_NS:
+            if pending.envelope.trace and not pending.envelope.credit:  # for `mpreg trace`
                 error = pending.refusal(self._state.id, outcomes.NO_ANSWER, f"{source} stopped waiting for the reply")
                 self.log.add(pending, error, len(self))
             self._cancel(pending)
+
+    def on_closed(self, source: Endpoint) -> None:
+        """Cancel the streams of a node's own program, whose connection has ended. If it lives, it resumes them."""
+        for pending in [it for it in self.admission if it.stream is not None and it.endpoint == source]:
+            if pending.previous == pending.path[0] and not pending.envelope.client:
+                self.dispatcher.cancel(pending.attempts[0])
+                self.parts.interrupt(pending.id)
 
     def _cancel(self, pending: PendingRequest) -> None:
         self.admission.leave(pending)
@@ -300,9 +320,9 @@ class Requests(Feature):
         ):
             return
         if attempt.shortcut is not None:
-            self._report_to_flow(attempt, reply)
+            self._report_to_flow(pending, attempt, reply)
             attempt.shortcut[1].path.is_heard = True
-        elif not pending.failed_at:  # that node refuses it, which is no fault of the route
+        elif not (pending.failed_at or attempt.is_accepted):  # neither says anything about the route
             self._report_to_router(
                 attempt, ok=bool(reply.shed) or route_error not in ("no_route", "timeout", "overloaded")
             )
@@ -315,7 +335,7 @@ class Requests(Feature):
     def _take_back(self, pending: PendingRequest, attempt: Attempt) -> bool:
         """Serve a request that the hub has returned. It may go to the hub once more, if there is no room here."""
         selection = pending.flow.selection
-        if selection is None or selection.is_returned or len(pending.attempts) > 1:
+        if selection is None or selection.is_returned or len(pending.attempts) > 1 or attempt.is_accepted:
             return False
         attempt.end(self._breakers, pending.sample, None)
         pending.flow = structs.replace(pending.flow, selection=structs.replace(selection, is_returned=True))
@@ -369,7 +389,11 @@ class Requests(Feature):
     def _on_path_lost(self, path: SourceRoute) -> None:
         """Retry the idempotent requests on the path of a shortcut. The others may still get a reply."""
         for pending, attempt in self._remote_attempts():
-            if attempt.shortcut is not None and attempt.shortcut[1].path is path and pending.idempotent:
+            if attempt.shortcut is None or attempt.shortcut[1].path is not path:
+                continue
+            if attempt.is_accepted:
+                self.parts.interrupt(pending.id)
+            elif pending.idempotent:
                 self.dispatcher.cancel(attempt)  # the request may still arrive, and a relay may still wait for it
                 self._lose(pending, attempt, "does not respond")
 
@@ -404,7 +428,7 @@ class Requests(Feature):
         """Retry the idempotent requests sent to a member that failed or left. The others may still get a reply."""
         self._hold_policy.on_gone(node)
         for pending, attempt in self._remote_attempts():
-            if attempt.to == node and pending.idempotent:
+            if attempt.to == node and (pending.idempotent or attempt.is_accepted):
                 self._lose(pending, attempt, "is gone")
 
     def _remote_attempts(self) -> Iterator[tuple[PendingRequest, Attempt]]:
@@ -413,6 +437,9 @@ class Requests(Feature):
         return ((pending, attempt) for pending, attempt in found if pending.id in self._pending)
 
     def _lose(self, pending: PendingRequest, attempt: Attempt, why: str) -> None:
+        if attempt.is_accepted:
+            self.parts.interrupt(pending.id, attempt.to)
+            return
         self._report_to_router(attempt, ok=False)
         message = f"{attempt.to} {why}, and the request had been sent to it"
         self._fail(pending, attempt, pending.refusal(self._state.id, outcomes.NODE_LOST, message))
@@ -431,6 +458,11 @@ class Requests(Feature):
         Return False if the error is the instance's reply, which the caller must deliver. One of the route never is.
         """
         attempt.end(self._breakers, pending.sample, result, error.message)
+        if pending.state == "streaming" or error.code == INTERRUPTED.code:
+            self._finish(pending, error)
+            return True
+        if pending.state == "open":
+            self.admission.schedule(pending, pending.deadline_ns)
         self._note_refusal(pending, attempt, error)
         retry = decide_retry(pending.failure(attempt, error, self._state.now_ns, is_of_route=is_of_route))
         health = attempt.backend.service if attempt.backend is not None else None
@@ -471,7 +503,7 @@ class Requests(Feature):
             pending.search.on_full(error, *keys, is_healthy=backend is None or not backend.is_ejected)
         if backend is not None and pending.search.spillover is not None:
             backend.limiter.on_refusal(is_decline=bool(error.shed) and attempt.to == HERE)
-            if error.shed and attempt.to == HERE and not backend.active:
+            if error.shed and attempt.to == HERE and not backend.in_flight:
                 backend.on_failure(self._state.now_ns, f"it refuses although it is idle: {error.message}")
 
     # timers
@@ -514,7 +546,7 @@ class Requests(Feature):
             self._report_to_router(attempt, ok=False)
             attempt.end(self._breakers, pending.sample, "timeout")
             if attempt.shortcut is not None:
-                self._report_to_flow(attempt, error)
+                self._report_to_flow(pending, attempt, error)
             if attempt.to != HERE:  # it may still be in a buffer, where its budget does not shrink
                 self.dispatcher.cancel(attempt)
         self._finish(pending, error)
@@ -543,7 +575,7 @@ class Requests(Feature):
     def _overloaded(self, pending: PendingRequest, why: str) -> ReplyFrame:
         """Return an `overloaded` error. Its retry-after is the time for which the oldest requests have been here."""
         now_ns, oldest = self._state.now_ns, islice(self.admission, OLDEST_SEEN)
-        stay_ns = min((now_ns - it.started_ns for it in oldest if it.flow.service not in WAITS), default=0)
+        stay_ns = min((it.latency_ns(now_ns) for it in oldest if it.flow.service not in WAITS), default=0)
         return pending.refusal(self._state.id, outcomes.FULL, why, retry_after_ms(stay_ns))
 
     def _unsent(self, pending: PendingRequest, attempt: Attempt, why: str) -> ReplyFrame:
@@ -567,7 +599,7 @@ class Requests(Feature):
             reply = self._count_shed(pending, reply)
             if reply.code not in ROUTE_ERRORS:
                 self._hold_policy.on_served(flow)
-            is_logged = not pending.bounces(reply)
+            is_logged = not (pending.bounces(reply) or reply.code == INTERRUPTED.code)
         else:
             if reply.spilled or pending.search.spillover is not None:
                 reply = self._count_shed(pending, reply)
@@ -604,14 +636,15 @@ class Requests(Feature):
             error = structs.replace(error, message=message[:ERROR_CHARACTERS_MAX], delivered=True)
         return error
 
-    def _report_to_flow(self, attempt: Attempt, reply: ReplyFrame) -> None:
+    def _report_to_flow(self, pending: PendingRequest, attempt: Attempt, reply: ReplyFrame) -> None:
         """Report the outcome of an attempt over a shortcut."""
         assert attempt.shortcut is not None
         (flow, upstream), now_ns = attempt.shortcut, self._state.now_ns
         if reply.code:
             flow.on_error(upstream, now_ns, reply.effective_code, delivered=reply.delivered)
         else:
-            flow.on_success(upstream, now_ns, now_ns - attempt.sent_ns, len(reply.payload))
+            answered_ns = now_ns if pending.stream is None else pending.started_ns + pending.stream.latency_ns
+            flow.on_success(upstream, now_ns, answered_ns - attempt.sent_ns, len(reply.payload))
 
     def _report_to_router(self, attempt: Attempt, *, ok: bool) -> None:
         """Report an attempt's outcome to its pool's router. A local attempt has no pool."""
@@ -622,4 +655,4 @@ class Requests(Feature):
             stack.router.call("on_outcome", attempt.to, ok, self._state.now_ns - attempt.sent_ns)
 
 
-_sent = MessageDecoder((RequestFrame, ReplyFrame, CancelFrame, RouteQuery, RouteFound))
+_sent = MessageDecoder((RequestFrame, ReplyFrame, CancelFrame, PartFrame, RouteQuery, RouteFound))

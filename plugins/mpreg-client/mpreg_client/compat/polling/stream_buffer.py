@@ -3,11 +3,10 @@
 import anyio
 from msgspec import structs
 
-from mpreg_client.streams.protocol import AHEAD_BYTES, AHEAD_ITEMS, Batch
-from mpreg_client.wire.payload import encode_payload
-from mpreg_core.api.messages import Payload, Response
-from mpreg_core.errors import HandlerError, InvalidInputError, PayloadTooLargeError
-from mpreg_core.limits import STREAM_ITEM_BYTES_MAX
+from mpreg_client.compat.polling.stream_messages import AHEAD_BYTES, AHEAD_ITEMS, Batch
+from mpreg_client.streams.protocol import encode_item
+from mpreg_core.api.messages import Payload
+from mpreg_core.errors import InvalidInputError
 
 
 class ItemBuffer:
@@ -29,7 +28,7 @@ class ItemBuffer:
     async def put(self, item: Payload) -> bool:
         """Add an item, and wait until there is room for another. Return False if nobody wants more."""
         if self._ending is None:
-            self._items.append(encoded := _encode(item))
+            self._items.append(encoded := encode_item(item))
             self._bytes += len(encoded)
             self._notify()
         await anyio.lowlevel.checkpoint()
@@ -68,18 +67,3 @@ class ItemBuffer:
     def _notify(self) -> None:
         changed, self._changed = self._changed, anyio.Event()
         changed.set()
-
-
-def _encode(item: Payload) -> bytes:
-    if isinstance(item, Response):
-        raise HandlerError(
-            "expected an item of a stream, got a `Response`: items have no headers, so yield its payload"
-        )
-    try:
-        encoded = encode_payload(item)
-    except InvalidInputError as error:
-        raise HandlerError(f"the handler's item: {error.message}") from None
-    if len(encoded) > STREAM_ITEM_BYTES_MAX:
-        message = f"expected an item of at most {STREAM_ITEM_BYTES_MAX} bytes, got {len(encoded)}; yield it in parts"
-        raise PayloadTooLargeError(message)
-    return encoded

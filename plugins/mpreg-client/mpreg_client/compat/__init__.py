@@ -1,0 +1,1 @@
+"""Support for hubs and programs of earlier releases."""

@@ -1,0 +1,125 @@
+"""Drives a `Channel` in an event loop: what the caller's and the instance's end of a call have in common."""
+
+import time
+from collections.abc import Awaitable
+
+import anyio
+
+from mpreg_client.parts.channel import PROBE_S, Channel
+from mpreg_client.parts.messages import End, Segment
+from mpreg_client.parts.path import CallPath
+from mpreg_client.runtime.timers import Alarm, OneShot, one_shots
+from mpreg_core.errors import InvalidInputError
+
+BURST_S = 0.001
+"""A sender that never waits holds the event loop for so long. The items of that time share a segment."""
+
+
+class Duplex:
+    """One end of a call. Its `path` is None while it has none. Once it `is_over`, nothing more comes or goes."""
+
+    def __init__(self, channel: Channel) -> None:
+        self.channel = channel
+        self.path: CallPath | None = None
+        self.is_over = False
+        self._alarm = Alarm()
+        self._one_shot = one_shots()
+        self._waiters: list[OneShot[None]] = []
+        self._burst_until_s = self._wakes_at_s = 0.0
+
+    @property
+    def is_closed(self) -> bool:
+        """True if the peer takes and sends no more items."""
+        return self.is_over or self.channel.reset is not None
+
+    async def send(self, item: bytes) -> bool:
+        """Wait for credit, and send an item. Return False if nobody wants it."""
+        while not (self.channel.sender.has_credit or self.is_closed):
+            await self.changed()
+        if self.is_closed:
+            return False
+        self.channel.sender.put(item)
+        if (now_s := time.monotonic()) < self._burst_until_s:
+            self._alarm.wake()
+            return True
+        if not self._send_now(now_s):
+            self._alarm.wake()
+        await anyio.lowlevel.checkpoint()
+        self._burst_until_s = time.monotonic() + BURST_S
+        return True
+
+    def _send_now(self, now_s: float) -> bool:
+        """Send an item without waking the task that flushes, if that wakes in time for the probe."""
+        path = self.path
+        if path is None or not now_s < self._wakes_at_s <= now_s + PROBE_S.first or not _has_room(path):
+            return False
+        if (segment := self.channel.next_segment(now_s)) is not None:
+            path.send(segment.encode(), True)
+        return not self.channel.sender.unsent
+
+    def end(self, end: End) -> None:
+        """Send no more items."""
+        self.channel.end(end)
+        self.notify()
+
+    def abort(self, reset: End) -> None:
+        """End both directions."""
+        self.channel.abort(reset)
+        self.notify()
+
+    def take(self) -> bytes | None:
+        """Return the next item if it has arrived."""
+        receiver = self.channel.receiver
+        if not receiver.items:
+            return None
+        item = receiver.take()
+        if receiver.owes_credit:
+            self._alarm.wake()
+        return item
+
+    def changed(self) -> Awaitable[None]:
+        """Wait until a segment has come, or the state of the call has changed."""
+        self._waiters.append(waiter := self._one_shot())
+        return waiter
+
+    def notify(self) -> None:
+        """Wake all tasks of the call."""
+        self._alarm.wake()
+        self._wake_waiters()
+
+    def _wake_waiters(self) -> None:
+        waiters, self._waiters = self._waiters, []
+        for waiter in waiters:
+            if not waiter.done():
+                waiter.set_result(None)
+
+    def on_segment(self, segment: Segment) -> None:
+        """Handle a segment of the peer."""
+        had_in_flight = bool(self.channel.sender.in_flight)
+        try:
+            self.channel.on_segment(segment, time.monotonic())
+        except InvalidInputError as error:
+            self.channel.abort(End(error.code, error.message))
+        if segment.items and not self.channel.owes_segment and self.channel.reset is None and not had_in_flight:
+            self._wake_waiters()
+        else:
+            self.notify()
+
+    async def sleep_until(self, time_s: float) -> None:
+        """Wait between two calls of `flush`."""
+        self._wakes_at_s = time_s
+        await self._alarm.sleep(time_s - time.monotonic())
+
+    async def flush(self) -> None:
+        """Send what is due, if there is a path."""
+        while (path := self.path) is not None:
+            if self.channel.sender.unsent and path.buffer is not None and not _has_room(path):
+                await path.buffer.wait_for_room()
+            elif (segment := self.channel.next_segment(time.monotonic())) is not None:
+                path.send(segment.encode(), bool(segment.items))
+            else:
+                return
+
+
+def _has_room(path: CallPath) -> bool:
+    return path.buffer is None or path.buffer.has_room_for_parts

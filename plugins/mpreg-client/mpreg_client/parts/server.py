@@ -1,0 +1,282 @@
+"""The instance's end of calls with parts. A handler runs in a task of its own, so it outlasts the path of its call."""
+
+import time
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TypeAlias
+from uuid import uuid4
+
+import anyio
+import msgspec
+from msgspec import msgpack, structs
+
+from mpreg_client.middleware import MiddlewareChain, handling
+from mpreg_client.parts.channel import Channel
+from mpreg_client.parts.duplex import Duplex
+from mpreg_client.parts.messages import LAST_SEGMENT, STOP_S, Address, End, Resume, parts_of, segment_of
+from mpreg_client.parts.path import ServedPath
+from mpreg_client.runtime.background import DelayedTask, spawn_detached
+from mpreg_client.runtime.handler_call import failure_of, stops_task
+from mpreg_client.runtime.nesting import running_call, running_calls
+from mpreg_client.runtime.slots import Slots
+from mpreg_client.wire.error_details import details_of
+from mpreg_client.wire.parts import GO_AWAY, IDLE_S, INTERRUPTED
+from mpreg_core.api.messages import Payload, Request, Response
+from mpreg_core.errors import (
+    ConflictError,
+    DeclinedError,
+    InvalidInputError,
+    MpregError,
+    UnavailableError,
+)
+from mpreg_core.limits import STREAMS_OPEN_MAX
+
+ACCEPT_S = 0.05
+"""A call is accepted with its first item, or after this time. A quick one thus needs only one part."""
+
+AFTER_CANCEL_S, AFTER_HUB_S = 0.5, 10.0
+"""Time for the caller to resume after its own connection has ended, and after that of the instance has."""
+
+CLEANUP_S = 0.1
+"""Time for a cancelled handler to end before its call does."""
+
+ENDED_BYTES_MAX, ENDED_OVERHEAD_BYTES, ITEM_OVERHEAD_BYTES = 8 * 1024 * 1024, 4_096, 64
+"""Ended calls are kept for `IDLE_S` within this bound: their last parts may have been lost."""
+
+STOPPED = End(UnavailableError.code, "the instance has stopped")
+ABANDONED = End(UnavailableError.code, "the instance has lost its caller")
+
+CallHandler: TypeAlias = Callable[[Request, "IncomingCall"], Awaitable[Payload]]
+"""Sends and receives the items of a call. Middleware sees what it returns."""
+
+
+def served_path() -> ServedPath | None:
+    """Return the path of the request that the current handler runs for, if that takes parts."""
+    call = running_call.get()
+    return None if call is None else call.path
+
+
+class IncomingCall(Duplex):
+    """One run of a handler. `error` is what it has raised. `attempt` is that of the last `Resume`."""
+
+    def __init__(self, credit: int) -> None:
+        super().__init__(Channel(uuid4().hex, 0, credit, time.monotonic()))
+        self.scope = anyio.CancelScope()
+        self.error: MpregError | None = None
+        self.is_running = self.has_slot = True
+        self.attempt = 0
+
+    @property
+    def is_committed(self) -> bool:
+        """True once no other instance can take the call."""
+        return bool(self.channel.sender.spent or self.channel.receiver.granted or self.attempt)
+
+    async def receive(self, window: int) -> bytes | None:
+        """Return the caller's next item, or None at its end. The first call gives the caller its credit."""
+        receiver = self.channel.receiver
+        if not receiver.window:
+            receiver.window = window
+            self.notify()
+        while (item := self.take()) is None and receiver.end is None:
+            await self.changed()
+        return item
+
+    def notify(self) -> None:
+        super().notify()
+        if self.channel.reset is not None:
+            self.scope.cancel()
+
+    async def serve(self, path: ServedPath, address: Address) -> Response:
+        """Carry the call on a path, and return or raise the outcome of that request."""
+        channel, self.path = self.channel, path
+        self.notify()  # a former path ends
+        channel.address, path.on_part = address, partial(self._on_part, path)
+        channel.on_path(time.monotonic(), is_resumed=self.attempt > 0)
+        if not self.attempt:
+            await self._alarm.sleep(ACCEPT_S)
+        path.is_open = True
+        while self.path is path:
+            if self.error is not None and not self.is_committed:  # hubs may try another instance
+                raise self.error
+            if time.monotonic() >= channel.heard_s + IDLE_S:
+                self.abort(ABANDONED)
+            await self.flush()
+            if channel.reset is not None or channel.is_flushed:
+                return await self._outcome()
+            if self.path is path:
+                await self.sleep_until(min(channel.due_s, channel.heard_s + IDLE_S))
+        raise End(INTERRUPTED.code, INTERRUPTED.when).error()
+
+    async def _outcome(self) -> Response:
+        """A caller that has left is no error. Without an item, its call is no success either."""
+        channel = self.channel
+        await self.wait_for_handler(CLEANUP_S)
+        end = channel.reset or channel.sender.end or End()
+        if end is ABANDONED or (channel.reset is not None and not (end.code or channel.sender.spent)):
+            end = End(INTERRUPTED.code, INTERRUPTED.when)
+        if end.code:
+            raise end.error()
+        return Response(msgpack.encode(channel.summary([])), {LAST_SEGMENT: "1"})
+
+    async def wait_for_handler(self, within_s: float) -> None:
+        """Wait until the handler has ended, also if this task is cancelled."""
+        if self.is_running:
+            with anyio.move_on_after(within_s, shield=True):
+                while self.is_running:
+                    await self.changed()
+
+    def _on_part(self, path: ServedPath, payload: bytes) -> None:
+        if path is not self.path:
+            return
+        if payload == GO_AWAY:
+            self._announce_move(path)
+            return
+        try:
+            segment = segment_of(payload)
+        except InvalidInputError as error:
+            self.abort(End(error.code, error.message))
+        else:
+            if segment.call == self.channel.call:
+                self.on_segment(segment)
+
+    def _announce_move(self, path: ServedPath) -> None:
+        if path.is_open and self.channel.address is not None:
+            segment = self.channel.summary([])
+            segment.address = self.channel.address = structs.replace(self.channel.address, node=path.next_hub)
+            path.send(segment.encode(), False)
+            path.send(GO_AWAY, False)
+
+
+class CallServer:
+    """The calls of one service at one instance. `parts` is the private service at which they are resumed.
+
+    The hub keeps the `limit`. `slots` also count the calls that it does not know of now. Unless the limit `is_set` by
+    the program, a handler that cannot be cancelled, as in a thread, loses its slot when its caller leaves.
+    """
+
+    def __init__(self, service: str, handler: CallHandler, chain: MiddlewareChain, limit: int, *, is_set: bool) -> None:
+        self.parts = parts_of(service)
+        self.slots = Slots()
+        self.slots.resize(limit)
+        self._handler, self._chain, self._is_set = handler, chain, is_set
+        self._calls: dict[str, IncomingCall] = {}
+        self._ended: dict[str, tuple[int, DelayedTask]] = {}  # the size and the timer of each; the oldest first
+        self._ended_bytes = self._without_slot = 0
+
+    async def open(self, request: Request, path: ServedPath, wait_s: float) -> Response:
+        """Start the handler for a request without a deadline. `wait_s` is the time that its opening has left."""
+        if not (self.slots.try_acquire() or await self.slots.wait(wait_s)):
+            raise DeclinedError(f"{self.slots.limit} streams are open at this instance; raise its `concurrency`")
+        call = IncomingCall(path.credit)
+        self._calls[call.channel.call] = call
+        if (running := running_call.get()) is not None:
+            running_calls[running] = self.parts
+        spawn_detached(partial(self._run, request, call))
+        return await self._serve(call, request, path)
+
+    async def resume(self, request: Request, path: ServedPath) -> Response:
+        """Move a call to the path of a `Resume`."""
+        try:
+            resume = msgspec.convert(request.payload, Resume)
+        except msgspec.ValidationError as error:
+            raise InvalidInputError(f"expected a call to resume: {error}") from None
+        if (call := self._calls.get(resume.call)) is None:
+            raise ConflictError("the call is no longer open at its instance")
+        if resume.attempt <= call.attempt or path.next_hub:
+            raise DeclinedError("the call or its instance has a newer connection")
+        call.attempt = resume.attempt
+        return await self._serve(call, request, path)
+
+    async def _serve(self, call: IncomingCall, request: Request, path: ServedPath) -> Response:
+        try:
+            return await call.serve(path, Address(self.parts, request.path[-1], path.instance, tuple(request.path)))
+        except anyio.get_cancelled_exc_class():
+            if call.path is path:
+                call.path = None
+                call.notify()
+                await self._on_path_lost(call, path)
+            raise
+        finally:
+            if call.path is path:
+                call.path = None
+                self._on_end(call)
+
+    async def _on_path_lost(self, call: IncomingCall, path: ServedPath) -> None:
+        if path.is_open and (path.is_cancelled or path.instance) and not call.is_closed:
+            wait_s = AFTER_CANCEL_S if path.is_cancelled else AFTER_HUB_S
+            DelayedTask(wait_s, partial(self._abandon, call, call.attempt))
+        else:
+            await self._abandon(call, call.attempt, CLEANUP_S if path.is_cancelled else STOP_S)
+
+    async def _abandon(self, call: IncomingCall, attempt: int, cleanup_s: float = CLEANUP_S) -> None:
+        if call.attempt == attempt:
+            call.abort(ABANDONED)
+            await call.wait_for_handler(cleanup_s)
+            self._on_end(call)
+
+    async def _run(self, request: Request, call: IncomingCall) -> None:
+        running_call.set(None)  # the handler has no deadline
+        end = STOPPED
+        try:
+            with handling(self._chain.layers(), request) as operation, call.scope:
+                operation.result = await self._handler(request, call)
+                end = End()
+        except BaseException as error:  # user code: the caller gets the error
+            if stops_task(error):
+                raise
+            code, details, message, *_ = failure_of(error, request.service, request.trace)
+            end = End(code, message, details_of(details).retry_after_ms)
+            call.error = error if isinstance(error, MpregError) else end.error()
+        finally:
+            call.is_running = False
+            call.channel.receiver.items.clear()
+            call.end(end)
+            if call.has_slot:
+                self.slots.release()
+            else:
+                self._without_slot -= 1
+
+    def _on_end(self, call: IncomingCall) -> None:
+        """Keep a call for a while if its caller may want to resume it."""
+        name, sender = call.channel.call, call.channel.sender
+        if call.is_running and call.has_slot and not self._is_set and self._without_slot < STREAMS_OPEN_MAX:
+            call.has_slot, self._without_slot = False, self._without_slot + 1
+            self.slots.release()
+        self._forget(name)
+        call.is_over, call.error = True, None
+        call.channel.receiver.items.clear()
+        call.notify()
+        if call.channel.reset is None:
+            size = ENDED_OVERHEAD_BYTES + sender.tail_bytes + ITEM_OVERHEAD_BYTES * len(sender.in_flight)
+            self._calls[name], self._ended[name] = call, (size, DelayedTask(IDLE_S, partial(self._expire, name)))
+            self._ended_bytes += size
+        while self._ended_bytes > ENDED_BYTES_MAX:
+            self._forget(next(iter(self._ended)))
+
+    async def _expire(self, name: str) -> None:
+        self._forget(name)
+
+    def _forget(self, name: str) -> None:
+        self._calls.pop(name, None)
+        if name in self._ended:
+            size, timer = self._ended.pop(name)
+            self._ended_bytes -= size
+            timer.cancel()
+
+    async def wait_idle(self) -> None:
+        """Wait until no call is open."""
+        while call := next((it for it in self._calls.values() if not it.is_over), None):
+            while not call.is_over:
+                await call.changed()
+
+    async def close(self) -> None:
+        """Abort the open calls, and wait a moment for their handlers."""
+        calls = [it for it in self._calls.values() if not it.is_over]
+        for call in calls:
+            call.abort(STOPPED)
+        with anyio.move_on_after(STOP_S, shield=True):
+            for call in calls:
+                while call.is_running or call.path is not None:
+                    await call.changed()
+        for name in tuple(self._ended):
+            self._forget(name)

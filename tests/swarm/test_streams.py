@@ -1,0 +1,217 @@
+"""A stream is a call from its opening to its outcome. The hubs and clients are whole, as in the swarm."""
+
+from collections import Counter
+from functools import partial
+from itertools import count
+from random import Random
+
+import anyio
+import pytest
+from swarm.federation import formed
+from swarm.plan import calm
+from swarm.slots import gauge, miscounts
+
+from mpreg_client import DeclinedError, MpregError, UnavailableError
+from mpreg_client.parts.channel import Sender
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def layout():
+    return "hubs:1"
+
+
+@pytest.fixture
+def federation(tmp_path, layout, logged):
+    with formed(calm(0, "quorum", layout, {}), tmp_path, lambda record: logged.append(record.getMessage())) as made:
+        yield made
+        assert not [it for hub in made.hubs if hub.is_running for it in hub.look(miscounts)]
+
+
+def client_at(federation, *hubs):
+    client = federation.client(f"client-{len(federation.clients)}", list(hubs or federation.hubs[:1]))
+    assert federation.wait(lambda: client.is_running, 5)
+    return client
+
+
+def serve(host, handler, **options):
+    host.federation.call(host, lambda api: api.serve("rows", handler, **options))
+    host.federation.world.run(2)
+    return host
+
+
+def counted(hub, name):
+    return sum(value for (each, _), value in hub.look(lambda node: node.counters()).items() if each == name)
+
+
+class Reader:
+    """Reads a stream after a delay. `end` is "ok" or the error's code."""
+
+    def __init__(self, host, payload=None, after_s=0, **options):
+        self.items, self.end, self.error = [], "", None
+        host.process.spawn(partial(self._read, host.api, payload, after_s, options))
+
+    async def _read(self, api, payload, after_s, options):
+        await anyio.sleep(after_s)
+        try:
+            async for item in api.stream("rows", payload, **options):
+                self.items.append(item)
+            self.end = "ok"
+        except MpregError as error:
+            self.end, self.error = error.code, error
+
+
+def ends(federation, readers):
+    assert federation.wait(lambda: all(it.end for it in readers), 120)
+    return Counter(it.end for it in readers)
+
+
+class Ticks:
+    started = ended = 0
+
+    async def rows(self, request):
+        self.started += 1
+        try:
+            for number in count():
+                yield number
+                await anyio.sleep(0.2)
+        finally:
+            self.ended += 1
+
+
+@pytest.mark.parametrize("layout", ["redundant:2"])
+@pytest.mark.parametrize("whose", ["caller", "between", "server"])
+@pytest.mark.parametrize("fate", ["stop", "kill"])
+def test_a_stream_outlasts_any_hub_on_its_path(federation, logged, whose, fate):
+    near, far = ([it for it in federation.hubs if it.region == top.region][::-1] for top in federation.hubs[:2])
+    caller = client_at(federation, *near[: 1 if whose == "between" else 2])
+    server = serve(client_at(federation, *far[:2]), (ticks := Ticks()).rows, concurrency=1)
+    reader = Reader(caller)
+    assert federation.wait(lambda: len(reader.items) > 3, 10)
+    name = {"caller": caller.api.hub, "between": near[0].parent.name, "server": server.api.hub}[whose]
+    (hub,) = (it for it in federation.hubs if it.name == name)
+    assert any(it.state == "streaming" for it in hub.api._driver.core.itself.requests.admission)
+    getattr(hub, fate)()
+    assert federation.wait(lambda: not hub.is_alive, 20), "the drain waits for the stream"
+    assert federation.wait(lambda: reader.end or len(reader.items) > 180, 60)
+    assert (reader.error, reader.items, ticks.started) == (None, [*range(len(reader.items))], 1)
+    assert sum(it.look(partial(gauge, service="rows")) for it in federation.hubs if it.is_running) == 1
+
+
+@pytest.mark.parametrize("layout", ["region:2"])
+@pytest.mark.parametrize("kind", ["client", "node"])
+@pytest.mark.parametrize("victim", ["caller", "server"])
+def test_the_death_of_one_end_is_known_at_once(federation, kind, victim):
+    caller, server = (client_at(federation, it) if kind == "client" else it for it in federation.hubs[-2:])
+    serve(server, (ticks := Ticks()).rows)
+    reader = Reader(caller)
+    assert federation.wait(lambda: reader.items, 5)
+    if victim == "caller":
+        caller.kill()
+        assert federation.wait(lambda: ticks.ended, 1)
+        assert not federation.hubs[-1].look(gauge)
+    else:
+        server.kill()
+        assert federation.wait(lambda: reader.end, 2)
+        assert (reader.end, reader.error.definite) == ("unavailable", False)
+
+
+def test_streams_without_a_slot_wait_and_outlast_their_timeout(federation):
+    async def rows(request):
+        for number in range(8):
+            yield number
+            await anyio.sleep(0.5)
+
+    client = serve(client_at(federation), rows, concurrency=2)
+    readers = [Reader(client, timeout=6) for _ in range(6)]
+    federation.world.run(2)
+    assert (federation.hubs[0].look(gauge), counted(federation.hubs[0], "mpreg_service_requests_waiting")) == (2, 4)
+    assert ends(federation, readers) == {"ok": 4, "overloaded": 2}
+
+
+@pytest.mark.parametrize(
+    ("error", "items", "idempotent", "moves"),
+    [(DeclinedError, 0, False, True), (DeclinedError, 1, False, False)]
+    + [(UnavailableError, items, it, it and not items) for items in (0, 1) for it in (True, False)],
+)
+def test_a_stream_without_items_moves_under_the_retry_rule(federation, error, items, idempotent, moves):
+    runs = count()
+
+    async def rows(request):
+        run = next(runs)
+        await anyio.sleep(1)
+        if run or items:
+            yield run
+        if not run:
+            raise error("not here")
+
+    serve(client_at(federation), rows)
+    reader = Reader(serve(client_at(federation), rows), idempotent=idempotent)
+    ends(federation, [reader])
+    assert (reader.end, reader.items) == (("ok", [1]) if moves else (error.code, [0] * items))
+    assert moves or not reader.error.definite
+
+
+@pytest.mark.parametrize("fault", ["breaks", "breaks late", "hangs", "starts slowly", "is long"])
+def test_breakers_judge_the_first_item_and_the_outcome(federation, fault):
+    async def rows(fault, request):
+        await anyio.sleep({"starts slowly": 2, "hangs": 100}.get(fault, 0.1))
+        for number in range({"is long": 8, "breaks late": 12}.get(fault, 1)):
+            yield number
+            await anyio.sleep(1)
+        if fault.startswith("breaks"):
+            raise UnavailableError("out of memory")
+
+    for each in (fault, "", ""):
+        client = serve(client_at(federation), partial(rows, each))
+    ends(federation, [Reader(client, after_s=it / 5, timeout=3) for it in range(300)])
+    assert bool(counted(federation.hubs[0], "mpreg_breaker_ejections_total")) == (fault != "is long")
+
+
+@pytest.mark.parametrize("layout", ["planet:2"])
+@pytest.mark.parametrize("first_item_s", [(0, 0), (3, 3), (0, 20), (60, 60)], ids=str)
+def test_idle_streams_eject_nobody_and_stay_in_their_region(federation, first_item_s):
+    rng, (near, far) = Random(0), (it for it in federation.hubs if it.tier == "regional")
+
+    async def rows(request):
+        await anyio.sleep(rng.uniform(*first_item_s))
+        yield
+        await anyio.sleep_forever()
+
+    for hub in (far, near, near):
+        client = serve(client_at(federation, hub), rows)
+    readers = [Reader(client, after_s=rng.uniform(0, 20), timeout=None) for _ in range(400)]
+    federation.world.run(35)
+    assert (near.look(gauge), far.look(gauge), {it.end for it in readers}) == (400, 0, {""})
+    assert not counted(near, "mpreg_breaker_ejections_total")
+
+
+@pytest.mark.parametrize("layout", ["planet:2"])
+def test_streams_that_queue_inside_their_instance_spill_without_a_set_limit(federation):
+    rng, (near, far) = Random(0), (it for it in federation.hubs if it.tier == "regional")
+
+    async def rows(name, slots, request):
+        async with slots:
+            await anyio.sleep(rng.uniform(0.1, 0.3))
+            yield name
+            await anyio.sleep(rng.uniform(0.5, 3))
+
+    for hub, slots in ((far, 100), (near, 4)):
+        client = serve(client_at(federation, hub), partial(rows, hub.name, anyio.Semaphore(slots)))
+    readers = [Reader(client, after_s=it / 3, timeout=15) for it in range(180)]
+    assert ends(federation, readers) == {"ok": 180}
+    assert 0.2 < sum(it.items == [far.name] for it in readers) / 180 < 0.5
+
+
+def test_an_instance_that_exceeds_its_credit_is_stopped_with_an_error(federation, monkeypatch):
+    async def rows(request):
+        for number in range(2_000):
+            yield number
+        await anyio.sleep_forever()
+
+    monkeypatch.setattr(Sender, "has_credit", True)
+    reader = Reader(serve(client_at(federation), rows))
+    assert ends(federation, [reader]) == {"invalid": 1}
+    assert "within a credit of" in reader.error.message
+    assert federation.wait(lambda: not federation.hubs[0].look(gauge), 1)
