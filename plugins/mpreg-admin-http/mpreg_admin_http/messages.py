@@ -374,6 +374,7 @@ class ClusterBody(Input, frozen=True):
     `capacity` is its load-balancing weight; `ttl` the seconds it stays without a heartbeat (null = until deregistered).
     `check` is its health check: `http://...`, `tcp://host:port`, `grpc://host:port/service`, `command:...`.
     `concurrency` is the most requests at once, at each endpoint for each service (null = the limit adapts).
+    It counts a response until its head, and `streams` until its end (null = any number).
     `owner` is the id of the asked node, if that runs the checks and the instance fails with it.
     """
 
@@ -392,6 +393,7 @@ class ClusterBody(Input, frozen=True):
     concurrency: Annotated[int, Meta(ge=1)] | None = None
     owner: str = ""
     checks: tuple[CheckBody, ...] = ()
+    streams: Annotated[int, Meta(ge=1)] | None = None
 
 
 class HeartbeatBody(Input, frozen=True):

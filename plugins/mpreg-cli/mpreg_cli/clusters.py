@@ -64,6 +64,10 @@ def register(
             show_default=False,
         ),
     ] = None,
+    streams: Annotated[
+        int | None,
+        typer.Option(min=1, metavar="N", help="The most responses at once, each until its end.", show_default=False),
+    ] = None,
     load: Annotated[float, typer.Option(min=0, metavar="RATIO", help="Its load; 1 is full.")] = 0.0,
     status: Annotated[ClusterStatus, typer.Option(help="Its health status.")] = "healthy",
     node: Annotated[
@@ -122,6 +126,8 @@ def register(
     }
     if concurrency is not None:  # an older hub refuses the field
         body["concurrency"] = concurrency
+    if streams is not None:
+        body["streams"] = streams
     if owner:
         body["owner"] = owner
     show(lambda hub: hub.call("POST", "/api/registry/clusters", body=body), facts, Asked(api, token, output))

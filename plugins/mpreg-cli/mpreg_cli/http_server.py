@@ -60,6 +60,9 @@ class HttpServer:
     port: int
     check: str
     tags: dict[str, str]
+    capacity: float = 1.0
+    concurrency: int | None = None
+    streams: int | None = None
 
     def __post_init__(self) -> None:
         self._address: Endpoint | None = None  # set while a hub may have the registration
@@ -147,6 +150,9 @@ class HttpServer:
             services=[self.service],
             endpoints=[f"http://{address}/"],
             tags=self.tags,
+            capacity=self.capacity,
+            concurrency=self.concurrency,
+            streams=self.streams,
             ttl=TTL_S,
             checks=[check],
         )

@@ -55,6 +55,27 @@ def command(
         str,
         typer.Option(metavar="PATH", help="With --port: a path that responds with 2xx if healthy.", show_default=False),
     ] = "",
+    capacity: Annotated[
+        float | None,
+        typer.Option(
+            min=1e-9, metavar="N", help="With --port: its weight in load balancing. Default: 1.", show_default=False
+        ),
+    ] = None,
+    concurrency: Annotated[
+        int | None,
+        typer.Option(
+            min=1,
+            metavar="N",
+            help="With --port: the most requests at once, each until its response begins. Default: the limit adapts.",
+            show_default=False,
+        ),
+    ] = None,
+    streams: Annotated[
+        int | None,
+        typer.Option(
+            min=1, metavar="N", help="With --port: the most responses at once, each until its end.", show_default=False
+        ),
+    ] = None,
     tags: Annotated[
         list[str] | None,
         typer.Option("--tag", metavar="NAME=VALUE", help="A tag of the instance. Repeatable.", show_default=False),
@@ -114,6 +135,9 @@ def command(
     from mpreg_client import Client
     from mpreg_client.environment import default_hubs
 
+    of_server = {"host": host, "check": check, "capacity": capacity, "concurrency": concurrency, "streams": streams}
+    if port is None and (given := [option for option, value in of_server.items() if value]):
+        raise typer.BadParameter("it describes an HTTP server: add --port", param_hint=f"--{given[0]}")
     _check_options(port, host, check, answers_bytes)
     own_tags = pairs(tags, "--tag")
     if shutil.which(program[0]) is None:
@@ -130,7 +154,17 @@ def command(
         from mpreg_cli.http_server import HttpServer
 
         return await HttpServer(
-            client=client, hubs=hubs, service=service, program=program, host=host, port=port, check=check, tags=own_tags
+            client=client,
+            hubs=hubs,
+            service=service,
+            program=program,
+            host=host,
+            port=port,
+            check=check,
+            tags=own_tags,
+            capacity=capacity or 1.0,
+            concurrency=concurrency,
+            streams=streams,
         ).run()
 
     try:
@@ -143,8 +177,6 @@ def command(
 
 
 def _check_options(port: int | None, host: str, check: str, answers_bytes: bool) -> None:
-    if port is None and (host or check):
-        raise typer.BadParameter("it describes an HTTP server: add --port", param_hint="--host" if host else "--check")
     if port is not None and os.name != "posix":
         raise typer.BadParameter("it needs POSIX signals: use `mpreg clusters register`", param_hint="--port")
     if port is not None and answers_bytes:

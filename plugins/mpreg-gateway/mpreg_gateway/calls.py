@@ -34,8 +34,8 @@ class Ticket(Struct, frozen=True, array_like=True):
     """The instance for one request: the endpoint `key` of `service`, which is registered with `hub`.
 
     `hub_host` and `networks` are that hub's address and `hubs.application_networks`. `breakers` has the node, the
-    service and the backend of each circuit breaker on the path that wants the outcome. `concurrency` and
-    `is_last_resort` are as in `Pick`.
+    service and the backend of each circuit breaker on the path that wants the outcome. `concurrency`,
+    `is_last_resort` and `streams` are as in `Pick`.
     """
 
     service: str
@@ -47,6 +47,7 @@ class Ticket(Struct, frozen=True, array_like=True):
     breakers: tuple[tuple[str, str, str], ...] = ()
     concurrency: Annotated[int, Meta(ge=0)] = 0
     is_last_resort: bool = False
+    streams: Annotated[int, Meta(ge=0)] = 0
 
 
 class Picked(Struct, array_like=True):

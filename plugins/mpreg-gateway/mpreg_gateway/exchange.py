@@ -1,7 +1,7 @@
 """One request and its response on one connection to an instance. Both bodies stream concurrently."""
 
 import time
-from collections.abc import Callable
+from typing import Protocol
 
 import anyio
 
@@ -47,6 +47,16 @@ class ClientGoneError(Exception):
     """The client's connection broke, or the client stopped reading."""
 
 
+class Progress(Protocol):
+    """Follows a response. What `is_last` completes it."""
+
+    def on_response(self, head: Head, *, has_body: bool, is_last: bool) -> None:
+        """The final head has come, perhaps with bytes of the body."""
+
+    def on_body(self, *, is_last: bool) -> None:
+        """The first or the last bytes of the body have come."""
+
+
 class Exchange:
     """Forwards a request whose `body` may still be arriving.
 
@@ -69,27 +79,26 @@ class Exchange:
         self._is_sent = self._waits_for_client = False
         self.has_response = self.is_reusable = False
 
-    async def run(self, start: bytes, on_response: Callable[[Head], None]) -> None:
+    async def run(self, start: bytes, progress: Progress) -> None:
         """Send `start`, which is the head and the first part of the body, and relay all else.
 
-        `on_response` gets the final head. Raises `OSError` for a fault of the instance, and `RefusalError` or
-        `ClientGoneError` for one of the client.
+        Raises `OSError` for a fault of the instance, and `RefusalError` or `ClientGoneError` for one of the client.
         """
         try:
             await self._upstream.send(start, self._timeout_s)
         except (TimeoutError, RelayError, StaleError):
             raise
         except OSError:  # it may have responded early, and closed the connection
-            await self._respond(on_response)
+            await self._respond(progress)
             return
         if self._body.is_complete:
             self._is_sent = True
-            await self._respond(on_response)
+            await self._respond(progress)
             return
         try:
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(self._upload)
-                await self._respond(on_response)
+                await self._respond(progress)
                 tasks.cancel_scope.cancel()
         except ExceptionGroup as group:
             raise group.exceptions[0] from None
@@ -112,7 +121,7 @@ class Exchange:
                 return  # the response tells why
         self._is_sent, self.uploaded_ns = True, time.monotonic_ns()
 
-    async def _respond(self, on_response: Callable[[Head], None]) -> None:
+    async def _respond(self, progress: Progress) -> None:
         client, request, idle_s = self._client, self._request.head, self._options.idle_timeout
         try:
             if (stated_ms := self._request.timeout_ms) is None or stated_ms > 1000 * self._options.timeout:
@@ -126,9 +135,10 @@ class Exchange:
             if error.code == "client_timeout":
                 raise
             raise ConnectionError(f"sent an invalid response: {error}") from None
-        on_response(response)
+        is_upgrade = response.status == 101
+        progress.on_response(response, has_body=bool(first) or is_upgrade, is_last=body.is_complete and not is_upgrade)
         client.status = response.status
-        if response.status == 101:
+        if is_upgrade:
             await self._switch(response)
             return
         is_delimited = response.length >= 0 or body.as_chunks
@@ -138,11 +148,15 @@ class Exchange:
         )  # fmt: skip
         fields = client.connection_line(is_modern=request.is_modern)
         await self._to_client(_head(response, fields + b"Transfer-Encoding: chunked\r\n" * body.as_chunks) + first)
+        has_body = bool(first)
         while not body.is_complete:
             try:
                 part = await body.receive(idle_s)
             except RefusalError as error:
                 raise ConnectionError(f"sent an invalid body: {error}") from None
+            if body.is_complete or (part and not has_body):
+                progress.on_body(is_last=body.is_complete)
+                has_body = True
             if part:
                 await self._to_client(part)
         self.is_reusable = (

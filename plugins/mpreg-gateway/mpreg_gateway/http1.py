@@ -23,7 +23,7 @@ HOP_BY_HOP = frozenset((
     b"connection", b"keep-alive", b"proxy-authenticate", b"proxy-authorization", b"proxy-connection", b"te",
     b"transfer-encoding", b"upgrade",
 ))  # fmt: skip
-TIMEOUT = b"x-mpreg-timeout-ms"
+TIMEOUT, KEY, TAGS = b"x-mpreg-timeout-ms", b"x-mpreg-key", b"x-mpreg-tags"
 IDENTITY = re.compile(rb"(?:%b)[\s:]" % "|".join(IDENTITY_HEADERS).replace("-", "[^a-z0-9:]").encode(), re.IGNORECASE)
 """The start of a line with the verified caller. Some CGI servers take any punctuation for `-`."""
 
@@ -38,7 +38,7 @@ FORWARDING = re.compile(
 AUTHORITY = re.compile(rb"(?:[\w.~-]{1,300}|\[[0-9A-Fa-f:.]{2,45}\])(?::(\d{0,5}))?")
 """A host, and its port as the group."""
 
-_NOTED = HOP_BY_HOP | {b"authorization", b"content-length", b"host", b"retry-after", TIMEOUT}
+_NOTED = HOP_BY_HOP | {b"authorization", b"content-length", b"host", b"retry-after", TIMEOUT, KEY, TAGS}
 _ESSENTIAL = frozenset((b"content-length", b"host"))
 _NO_TRAILERS = _NOTED - {b"retry-after"}
 _NO_OPTIONS: frozenset[bytes] = frozenset()

@@ -10,17 +10,17 @@ from collections import Counter
 
 import anyio
 from anyio.abc import TaskGroup
-from msgspec import Struct
 
-from mpreg_client.wire.retries import Failure, Retry, decide_retry
-from mpreg_core import NoRouteError, UnavailableError
+from mpreg_client.wire.retries import Retry
+from mpreg_core import InvalidInputError, NoRouteError, UnavailableError
 from mpreg_core.units import NS_PER_MS, ns, seconds
 from mpreg_gateway.api import GatewayApi
+from mpreg_gateway.attempt import LATE_SHARE, Attempts, HttpAttempt, Pending
 from mpreg_gateway.calls import Picked, Ticket
 from mpreg_gateway.client_timeouts import ClientTimeouts
 from mpreg_gateway.dialer import BaseUrl, base_url
 from mpreg_gateway.exchange import Client, ClientGoneError, Exchange
-from mpreg_gateway.http1 import Body, Head
+from mpreg_gateway.http1 import Body
 from mpreg_gateway.options import GatewayOptions
 from mpreg_gateway.refusal import RefusalError
 from mpreg_gateway.relay import ConnectRelay
@@ -33,111 +33,19 @@ from mpreg_gateway.upstreams import Upstreams
 from mpreg_node import Attempt, CounterKey, Result, RouteWaiter
 
 ATTEMPTS_MAX = 8
-IDEMPOTENT = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"))
 
-UPLOAD_NS = 50 * NS_PER_MS
-"""The limiter does not learn from a request whose upload took longer."""
-
-LATE_SHARE = 0.8
-"""A client that leaves after this part of its timeout has timed out."""
+SERVICE_ERRORS = {
+    "bad_gateway": "unavailable",
+    "no_route": "no_route",
+    "overloaded": "overloaded",
+    "timeout": "timeout",
+}
+"""The gateway's errors that count as those of the service, with their codes among requests."""
 
 DIRECT: CounterKey = "mpreg_gateway_requests_total", (("path", "direct"),)
 RELAYED: CounterKey = "mpreg_gateway_requests_total", (("path", "hubs"),)
 CUT_OFF: CounterKey = "mpreg_gateway_responses_cut_off_total", ()
 REPORTS_LOST: CounterKey = "mpreg_gateway_reports_lost_total", ()
-
-
-class Pending(Struct):
-    """A request that arrived at `began_ns`, with the `first` part of its body, which may be the whole."""
-
-    client: Client
-    request: Routed
-    body: Body
-    first: bytes
-    is_whole: bool
-    began_ns: int
-    timeout_ns: int
-
-    @property
-    def waited_ns(self) -> int:
-        return time.monotonic_ns() - self.began_ns
-
-    def start_for(self, url: BaseUrl, left_ns: int) -> bytes:
-        """Return the first bytes for an instance. Raises `RefusalError`."""
-        if left_ns < NS_PER_MS:
-            raise RefusalError("timeout", f"the request could not be sent within {seconds(self.timeout_ns):g} s")
-        return self.request.head_for(url, left_ns // NS_PER_MS) + self.first
-
-
-class HttpAttempt:
-    """An attempt at this node (`local`) and at the hubs of its ticket. It ends at the response head, or a failure."""
-
-    __slots__ = (
-        "exchange",
-        "is_delivered",
-        "is_last",
-        "is_repeatable",
-        "local",
-        "pending",
-        "proxy",
-        "sent_ns",
-        "ticket",
-        "was_retried",
-    )
-
-    def __init__(self, proxy: "Proxy", local: Attempt, pending: Pending, *, was_retried: bool) -> None:
-        self.proxy = proxy
-        self.local = local
-        self.pending = pending
-        self.exchange: Exchange | None = None
-        self.is_repeatable = pending.is_whole and pending.request.head.method in IDEMPOTENT
-        self.was_retried = was_retried
-        self.is_delivered = False
-        self.is_last = False  # it timed out, or a part of the response has arrived
-        self.ticket: Ticket | None = None
-        self.sent_ns = 0
-
-    def retry(self) -> Retry:
-        """Return what follows the failure of this attempt. Only the next pick shows if there is another instance."""
-        failure = Failure(
-            code="unavailable",
-            delivered=self.is_delivered,
-            idempotent=self.is_repeatable,
-            is_of_route=not self.is_delivered,
-            is_last=self.is_last,
-            has_others=True,
-            was_retried=self.was_retried,
-        )
-        return decide_retry(failure)
-
-    def on_response(self, head: Head) -> None:
-        """End with the instance's status. One of 4xx or 501 blames the request."""
-        status = head.status
-        if status == 429 or (status == 503 and b"retry-after" in head.noted):
-            self.local.end_overloaded()
-        elif status >= 500 and status != 501:
-            self.end("error", f"it responded with {status}")
-        else:
-            self.end("ok" if status < 400 and self.pending.is_whole else "rejected")
-
-    def end(self, result: Result | None, message: str = "") -> None:
-        """Report the result to the breakers of this node and of the hubs. None says nothing about the instance."""
-        local, ticket = self.local, self.ticket
-        if not local.is_open:
-            return
-        is_remote = ticket is not None and bool(ticket.breakers)
-        pending, budget_ns, is_late = self.pending, 0, result == "timeout"
-        if result not in (None, "refused") and (exchange := self.exchange) is not None:
-            if pending.is_whole or 0 < exchange.uploaded_ns < self.sent_ns + UPLOAD_NS:
-                budget_ns = self.proxy.budget_ns(pending)
-            if result == "abandoned":
-                is_late = pending.waited_ns >= LATE_SHARE * budget_ns
-                budget_ns, result = budget_ns if is_late else 0, result if pending.is_whole else None
-        own = None if is_remote and result == "refused" else result
-        local.end(own, message, budget_ms=budget_ns // NS_PER_MS, is_late=is_late)
-        if ticket is not None and is_remote and result is not None:
-            took_ns = time.monotonic_ns() - self.sent_ns
-            self.proxy.tickets.report(ticket, result, message, took_ns, is_sample=local.is_first)
 
 
 class Proxy:
@@ -156,6 +64,8 @@ class Proxy:
         self._waiter = RouteWaiter(api.access.node)
         self._timeout_ns = ns(options.timeout)
         self._client_timeouts = ClientTimeouts()
+        self._attempts = Attempts(self.tickets, self.budget_ns)
+        self._ended: list[tuple[str, str, int]] = []  # for `LoadBalancer.count`
         self._reserved: dict[Client, tuple[Attempt, Ticket]] = {}  # by a `CONNECT`, for the first request in its tunnel
 
     async def forward(self, client: Client, request: Routed, body: Body) -> None:
@@ -164,6 +74,30 @@ class Proxy:
         if request.timeout_ms is not None:
             timeout_ns = min(timeout_ns, request.timeout_ms * NS_PER_MS)
         pending = Pending(client, request, body, first, body.is_complete, began_ns, timeout_ns)
+        try:
+            if request.tags or request.key:
+                await self._prepare_selection(pending)
+            await self._forward(pending)
+        except RefusalError as refusal:
+            if refusal.code in SERVICE_ERRORS:
+                pending.code, pending.answered_ns = SERVICE_ERRORS[refusal.code], time.monotonic_ns()
+            raise
+        finally:
+            if pending.answered_ns and client.tunnel is not request:  # else the requests in the tunnel count
+                self._ended.append((request.service, pending.code, pending.answered_ns - began_ns))
+
+    async def _prepare_selection(self, pending: Pending) -> None:
+        self.release(pending.client)  # its `CONNECT` may have picked another instance
+        request = pending.request
+        try:
+            with anyio.move_on_after(seconds(pending.timeout_ns) / 2):
+                await self._balancer.prepare(request.service, tags=request.tags, key=request.key)
+        except InvalidInputError as error:
+            raise RefusalError("malformed", error.message) from None
+
+    async def _forward(self, pending: Pending) -> None:
+        """Dispatch a request, and hold it while a route is expected."""
+        client, request, began_ns = pending.client, pending.request, pending.began_ns
         while True:
             try:
                 await self._dispatch(pending)
@@ -197,7 +131,11 @@ class Proxy:
         )
 
     def sweep(self, now: float) -> None:
-        """Drop the connections, tickets and services that are no longer used."""
+        """Report to the node, and drop the connections, tickets and services that are no longer used."""
+        self._attempts.sweep(ns(now))
+        if self._ended:
+            ended, self._ended = self._ended, []
+            self._balancer.count(ended)
         self.upstreams.sweep(now)
         self.tickets.sweep(now)
         self._waiter.sweep()
@@ -210,7 +148,7 @@ class Proxy:
             local, ticket = self._reserved.pop(pending.client, None) or (self._claim(pending, search), None)
             if local is None:
                 break
-            attempt = HttpAttempt(self, local, pending, was_retried=was_retried)
+            attempt = HttpAttempt(self._attempts, local, pending, was_retried)
             try:
                 ticket = ticket or await self._ticket(attempt, search)
                 if ticket is not None and pending.client.permit is not None:
@@ -223,8 +161,8 @@ class Proxy:
                 attempt.end(None)
                 raise
             finally:
-                if pending.client not in self._reserved:
-                    attempt.end("abandoned" if attempt.is_delivered else None)
+                if local.is_open and pending.client not in self._reserved:
+                    attempt.close()
             if refusal is None:
                 if search.spillover is not None and ticket.key not in search.spillover.first:
                     self._balancer.count_shed(ticket.service, local.pick)
@@ -239,10 +177,11 @@ class Proxy:
 
     def _claim(self, pending: Pending, search: Search) -> Attempt | None:
         """Pick the next backend, if one is left."""
+        request = pending.request
         while True:
             if search.sheds < SHEDS_MAX:
                 try:
-                    local = self._balancer.claim(pending.request.service, search.avoid)
+                    local = self._balancer.claim(request.service, search.avoid, tags=request.tags, key=request.key)
                 except NoRouteError as error:
                     search.failure = search.failure or RefusalError("no_route", error.message)
                 else:
@@ -256,7 +195,9 @@ class Proxy:
         """Return the instance of an attempt, or None if the request has to pick again."""
         pick = attempt.local.pick
         if pick.endpoint:
-            ticket: Ticket | Picked = Ticket(pick.service, pick.key, pick.endpoint, self._id)
+            ticket: Ticket | Picked = Ticket(
+                pick.service, pick.key, pick.endpoint, self._id, concurrency=pick.concurrency
+            )
         else:
             ticket = await self.tickets.take(pick, search.avoid, is_retry=bool(search.failed))
         if isinstance(ticket, Picked):
@@ -271,7 +212,7 @@ class Proxy:
             search.sheds += 1
             return None
         if not pick.endpoint:
-            attempt.local.claim_remote(ticket.service, ticket.key, ticket.concurrency)
+            attempt.local.claim_remote(ticket.service, ticket.key, ticket.concurrency, ticket.streams)
         return ticket
 
     async def _wait(self, attempt: HttpAttempt, ticket: Ticket, search: Search) -> bool:
@@ -323,12 +264,13 @@ class Proxy:
             try:
                 start = pending.start_for(url, left_ns)
                 attempt.exchange, attempt.is_delivered = exchange, True
-                await exchange.run(start, attempt.on_response)
+                await exchange.run(start, attempt)
             except StaleError:
                 attempt.is_delivered = False
             except OSError as error:
                 if client.status:
                     self._counts[CUT_OFF] += 1
+                    attempt.on_cut_off(error)
                     raise ClientGoneError from error  # only a closed connection can tell the client now
                 is_timeout = isinstance(error, TimeoutError)
                 attempt.is_last = exchange.has_response or is_timeout
@@ -356,7 +298,7 @@ class Proxy:
         except ConnectionError as error:
             return self._failed(attempt, "refused", error)
         is_direct = type(upstream) is not TunnelStream
-        relay = ConnectRelay(client.reader, upstream, idle_s, lambda: attempt.end("ok"))
+        relay = ConnectRelay(client.reader, upstream, idle_s, attempt.on_tunnel)
         try:
             client.status = 200
             self._counts[DIRECT if is_direct else RELAYED] += 1
@@ -373,7 +315,7 @@ class Proxy:
         client.keeps_alive = relay.is_http
         if relay.is_http:
             client.tunnel = pending.request
-            if attempt.local.is_open:
+            if attempt.verdict is None:
                 self._reserved[client] = attempt.local, ticket
         elif relay.is_broken:
             client.stream.reset_on_close()

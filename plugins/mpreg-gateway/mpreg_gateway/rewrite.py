@@ -9,7 +9,7 @@ from mpreg_core import INTERNAL
 from mpreg_core.limits import NAME_CHARACTERS_MAX
 from mpreg_gateway.dialer import BaseUrl
 from mpreg_gateway.forwarded import Origin, replace_forwarded
-from mpreg_gateway.http1 import AUTHORITY, CHUNKED, SERVICE, TIMEOUT, Head, shown
+from mpreg_gateway.http1 import AUTHORITY, CHUNKED, KEY, SERVICE, TAGS, TIMEOUT, Head, shown
 from mpreg_gateway.refusal import RefusalError
 
 _HOST = re.compile(rb"([\w.~-]+)\.service\.mpreg\.?(?::\d{0,5})?", re.IGNORECASE)
@@ -23,9 +23,10 @@ class Routed:
     """A request for a service. `tunnel` is the `CONNECT` that it follows, if any. Raises `RefusalError`.
 
     `timeout_ms` is the timeout that the client has stated, or None. `upgrade` has the protocols that it asks for.
+    `key` and `tags` select its instance.
     """
 
-    __slots__ = ("_fields", "head", "host", "is_connect", "service", "target", "timeout_ms", "upgrade")
+    __slots__ = ("_fields", "head", "host", "is_connect", "key", "service", "tags", "target", "timeout_ms", "upgrade")
 
     def __init__(self, head: Head, origin: Origin, tunnel: "Routed | None") -> None:
         noted, target = head.noted, head.target
@@ -62,6 +63,8 @@ class Routed:
                 raise RefusalError("malformed", f"expected a whole number as {TIMEOUT.decode()}, got {shown(digits)}")
             self.timeout_ms = int(digits)
             head.drop((TIMEOUT,))
+        self.key: str | None = _key_in(noted[KEY]) if KEY in noted else tunnel.key if tunnel else None
+        self.tags: dict[str, str] | None = _tags_in(noted[TAGS]) if TAGS in noted else tunnel.tags if tunnel else None
         if b"te" in noted and b"trailers" in head.tokens(b"te"):
             self._fields += b"TE: trailers\r\n"
         self.upgrade = b""
@@ -102,6 +105,23 @@ class Routed:
             if url.query:
                 target = b"%b%b?%b" % (url.path, path, b"&".join(filter(None, (url.query, query))))
         return b"%b %b HTTP/1.1\r\n%b%b\r\n" % (self.head.method, target, b"".join(self.head.lines), fields)
+
+
+def _key_in(values: list[bytes]) -> str | None:
+    """An empty key is none, as from a proxy that copies a cookie which the client lacks."""
+    if len(values) > 1:
+        raise RefusalError("malformed", f"expected one {KEY.decode()} header, got {len(values)}")
+    return values[0].strip().decode(errors="surrogateescape") or None
+
+
+def _tags_in(values: list[bytes]) -> dict[str, str]:
+    tags: dict[str, str] = {}
+    for pair in filter(bytes.strip, b",".join(values).split(b",")):
+        name, equals, value = (unquote(it.strip()) for it in pair.partition(b"="))
+        if not (name and equals) or tags.setdefault(name, value) != value:
+            expected = f"{TAGS.decode()} such as `version=2, zone=a`, with each name once"
+            raise RefusalError("malformed", f"expected {expected}, got {shown(pair.strip())}")
+    return tags
 
 
 @lru_cache(maxsize=1_024)

@@ -67,6 +67,8 @@ class Resolver:
         """Answer a `PickCall`. If the next hubs have no instance, pick again without them."""
         call: PickCall = decode(payload, PickCall)
         avoid, reason = call.avoid, ""
+        with anyio.move_on_after(call.timeout_s * (1 - NEXT_HOP_SHARE)):
+            await self._balancer.prepare_picks(call.route)
         for _ in range(HUBS_TRIED_MAX):
             try:
                 picks = self._balancer.continue_picks(call.route, call.count, avoid)
@@ -87,7 +89,7 @@ class Resolver:
         async def resolve(pick: Pick, count: int) -> None:
             if pick.endpoint:
                 ticket = Ticket(pick.service, pick.key, pick.endpoint, self._id, host, self._networks)
-                found = [structs.replace(ticket, concurrency=pick.concurrency)] * count
+                found = [structs.replace(ticket, concurrency=pick.concurrency, streams=pick.streams)] * count
             else:
                 picked = await self.fetch(pick, count, avoid, timeout_s)
                 found = picked.tickets

@@ -66,6 +66,7 @@ class Gateway(Workload):
         self.posts: Counter[int] = Counter()  # how often each has run
         self.refused: set[int] = set()
         self.breaks = self.rng.choice((0, 0.05, 0.2))  # the share of requests at which an application breaks off
+        self.limits = {name: self.rng.choice((None, None, 2)) for name in ("concurrency", "streams")}
 
     async def run(self, host: Host, rng: Random) -> None:
         service = Random(f"{self.federation.plan.seed}/{host.machine.name}").choice(SERVICES)  # an address keeps it
@@ -87,6 +88,8 @@ class Gateway(Workload):
         async with anyio.create_task_group() as tasks:
             for _ in range(rng.choice((1, 1, 5))):
                 tasks.start_soon(ask)
+        if rng.random() < 0.1:
+            self.check_slots()
 
     async def _ask(self, gateway: NodeHost, service: str, method: str) -> str:
         """Send one request, and check the response. Return why it failed, or nothing."""
@@ -121,7 +124,9 @@ class Gateway(Workload):
             address = listener.getsockname()[0]
             async with anyio.create_task_group() as tasks:
                 task_status.started(
-                    Cluster(id=f"app-{address}", services=(service,), endpoints=(f"http://{address}:{PORT}",))
+                    Cluster(
+                        id=f"app-{address}", services=(service,), endpoints=(f"http://{address}:{PORT}",), **self.limits
+                    )
                 )
                 while True:
                     await anyio.wait_readable(listener)
@@ -152,6 +157,7 @@ class Gateway(Workload):
 
     async def check(self, client: Any) -> None:
         """The programs' applications have ended, and are still registered. Each gateway must find the new one."""
+        self.check_slots()
         ran = sorted(number for number in self.refused if self.posts[number])
         self.require(not ran, f"the POSTs {ran} ran, and were refused as if no instance had received them")
         async with anyio.create_task_group() as tasks:

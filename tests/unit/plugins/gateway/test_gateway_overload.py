@@ -81,7 +81,7 @@ async def test_the_surplus_goes_to_another_region(site, is_at_hub):
 
 
 @pytest.mark.slow
-async def test_a_streamed_response_holds_no_slot(site):
+async def test_a_streamed_response_holds_no_slot_of_concurrency(site):
     async def stream(peer, request):
         await peer.send(b"HTTP/1.1 200 X\r\nTransfer-Encoding: chunked\r\n\r\n")
 

@@ -1,0 +1,205 @@
+"""One attempt of a request, from its pick to the end of its response, as limits and circuit breakers see it."""
+
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from msgspec import Struct
+
+from mpreg_client.wire.retries import Failure, Retry, decide_retry
+from mpreg_core.units import NS_PER_MS, ns, seconds
+from mpreg_gateway.calls import Ticket
+from mpreg_gateway.dialer import BaseUrl
+from mpreg_gateway.exchange import Client, Exchange
+from mpreg_gateway.http1 import Body, Head
+from mpreg_gateway.refusal import RefusalError
+from mpreg_gateway.rewrite import Routed
+from mpreg_gateway.tickets import Tickets
+from mpreg_gateway.tunnels import RelayError
+from mpreg_node import Attempt, Result
+
+IDEMPOTENT = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"))
+
+UPLOAD_NS = 50 * NS_PER_MS
+"""The limiter does not learn from a request whose upload took longer."""
+
+LATE_SHARE = 0.8
+"""A client that leaves after this part of its timeout has timed out."""
+
+SETTLED_NS = ns(10)
+"""Other hubs learn of a response that is still running after this time, which is when a node's own breakers do."""
+
+
+class Pending(Struct):
+    """A request that arrived at `began_ns`, with the `first` part of its body, which may be the whole.
+
+    For the metrics, it was answered at `answered_ns`, or 0 if it was not, and `code` is that of its error.
+    """
+
+    client: Client
+    request: Routed
+    body: Body
+    first: bytes
+    is_whole: bool
+    began_ns: int
+    timeout_ns: int
+    answered_ns: int = 0
+    code: str = ""
+
+    @property
+    def waited_ns(self) -> int:
+        return time.monotonic_ns() - self.began_ns
+
+    def start_for(self, url: BaseUrl, left_ns: int) -> bytes:
+        """Return the first bytes for an instance. Raises `RefusalError`."""
+        if left_ns < NS_PER_MS:
+            raise RefusalError("timeout", f"the request could not be sent within {seconds(self.timeout_ns):g} s")
+        return self.request.head_for(url, left_ns // NS_PER_MS) + self.first
+
+
+class Attempts(Struct):
+    """What the attempts of one port share. `young` are those whose response has begun, and has not settled."""
+
+    tickets: Tickets
+    budget_ns: Callable[[Pending], int]
+    young: dict["HttpAttempt", None] = {}
+
+    def sweep(self, now_ns: int) -> None:
+        """Report the responses that take a while."""
+        for attempt in tuple(self.young):
+            attempt.open()
+            if now_ns - attempt.sent_ns >= SETTLED_NS:
+                attempt.settle()
+
+
+@dataclass(slots=True, eq=False)
+class HttpAttempt:
+    """An attempt at this node (`local`) and at the hubs of its ticket. It implements `Progress`."""
+
+    shared: Attempts
+    local: Attempt
+    pending: Pending
+    was_retried: bool
+    ticket: Ticket | None = None
+    exchange: Exchange | None = None
+    sent_ns: int = 0
+    is_delivered: bool = False
+    is_last: bool = False
+    """True if it timed out, or a part of the response has arrived."""
+    verdict: tuple[Result, str] | None = None
+    """The result and the message by the response's status."""
+    is_opened: bool = False
+    """True once the node knows that the response has begun. It only learns of the end of a quick one."""
+    latency_ns: int | None = None
+    """The time to the first byte of the body, once that has come. 0 if other hubs are not to learn of it."""
+
+    def retry(self) -> Retry:
+        """Return what follows the failure of this attempt. Only the next pick shows if there is another instance."""
+        failure = Failure(
+            code="unavailable",
+            delivered=self.is_delivered,
+            idempotent=self.pending.is_whole and self.pending.request.head.method in IDEMPOTENT,
+            is_of_route=not self.is_delivered,
+            is_last=self.is_last,
+            has_others=True,
+            was_retried=self.was_retried,
+        )
+        return decide_retry(failure)
+
+    def on_response(self, head: Head, *, has_body: bool, is_last: bool) -> None:
+        """A status of 4xx or 501 blames the request."""
+        status, pending = head.status, self.pending
+        pending.answered_ns = time.monotonic_ns()
+        if status == 429 or (status == 503 and b"retry-after" in head.noted):
+            pending.code = "overloaded"
+            self.local.end_overloaded()
+            return
+        result: Result = "ok" if status < 400 and pending.is_whole else "rejected"
+        message = ""
+        if status >= 500 and status != 501:
+            result, message = "error", f"it responded with {status}"
+            pending.code = "handler_failed"
+        if is_last:
+            self.end(result, message)
+            return
+        self.verdict, self.shared.young[self] = (result, message), None
+        if has_body:
+            self.on_body(is_last=False)
+        elif self.ticket is not None and self.ticket.concurrency:  # another request may wait for the slot
+            self.open()
+
+    def on_tunnel(self) -> None:
+        """Note that a `CONNECT` carries another protocol than HTTP/1, as far as is known."""
+        if self.verdict is None:
+            self.verdict, self.shared.young[self] = ("ok", ""), None
+            self.on_body(is_last=False)
+
+    def on_body(self, *, is_last: bool) -> None:
+        if self.verdict is None:
+            return
+        if self.latency_ns is None:
+            if not is_last:
+                self.open()
+            self.latency_ns = 0
+            if not self.is_opened or self.local.on_first_byte():
+                self.pending.answered_ns = time.monotonic_ns()
+                self.latency_ns = self.pending.answered_ns - self.sent_ns
+        if is_last:
+            self.end(*self.verdict)
+
+    def open(self) -> None:
+        """Tell the node that the response has begun."""
+        if not self.is_opened:
+            self.is_opened = True
+            self.local.on_head(budget_ms=self._budget_ns() // NS_PER_MS)
+
+    def settle(self) -> None:
+        """Report a long response to the other hubs. After that, they only learn of a failure."""
+        del self.shared.young[self]
+        if self.verdict is not None and self.latency_ns:
+            self._report(*self.verdict, self.latency_ns)
+        self.latency_ns = 0
+
+    def on_cut_off(self, error: OSError) -> None:
+        """End a response that has broken off. One that was idle for too long has not failed."""
+        if not isinstance(error, TimeoutError):
+            self.pending.code = "unavailable"
+            self.end(None if isinstance(error, RelayError) else "error", f"its response broke off: {error}")
+
+    def close(self) -> None:
+        """End an attempt that has no result yet: its client has left, or its tunnel has ended."""
+        if self.verdict is None:
+            self.end("abandoned" if self.is_delivered else None)
+        elif self.latency_ns is None and self.verdict[0] == "ok":
+            self.end(None)
+        else:
+            self.end(*self.verdict)
+
+    def end(self, result: Result | None, message: str = "") -> None:
+        """Report the result to the breakers of this node and of the hubs. None says nothing about the instance."""
+        local, pending = self.local, self.pending
+        if not local.is_open:
+            return
+        self.shared.young.pop(self, None)
+        is_remote = self.ticket is not None and bool(self.ticket.breakers)
+        budget_ns, is_late = 0 if result in (None, "refused") else self._budget_ns(), result == "timeout"
+        if result == "abandoned" and self.exchange is not None:
+            is_late = pending.waited_ns >= LATE_SHARE * budget_ns
+            budget_ns, result = budget_ns if is_late else 0, result if pending.is_whole else None
+        own = None if is_remote and result == "refused" else result
+        local.end(own, message, budget_ms=budget_ns // NS_PER_MS, is_late=is_late)
+        if is_remote and result is not None and (self.latency_ns != 0 or result == "error"):
+            self._report(
+                result, message, self.latency_ns or (pending.answered_ns or time.monotonic_ns()) - self.sent_ns
+            )
+
+    def _budget_ns(self) -> int:
+        """Return the time that the request had, or 0 if the limiter is not to learn from it."""
+        exchange = self.exchange
+        if exchange is not None and (self.pending.is_whole or 0 < exchange.uploaded_ns < self.sent_ns + UPLOAD_NS):
+            return self.shared.budget_ns(self.pending)
+        return 0
+
+    def _report(self, result: Result, message: str, took_ns: int) -> None:
+        assert self.ticket is not None
+        self.shared.tickets.report(self.ticket, result, message, took_ns, is_sample=self.local.is_first)

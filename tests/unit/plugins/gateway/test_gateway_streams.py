@@ -1,0 +1,64 @@
+"""A response is in flight until it ends, and then has an outcome. Headers select its instance."""
+
+import pytest
+from real_nodes import until
+from swarm.slots import gauge, miscounts
+
+from mpreg_core import RequestDone
+
+pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+
+BEGUN = b"HTTP/1.1 200 X\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n"
+PATHS = pytest.mark.parametrize("path", ["own", "direct"])
+
+
+async def begin(it, service):
+    client = await it.client()
+    await client.send(f"GET / HTTP/1.1\r\nHost: {service}.service.mpreg\r\n\r\n".encode())
+    assert (await client.head()).status == 200
+    return client
+
+
+@PATHS
+async def test_a_response_holds_its_place_until_its_client_leaves(site, path):
+    async with site(path) as it:
+        (await it.application("feed-1", it.hub, "feed", streams=2)).handle = lambda peer, _: peer.send(BEGUN)
+        first, _ = await begin(it, "feed"), await begin(it, "feed")
+        assert path != "own" or gauge(it.hub.api, "feed") == 2
+        assert (await it.ask("feed", fields="X-Mpreg-Timeout-Ms: 200\r\n")).values("x-mpreg-error") == ["overloaded"]
+        await first.stream.aclose()
+        await begin(it, "feed")
+        assert not miscounts(it.gateway.api)
+
+
+@PATHS
+async def test_a_response_that_breaks_off_counts_against_its_instance_and_service(site, path):
+    async def breaks(peer, request):
+        await peer.send(BEGUN)
+        await peer.stream.aclose()
+
+    async with site(path) as it, it.gateway.api.events(RequestDone) as events:
+        await it.application("web-2", it.hub)
+        it.app.handle = breaks
+        while not any(count for (name, _), count in it.hub.api.counters().items() if "ejections" in name):
+            client = await begin(it, "web")
+            await until(lambda: not it.gateway.api.feature("gateway").in_flight)
+            await client.stream.aclose()
+        seen = set()
+        while not seen >= {("web", "ok"), ("web", "unavailable")}:
+            done = (await anext(events)).event
+            seen.add((done.service, done.outcome))
+
+
+@PATHS
+async def test_headers_give_a_key_and_tags(site, path):
+    async def served_by(*fields):
+        return {(await it.ask(fields=f"{each}\r\n")).body for each in fields}
+
+    async with site(path) as it:
+        await it.application("web-2", it.hub, tags={"version": "2,b"})
+        assert await served_by(*["X-Mpreg-Tags: version = 2%2Cb"] * 6) == {b"web-2"}
+        assert len(await served_by(*["X-Mpreg-Key: user-7"] * 6)) == 1
+        assert len(await served_by(*(f"X-Mpreg-Key: user-{number}" for number in range(20)))) == 2
+        for tags, status in {"version=3": 503, "version": 400, "a=1, a=2": 400, f"a={'x' * 200}": 400}.items():
+            assert (await it.ask(fields=f"X-Mpreg-Tags: {tags}\r\n")).status == status
