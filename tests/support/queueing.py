@@ -28,7 +28,7 @@ class Model:
 
     def __init__(self, cost, workers=10**6, concurrency=0, *, is_adaptive=True, seed=0):
         self.now_ns = self.active = self.room = self.most = 0
-        self.is_gone = False
+        self.streaming, self.is_gone = 0, False
         self.rng, self.cost, self.idle = random.Random(seed), cost, workers
         self.calls, self.events, self.hidden, self.order = [], [], deque(), itertools.count()
         self.limiters = Limiters(self)
