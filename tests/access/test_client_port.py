@@ -325,6 +325,24 @@ async def test_a_reload_suspends_a_service_and_resumes_it(running, caplog):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("kept", "code"), [("serve", "forbidden"), ("call", "unavailable")])
+async def test_a_reload_ends_a_stream_that_has_lost_its_grant(running, kept, code):
+    async def idle(request):
+        yield 1
+        await anyio.sleep_forever()
+
+    async with running({"pay": {"serve": ["pay"], "call": ["pay"]}}) as hub:
+        client = await hub.client("pay")
+        await client.serve("pay", idle)
+        async with client.stream("pay", None) as items:
+            await anext(items)
+            hub.reload({"pay": {kept: ["pay"]}})
+            with pytest.raises(MpregError) as caught:
+                await anext(items)
+        assert caught.value.code == code
+
+
+@pytest.mark.slow
 async def test_what_a_client_restores_after_a_failover_needs_its_grant(running):
     async with running({"blog": {}}) as hub:
         client, before = await hub.client("blog"), await hub.snapshot()

@@ -169,7 +169,8 @@ class Federation(MessagesApi, ABC):
         :param payload: as in `request`.
         :param item: the type of the items: a dataclass, a msgspec Struct, a pydantic model, a JSON type or bytes.
         :param target: as in `request`.
-        :param timeout: seconds to wait for each item. None waits forever. The whole stream has no deadline.
+        :param timeout: seconds to wait for a slot, and for each item. None waits forever for an item, and 300 s for a
+            slot. The whole stream has no deadline.
         :param headers: as in `request`.
         :param tags: as in `request`.
         :param key: as in `request`.

@@ -236,16 +236,19 @@ def stop_loops(when: EndLoops = "after_handlers") -> None:
     """Stop the sources of all clients and nodes of this process. Any thread may call this."""
     at_once = when == "at_once"
     for reference in _event_loops.keyrefs() if when != "never" else ():
-        if (loops := reference()) is None:
-            continue
-        event_loop = _event_loops[loops]
-        with suppress(RuntimeError):  # the event loop has ended
-            if event_loop in (None, current_event_loop()):
-                loops.stop(at_once)
-            elif isinstance(event_loop, asyncio.AbstractEventLoop):
-                event_loop.call_soon_threadsafe(loops.stop, at_once)
-            else:
-                event_loop.run_sync_soon(loops.stop, at_once)
+        if (loops := reference()) is not None:
+            call_in(_event_loops[loops], loops.stop, at_once)
+
+
+def call_in(event_loop: Any, function: Callable[[T], None], argument: T) -> None:
+    """Call a function now if this is a task of `event_loop`, and else have that loop call it."""
+    with suppress(RuntimeError):  # the event loop has ended
+        if event_loop in (None, current_event_loop()):
+            function(argument)
+        elif isinstance(event_loop, asyncio.AbstractEventLoop):
+            event_loop.call_soon_threadsafe(function, argument)
+        else:
+            event_loop.run_sync_soon(function, argument)
 
 
 def current_event_loop() -> Any:

@@ -417,6 +417,8 @@ async def test_the_handler_waits_for_the_reader_and_is_closed_when_that_leaves(n
             await anyio.wait_all_tasks_blocked()
             assert made[0] <= 1 + 3 * AHEAD
             assert not closed.is_set()
+        with pytest.raises(InvalidInputError, match="read it within"):
+            [part async for part in parts]
         with anyio.fail_after(5):
             await closed.wait()
 

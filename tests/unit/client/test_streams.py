@@ -251,6 +251,7 @@ async def test_a_caller_that_leaves_frees_the_slot_of_a_waiting_thread(node, mon
                 for _ in range(3):
                     with client.stream("feed", None, timeout=5) as items:
                         assert next(items) == "hello"
+                    assert next(client.stream("feed", None, timeout=5)) == "hello", "and the stream is dropped"
             finally:
                 never.set()
 

@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import AsyncIterator, Iterable, Iterator
-from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager, nullcontext
 
 import anyio
 import msgspec
@@ -153,6 +153,7 @@ class Exchange:
                 await call.send(part)
             else:
                 await anyio.lowlevel.checkpoint()
+        await anyio.lowlevel.checkpoint_if_cancelled()
         call.end(End())
         if (head := await self.receive()) is None or (it := call.address) is None:
             raise HandlerError("expected a response from mpreg_client.serving_body, got none", where=call.where)
@@ -164,10 +165,11 @@ class Exchange:
 
     async def receive(self) -> bytes | None:
         """Return the next item of the reply, or None at its end."""
-        if self._call.is_over:
-            return await self._call.receive()
-        with self._in_time():
-            return await self._call.receive()
+        with nullcontext() if self._call.is_over else self._in_time():
+            item = await self._call.receive()
+        if item is None and self._call.ending is None:
+            raise InvalidInputError("the reply was cancelled: read it within the `async with`", definite=False)
+        return item
 
     async def close(self) -> None:
         """Cancel the handler, unless it has ended."""

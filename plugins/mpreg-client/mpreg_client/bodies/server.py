@@ -68,6 +68,8 @@ class BodyServer:
         upload = Upload(call)
         async with aclosing(upload.read()) as body:
             result = await self._handler(request, body)
+        if result is body:
+            raise HandlerError("expected a reply, got the request's body, which ends with the handler: read it first")
         upload.check_size()  # the handler may have caught that error
         if not isinstance(result, AsyncIterator):
             await call.send(_encode_reply(result))

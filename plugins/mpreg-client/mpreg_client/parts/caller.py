@@ -11,7 +11,7 @@ import anyio
 from anyio.abc import TaskGroup
 from msgspec import structs
 
-from mpreg_client.loops import current_event_loop
+from mpreg_client.loops import call_in, current_event_loop
 from mpreg_client.middleware import bypass
 from mpreg_client.parts.channel import Channel
 from mpreg_client.parts.duplex import Duplex
@@ -86,6 +86,7 @@ class OutgoingCall(Duplex):
         self._requests: dict[CallPath, anyio.CancelScope] = {}  # in flight, the oldest first
         self._attempts = count(1)
         self._read_until_s = inf
+        self._why_lost = "its instance has ended, or can no longer be reached"
         self._is_resuming, self._may_reopen = False, opening.idempotent
         self._give_up_s, self._move_s, self._moves = inf, 0.0, 0
 
@@ -133,13 +134,13 @@ class OutgoingCall(Duplex):
 
     def close(self, reset: End) -> None:
         """Cancel the handler. A `reset` with a code counts against the instance."""
-        if self.is_over:
-            return
-        self.channel.abort(reset)
-        if current_event_loop() is self._loop:  # the garbage collector may call this anywhere: the next probe sends it
-            if self.address is None:
-                self._scope.cancel()
-            self.notify()
+        if not self.is_over:
+            call_in(self._loop, self._close, reset)  # the garbage collector may run in any thread
+
+    def _close(self, reset: End) -> None:
+        if self.address is None:
+            self._scope.cancel()
+        self.abort(reset)
 
     async def wait_closed(self) -> None:
         """Wait a moment until the instance knows of `close`, also if this task is cancelled."""
@@ -260,7 +261,7 @@ class OutgoingCall(Duplex):
             self.path, self._give_up_s = None, time.monotonic() + self._time_to_resume(error, self.address)
             self._start_resuming()
         elif is_last and isinstance(error, ConflictError):
-            self._give_up_s = 0.0
+            self._give_up_s, self._why_lost = 0.0, error.message
         elif is_last and _is_final(error):
             error.definite = False
             self._finish(error)
@@ -292,9 +293,9 @@ class OutgoingCall(Duplex):
             path = self._begin(Opening(self.address.service, resume, left_s, self._opening.credit, target))
             while path in self._requests and path is not self.path:
                 await self.changed()
-            if self.path is not None:
+            if self.path is path or (self.path is not None and tries):
                 break
-            if time.monotonic() >= self._give_up_s:
+            if self.path is None and time.monotonic() >= self._give_up_s:
                 self._give_up()
                 break
             await anyio.sleep(PAUSE_S.delay(tries) * random.uniform(0.5, 1.0))
@@ -306,7 +307,7 @@ class OutgoingCall(Duplex):
             self._may_reopen, self.address = False, None
             self._begin(self._opening)
         else:
-            self._finish(self._broken("its instance has ended, or can no longer be reached"))
+            self._finish(self._broken(self._why_lost))
 
 
 def _is_final(error: MpregError) -> bool:

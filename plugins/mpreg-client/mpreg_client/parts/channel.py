@@ -5,6 +5,9 @@ Credit is an absolute limit, as in QUIC (RFC 9000, section 4.1), so a repeated o
 A path keeps the order, but loses parts if it breaks or a send buffer is full. So a gap in the numbers is a certain
 loss, and the sender goes back to the first missing item (go-back-N). No timer repeats items. It only sends a probe,
 which shows a gap at the tail, and doubles as the keepalive.
+
+A loss usually means congestion. So for a while after one, a sender has little in flight, and its probes back off until
+something is acknowledged.
 """
 
 from collections import deque
@@ -25,6 +28,12 @@ KEPT_COST_MAX = 2 * 1024 * 1024
 
 TAIL_BYTES = 16 * 1024
 """A call may end with so many bytes unacknowledged. Most calls thus end without a further round trip."""
+
+CONGESTED_S, CONGESTED_PAUSE_S = 5.0, 2.0
+"""For so long after a loss, a segment waits while more than `TAIL_BYTES` are in flight.
+
+A repeated segment is probed after up to `CONGESTED_PAUSE_S`.
+"""
 
 PROBE_S = Backoff(0.5, KEEPALIVE_S)
 
@@ -134,6 +143,7 @@ class Channel:
         self.reset: End | None = None
         self.heard_s = self._sent_s = self._probed_s = now_s
         self._pause_s = PROBE_S.first
+        self._congested_until_s = 0.0
         self._is_due = self._is_heard = self._wants_response = False
 
     @property
@@ -153,7 +163,15 @@ class Channel:
     @property
     def owes_segment(self) -> bool:
         """True if a segment is due, whatever the time."""
-        return self._is_due or self.receiver.owes_credit or (bool(self.sender.unsent) and self.reset is None)
+        return self._is_due or self.receiver.owes_credit or self._has_items
+
+    @property
+    def _has_items(self) -> bool:
+        return bool(self.sender.unsent) and self.reset is None and not self._is_held_back
+
+    @property
+    def _is_held_back(self) -> bool:
+        return self.heard_s < self._congested_until_s and self.sender.tail_bytes > TAIL_BYTES
 
     def on_path(self, now_s: float, *, is_resumed: bool) -> None:
         """Note that the call has a new path. On a former one, anything may have been lost."""
@@ -174,6 +192,10 @@ class Channel:
         """Handle a segment of the peer. Raises `InvalidInputError` if it breaks the protocol."""
         gap_in, self.heard_s, self._is_heard = self.receiver.gap_in, now_s, True
         self.reset = self.reset or segment.reset
+        if segment.received > self.sender.acknowledged:
+            self._pause_s = PROBE_S.first
+        if segment.gap_in == self.sender.epoch:
+            self._congested_until_s = now_s + CONGESTED_S
         self.sender.on_segment(segment)
         self.receiver.on_segment(segment)
         self._is_due = self._is_due or segment.is_probe or self.receiver.gap_in != gap_in
@@ -181,13 +203,14 @@ class Channel:
     def next_segment(self, now_s: float) -> Segment | None:
         """Return a segment if one is due."""
         sender, is_probe = self.sender, self._wants_response or now_s >= self.due_s
-        has_items = bool(sender.unsent) and self.reset is None
+        has_items = self._has_items
         if not (has_items or is_probe or self.owes_segment):
             return None
         segment = self.summary(sender.take() if has_items else [])
         segment.is_probe = is_probe or (segment.end is not None and sender.tail_bytes > TAIL_BYTES)
         if has_items:
-            self._sent_s, self._pause_s = now_s, PROBE_S.first
+            segment.is_probe, self._sent_s = segment.is_probe or self._is_held_back, now_s
+            self._pause_s = min(self._pause_s, CONGESTED_PAUSE_S) if now_s < self._congested_until_s else PROBE_S.first
         if is_probe:
             self._sent_s, self._probed_s, self._pause_s = now_s, now_s, PROBE_S.after(self._pause_s)
         self._is_due = self._wants_response = False

@@ -34,7 +34,7 @@ from mpreg_core.limits import STREAMS_OPEN_MAX
 ACCEPT_S = 0.05
 """A call is accepted with its first item, or after this time. A quick one thus needs only one part."""
 
-AFTER_CANCEL_S, AFTER_HUB_S = 0.5, 10.0
+AFTER_CANCEL_S, AFTER_HUB_S = 0.75, 10.0
 """Time for the caller to resume after its own connection has ended, and after that of the instance has."""
 
 CLEANUP_S = 0.1
@@ -77,9 +77,9 @@ class IncomingCall(Duplex):
         if not receiver.window:
             receiver.window = window
             self.notify()
-        while (item := self.take()) is None and receiver.end is None:
+        while self.is_closed or not (receiver.items or receiver.end):  # a cancelled body must not look complete
             await self.changed()
-        return item
+        return self.take()
 
     def notify(self) -> None:
         super().notify()
@@ -165,7 +165,7 @@ class CallServer:
 
     async def open(self, request: Request, path: ServedPath, wait_s: float) -> Response:
         """Start the handler for a request without a deadline. `wait_s` is the time that its opening has left."""
-        if not (self.slots.try_acquire() or await self.slots.wait(wait_s)):
+        if not (self.slots.try_acquire() or await self._wait_for_slot(request.path[-1], wait_s)):
             raise DeclinedError(f"{self.slots.limit} streams are open at this instance; raise its `concurrency`")
         call = IncomingCall(path.credit)
         self._calls[call.channel.call] = call
@@ -174,6 +174,14 @@ class CallServer:
         spawn_detached(partial(self._run, request, call))
         return await self._serve(call, request, path)
 
+    async def _wait_for_slot(self, hub: str, wait_s: float) -> bool:
+        """If the hub of a lost path still sends calls, it has told that path's caller that the instance was lost."""
+        for call in self._calls.values():
+            address = call.channel.address
+            if call.path is None and not call.is_closed and address is not None and address.node == hub:
+                DelayedTask(AFTER_CANCEL_S, partial(self._abandon, call, call.attempt))
+        return await self.slots.wait(wait_s)
+
     async def resume(self, request: Request, path: ServedPath) -> Response:
         """Move a call to the path of a `Resume`."""
         try:
@@ -181,7 +189,7 @@ class CallServer:
         except msgspec.ValidationError as error:
             raise InvalidInputError(f"expected a call to resume: {error}") from None
         if (call := self._calls.get(resume.call)) is None:
-            raise ConflictError("the call is no longer open at its instance")
+            raise ConflictError("the caller was away for too long, so the instance has cancelled the handler")
         if resume.attempt <= call.attempt or path.next_hub:
             raise DeclinedError("the call or its instance has a newer connection")
         call.attempt = resume.attempt
@@ -265,9 +273,11 @@ class CallServer:
 
     async def wait_idle(self) -> None:
         """Wait until no call is open."""
-        while call := next((it for it in self._calls.values() if not it.is_over), None):
-            while not call.is_over:
-                await call.changed()
+        while calls := [it for it in self._calls.values() if not it.is_over]:
+            for call in calls:
+                while not call.is_over:
+                    await call.changed()
+            await anyio.sleep(CLEANUP_S)  # a queued call may be on its way to the free slot
 
     async def close(self) -> None:
         """Abort the open calls, and wait a moment for their handlers."""

@@ -403,7 +403,7 @@ class Clients(Feature):
         self.subscriptions.retire(session)
         self._services.retire(session, "its token has expired")
         for request_id in (*session.requests.values(), *session.calls):  # a stream would never end
-            self._requests.parts.interrupt(request_id)
+            self._requests.parts.interrupt(request_id, self._state.id if request_id in session.calls else "")
         if session.publishing == 0 and not session.calls and not session.requests:
             self._disconnect(session.source, expired())
 
