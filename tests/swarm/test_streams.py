@@ -83,7 +83,7 @@ class Ticks:
 @pytest.mark.parametrize("layout", ["redundant:2"])
 @pytest.mark.parametrize("whose", ["caller", "between", "server"])
 @pytest.mark.parametrize("fate", ["stop", "kill"])
-def test_a_stream_outlasts_any_hub_on_its_path(federation, logged, whose, fate):
+def test_a_stream_outlasts_any_hub_on_its_path(federation, whose, fate):
     near, far = ([it for it in federation.hubs if it.region == top.region][::-1] for top in federation.hubs[:2])
     caller = client_at(federation, *near[: 1 if whose == "between" else 2])
     server = serve(client_at(federation, *far[:2]), (ticks := Ticks()).rows, concurrency=1)
@@ -170,18 +170,19 @@ def test_breakers_judge_the_first_item_and_the_outcome(federation, fault):
 
 
 @pytest.mark.parametrize("layout", ["planet:2"])
-@pytest.mark.parametrize("first_item_s", [(0, 0), (3, 3), (0, 20), (60, 60)], ids=str)
+@pytest.mark.parametrize("first_item_s", [(0, 0), (3, 3), (0, 20), (60, 60), "broadcast"], ids=str)
 def test_idle_streams_eject_nobody_and_stay_in_their_region(federation, first_item_s):
     rng, (near, far) = Random(0), (it for it in federation.hubs if it.tier == "regional")
 
     async def rows(request):
-        await anyio.sleep(rng.uniform(*first_item_s))
+        period_s = 0.2 if request.payload < 4 else 5
+        await anyio.sleep(-federation.now_s % period_s if first_item_s == "broadcast" else rng.uniform(*first_item_s))
         yield
         await anyio.sleep_forever()
 
     for hub in (far, near, near):
         client = serve(client_at(federation, hub), rows)
-    readers = [Reader(client, after_s=rng.uniform(0, 20), timeout=None) for _ in range(400)]
+    readers = [Reader(client, at_s, at_s, timeout=None) for at_s in [rng.uniform(0, 20) for _ in range(400)]]
     federation.world.run(35)
     assert (near.look(gauge), far.look(gauge), {it.end for it in readers}) == (400, 0, {""})
     assert not counted(near, "mpreg_breaker_ejections_total")
@@ -215,3 +216,35 @@ def test_an_instance_that_exceeds_its_credit_is_stopped_with_an_error(federation
     assert ends(federation, [reader]) == {"invalid": 1}
     assert "within a credit of" in reader.error.message
     assert federation.wait(lambda: not federation.hubs[0].look(gauge), 1)
+
+
+@pytest.mark.parametrize("layout", ["hubs:3"])
+def test_both_ends_leave_a_frozen_hub(federation):
+    client = serve(client_at(federation, *federation.hubs), Ticks().rows)
+    reader = Reader(client)
+    assert federation.wait(lambda: reader.items, 5)
+    next(it for it in federation.hubs if it.name == client.api.hub).process.pause()
+    assert federation.wait(lambda: len(reader.items) > 50, 15)
+    assert reader.items == [*range(len(reader.items))]
+
+
+def test_quiet_streams_move_no_keys_and_break_as_one(federation):
+    reloaded = anyio.Event()
+
+    async def rows(name, request):
+        yield name
+        if request.payload:
+            await reloaded.wait()
+            raise UnavailableError("the worker reloads")
+
+    old = serve(client_at(federation), partial(rows, "old"))
+    subscribers = [Reader(old, True, timeout=None) for _ in range(100)]
+    federation.world.run(1)
+    serve(client_at(federation), partial(rows, "new"))
+    federation.world.run(12)
+    ends(federation, readers := [Reader(old, after_s=it / 10, key=str(it)) for it in range(40)])
+    assert 10 < sum(it.items == ["old"] for it in readers) < 30
+    old.look(lambda _: reloaded.set())
+    assert ends(federation, subscribers) == {"unavailable": 100}
+    ends(federation, readers := [Reader(old, after_s=it / 10) for it in range(20)])
+    assert sum(it.items == ["old"] for it in readers) >= 9

@@ -26,8 +26,12 @@ UPLOAD_NS = 50 * NS_PER_MS
 LATE_SHARE = 0.8
 """A client that leaves after this part of its timeout has timed out."""
 
-SETTLED_NS = ns(10)
-"""Other hubs learn of a response that is still running after this time, which is when a node's own breakers do."""
+SETTLED_NS, TOGETHER_NS = ns(10), ns(0.25)
+"""Other hubs get the verdicts of a node's own breakers: a response has succeeded after `SETTLED_NS`, and is quiet after
+a pause of that length. Such responses that break within `TOGETHER_NS` are one fault."""
+
+PROGRESS_NS = ns(2)
+"""Interval at which the node learns that a body still moves."""
 
 
 class Pending(Struct):
@@ -58,18 +62,19 @@ class Pending(Struct):
 
 
 class Attempts(Struct):
-    """What the attempts of one port share. `young` are those whose response has begun, and has not settled."""
+    """What the attempts of one port share. `running` are those whose response has begun."""
 
     tickets: Tickets
     budget_ns: Callable[[Pending], int]
-    young: dict["HttpAttempt", None] = {}
+    running: dict["HttpAttempt", Ticket] = {}
+    broke_ns: int = 0
 
     def sweep(self, now_ns: int) -> None:
         """Report the responses that take a while."""
-        for attempt in tuple(self.young):
-            attempt.open()
-            if now_ns - attempt.sent_ns >= SETTLED_NS:
-                attempt.settle()
+        for attempt in self.running:
+            if not attempt.is_quiet:
+                attempt.review(now_ns)
+        self.tickets.report_streams(((ticket, it.is_quiet) for it, ticket in self.running.items()), seconds(now_ns))
 
 
 @dataclass(slots=True, eq=False)
@@ -90,8 +95,11 @@ class HttpAttempt:
     """The result and the message by the response's status."""
     is_opened: bool = False
     """True once the node knows that the response has begun. It only learns of the end of a quick one."""
-    latency_ns: int | None = None
-    """The time to the first byte of the body, once that has come. 0 if other hubs are not to learn of it."""
+    first_byte_ns: int = 0
+    moved_ns: int = 0
+    """When the node last learnt of bytes of the body."""
+    is_settled: bool = False
+    is_quiet: bool = False
 
     def retry(self) -> Retry:
         """Return what follows the failure of this attempt. Only the next pick shows if there is another instance."""
@@ -122,30 +130,31 @@ class HttpAttempt:
         if is_last:
             self.end(result, message)
             return
-        self.verdict, self.shared.young[self] = (result, message), None
+        assert self.ticket is not None
+        self.verdict, self.shared.running[self] = (result, message), self.ticket
         if has_body:
             self.on_body(is_last=False)
-        elif self.ticket is not None and self.ticket.concurrency:  # another request may wait for the slot
+        elif self.ticket.concurrency:  # another request may wait for the slot
             self.open()
 
     def on_tunnel(self) -> None:
         """Note that a `CONNECT` carries another protocol than HTTP/1, as far as is known."""
-        if self.verdict is None:
-            self.verdict, self.shared.young[self] = ("ok", ""), None
+        if self.verdict is None and self.ticket is not None:
+            self.verdict, self.shared.running[self] = ("ok", ""), self.ticket
+            self.pending.answered_ns = time.monotonic_ns()
             self.on_body(is_last=False)
 
     def on_body(self, *, is_last: bool) -> None:
         if self.verdict is None:
             return
-        if self.latency_ns is None:
-            if not is_last:
-                self.open()
-            self.latency_ns = 0
-            if not self.is_opened or self.local.on_first_byte():
-                self.pending.answered_ns = time.monotonic_ns()
-                self.latency_ns = self.pending.answered_ns - self.sent_ns
+        now_ns = time.monotonic_ns()
+        self.first_byte_ns = self.first_byte_ns or now_ns
         if is_last:
             self.end(*self.verdict)
+        elif not self.moved_ns or now_ns - self.moved_ns >= PROGRESS_NS:
+            self.moved_ns = now_ns
+            self.open()
+            self.local.on_body()
 
     def open(self) -> None:
         """Tell the node that the response has begun."""
@@ -153,12 +162,20 @@ class HttpAttempt:
             self.is_opened = True
             self.local.on_head(budget_ms=self._budget_ns() // NS_PER_MS)
 
-    def settle(self) -> None:
-        """Report a long response to the other hubs. After that, they only learn of a failure."""
-        del self.shared.young[self]
-        if self.verdict is not None and self.latency_ns:
-            self._report(*self.verdict, self.latency_ns)
-        self.latency_ns = 0
+    def review(self, now_ns: int) -> None:
+        """Report a response that is still running. Once it has settled, other hubs only learn of a failure."""
+        self.open()
+        self.is_quiet = now_ns - (self.moved_ns or self.sent_ns) >= SETTLED_NS
+        if not self.is_settled and now_ns - self.sent_ns >= SETTLED_NS:
+            if self.verdict is not None and self._take_latency():
+                self._report(*self.verdict)
+            self.is_settled = True
+
+    def _take_latency(self) -> bool:
+        """Let the latency end at the first byte of the body. Return False if it has none, or has waited idly."""
+        if is_timed := bool(self.first_byte_ns) and not (self.is_opened and self.local.is_idle()):
+            self.pending.answered_ns = self.first_byte_ns
+        return is_timed
 
     def on_cut_off(self, error: OSError) -> None:
         """End a response that has broken off. One that was idle for too long has not failed."""
@@ -170,17 +187,18 @@ class HttpAttempt:
         """End an attempt that has no result yet: its client has left, or its tunnel has ended."""
         if self.verdict is None:
             self.end("abandoned" if self.is_delivered else None)
-        elif self.latency_ns is None and self.verdict[0] == "ok":
-            self.end(None)
-        else:
+        elif self.first_byte_ns or self.verdict[0] != "ok":
             self.end(*self.verdict)
+        else:  # the instance may hang, or have had no event
+            self.pending.answered_ns = 0
+            self.end(None)
 
     def end(self, result: Result | None, message: str = "") -> None:
         """Report the result to the breakers of this node and of the hubs. None says nothing about the instance."""
         local, pending = self.local, self.pending
         if not local.is_open:
             return
-        self.shared.young.pop(self, None)
+        is_news = self.verdict is None or self._end_response(result)
         is_remote = self.ticket is not None and bool(self.ticket.breakers)
         budget_ns, is_late = 0 if result in (None, "refused") else self._budget_ns(), result == "timeout"
         if result == "abandoned" and self.exchange is not None:
@@ -188,10 +206,18 @@ class HttpAttempt:
             budget_ns, result = budget_ns if is_late else 0, result if pending.is_whole else None
         own = None if is_remote and result == "refused" else result
         local.end(own, message, budget_ms=budget_ns // NS_PER_MS, is_late=is_late)
-        if is_remote and result is not None and (self.latency_ns != 0 or result == "error"):
-            self._report(
-                result, message, self.latency_ns or (pending.answered_ns or time.monotonic_ns()) - self.sent_ns
-            )
+        if is_remote and is_news and result is not None:
+            self._report(result, message)
+
+    def _end_response(self, result: Result | None) -> bool:
+        """Return True if other hubs are to learn of the result."""
+        shared, now_ns = self.shared, time.monotonic_ns()
+        del shared.running[self]
+        if not self.is_settled:
+            return self._take_latency() or result != "ok"
+        if is_fault := result == "error" and now_ns - shared.broke_ns >= TOGETHER_NS:
+            shared.broke_ns = now_ns
+        return is_fault
 
     def _budget_ns(self) -> int:
         """Return the time that the request had, or 0 if the limiter is not to learn from it."""
@@ -200,6 +226,7 @@ class HttpAttempt:
             return self.shared.budget_ns(self.pending)
         return 0
 
-    def _report(self, result: Result, message: str, took_ns: int) -> None:
+    def _report(self, result: Result, message: str) -> None:
         assert self.ticket is not None
+        took_ns = (self.pending.answered_ns or time.monotonic_ns()) - self.sent_ns
         self.shared.tickets.report(self.ticket, result, message, took_ns, is_sample=self.local.is_first)

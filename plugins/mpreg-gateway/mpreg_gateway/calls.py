@@ -20,6 +20,9 @@ Seconds: TypeAlias = Annotated[float, Meta(gt=0, le=TIMEOUT_S_MAX)]
 Outcome: TypeAlias = tuple[str, str, Result, str, Annotated[int, Meta(ge=0, le=1 << 50)], bool]
 """Service, backend, result, message, duration in ns, and whether it is an unbiased sample."""
 
+OpenStreams: TypeAlias = tuple[str, str, int, int]
+"""As in `LoadBalancer.record_streams`."""
+
 
 class PickCall(Struct, array_like=True):
     """Asks a hub for the instances of `count` requests on `route`, except the backends in `avoid`."""
@@ -62,9 +65,10 @@ class Picked(Struct, array_like=True):
 
 
 class Report(Struct, array_like=True):
-    """Outcomes of requests whose tickets passed the receiver."""
+    """Outcomes of requests whose tickets passed the receiver, and perhaps all such `streams` that are open now."""
 
     outcomes: Annotated[list[Outcome], Meta(max_length=OUTCOMES_MAX)]
+    streams: list[OpenStreams] | None = None
 
 
 class Open(Struct, array_like=True, tag=1):

@@ -54,7 +54,7 @@ class Progress(Protocol):
         """The final head has come, perhaps with bytes of the body."""
 
     def on_body(self, *, is_last: bool) -> None:
-        """The first or the last bytes of the body have come."""
+        """Further bytes of the body have come."""
 
 
 class Exchange:
@@ -148,15 +148,13 @@ class Exchange:
         )  # fmt: skip
         fields = client.connection_line(is_modern=request.is_modern)
         await self._to_client(_head(response, fields + b"Transfer-Encoding: chunked\r\n" * body.as_chunks) + first)
-        has_body = bool(first)
         while not body.is_complete:
             try:
                 part = await body.receive(idle_s)
             except RefusalError as error:
                 raise ConnectionError(f"sent an invalid body: {error}") from None
-            if body.is_complete or (part and not has_body):
+            if part or body.is_complete:
                 progress.on_body(is_last=body.is_complete)
-                has_body = True
             if part:
                 await self._to_client(part)
         self.is_reusable = (

@@ -33,6 +33,7 @@ from mpreg_gateway.upstreams import Upstreams
 from mpreg_node import Attempt, CounterKey, Result, RouteWaiter
 
 ATTEMPTS_MAX = 8
+ROUTED_MAX = 10_000
 
 SERVICE_ERRORS = {
     "bad_gateway": "unavailable",
@@ -66,6 +67,7 @@ class Proxy:
         self._client_timeouts = ClientTimeouts()
         self._attempts = Attempts(self.tickets, self.budget_ns)
         self._ended: list[tuple[str, str, int]] = []  # for `LoadBalancer.count`
+        self._routed: set[str] = set()
         self._reserved: dict[Client, tuple[Attempt, Ticket]] = {}  # by a `CONNECT`, for the first request in its tunnel
 
     async def forward(self, client: Client, request: Routed, body: Body) -> None:
@@ -134,12 +136,19 @@ class Proxy:
         """Report to the node, and drop the connections, tickets and services that are no longer used."""
         self._attempts.sweep(ns(now))
         if self._ended:
-            ended, self._ended = self._ended, []
-            self._balancer.count(ended)
+            self._count()
         self.upstreams.sweep(now)
         self.tickets.sweep(now)
         self._waiter.sweep()
         self._client_timeouts.sweep(ns(now))
+
+    def _count(self) -> None:
+        """Count the ended requests. A name that never had a route is no service, and would evict the series of one."""
+        ended, self._ended = self._ended, []
+        if len(self._routed) > ROUTED_MAX:
+            self._routed.clear()
+        self._routed.update(service for service, code, _ in ended if code != "no_route")
+        self._balancer.count([it for it in ended if it[0] in self._routed])
 
     async def _dispatch(self, pending: Pending) -> None:
         """Try one instance after the other. The error `no_route` means that none has received the request."""

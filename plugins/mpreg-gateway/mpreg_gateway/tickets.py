@@ -6,8 +6,9 @@ waits for no hub, and has the shares, probes and canaries of the hubs' own reque
 """
 
 import time
-from collections import deque
-from collections.abc import Callable
+from collections import Counter, deque
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 
 import anyio
 from anyio.abc import TaskGroup
@@ -20,6 +21,7 @@ from mpreg_gateway.calls import (
     MESSAGE_CHARACTERS_MAX,
     OUTCOMES_MAX,
     PICKS_MAX,
+    OpenStreams,
     Outcome,
     PickCall,
     Picked,
@@ -40,6 +42,8 @@ TICKET_S = 0.5
 """Lifetime of a fetched ticket. A change at another hub reaches the gateway's requests that much later."""
 
 REPORT_EVERY_S, REPORT_S = 0.05, 3.0
+RENEW_S = 2.0
+"""Interval of the reports of open streams while their numbers stay the same."""
 
 
 class Resolver:
@@ -113,6 +117,8 @@ class Resolver:
         """Answer a `Report`."""
         report: Report = decode(payload, Report)
         self._balancer.record(origin, report.outcomes)
+        if report.streams is not None:
+            self._balancer.record_streams(origin, report.streams)
         return encode(None)
 
 
@@ -141,6 +147,8 @@ class Tickets:
         self._on_lost = on_lost
         self._stocks: dict[tuple[str, RouteState | None, tuple[str, ...]], Stock] = {}
         self._outcomes: dict[str, list[Outcome]] = {}  # by node
+        self._streams: dict[str, list[OpenStreams]] = {}  # as each node was last told
+        self._renew_at = 0.0
 
     async def take(self, pick: Pick, avoid: tuple[str, ...], *, is_retry: bool) -> Ticket | Picked:
         """Return a ticket of the pick's next hub, or its response without one. A retry gets a fresh one.
@@ -208,6 +216,24 @@ class Tickets:
             await ask(self._access, node, GATEWAY_REPORT, Report(outcomes), None, REPORT_S)
         except MpregError:
             self._on_lost(len(outcomes))
+
+    def report_streams(self, streams: Iterable[tuple[Ticket, bool]], now: float) -> None:
+        """Tell the hubs of all open responses. Each has its ticket, and whether it is quiet."""
+        counts = Counter((breaker, is_quiet) for ticket, is_quiet in streams for breaker in ticket.breakers)
+        reports: dict[str, list[OpenStreams]] = {node: [] for node in self._streams}
+        for breaker in sorted({breaker for breaker, _ in counts}):
+            (node, service, key), quiet = breaker, counts[breaker, True]
+            reports.setdefault(node, []).append((service, key, counts[breaker, False] + quiet, quiet))
+        if is_due := now >= self._renew_at:
+            self._renew_at = now + RENEW_S
+        for node, report in reports.items():
+            if is_due or report != self._streams.get(node):
+                self._tasks.start_soon(self._send_streams, node, report)
+        self._streams = {node: report for node, report in reports.items() if report}
+
+    async def _send_streams(self, node: str, streams: list[OpenStreams]) -> None:
+        with suppress(MpregError):  # the next one replaces it
+            await ask(self._access, node, GATEWAY_REPORT, Report([], streams), None, REPORT_S)
 
     def sweep(self, now: float) -> None:
         """Forget the flows without recent requests."""

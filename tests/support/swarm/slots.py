@@ -28,7 +28,7 @@ def miscounts(node: Any) -> list[str]:
     found = [
         f"{name} counts {it.active} active and {it.streaming} streaming calls, and has {held[it]}"
         for name, it in backends + remote
-        if it.active + it.streaming != held[it] or min(it.active, it.streaming) < 0
+        if it.active + it.streaming != held[it] or min(it.active, it.streaming, getattr(it, "quiet", 0)) < 0
     ]
-    local = sum(held[it] for name, it in backends if it.windows and not name.startswith(PARTS))
+    local = sum(held[it] + it.reported for name, it in backends if it.windows and not name.startswith(PARTS))
     return found if gauge(node) == local else [*found, f"the gauge is {gauge(node)} with {local} open calls"]

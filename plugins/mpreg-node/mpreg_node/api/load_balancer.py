@@ -122,6 +122,14 @@ class LoadBalancer:
         with self._step() as core:
             core.picker.record(self._name, origin, outcomes)
 
+    def record_streams(self, origin: str, streams: Sequence[tuple[str, str, int, int]]) -> None:
+        """Report all responses that the node `origin` has open by continued picks. That counts for five seconds.
+
+        Each entry has a pick's service and key, the number of its responses, and of those that have been quiet.
+        """
+        with self._step() as core:
+            core.picker.reported.update((origin, self._name), streams)
+
     def endpoint_of(self, service: str, key: str) -> str:
         """Return the endpoint of an earlier pick, or an empty string if it is not registered at this node."""
         with self._step() as core:
@@ -178,10 +186,16 @@ class Attempt:
             with self._balancer._step() as core:
                 core.picker.on_head(self._balancer._name, self._number, self.is_first, budget_ms)
 
-    def on_first_byte(self) -> bool:
-        """Report, after `on_head`, that the body has begun. Return False if it was idle, and so has no latency."""
+    def on_body(self) -> None:
+        """Report, after `on_head`, that bytes of the body have come: the first at once, others every few seconds."""
+        if self.is_open:
+            with self._balancer._step() as core:
+                core.picker.on_body(self._number)
+
+    def is_idle(self) -> bool:
+        """Return True if the body has probably waited for an event, so that the response has no latency."""
         with self._balancer._step() as core:
-            return self.is_open and core.picker.on_first_byte(self._number)
+            return self.is_open and core.picker.is_idle(self._number)
 
     def end(self, result: Result | None, message: str = "", *, budget_ms: int = 0, is_late: bool = False) -> None:
         """Report the result to the backend's circuit breaker. Only the first call counts.

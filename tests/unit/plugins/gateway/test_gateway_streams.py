@@ -24,9 +24,10 @@ async def test_a_response_holds_its_place_until_its_client_leaves(site, path):
     async with site(path) as it:
         (await it.application("feed-1", it.hub, "feed", streams=2)).handle = lambda peer, _: peer.send(BEGUN)
         first, _ = await begin(it, "feed"), await begin(it, "feed")
-        assert path != "own" or gauge(it.hub.api, "feed") == 2
+        await until(lambda: gauge(it.hub.api, "feed") == 2)
         assert (await it.ask("feed", fields="X-Mpreg-Timeout-Ms: 200\r\n")).values("x-mpreg-error") == ["overloaded"]
         await first.stream.aclose()
+        await until(lambda: gauge(it.hub.api, "feed") == 1)
         await begin(it, "feed")
         assert not miscounts(it.gateway.api)
 

@@ -3,12 +3,12 @@
 from collections.abc import Iterator
 from heapq import nsmallest
 
-from mpreg_core import PARTS
+from mpreg_core import BODY, PARTS
 from mpreg_core.api.catalog import Concurrency, sum_traffic
 from mpreg_core.units import MS_PER_S
 from mpreg_node.features.operations.findings import OTHER_SERVICES, Finding, shortened
 from mpreg_node.features.operations.service_index import LABELLED_MAX
-from mpreg_node.features.requests.breakers import CircuitBreakers, ServiceHealth
+from mpreg_node.features.requests.breakers import Backend, CircuitBreakers
 from mpreg_node.features.requests.overload_counts import SHED_OUTCOMES, OverloadCounts
 from mpreg_node.kernel.context import CounterKey
 from mpreg_node.kernel.state import NodeState
@@ -42,20 +42,18 @@ def overload_metrics(now_ns: int, breakers: CircuitBreakers) -> Iterator[tuple[C
 
 def _labelled(now_ns: int, breakers: CircuitBreakers) -> Iterator[tuple[str, Concurrency]]:
     """Yield the services with local instances in use, those with waits or declines first, and the sum of the rest."""
-    local = {
-        name: backends
-        for name, health in breakers.services.items()
-        if not name.startswith(PARTS) and (backends := [it for it in health.backends.values() if it.windows])
-    }
-    names = nsmallest(LABELLED_MAX, local, key=lambda name: (not _was_full(breakers.services[name]), name))
+    local: dict[str, list[Backend]] = {}
+    for name, health in breakers.services.items():
+        if not name.startswith(PARTS) and (backends := [it for it in health.backends.values() if it.windows]):
+            local.setdefault(name.removeprefix(BODY) if health.has_bodies else name, []).extend(backends)
+    names = nsmallest(LABELLED_MAX, local, key=lambda name: (not _was_full(local[name]), name))
     groups = {name: local.pop(name) for name in names}
     groups[OTHER_SERVICES] = [backend for backends in local.values() for backend in backends]
     for name, backends in groups.items():
         yield name, sum_traffic(it.traffic(now_ns) for it in backends).concurrency or Concurrency("none", None)
 
 
-def _was_full(health: ServiceHealth) -> bool:
+def _was_full(backends: list[Backend]) -> bool:
     return any(
-        it.limiter.queue or any(window.waited_ns or window.declines for window in it.windows or ())
-        for it in health.backends.values()
+        it.limiter.queue or any(window.waited_ns or window.declines for window in it.windows or ()) for it in backends
     )

@@ -207,7 +207,8 @@ class BalancerPlan:
             return self._canary(backend) or choice
         if backend.active >= backend.room:
             return _with_room(choice, self._level_of[at], health.turn, now_ns)
-        if backend.streaming or (backend.active and (backend.active > 1 or now_ns - backend.progress_ns > STALLED_NS)):
+        is_busy = backend.active and (backend.active > 1 or now_ns - backend.progress_ns > STALLED_NS)
+        if is_busy or backend.streaming or backend.reported:
             return _less_busy(choice, backend, self._level_of[at], now_ns)
         return choice
 
@@ -262,9 +263,10 @@ def _is_busier(
     During slow start, `BUSIER` does not apply, and the bound shrinks by the ratio of latencies if it is the slower one.
     """
     margin = BUSIER * choice.ramp / other_choice.ramp
+    load = backend.active if margin > BUSIER else backend.load  # else older streams would end the other's slow start
     if margin < BUSIER:
         margin *= (other.latency_ns / backend.latency_ns if 0 < other.latency_ns < backend.latency_ns else 1) / BUSIER
-    if (load := backend.in_flight) > 1 and load / choice.weight > margin * (other.in_flight + 1) / other_choice.weight:
+    if load > 1 and load / choice.weight > margin * (other.load + 1) / other_choice.weight:
         return True
     patience_ns = STALLED_NS + SLOW_TIMES * other.latency_ns
     is_working = other.latency_ns > 0 and (not other.active or now_ns - other.progress_ns <= patience_ns)

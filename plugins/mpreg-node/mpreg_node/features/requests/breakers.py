@@ -83,6 +83,9 @@ FORGET_NS = 60 * NS_PER_S
 RETRY_SHARE, RETRIES_PER_S, RETRIES_MAX = 0.2, 10.0, 100.0
 """The retry budget: a fifth of the requests, and ten a second in any case (Finagle's defaults)."""
 
+QUIET_MAX = 8
+"""So many quiet streams weigh in balancing. Thousands of subscribers would else send all calls to a new instance."""
+
 LATENCY_SMOOTHING = 0.125
 REASON_CHARACTERS_MAX = 200
 
@@ -122,6 +125,12 @@ class Backend:
     """Attempts that wait for their reply, or for their first item."""
     streaming: int = 0
     """All other attempts in flight."""
+    reported: int = 0
+    """The streams that listeners of other nodes have open here."""
+    quiet: int = 0
+    """Those of both kinds that have gone without an item for a while."""
+    broke_ns: int | None = None
+    """When the break of a long stream last counted."""
     room: int = UNLIMITED
     """From so many attempts on, the next one must ask the `limiter`."""
     limiter: Limiter = dataclasses.field(init=False)
@@ -150,7 +159,13 @@ class Backend:
 
     @property
     def in_flight(self) -> int:
-        return self.active + self.streaming
+        return self.active + self.streaming + self.reported
+
+    @property
+    def load(self) -> int:
+        """The calls in flight, as balancing weighs them."""
+        calls = self.active + self.streaming + self.reported
+        return calls - self.quiet + QUIET_MAX if self.quiet > QUIET_MAX else calls
 
     @property
     def is_ejected(self) -> bool:
@@ -202,6 +217,7 @@ class Backend:
         requests, errors = sum(count for _, count in latencies), sum(window.errors for window in windows)
         concurrency = structs.replace(
             self.limiter.concurrency(),
+            in_flight=self.in_flight,
             queue_ms=round(sum(window.waited_ns for window in windows) / (requests + self.active or 1) / NS_PER_MS, 3),
             declined_rate=round(sum(window.declines for window in windows) / span_s, 3),
         )
@@ -213,12 +229,13 @@ class ServiceHealth:
 
     `failing` tracks errors and time-outs, `waiting` slow replies, `rejecting` errors that blame the request. They are
     separate because a backend that was slow once is still a good witness against one that fails.
-    `retries` is the balance of the retry budget.
+    `retries` is the balance of the retry budget. If it `has_bodies`, its name is the second one of a service.
     """
 
     def __init__(self, name: str, turn: float) -> None:
         self.name = name
         self.turn = turn
+        self.has_bodies = False
         self.backends: dict[str, Backend] = {}
         self.failing = OutlierDetector()
         self.waiting, self.rejecting = OutlierDetector(is_routine=True), OutlierDetector(is_routine=True)
@@ -379,17 +396,21 @@ class CircuitBreakers:
             backend.refusals, backend.progress_ns = 0, now_ns
         self._judge(backend, caller, sent_ns, result, message, took_ns, peers_ns)
 
-    def record_untimed(self, backend: Backend, caller: Caller | None, sent_ns: int) -> None:
-        """Record a success that has no latency. It counts as the backend's mean, which it must not be the first of."""
+    def record_untimed(self, backend: Backend, caller: Caller | None, sent_ns: int, accepted_ns: int) -> None:
+        """Record a success that has no latency. It leaves the backend's mean as it is."""
         mean_ns = backend.latency_ns
-        self.record(backend, caller, sent_ns, "ok", "", round(mean_ns) or 1)
+        self.record(backend, caller, sent_ns, "ok", "", round(min(mean_ns or inf, accepted_ns - sent_ns)) or 1)
         backend.latency_ns = mean_ns
 
     def record_break(self, backend: Backend, caller: Caller | None, sent_ns: int, result: Result, message: str) -> None:
-        """Record the outcome of a stream that has counted as a success already. Only a failure adds anything."""
-        if result in _FAILED and not backend.is_gone:
-            if backend.windows is not None:
-                backend.window(self._state.now_ns).errors += 1
+        """Record the failure of a stream that has counted as a success. Those that break together are one fault."""
+        now_ns = self._state.now_ns
+        if result not in _FAILED or backend.is_gone:
+            return
+        if backend.windows is not None:
+            backend.window(now_ns).errors += 1
+        if backend.broke_ns is None or now_ns - backend.broke_ns >= SCORED_NS:
+            backend.broke_ns = now_ns
             self._judge(backend, caller, sent_ns, "error", message, 0, 0.0)
 
     def _judge(

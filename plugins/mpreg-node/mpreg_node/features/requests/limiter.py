@@ -174,8 +174,8 @@ class Limiter:
 
     def concurrency(self) -> Concurrency:
         """Return the limit and its use, for the catalog."""
-        limit, in_flight = 0 if self.limit == UNLIMITED else self.limit, self._load.active + self._load.streaming
-        return concurrency_of(limit, in_flight, len(self.queue), is_adaptive=self.is_adaptive)
+        limit = 0 if self.limit == UNLIMITED else self.limit
+        return concurrency_of(limit, self._taken, len(self.queue), is_adaptive=self.is_adaptive)
 
     # refusals of the backend itself
 
@@ -276,13 +276,16 @@ class Limiter:
             is_baseline = in_flight < SAMPLES_MIN < self._load.active
             self.sample_ns = now_ns + max(NS_PER_MS, 0 if is_baseline else round(SAMPLE_SHARE * budget_ns))
 
-    def on_streaming(self, sent_ns: int, budget_ms: int, in_flight: int, *, is_answered: bool) -> None:
-        """Note that an active call is now streaming. Unless it `is_answered`, it is idle, and has no latency."""
+    def on_streaming(self, sent_ns: int, in_flight: int, *, is_sample: bool) -> None:
+        """Note that an active call is now streaming."""
         self._update()
-        if is_answered and budget_ms:
-            self._adapt(took_ns := self.state.now_ns - sent_ns or 1, budget_ms * NS_PER_MS, in_flight, is_stream=True)
-            if self.limit != UNLIMITED and not self._streams:
-                self._time_slot(took_ns, in_flight)
+        if is_sample and self.limit != UNLIMITED and not self._streams:
+            self._time_slot(self.state.now_ns - sent_ns or 1, in_flight)
+        self._on_slot()
+
+    def on_first_item(self, took_ns: int, budget_ms: int, in_flight: int) -> None:
+        """Learn from the latency of a stream."""
+        self._adapt(took_ns, budget_ms * NS_PER_MS, in_flight, is_stream=True)
         self._on_slot()
 
     def on_stream_end(self, sent_ns: int, streaming_ns: int) -> None:

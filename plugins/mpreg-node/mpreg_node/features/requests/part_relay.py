@@ -85,7 +85,11 @@ class PartRelay:
         stream = pending.stream or self._accept(pending, attempt)
         stream.heard_ns = self._state.now_ns
         if has_items and pending.state == "open":
-            self._on_first_item(pending, attempt, stream)
+            self._commit(pending)
+            if stream.heard_ns - attempt.sent_ns < SETTLED_NS:
+                stream.first_item_ns, stream.opened = stream.heard_ns, attempt.opened
+        if has_items and attempt.opened is not None:
+            attempt.opened.on_item()
         if attempt.shortcut is not None:
             attempt.shortcut[1].path.is_heard = True
         self._to_caller(pending, payload, has_items)
@@ -102,10 +106,11 @@ class PartRelay:
     def _accept(self, pending: PendingRequest, it: Attempt) -> StreamTimes:
         now_ns = self._state.now_ns
         pending.state, it.is_accepted = TRANSITIONS[pending.state]["accept"], True
-        stream = pending.stream = StreamTimes(now_ns, now_ns - pending.started_ns)
+        stream = pending.stream = StreamTimes(now_ns, now_ns)
         self._admission.stop_timer(pending)
         self._round.hurry(now_ns + SWEEP_NS)
         if it.backend is not None:
+            it.backend.service.has_bodies = pending.flow.service.startswith(BODY)
             it.opened = self.attempts.open(it.backend, pending.sample, it.sent_ns, it.budget_ms, it.in_flight)
         if it.shortcut is not None:
             it.shortcut[1].on_accepted(now_ns)
@@ -122,14 +127,6 @@ class PartRelay:
         attempt.backend = self._planner.find(BODY + service, key) or self._planner.find(service, key)
         caller = pending.path[0], pending.envelope.client
         attempt.opened = None if attempt.backend is None else self.attempts.resume(attempt.backend, caller)
-
-    def _on_first_item(self, pending: PendingRequest, attempt: Attempt, stream: StreamTimes) -> None:
-        now_ns = self._state.now_ns
-        self._commit(pending)
-        if attempt.opened is not None:
-            attempt.opened.on_first_item()
-        if now_ns - attempt.sent_ns < SETTLED_NS:
-            stream.latency_ns = now_ns - pending.started_ns
 
     def _commit(self, pending: PendingRequest) -> None:
         pending.state = TRANSITIONS[pending.state]["commit"]

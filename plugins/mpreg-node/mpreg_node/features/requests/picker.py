@@ -29,6 +29,7 @@ from mpreg_node.features.requests.open_attempts import OpenAttempt, OpenAttempts
 from mpreg_node.features.requests.overload_counts import ShedOutcome
 from mpreg_node.features.requests.remote_limits import RemoteInstance, RemoteLimits
 from mpreg_node.features.requests.replies import count_call
+from mpreg_node.features.requests.reported_streams import ReportedStreams
 from mpreg_node.features.requests.subsets import Selection
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.state import NodeState
@@ -93,7 +94,8 @@ class Picker(Feature):
         self._probes: TimerQueue[Backend] = TimerQueue(self._release_probes)
         self._names: dict[str, str] = {}  # the services with capital letters, by their lower case
         self._names_version = self._names_due_ns = -1
-        self.timed = (self._probes, self._remote.timers)
+        self.reported = ReportedStreams(state, locator.planner)
+        self.timed = (self._probes, self._remote.timers, self.reported.timers)
 
     def begin(self, client: str, service: str, avoid: tuple[str, ...]) -> tuple[int, Pick] | str:
         """Start an attempt at the best backend that is not in `avoid`. Return its number, or why there is none."""
@@ -181,14 +183,18 @@ class Picker(Feature):
         if attempt.backend is not None and attempt.backend is not instance:
             claim.opened += (self._attempts.open(attempt.backend, sample, attempt.sent_ns, 0, attempt.in_flight),)
 
-    def on_first_byte(self, number: int) -> bool:
-        """Note that the body of a response has begun. Return False if it had been idle, and so has no latency."""
+    def on_body(self, number: int) -> None:
+        """Note that bytes of a response's body have come."""
         claim = self._claims[number]
         if claim.state == "open":
             claim.state = TRANSITIONS[claim.state]["commit"]
-            for opened in claim.opened:
-                opened.on_first_item()
-        return not (claim.opened and claim.opened[0].is_idle)
+        for opened in claim.opened:
+            opened.on_item()
+
+    def is_idle(self, number: int) -> bool:
+        """Return True if a response has no latency."""
+        opened = self._claims[number].opened
+        return bool(opened) and opened[0].timing == "idle"
 
     def count(self, calls: Sequence[tuple[str, str, int]]) -> None:
         """Count requests that have ended: service, error code or empty, latency in ns."""

@@ -87,4 +87,4 @@ def _bounded(ranked: list[BackendChoice]) -> list[BackendChoice]:
 
 
 def _active(choice: BackendChoice) -> int:
-    return 0 if choice.backend is None else choice.backend.in_flight + len(choice.backend.limiter.queue)
+    return 0 if choice.backend is None else choice.backend.load + len(choice.backend.limiter.queue)

@@ -27,6 +27,7 @@ from mpreg_node.features.requests.attempt import Attempt, ConnectedClient
 from mpreg_node.features.requests.breakers import Backend, Caller
 from mpreg_node.features.requests.frames import FlowKey, ReplyFrame, Waypoint
 from mpreg_node.features.requests.limiter import Waiter
+from mpreg_node.features.requests.open_attempts import OpenAttempt
 from mpreg_node.features.requests.search import Search
 
 
@@ -48,8 +49,15 @@ class StreamTimes(Struct):
 
     heard_ns: int
     """When the last part came from the instance."""
-    latency_ns: int
-    """The time to the first item. For an idle stream or an upload, the time to the acceptance."""
+    accepted_ns: int
+    first_item_ns: int | None = None
+    opened: OpenAttempt | None = None
+
+    @property
+    def answered_ns(self) -> int:
+        """The end of its latency: the first item, or for an idle stream or an upload, the acceptance."""
+        is_idle = self.opened is not None and self.opened.timing == "idle"
+        return self.accepted_ns if is_idle or self.first_item_ns is None else self.first_item_ns
 
 
 class PendingRequest(Struct):
@@ -133,7 +141,7 @@ class PendingRequest(Struct):
 
     def latency_ns(self, now_ns: int) -> int:
         """Return the latency of a request that ends now. A long stream is not a slow one."""
-        return now_ns - self.started_ns if self.stream is None else self.stream.latency_ns
+        return (now_ns if self.stream is None else self.stream.answered_ns) - self.started_ns
 
     def bounces(self, reply: ReplyFrame) -> bool:
         """Return True if the reply only sends the client back to its own hub, so that it is no outcome yet."""

@@ -643,7 +643,7 @@ class Requests(Feature):
         if reply.code:
             flow.on_error(upstream, now_ns, reply.effective_code, delivered=reply.delivered)
         else:
-            answered_ns = now_ns if pending.stream is None else pending.started_ns + pending.stream.latency_ns
+            answered_ns = now_ns if pending.stream is None else pending.stream.answered_ns
             flow.on_success(upstream, now_ns, answered_ns - attempt.sent_ns, len(reply.payload))
 
     def _report_to_router(self, attempt: Attempt, *, ok: bool) -> None:
