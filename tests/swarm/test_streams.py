@@ -248,3 +248,33 @@ def test_quiet_streams_move_no_keys_and_break_as_one(federation):
     assert ends(federation, subscribers) == {"unavailable": 100}
     ends(federation, readers := [Reader(old, after_s=it / 10) for it in range(20)])
     assert sum(it.items == ["old"] for it in readers) >= 9
+
+
+@pytest.mark.parametrize("layout", ["hubs:3"])
+def test_the_last_items_come_again_if_the_handler_has_ended_without_a_path(federation):
+    async def rows(request):
+        for number in range(5):
+            yield number
+            await anyio.sleep(0.2)
+
+    serve(client_at(federation), rows)
+    reader = Reader(client := client_at(federation, *federation.hubs[1:]))
+    assert federation.wait(lambda: reader.items, 5)
+    next(it for it in federation.hubs if it.name == client.api.hub).process.pause()
+    assert (ends(federation, [reader]), reader.items) == ({"ok": 1}, [*range(5)])
+
+
+@pytest.mark.parametrize("layout", ["planet:2"])
+def test_streams_take_shortcuts_and_count_at_their_instance(federation):
+    near, far = (it for it in federation.hubs if it.tier == "local")
+
+    async def rows(request):
+        yield len(request.path)
+        await anyio.sleep(1)
+
+    serve(client_at(federation, far), rows)
+    client = client_at(federation, near)
+    readers = [Reader(client, after_s=it / 30) for it in range(240)]
+    federation.world.run(7)
+    assert 25 < far.look(gauge) < 35
+    assert (ends(federation, readers), readers[-1].items) == ({"ok": 240}, [1])

@@ -237,6 +237,7 @@ class Client(Federation):
 
     async def _enter(self) -> MpregError | None:
         self._exit.callback(self._end)
+        self._handlers.reopen()
         self.__dict__.pop("_releases", None)  # those of an earlier connection are closed
         tasks = await self._exit.enter_async_context(anyio.create_task_group())
         connected = anyio.CancelScope(shield=True)

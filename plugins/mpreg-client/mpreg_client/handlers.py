@@ -76,3 +76,8 @@ class HandlerFactory:
         """Abort the open streams. Else they would wait for the client's next connection."""
         for streams in sorted(self._all, key=lambda it: it.calls.parts):
             await streams.calls.close()
+
+    def reopen(self) -> None:
+        """Take streams again. A client that an exception has closed keeps its services for the next `async with`."""
+        for streams in self._all:
+            streams.calls.is_closed = False

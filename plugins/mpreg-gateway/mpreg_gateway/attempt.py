@@ -26,9 +26,8 @@ UPLOAD_NS = 50 * NS_PER_MS
 LATE_SHARE = 0.8
 """A client that leaves after this part of its timeout has timed out."""
 
-SETTLED_NS, TOGETHER_NS = ns(10), ns(0.25)
-"""Other hubs get the verdicts of a node's own breakers: a response has succeeded after `SETTLED_NS`, and is quiet after
-a pause of that length. Such responses that break within `TOGETHER_NS` are one fault."""
+SETTLED_NS = ns(10)
+"""As at the node: a response has succeeded after this time, and is quiet after a pause of this length."""
 
 PROGRESS_NS = ns(2)
 """Interval at which the node learns that a body still moves."""
@@ -67,10 +66,12 @@ class Attempts(Struct):
     tickets: Tickets
     budget_ns: Callable[[Pending], int]
     running: dict["HttpAttempt", Ticket] = {}
-    broke_ns: int = 0
+    broken: set[Ticket] = set()
+    """The instances at which a settled response has broken since the last sweep. Those are one fault."""
 
     def sweep(self, now_ns: int) -> None:
         """Report the responses that take a while."""
+        self.broken.clear()
         for attempt in self.running:
             if not attempt.is_quiet:
                 attempt.review(now_ns)
@@ -148,7 +149,8 @@ class HttpAttempt:
         if self.verdict is None:
             return
         now_ns = time.monotonic_ns()
-        self.first_byte_ns = self.first_byte_ns or now_ns
+        if not self.first_byte_ns:
+            self.first_byte_ns, self.is_quiet = now_ns, False
         if is_last:
             self.end(*self.verdict)
         elif not self.moved_ns or now_ns - self.moved_ns >= PROGRESS_NS:
@@ -211,12 +213,11 @@ class HttpAttempt:
 
     def _end_response(self, result: Result | None) -> bool:
         """Return True if other hubs are to learn of the result."""
-        shared, now_ns = self.shared, time.monotonic_ns()
-        del shared.running[self]
+        ticket = self.shared.running.pop(self)
         if not self.is_settled:
             return self._take_latency() or result != "ok"
-        if is_fault := result == "error" and now_ns - shared.broke_ns >= TOGETHER_NS:
-            shared.broke_ns = now_ns
+        if is_fault := result == "error" and ticket not in self.shared.broken:
+            self.shared.broken.add(ticket)
         return is_fault
 
     def _budget_ns(self) -> int:

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import anyio
 import pytest
+from real_nodes import until
 
 from mpreg_client import Client, ReplyBody, link, reply_body, request_body, serving_body
 from mpreg_client.bodies import server as body_server
@@ -19,6 +20,7 @@ from mpreg_core.api.messages import Reply
 from mpreg_core.errors import (
     HandlerError,
     InvalidInputError,
+    MpregError,
     NoRouteError,
     OverloadedError,
     PayloadTooLargeError,
@@ -525,6 +527,30 @@ async def test_a_reply_that_nobody_reads_is_given_up(node, monkeypatch):
             await closed.wait()
         with pytest.raises(RequestTimeoutError, match="the caller did not fetch part"):
             [part async for part in parts]
+
+
+@pytest.mark.slow
+async def test_a_queued_body_does_not_start_after_its_context(node):
+    begun, codes = [], []
+
+    async def waits(request, body):
+        begun.append(request)
+        await anyio.sleep_forever()
+
+    async def ask():
+        with pytest.raises(MpregError) as caught:
+            await request_body(asker, "waits", b"x", timeout=10)
+        codes.append(caught.value.code)
+
+    async with (
+        hub_and_client(node) as (hub, asker),
+        anyio.create_task_group() as tasks,
+        serving_body(asker, "waits", waits, concurrency=1, drain_timeout=0.1),
+    ):
+        tasks.start_soon(ask)
+        tasks.start_soon(ask)
+        await until(lambda: begun and hub.remaining().requests >= 2)
+    assert (len(begun), sorted(codes)) == (1, ["overloaded", "unavailable"])
 
 
 async def hexed(request, body):

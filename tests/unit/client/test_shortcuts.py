@@ -98,7 +98,7 @@ async def test_steady_requests_go_to_the_hub_of_their_instance(node, anyio_backe
 @pytest.mark.slow
 async def test_each_field_of_the_envelope_goes_from_the_arguments_of_request_to_the_handler(node):
     """From a client and from a node, to either: along the tree, by shortcut, and after a shortcut's refusal."""
-    names, arrived = {*RequestEnvelope.__struct_fields__} - {"payload", "budget_ms", "client"}, []
+    names, arrived = {*RequestEnvelope.__struct_fields__} - {"payload", "budget_ms", "client", "credit"}, []
 
     async def note(request):
         arrived.append({name: getattr(request, name) for name in names})

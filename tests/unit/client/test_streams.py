@@ -1,5 +1,6 @@
 """A handler with `yield`, and a caller that iterates."""
 
+import asyncio
 import threading
 from dataclasses import dataclass
 from itertools import count
@@ -257,3 +258,28 @@ async def test_a_caller_that_leaves_frees_the_slot_of_a_waiting_thread(node, mon
 
     async with (hub := node("hub", "global", "us")):
         await anyio.to_thread.run_sync(program)
+
+
+@pytest.mark.slow
+@pytest.mark.anyio
+@pytest.mark.parametrize("anyio_backend", ["asyncio"])
+async def test_a_cancelled_task_drops_its_stream(node, anyio_backend):
+    got = []
+
+    async def idle(request):
+        try:
+            yield "first"
+            await anyio.sleep_forever()
+        finally:
+            got.append("closed")
+
+    async def reader():
+        async for item in hub.stream("idle", None):
+            got.append(item)
+
+    async with node("hub", "global", "us") as hub:
+        await hub.serve("idle", idle)
+        task = asyncio.create_task(reader())
+        await until(lambda: got)
+        task.cancel()
+        await until(lambda: got == ["first", "closed"])

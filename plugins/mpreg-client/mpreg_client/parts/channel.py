@@ -144,13 +144,18 @@ class Channel:
         self.heard_s = self._sent_s = self._probed_s = now_s
         self._pause_s = PROBE_S.first
         self._congested_until_s = 0.0
-        self._is_due = self._is_heard = self._wants_response = False
+        self._is_due = self._is_heard = self._wants_response = self._is_resumed = False
 
     @property
     def is_flushed(self) -> bool:
         """True if the end is sent, and little before it is unacknowledged."""
         sender = self.sender
-        return sender.end is not None and not (sender.unsent or self._is_due) and sender.tail_bytes <= TAIL_BYTES
+        return sender.end is not None and not (sender.unsent or self._is_due) and not self._needs_ack
+
+    @property
+    def _needs_ack(self) -> bool:
+        """A call may have been resumed for its tail alone."""
+        return bool(self.sender.in_flight) and (self._is_resumed or self.sender.tail_bytes > TAIL_BYTES)
 
     @property
     def due_s(self) -> float:
@@ -175,7 +180,7 @@ class Channel:
 
     def on_path(self, now_s: float, *, is_resumed: bool) -> None:
         """Note that the call has a new path. On a former one, anything may have been lost."""
-        self.heard_s, self._pause_s = now_s, PROBE_S.first
+        self.heard_s, self._pause_s, self._is_resumed = now_s, PROBE_S.first, is_resumed
         self._is_due, self._is_heard, self._wants_response = True, False, is_resumed
 
     def end(self, end: End) -> None:
@@ -207,7 +212,7 @@ class Channel:
         if not (has_items or is_probe or self.owes_segment):
             return None
         segment = self.summary(sender.take() if has_items else [])
-        segment.is_probe = is_probe or (segment.end is not None and sender.tail_bytes > TAIL_BYTES)
+        segment.is_probe = is_probe or (segment.end is not None and self._needs_ack)
         if has_items:
             segment.is_probe, self._sent_s = segment.is_probe or self._is_held_back, now_s
             self._pause_s = min(self._pause_s, CONGESTED_PAUSE_S) if now_s < self._congested_until_s else PROBE_S.first

@@ -20,7 +20,7 @@ from mpreg_client.runtime.handler_call import failure_of, stops_task
 from mpreg_client.runtime.nesting import running_call, running_calls
 from mpreg_client.runtime.slots import Slots
 from mpreg_client.wire.error_details import details_of
-from mpreg_client.wire.parts import GO_AWAY, IDLE_S, INTERRUPTED
+from mpreg_client.wire.parts import GO_AWAY, IDLE_S, INTERRUPTED, service_of
 from mpreg_core.api.messages import Payload, Request, Response
 from mpreg_core.errors import (
     ConflictError,
@@ -162,11 +162,15 @@ class CallServer:
         self._calls: dict[str, IncomingCall] = {}
         self._ended: dict[str, tuple[int, DelayedTask]] = {}  # the size and the timer of each; the oldest first
         self._ended_bytes = self._without_slot = 0
+        self.is_closed = False
 
     async def open(self, request: Request, path: ServedPath, wait_s: float) -> Response:
         """Start the handler for a request without a deadline. `wait_s` is the time that its opening has left."""
         if not (self.slots.try_acquire() or await self._wait_for_slot(request.path[-1], wait_s)):
             raise DeclinedError(f"{self.slots.limit} streams are open at this instance; raise its `concurrency`")
+        if self.is_closed:
+            self.slots.release()
+            raise DeclinedError(STOPPED.message)
         call = IncomingCall(path.credit)
         self._calls[call.channel.call] = call
         if (running := running_call.get()) is not None:
@@ -232,7 +236,7 @@ class CallServer:
         except BaseException as error:  # user code: the caller gets the error
             if stops_task(error):
                 raise
-            code, details, message, *_ = failure_of(error, request.service, request.trace)
+            code, details, message, *_ = failure_of(error, service_of(request.service), request.trace)
             end = End(code, message, details_of(details).retry_after_ms)
             call.error = error if isinstance(error, MpregError) else end.error()
         finally:
@@ -280,7 +284,8 @@ class CallServer:
             await anyio.sleep(CLEANUP_S)  # a queued call may be on its way to the free slot
 
     async def close(self) -> None:
-        """Abort the open calls, and wait a moment for their handlers."""
+        """Abort the open calls, and wait a moment for their handlers. Queued calls move on."""
+        self.is_closed = True
         calls = [it for it in self._calls.values() if not it.is_over]
         for call in calls:
             call.abort(STOPPED)

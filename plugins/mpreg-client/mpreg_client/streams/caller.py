@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 from math import inf
+from traceback import clear_frames
 from typing import Any, Generic, Self
 
 import anyio
@@ -83,6 +84,10 @@ class Stream(Generic[T]):
                 return typed
         except MpregError as error:
             self._close(error)
+            raise
+        except BaseException as cancelled:  # a task keeps its traceback, whose frames would keep a dropped stream open
+            del self
+            clear_frames(cancelled.__traceback__)
             raise
         self._close()
         raise StopAsyncIteration

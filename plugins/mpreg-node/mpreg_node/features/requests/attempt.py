@@ -61,8 +61,8 @@ class Attempt(Struct):
     opened: OpenAttempt | None = None
     """From then on, this keeps the accounts of the backend."""
 
-    def begin(self, size: int = 0) -> None:
-        """Count the attempt as in flight, with so many payload bytes."""
+    def begin(self) -> None:
+        """Count the attempt as in flight."""
         backend = self.backend
         if backend is not None:
             if not backend.active:
@@ -73,7 +73,7 @@ class Attempt(Struct):
         if self.client is not None:
             self.client.calls[self.id] = None
         elif self.shortcut is not None:
-            self.shortcut[1].acquire(size)
+            self.shortcut[1].acquire(0)
 
     def end(self, breakers: CircuitBreakers, sample: Caller | None, result: Result | None, message: str = "") -> None:
         """Undo `begin`, and record the `result`. None says nothing about the backend.

@@ -167,7 +167,7 @@ class Dispatcher:
             if (headers or pending.flow.selection) and not has_metadata(hop.member) and pending.metadata:
                 return _pass_over(pending, candidate, f"the node {hop.member.id}", pending.metadata)
             attempt = self._take_shortcut(pending, candidate, hop) or self._forward(pending, candidate, hop)
-        attempt.begin(len(pending.envelope.payload))
+        attempt.begin()
         pending.attempts += (attempt,)
         pending.state = TRANSITIONS[pending.state]["send"]
         if pending.search.spillover is not None:
@@ -306,6 +306,7 @@ class Dispatcher:
         if not flow.has_metadata and (selection is not None or pending.metadata):
             return None
         path, now_ns = upstream.path, self._state.now_ns
+        path.carry(len(pending.envelope.payload))
         self._send(pending, path.endpoint, upstream.scope.flow, route=path.rest, is_shortcut=True, may_spill=True)
         return Attempt(pending.id, now_ns, candidate.backend, to=path.first, endpoint=path.endpoint, shortcut=shortcut)
 

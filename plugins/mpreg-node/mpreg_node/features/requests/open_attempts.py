@@ -76,6 +76,9 @@ class OpenAttempt:
         self.item_ns = now_ns
         if is_first and isinstance(self.load, Backend):
             self.load.progress_ns = now_ns
+            if self.is_quiet:  # it has only begun now
+                self.is_quiet, self.load.quiet = False, self.load.quiet - 1
+                self.owner.timers.set(self, now_ns)
         if self.timing == "waiting":
             limiter.answered_sent_ns = max(limiter.answered_sent_ns, self.sent_ns)
             self.timing, self.latency_ns = "provisional", now_ns - self.sent_ns or 1
@@ -112,6 +115,8 @@ class OpenAttempt:
             timers.set(self, self.item_ns + SETTLED_NS)
         elif isinstance(self.load, Backend):
             self.is_quiet, self.load.quiet = True, self.load.quiet + 1
+            if not self.is_judged:
+                self._end_probe(self.load)
 
     def end(self, result: Result | None, message: str) -> None:
         """Free the slot, and record the result. A caller that leaves has no complaint about the items that it got."""
@@ -163,5 +168,8 @@ class OpenAttempt:
                 breakers.record_untimed(backend, self.sample, self.sent_ns, self.accepted_ns)
             else:
                 breakers.record(backend, self.sample, self.sent_ns, result, message, self.latency_ns)
+        self._end_probe(backend)
+
+    def _end_probe(self, backend: Backend) -> None:
         if self.sent_ns >= backend.changed_ns:
             backend.is_probed = False

@@ -44,6 +44,7 @@ class PartRelay:
         self._pending = admission.pending
         self._planner = planner
         self._finish = finish
+        self._sources: set[Endpoint | None] = set()  # of the open calls; most connections that close have none
         self.attempts = OpenAttempts(planner.breakers)
         self._round = Round(state, lambda: SWEEP_NS, self._sweep)
         self._round.due_ns = NEVER_NS
@@ -108,6 +109,7 @@ class PartRelay:
         pending.state, it.is_accepted = TRANSITIONS[pending.state]["accept"], True
         stream = pending.stream = StreamTimes(now_ns, now_ns)
         self._admission.stop_timer(pending)
+        self._sources.add(pending.endpoint)
         self._round.hurry(now_ns + SWEEP_NS)
         if it.backend is not None:
             it.backend.service.has_bodies = pending.flow.service.startswith(BODY)
@@ -132,6 +134,13 @@ class PartRelay:
         pending.state = TRANSITIONS[pending.state]["commit"]
         self._admission.drop_payload(pending)
 
+    def of_program_at(self, source: Endpoint) -> list[PendingRequest]:
+        """Return the open calls that another node's own program has sent on a connection."""
+        if source not in self._sources:
+            return []
+        came = (it for it in self._admission if it.stream is not None and it.endpoint == source)
+        return [it for it in came if it.previous == it.path[0] and not it.envelope.client]
+
     def interrupt(self, request_id: str, lost: NodeId = "") -> None:
         """End the path of a request if it is open, without cancelling its handler. Its caller may resume it."""
         pending = self._pending.get(request_id)
@@ -142,6 +151,7 @@ class PartRelay:
     def _sweep(self) -> None:
         """Interrupt the silent calls. A draining node asks those that only pass through to take another path."""
         now_ns, streams = self._state.now_ns, [(it, it.stream) for it in self._admission if it.stream is not None]
+        self._sources = {pending.endpoint for pending, _ in streams}
         for pending, stream in streams:
             if pending.state == "open" and now_ns >= pending.deadline_ns:
                 self._commit(pending)

@@ -233,10 +233,9 @@ class Requests(Feature):
 
     def on_closed(self, source: Endpoint) -> None:
         """Cancel the streams of a node's own program, whose connection has ended. If it lives, it resumes them."""
-        for pending in [it for it in self.admission if it.stream is not None and it.endpoint == source]:
-            if pending.previous == pending.path[0] and not pending.envelope.client:
-                self.dispatcher.cancel(pending.attempts[0])
-                self.parts.interrupt(pending.id)
+        for pending in self.parts.of_program_at(source):
+            self.dispatcher.cancel(pending.attempts[0])
+            self.parts.interrupt(pending.id)
 
     def _cancel(self, pending: PendingRequest) -> None:
         self.admission.leave(pending)
