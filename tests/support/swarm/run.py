@@ -246,8 +246,12 @@ class Run:
         """Return False if operations stall as the manual allows: the core is no quorum, or its leader has a fault."""
         self.federation.wait(lambda: liveness.have_joined(core), liveness.WITHIN_S)
         self._note("each operation must succeed")
+        is_whole = len(core) == len(self.federation.deciders)
+        was_quorum = is_whole or liveness.has_quorum(self.federation, core)
         stalls = liveness.stalls(self.federation, hosts)
-        is_quorum = len(core) == len(self.federation.deciders) or liveness.has_quorum(self.federation, core)
+        is_quorum = is_whole or liveness.has_quorum(self.federation, core)
+        if stalls and is_quorum and not was_quorum:  # its time begins once it is a quorum
+            stalls = liveness.stalls(self.federation, hosts)
         if stalls and is_quorum and not liveness.is_led_from_outside(self.federation, core):
             views = {hub.name: sorted(hub.voters()) for hub in core}
             raise Violation("liveness", "\n  ".join([f"with the voters {views}:", *stalls]))
