@@ -5,12 +5,7 @@ from releases import HEAD, public_modules
 
 pytestmark = [pytest.mark.compat, pytest.mark.timeout(300)]
 
-NOT_CONSTRUCTED = {
-    "mpreg_core.inside.Requests",
-    "mpreg_core.sim.SimNode",
-    "mpreg_client.ReplyBody",
-    "mpreg_core.client.ReplyBody",
-}
+NOT_CONSTRUCTED = {"mpreg_core.inside.Requests", "mpreg_core.sim.SimNode"}
 """Classes that only mpreg instantiates, and whose constructors differ between the releases. Their attributes count."""
 
 

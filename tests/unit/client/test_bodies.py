@@ -383,7 +383,7 @@ async def test_a_reply_that_was_read_to_its_end_is_asked_for_no_more():
         return Part("body", number, b"x", last=number >= 2)
 
     async with anyio.create_task_group() as tasks:
-        body = ReplyBody(Reply(None, "hub", ("hub",), 0.0), reply_bodies.Fetcher(fetch, tasks).receive)
+        body = ReplyBody(Reply(None, "hub", ("hub",), 0.0), fetch, tasks)
         for parts in ([b"x", b"x"], []):
             assert [part async for part in body] == parts
     assert sorted(asked) == list(range(2 + AHEAD))

@@ -9,7 +9,7 @@ import msgspec
 
 from mpreg_client.arguments import check_timeout
 from mpreg_client.bodies.parts import BODY_FOLLOWS, WINDOW_BYTES, Open, check_body, opening, pieces
-from mpreg_client.bodies.replies import ReplyBody
+from mpreg_client.bodies.replies import PushedBody, ReplyBody
 from mpreg_client.compat.polling.body_caller import polled_exchange
 from mpreg_client.middleware import OpenOperation, middleware_of
 from mpreg_client.parts.caller import OutgoingCall
@@ -161,7 +161,7 @@ class Exchange:
         reply = Reply(None if is_body else decode_payload(head), it.path[-1], it.path, took_s, it.instance)
         if not is_body:
             await self.receive()  # the outcome
-        return ReplyBody(reply, self.receive if is_body else None)
+        return PushedBody(reply, self.receive if is_body else None)
 
     async def receive(self) -> bytes | None:
         """Return the next item of the reply, or None at its end."""

@@ -1,9 +1,17 @@
 """A streamed reply, as its caller reads it."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import TypeAlias
 
+from anyio.abc import TaskGroup
+
+from mpreg_client.compat.polling.body_messages import Part
+from mpreg_client.compat.polling.body_replies import Fetcher
 from mpreg_core.api.messages import Reply
 from mpreg_core.errors import MpregError
+
+Receive: TypeAlias = Callable[[], Awaitable[bytes | None]]
+"""Returns the next part, or None at the end."""
 
 
 class ReplyBody:
@@ -21,9 +29,9 @@ class ReplyBody:
             assert body.ended and body.reply.payload == "no such file"
     """
 
-    def __init__(self, reply: Reply, receive: Callable[[], Awaitable[bytes | None]] | None) -> None:
+    def __init__(self, reply: Reply, fetch: Callable[[int], Awaitable[Part]] | None, tasks: TaskGroup) -> None:
         self.reply = reply
-        self._receive = receive
+        self._receive: Receive | None = None if fetch is None else Fetcher(fetch, tasks).receive
 
     @property
     def ended(self) -> bool:
@@ -43,3 +51,10 @@ class ReplyBody:
             raise
         self._receive = None
         raise StopAsyncIteration
+
+
+class PushedBody(ReplyBody):
+    """A reply whose parts come by themselves. The constructor of its base is for those that must be fetched."""
+
+    def __init__(self, reply: Reply, receive: Receive | None) -> None:
+        self.reply, self._receive = reply, receive

@@ -19,7 +19,6 @@ import msgspec
 
 from mpreg_client.bodies.replies import ReplyBody
 from mpreg_client.compat.polling.body_messages import AHEAD, Ended, Fetch, Opened, Part, Stay
-from mpreg_client.compat.polling.body_replies import Fetcher
 from mpreg_client.compat.polling.requests import request_part
 from mpreg_client.parts.messages import STOP_S
 from mpreg_client.runtime.background import run_shielded, unwrapped
@@ -43,7 +42,7 @@ async def polled_exchange(
             tasks.start_soon(exchange.stay)
             try:
                 reply, is_body = await exchange.send(body)
-                yield ReplyBody(reply, Fetcher(exchange.fetch, tasks).receive if is_body else None)
+                yield ReplyBody(reply, exchange.fetch if is_body else None, tasks)
             finally:
                 if not exchange.is_over:
                     await run_shielded(exchange.stop)
