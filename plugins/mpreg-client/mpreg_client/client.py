@@ -40,9 +40,9 @@ from mpreg_client.hub_keys import ANSWER_S, HubKeys
 from mpreg_client.hub_selection import HubSelector
 from mpreg_client.instance_checks import check_instance, place
 from mpreg_client.link import Link
-from mpreg_client.parts.path import CallPath, Opening
 from mpreg_client.registrations import ClientRegistrations
 from mpreg_client.runtime.background import run_shielded, spawn_detached
+from mpreg_client.runtime.call_path import CallPath, Opening
 from mpreg_client.runtime.nesting import parent_of
 from mpreg_client.runtime.teardown import Teardown
 from mpreg_client.services import ServiceTable

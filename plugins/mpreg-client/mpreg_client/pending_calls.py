@@ -7,7 +7,7 @@ from functools import partial
 from msgspec import Struct, structs
 
 from mpreg_client.link import Link
-from mpreg_client.parts.path import CallPath
+from mpreg_client.runtime.call_path import CallPath
 from mpreg_client.runtime.timers import Deadlines, OneShot, one_shots
 from mpreg_client.wire.frames import Answer, ClientRequest, Done, Offer, Part, Publish
 from mpreg_client.wire.outcomes import TOO_OLD, error_at, too_old

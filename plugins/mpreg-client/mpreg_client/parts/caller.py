@@ -16,8 +16,8 @@ from mpreg_client.middleware import bypass
 from mpreg_client.parts.channel import Channel
 from mpreg_client.parts.duplex import Duplex
 from mpreg_client.parts.messages import LAST_SEGMENT, STOP_S, Address, End, Resume, segment_of
-from mpreg_client.parts.path import CallPath, Opening, is_interruption
 from mpreg_client.runtime.background import spawn_detached
+from mpreg_client.runtime.call_path import CallPath, Opening, is_interruption
 from mpreg_client.runtime.nesting import parent_of
 from mpreg_client.traces import current_trace
 from mpreg_client.wire.outcomes import explain_timeout

@@ -7,7 +7,7 @@ import anyio
 
 from mpreg_client.parts.channel import PROBE_S, Channel
 from mpreg_client.parts.messages import End, Segment
-from mpreg_client.parts.path import CallPath
+from mpreg_client.runtime.call_path import CallPath
 from mpreg_client.runtime.timers import Alarm, OneShot, one_shots
 from mpreg_core.errors import InvalidInputError
 

@@ -14,8 +14,8 @@ from mpreg_client.middleware import MiddlewareChain, handling
 from mpreg_client.parts.channel import Channel
 from mpreg_client.parts.duplex import Duplex
 from mpreg_client.parts.messages import LAST_SEGMENT, STOP_S, Address, End, Resume, parts_of, segment_of
-from mpreg_client.parts.path import ServedPath
 from mpreg_client.runtime.background import DelayedTask, spawn_detached
+from mpreg_client.runtime.call_path import ServedPath
 from mpreg_client.runtime.handler_call import failure_of, stops_task
 from mpreg_client.runtime.nesting import running_call, running_calls
 from mpreg_client.runtime.slots import Slots

@@ -8,8 +8,8 @@ from typing import TypeAlias
 import anyio
 from anyio.abc import TaskGroup
 
-from mpreg_client.parts.path import ServedPath
 from mpreg_client.runtime.awaiters import current_task
+from mpreg_client.runtime.call_path import ServedPath
 from mpreg_client.runtime.slots import Slots
 from mpreg_client.runtime.timers import Deadlines, OneShot, one_shots
 from mpreg_client.wire.outcomes import FULL

@@ -11,8 +11,8 @@ from typing import Any
 
 import anyio
 
-from mpreg_client.parts.path import ServedPath
 from mpreg_client.runtime.awaiters import current_task
+from mpreg_client.runtime.call_path import ServedPath
 from mpreg_client.runtime.calls import EXPIRED, Ran
 from mpreg_client.runtime.nesting import ExpiredError, RunningCall, running_call, running_calls
 from mpreg_client.traces import trace_id_of

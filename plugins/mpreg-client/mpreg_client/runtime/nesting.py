@@ -8,8 +8,8 @@ from contextvars import ContextVar
 import anyio
 from msgspec import Struct
 
-from mpreg_client.parts.path import ServedPath
 from mpreg_client.runtime.awaiters import is_awaited_by
+from mpreg_client.runtime.call_path import ServedPath
 from mpreg_core.errors import MpregError, OverloadedError, RequestError
 from mpreg_core.names import INTERNAL, PARTS
 

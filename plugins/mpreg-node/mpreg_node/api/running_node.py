@@ -13,7 +13,7 @@ from mpreg_client.arguments import check_concurrency, check_texts, check_timeout
 from mpreg_client.consumers import receiving
 from mpreg_client.federation import Federation
 from mpreg_client.handlers import adapt
-from mpreg_client.parts.path import CallPath, Opening
+from mpreg_client.runtime.call_path import CallPath, Opening
 from mpreg_client.runtime.nesting import parent_of
 from mpreg_client.streams.producer import Producer
 from mpreg_client.subscriptions import Subscriptions

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 import anyio
 from anyio.abc import TaskGroup, TaskStatus
 
-from mpreg_client.parts.path import CallPath
+from mpreg_client.runtime.call_path import CallPath
 from mpreg_client.runtime.timers import Alarm, OneShot, one_shots
 from mpreg_client.wire.outcomes import NODE_STOPPED, error_at
 from mpreg_core.api.identity import Identity

@@ -5,7 +5,7 @@ from functools import partial
 
 from anyio.abc import TaskGroup
 
-from mpreg_client.parts.path import ServedPath
+from mpreg_client.runtime.call_path import ServedPath
 from mpreg_client.runtime.calls import Ended, HandlerPool, Run
 from mpreg_client.runtime.handler_call import Served
 from mpreg_client.runtime.slots import Slots
