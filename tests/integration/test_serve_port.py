@@ -258,3 +258,9 @@ def test_a_wrong_option_is_named(tools, options):
     code, _, err = tools.mpreg("serve", "shop", "--hub", "no-port", *options.split(), "--", "true")
     assert code == 2
     assert options.removeprefix("--port 1 ").split()[0] in err
+
+
+@pytest.mark.slow
+def test_the_weight_and_the_limits_are_registered(site):
+    site.serve("--capacity", "2", "--concurrency", "5", "--streams", "3")
+    assert [(it["capacity"], it["concurrency"], it["streams"]) for it in site.instances()] == [(2, 5, 3)]
