@@ -18,7 +18,7 @@ from mpreg_client import barriers, leases
 from mpreg_client.wire.jobs import Kept
 from mpreg_core import limits
 from mpreg_dns.responder import Responder
-from mpreg_gateway import proxy
+from mpreg_gateway import attempt
 from mpreg_node import Access
 from mpreg_node.api.commands import Commands
 from mpreg_node.api.key_access import PrefixView
@@ -97,7 +97,7 @@ PLANTED = {
     "early put": (broker.QueueBroker, "put", acknowledges_at_once, "queues", (("queues",), "partition", "blackout")),
     "no refusal": (Access, "require", lambda *_: None, "teams", (("teams",),)),
     "stale names": (Responder, "on_change", lambda *_: None, "dns", (("dns",),)),
-    "repeated post": (proxy, "IDEMPOTENT", {b"POST"}, "gateway", (("gateway",),)),
+    "repeated post": (attempt, "IDEMPOTENT", {b"POST"}, "gateway", (("gateway",),)),
     "party counts twice": (barriers.Barrier, "_earlier_rounds", forgets_who_passed, "barriers", (("barriers",),)),
     "renewal without a grant": (ServiceAccess, "_change", lambda *given: given[-1].unfiltered(), *LOST_GRANTS),
     "job without a grant": (ServiceAccess, "_queues", lambda _, it: it.unfiltered(), *LOST_GRANTS),
