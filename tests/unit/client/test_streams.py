@@ -283,3 +283,12 @@ async def test_a_cancelled_task_drops_its_stream(node, anyio_backend):
         await until(lambda: got)
         task.cancel()
         await until(lambda: got == ["first", "closed"])
+
+
+@pytest.mark.slow
+@pytest.mark.anyio
+async def test_a_client_refuses_an_idempotent_that_its_hub_could_not_read(node):
+    async with (hub := node("hub", "global", "us")), Client(port_of(hub)) as client:
+        for call in (client.request("rows", 1, idempotent=1), read(client.stream("rows", 1, idempotent="yes"))):
+            with pytest.raises(InvalidInputError, match="idempotent: expected True or False"):
+                await call

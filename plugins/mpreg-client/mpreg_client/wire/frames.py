@@ -11,6 +11,7 @@ from mpreg_client.wire.selectors import Selector, Tags
 from mpreg_core.api.headers import HeaderBlock
 from mpreg_core.api.identity import Principal
 from mpreg_core.api.state import Scope
+from mpreg_core.errors import InvalidInputError
 from mpreg_core.limits import ERROR_CHARACTERS_MAX, PATH_NODES_MAX, SHORTCUTS_MAX, UNCLAIMED_S_MAX
 from mpreg_core.names import Name
 
@@ -122,7 +123,9 @@ class ClientRequest(Struct, frozen=True, array_like=True, tag=2, gc=False):
         scope: InstanceScope | None = None,
         selector: Selector | None = None,
     ) -> "ClientRequest":
-        """Return the frame that carries an envelope to the hub."""
+        """Return the frame that carries an envelope to the hub. Raises `InvalidInputError`."""
+        if type(idempotent) is not bool:  # the hub would drop the frame, and the caller would time out
+            raise InvalidInputError(f"idempotent: expected True or False, got {idempotent!r:.80}")
         return ClientRequest(
             number, service, it.payload, it.budget_ms, idempotent, target, hedge_ms, it.trace, scope, 0, False, "",
             it.headers or b"", selector, it.credit,
