@@ -29,7 +29,7 @@ BODY = "body."
 """The prefix of the second name of a service with streamed bodies. It opens a body."""
 
 PARTS = "body-parts."
-"""The name prefix of the services that receive parts of streamed bodies. A draining node still serves them."""
+"""The name prefix of the services that continue open streams and bodies. A draining node still serves them."""
 
 _ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 

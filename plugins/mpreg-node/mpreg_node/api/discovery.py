@@ -217,7 +217,7 @@ def _age_s(core: NodeCore, instance: Instance) -> float | None:
 
 
 def named(services: Collection[str]) -> tuple[str, ...]:
-    """The services without those that serve parts of bodies: only the client library asks for them."""
+    """The services without those that continue streams and bodies: only the client library asks for them."""
     return tuple(
         service
         for service in services
