@@ -73,6 +73,11 @@ from mpreg_core.api.traces import TraceView as TraceView
 from mpreg_core.backoff import Backoff as Backoff
 from mpreg_core.contracts.access import ANYBODY as ANYBODY
 from mpreg_core.contracts.access import Authenticator as Authenticator
+from mpreg_core.contracts.balancer import Balancer as Balancer
+from mpreg_core.contracts.balancer import BalancerContext as BalancerContext
+from mpreg_core.contracts.balancer import BalancerRequest as BalancerRequest
+from mpreg_core.contracts.balancer import Candidate as Candidate
+from mpreg_core.contracts.balancer import CandidateState as CandidateState
 from mpreg_core.contracts.caller import Call as Call
 from mpreg_core.contracts.caller import Caller as Caller
 from mpreg_core.contracts.caller import CallerSpec as CallerSpec
@@ -164,12 +169,14 @@ from mpreg_core.contracts.service import ServiceContext as ServiceContext
 from mpreg_core.contracts.service import ServicePlan as ServicePlan
 from mpreg_core.contracts.service import ServiceSpec as ServiceSpec
 from mpreg_core.contracts.strategy import API_MINOR as API_MINOR
+from mpreg_core.contracts.strategy import AnyBalancerSpec as AnyBalancerSpec
 from mpreg_core.contracts.strategy import AnyConsensusSpec as AnyConsensusSpec
 from mpreg_core.contracts.strategy import AnyFailureDetectorSpec as AnyFailureDetectorSpec
 from mpreg_core.contracts.strategy import AnyGossipSpec as AnyGossipSpec
 from mpreg_core.contracts.strategy import AnyRouterSpec as AnyRouterSpec
 from mpreg_core.contracts.strategy import AnySpec as AnySpec
 from mpreg_core.contracts.strategy import AnyTransportSpec as AnyTransportSpec
+from mpreg_core.contracts.strategy import BalancerSpec as BalancerSpec
 from mpreg_core.contracts.strategy import ConsensusContext as ConsensusContext
 from mpreg_core.contracts.strategy import ConsensusSpec as ConsensusSpec
 from mpreg_core.contracts.strategy import FailureDetectorSpec as FailureDetectorSpec

@@ -23,6 +23,7 @@ if TYPE_CHECKING:  # `mpreg --help` imports this module for `hookimpl`, and need
     from mpreg_core.contracts.merge import MergePolicySpec
     from mpreg_core.contracts.service import ServiceSpec
     from mpreg_core.contracts.strategy import (
+        AnyBalancerSpec,
         AnyConsensusSpec,
         AnyFailureDetectorSpec,
         AnyGossipSpec,
@@ -65,6 +66,12 @@ def mpreg_consensus_engines() -> Sequence[AnyConsensusSpec]:
 @hookspec
 def mpreg_routers() -> Sequence[AnyRouterSpec]:
     """Provide routers. Called once at load."""
+    raise AssertionError
+
+
+@hookspec
+def mpreg_balancers() -> Sequence[AnyBalancerSpec]:
+    """Provide balancers. Called once at load."""
     raise AssertionError
 
 

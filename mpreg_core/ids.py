@@ -1,6 +1,6 @@
 """Names of things: nodes, pools, instances, regions and the closed vocabularies of the federation."""
 
-from typing import Literal, TypeAlias, get_args
+from typing import Literal, TypeAlias
 
 from mpreg_core.names import PLANES as PLANES
 from mpreg_core.names import TIERS as TIERS
@@ -16,10 +16,11 @@ Region: TypeAlias = str
 PoolTier = Literal["global", "regional", "local"]
 """A pool's level: that of the hub that leads it."""
 
-Family = Literal["transport", "gossip", "failure_detector", "consensus", "routing"]
+Family = Literal["transport", "gossip", "failure_detector", "consensus", "routing", "balancer"]
 Lane = Literal["datagram", "stream"]
 
-FAMILIES: tuple[Family, ...] = get_args(Family)
+FAMILIES: tuple[Family, ...] = ("transport", "gossip", "failure_detector", "consensus", "routing")
+"""The families on which the members of a pool must agree. A balancer has no messages, so it is not among them."""
 
 PLANE_OF: dict[Family, Plane] = {
     "gossip": "gossip",

@@ -13,6 +13,7 @@ from typing import Any, ClassVar, Generic, TypeVar, cast
 from msgspec import Struct
 
 from mpreg_core.compat import LegacySecureTransport, takes_no_context
+from mpreg_core.contracts.balancer import Balancer, BalancerContext
 from mpreg_core.contracts.consensus import ConsensusEngine
 from mpreg_core.contracts.events import Closed, Decided
 from mpreg_core.contracts.failure_detector import FailureDetector
@@ -149,6 +150,19 @@ class RouterSpec(StrategySpec[OptionsT], Generic[OptionsT, MessageT]):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class BalancerSpec(StrategySpec[OptionsT], Generic[OptionsT]):
+    """A balancer.
+
+    `follows_shares`: while the candidates are free and alike, it gives each its `share`, whatever the request. Only
+    then may shortcuts and the gateway send by those shares without asking it.
+    """
+
+    family: ClassVar[Family] = "balancer"
+    create: Callable[[BalancerContext, OptionsT], Balancer]
+    follows_shares: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class TransportSpec(StrategySpec[OptionsT], Generic[OptionsT]):
     """A transport.
 
@@ -188,5 +202,6 @@ AnyFailureDetectorSpec = FailureDetectorSpec[Any, Any]
 AnyGossipSpec = GossipSpec[Any, Any]
 AnyConsensusSpec = ConsensusSpec[Any, Any]
 AnyRouterSpec = RouterSpec[Any, Any]
+AnyBalancerSpec = BalancerSpec[Any]
 AnyTransportSpec = TransportSpec[Any]
-AnySpec = AnyFailureDetectorSpec | AnyGossipSpec | AnyConsensusSpec | AnyRouterSpec | AnyTransportSpec
+AnySpec = AnyFailureDetectorSpec | AnyGossipSpec | AnyConsensusSpec | AnyRouterSpec | AnyTransportSpec | AnyBalancerSpec

@@ -36,6 +36,7 @@ class RequestEnvelope(Struct, frozen=True, gc=False):
     - `headers`: None if a node without headers has passed the request on, so that the reply can have none.
     - `credit`: the bytes that the handler may push in parts at first. 0 if the caller takes no parts, or if a node
       that cannot relay them has passed the request on.
+    - `priority`: a higher one waits less, and is refused later. The first node has checked the grant.
 
     On the wire, the fields are spread over `ClientRequest`, `RequestFrame` and `Call`, whose `of` and `envelope`
     convert. To add a field, append it here and to those three, with a default.
@@ -48,6 +49,7 @@ class RequestEnvelope(Struct, frozen=True, gc=False):
     identity: Principal | None = None
     headers: HeaderBlock | None = b""
     credit: int = 0
+    priority: int = 0
 
 
 class InstanceScope(Struct, frozen=True, array_like=True, gc=False):

@@ -16,6 +16,9 @@ from mpreg_node.wire.directory_rows import name_bytes
 METADATA_PROTOCOL = 8
 """The version of `CORE_PROTOCOL` from which nodes know headers, tags and keys."""
 
+BALANCERS_PROTOCOL = 9
+"""The version from which they know balancers, priorities and reported load."""
+
 
 def has_metadata(member: Member) -> bool:
     """False for a node that would drop the headers, the tags or the key of a call."""

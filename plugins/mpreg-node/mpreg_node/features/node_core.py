@@ -24,6 +24,7 @@ from mpreg_node.features.registry.registrations import RegistrationStore
 from mpreg_node.features.registry.registry import NodeRegistry
 from mpreg_node.features.registry.stranded import StrandedOwners
 from mpreg_node.features.registry.takeover import Takeover
+from mpreg_node.features.requests.balancers import Balancers
 from mpreg_node.features.requests.hold_policy import HoldPolicy
 from mpreg_node.features.requests.locator import Locator
 from mpreg_node.features.requests.picker import Picker
@@ -77,13 +78,14 @@ class NodeCore(Kernel):
         self.replication = Replication(state)
         self._future_writes = future_writes = FutureWrites(state, self.clock, self.replication)
         self.clock.on_corrected, self.clock.on_polled = future_writes.on_corrected, future_writes.repair
+        self.balancers = Balancers(state)
         splits = Splits(
             state,
             self.directory.dimensions,
             lambda: [it.key for it in self.replication.entries(SERVICE_POLICY.prefix, "federation")],
             partial(self.replication.policy, SERVICE_POLICY),
         )
-        locator = Locator(state, self.directory, self.uplink, splits, self.replication.policy)
+        locator = Locator(state, self.directory, self.uplink, splits, self.replication.policy, self.balancers)
         services = ClientServices(state, self.registry)
         hold_policy = HoldPolicy(state, self.uplink, self.directory)
         self.requests = Requests(state, locator, hold_policy, Suggestions(state, self.directory), services.serving)

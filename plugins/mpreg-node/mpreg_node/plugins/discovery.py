@@ -19,6 +19,7 @@ from mpreg_core.contracts.caller import CallerSpec
 from mpreg_core.contracts.merge import MergePolicySpec
 from mpreg_core.contracts.service import ServiceSpec
 from mpreg_core.contracts.strategy import (
+    BalancerSpec,
     ConsensusSpec,
     FailureDetectorSpec,
     GossipSpec,
@@ -57,6 +58,7 @@ _PROVIDES: dict[str, type[Provided]] = {
     "mpreg_failure_detectors": FailureDetectorSpec,
     "mpreg_consensus_engines": ConsensusSpec,
     "mpreg_routers": RouterSpec,
+    "mpreg_balancers": BalancerSpec,
     "mpreg_services": ServiceSpec,
     "mpreg_merge_policies": MergePolicySpec,
     "mpreg_callers": CallerSpec,

@@ -12,7 +12,7 @@ from msgspec import Struct
 from mpreg_core.contracts.caller import CallerSpec
 from mpreg_core.contracts.merge import MergePolicySpec
 from mpreg_core.contracts.service import ServiceSpec
-from mpreg_core.contracts.strategy import API_MINOR, AnySpec, StrategySpec, TransportSpec
+from mpreg_core.contracts.strategy import API_MINOR, AnySpec, BalancerSpec, StrategySpec, TransportSpec
 from mpreg_core.errors import ApiMismatchError, ContractViolationError
 from mpreg_node.config.decode import is_struct
 from mpreg_node.features.spec import AnyFeatureSpec, FeatureSpec
@@ -92,7 +92,7 @@ def _check_strategy(spec: AnySpec) -> None:
     _expect(is_pair, "two wire versions, lowest and highest", spec.wire)
     _expect(1 <= spec.wire[0] <= spec.wire[1] <= _WIRE_MAX, "wire versions 1 <= lowest <= highest", spec.wire)
     _expect(_is_plain(spec.create), "create to be a plain function", spec.create)
-    if not isinstance(spec, TransportSpec):
+    if not isinstance(spec, TransportSpec | BalancerSpec):
         _check_messages(spec.messages)
 
 

@@ -163,6 +163,7 @@ def test_a_policy_is_looked_up_once_in_a_moment(world, monkeypatch):
         core.uplink,
         core.requests.locator.splits,
         lambda kind, service: looked.append(service),
+        core.balancers,
     )
     monkeypatch.setattr(core.requests, "locator", known)
     monkeypatch.setattr(core.state, "now_ns", core.state.now_ns // CACHE_NS * CACHE_NS)

@@ -124,6 +124,7 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
     headers: HeaderBlock | None = None
     selection: Selection | None = None
     credit: int = 0
+    priority: int = 0
 
     @staticmethod
     def of(
@@ -148,13 +149,20 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
             id, flow.service, it.payload, path, hops_left, budget_ms, idempotent, flow.node, flow.instance, flow.hub,
             flow.region, flow.climb, flow.policy, hedge_ms, is_hedge, it.client, it.trace, flow.served_in, flow.zone,
             flow.beyond_pool, is_retry, route, is_shortcut, may_spill, failed_at, it.identity, it.headers,
-            flow.selection, it.credit,
+            flow.selection, it.credit, it.priority,
         )  # fmt: skip
 
     def envelope(self) -> RequestEnvelope:
         """Return the envelope."""
         return RequestEnvelope(
-            self.payload, self.budget_ms, self.client, self.trace, self.identity, self.headers, self.credit
+            self.payload,
+            self.budget_ms,
+            self.client,
+            self.trace,
+            self.identity,
+            self.headers,
+            self.credit,
+            self.priority,
         )
 
     def flow(self) -> FlowKey:

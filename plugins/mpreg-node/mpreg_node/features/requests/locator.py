@@ -30,6 +30,7 @@ from mpreg_node.features.registry.policies import (
     ServicePolicy,
 )
 from mpreg_node.features.requests.balancer import BackendChoice, BalancerPlan
+from mpreg_node.features.requests.balancers import Balancers
 from mpreg_node.features.requests.breakers import Backend, Caller
 from mpreg_node.features.requests.frames import FlowKey
 from mpreg_node.features.requests.planner import Demand, InstanceScope, Planner
@@ -108,13 +109,14 @@ class Locator:
         uplink: Uplink,
         splits: Splits,
         policy_of: Callable[[PolicyKind[Any], str], Any],
+        balancers: Balancers,
     ) -> None:
         self._state = state
         self._policy = lru_cache(POLICIES_MAX)(lambda kind, service, moment: policy_of(kind, service))
         self._uplink = uplink
         self.splits = splits
         self._directory = directory
-        self.planner = Planner(state, directory)
+        self.planner = Planner(state, directory, balancers)
         self._routes: dict[FlowKey, CachedRoute] = {}
         self._routes_until_ns = 0
         self._settled: set[tuple[str, Tags, bool]] = set()  # service, tags, has a key: their leases are old and renewed

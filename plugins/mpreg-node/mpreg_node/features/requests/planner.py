@@ -14,6 +14,7 @@ from mpreg_core.units import NEVER_NS, NS_PER_MS
 from mpreg_node.features.registry.directory import Advertisement, Directory
 from mpreg_node.features.registry.instances import HANDLER, LocalInstance
 from mpreg_node.features.requests.balancer import BackendChoice, BalancerPlan, Priority
+from mpreg_node.features.requests.balancers import Balancers
 from mpreg_node.features.requests.breakers import FORGET_NS, Backend, CircuitBreakers
 from mpreg_node.features.requests.rendezvous import contenders
 from mpreg_node.features.requests.slow_start import Size, SlowStart, Source
@@ -88,7 +89,9 @@ class Demand(Struct, frozen=True, gc=False):
 class Planner:
     """The plans by service and demand, and the circuit breakers that shape them."""
 
-    def __init__(self, state: NodeState, directory: Directory) -> None:
+    def __init__(self, state: NodeState, directory: Directory, balancers: Balancers) -> None:
+        self.balancers = balancers
+        balancers.observers.append(self._on_service)
         self._state = state
         self._directory = directory
         directory.observers.append(self._on_service)

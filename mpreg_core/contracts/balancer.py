@@ -1,0 +1,111 @@
+"""Balancers: which instance of a service gets a request, and which waiting request goes first.
+
+Each node on a request's path chooses among its own instances and the nodes that lead to others. It has one balancer
+for each service that is in use. A balancer is a pure machine without messages or timers: it gets the time as `now_ns`,
+takes all randomness from `context.rng`, and never blocks.
+
+The node keeps health, grants, tags, splits, the failover policy, deadlines and limits. So a balancer can make a request
+slow, but it cannot send it where it may not go. One that raises or stalls is replaced by the default.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from random import Random
+from typing import Literal, Protocol
+
+from mpreg_core.ids import NodeId, Region
+
+CandidateState = Literal["free", "congested", "full"]
+"""`full`: it is at its limit. `congested`: it takes the request, but has more slow calls than it is known to run."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BalancerContext:
+    """The service that a balancer works for, the node that runs it, and the balancer's own random numbers."""
+
+    service: str
+    node: NodeId
+    region: Region
+    rng: Random
+    now_ns: int
+
+
+class BalancerRequest(Protocol):
+    """A request, a stream, or an HTTP request at the gateway. It is read-only, and valid during one call."""
+
+    service: str
+    key: int
+    """The hash of its sticky key, or 0."""
+    tags: Mapping[str, str]
+    """The tags that it asks for. All candidates have them."""
+    priority: int
+    """0 is the default, and a higher one is more important."""
+    headers: Mapping[str, str]
+    since_ns: int
+    """When it began to look for an instance."""
+    deadline_ns: int
+    expected_wait_ns: float
+    """How long a new request would wait for one of the full candidates. 0 if that is unknown, or it waits already."""
+
+
+class Candidate(Protocol):
+    """A healthy instance at this node, or the instances of one region behind another node. It is read-only.
+
+    The counts are those of this node's calls, and change while the object stays the same.
+    """
+
+    id: str
+    """The id of the instance, or of the other node."""
+    region: Region
+    zone: str
+    level: int
+    """Its locality. Lower is nearer: the caller's zone, the rest of its region, then other regions by round trip."""
+    rtt_ns: float
+    """The round trip from this node: 0 for its own instances, and infinite if it is unknown."""
+    tags: Mapping[str, str]
+    """The tags that all its instances have."""
+    load: Mapping[str, float]
+    """The numbers that its instances report, as their means. That of an application's heartbeat is `load`."""
+    capacity: float
+    """The registered capacity of its instances."""
+    weight: float
+    """The part of the capacity that is available. It is above 0."""
+    ramp: float
+    """The fraction of its weight that slow start leaves it."""
+    share: float
+    """The fraction of all requests that locality, weights and slow start give it. 0 if nearer ones are healthy."""
+    state: CandidateState
+    limit: int | None
+    """The most calls that an instance at this node takes at once, if it has a limit."""
+    in_flight: int
+    """Its open calls. Of the streams that have gone quiet, only a few count."""
+    unanswered: int
+    """Those that have no reply or first item yet."""
+    waiting: int
+    """The other requests that wait for it."""
+    latency_ns: float
+    """The moving average of the time to a reply or first item, with the round trip. 0 before the first one."""
+    progress_ns: int
+    """When it last answered, or got a call while it had none."""
+    has_erred: bool
+    """True if its last call ended with an error. One that fails fast looks idle."""
+
+
+class Balancer(Protocol):
+    """The balancer of one service at one node. `choose` runs for every request, so microseconds matter."""
+
+    def choose(self, now_ns: int, request: BalancerRequest, candidates: Sequence[Candidate]) -> Candidate | None:
+        """Return one of the `candidates`, or None to let the request wait.
+
+        They are never empty, and are sorted by `level`. For a request with a key, each level is in that key's order of
+        preference, which all nodes agree on. If the choice is full, the request waits for it.
+
+        The node may ask about a request several times: again when a slot frees, and every 25 ms while one is free.
+        It need not ask while all candidates are full.
+        """
+
+    def rank(self, now_ns: int, request: BalancerRequest) -> float:
+        """Return the place of a request that must wait. The lowest goes first, and the highest is refused first.
+
+        Among equal ranks, callers take turns, and the requests of each keep their order.
+        """

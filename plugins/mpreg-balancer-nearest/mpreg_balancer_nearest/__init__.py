@@ -1,0 +1,3 @@
+"""Sends each request to the nearest instance with a free slot."""
+
+__version__ = "0.4.0"

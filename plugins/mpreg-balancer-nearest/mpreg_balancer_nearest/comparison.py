@@ -1,0 +1,44 @@
+"""Decides whether a candidate loses its turn to a peer."""
+
+from mpreg_core import NS_PER_MS, Candidate
+
+BUSIER = 2
+"""A candidate loses its turn if it has more than this many times the weighted calls in flight of another."""
+
+STALLED_NS, STALLED_TIMES = 100 * NS_PER_MS, 3
+"""So does one without a reply for this multiple of another's latency, plus this margin."""
+
+SLOWER, NOTABLE_NS = 1.25, 20 * NS_PER_MS
+"""A latency is clearly longer than another if it is so by this factor and this margin."""
+
+KEPT_MIN = 0.2
+"""A slower candidate keeps this fraction of its turns, so that its latency stays known."""
+
+
+def is_busier(now_ns: int, it: Candidate, other: Candidate) -> bool:
+    """True if a candidate has far more calls in flight than another, or answers none of them while the other does.
+
+    During slow start, `BUSIER` does not apply, and the bound shrinks by the ratio of latencies if it is the slower one.
+    """
+    margin, other_ns = BUSIER * it.ramp / other.ramp, other.latency_ns
+    calls = it.unanswered if margin > BUSIER else it.in_flight  # else older streams would end the other's slow start
+    if margin < BUSIER:
+        margin *= (other_ns / it.latency_ns if 0 < other_ns < it.latency_ns else 1) / BUSIER
+    if calls > 1 and calls / it.weight > margin * (other.in_flight + 1) / other.weight:
+        return True
+    stalled_ns = now_ns - STALLED_NS - STALLED_TIMES * other_ns
+    if it.progress_ns >= stalled_ns or not (it.unanswered and other_ns):
+        return False
+    return not other.unanswered or other.progress_ns >= stalled_ns
+
+
+def is_slower(it: Candidate, other: Candidate, draw: float) -> bool:
+    """True if a candidate loses this turn to a faster one. `draw` is uniform in [0, 1).
+
+    It loses none to one with a lower weight. Without a limit, the faster one may have no slot, so it must be no busier.
+    """
+    if not 0 < SLOWER * other.latency_ns < it.latency_ns - NOTABLE_NS or other.weight * other.ramp < it.weight:
+        return False
+    if other.limit is None and other.in_flight / other.weight > it.in_flight / it.weight:
+        return False
+    return draw > max(KEPT_MIN, (SLOWER * other.latency_ns / it.latency_ns) ** 3)

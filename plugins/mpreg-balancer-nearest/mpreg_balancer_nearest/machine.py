@@ -1,0 +1,116 @@
+"""The balancer `nearest`: weighted turns while there is room, and late binding when there is none.
+
+Candidates take turns by their shares. Turns follow the golden ratio, a low-discrepancy sequence: they are as even as
+round robin, and need no state that a change of the weights would upset. A candidate loses its turn to a peer that is far
+less busy (the power of two choices, Mitzenmacher 2001), or clearly faster.
+
+A request never waits for one instance, unless it has a key. It takes the nearest free slot, or else the first one that
+frees (Ousterhout et al. 2013, "Sparrow"). It leaves its region if it would wait longer than the detour takes.
+"""
+
+from bisect import bisect_right
+from collections.abc import Sequence
+from itertools import accumulate, groupby
+from math import inf
+from operator import attrgetter
+
+from mpreg_balancer_nearest.comparison import NOTABLE_NS, STALLED_NS, is_busier, is_slower
+from mpreg_balancer_nearest.sticky import by_key
+from mpreg_core import NS_PER_MS, BalancerContext, BalancerRequest, Candidate
+
+GOLDEN = 0.6180339887498949
+MIXING = 1009
+"""Multiplier that derives a second, uncorrelated draw from a turn."""
+
+OTHERS_COMPARED = 3
+
+UNKNOWN_RTT_NS = 100 * NS_PER_MS
+"""Stands for the round trip to another region, unless its replies are faster."""
+
+TABLES_MAX = 16
+
+
+class Turns:
+    """The interval of [0, 1) that belongs to each of some candidates, and the candidates by level."""
+
+    def __init__(self, candidates: Sequence[Candidate]) -> None:
+        self.candidates = candidates
+        self.levels = {level: list(peers) for level, peers in groupby(candidates, attrgetter("level"))}
+        sums = list(accumulate(map(attrgetter("share"), candidates)))
+        if not sums[-1]:  # the request has tried the nearer ones
+            sums = list(accumulate(it.weight * it.ramp for it in self.levels[candidates[0].level]))
+        self.bounds = [it / sums[-1] for it in sums]
+
+
+class NearestBalancer:
+    """Implements `Balancer`."""
+
+    def __init__(self, context: BalancerContext) -> None:
+        self._turn = context.rng.random()
+        self._tables: list[Turns] = []  # the last one used is the first
+
+    def rank(self, now_ns: int, request: BalancerRequest) -> float:
+        """A higher priority goes first."""
+        return -request.priority
+
+    def choose(self, now_ns: int, request: BalancerRequest, candidates: Sequence[Candidate]) -> Candidate | None:
+        """Return the candidate whose turn it is, or a better one."""
+        if request.key:
+            return by_key(now_ns, request, candidates)
+        if not self._tables or (turns := self._tables[0]).candidates is not candidates:
+            turns = self._turns_of(candidates)
+        turn = self._turn = (self._turn + GOLDEN) % 1.0
+        choice = candidates[bisect_right(turns.bounds, turn)]
+        if choice.state != "free":
+            return self._elsewhere(now_ns, request, choice, turns)
+        if choice.latency_ns > NOTABLE_NS or (
+            (calls := choice.in_flight) and (calls > 1 or now_ns - choice.progress_ns > STALLED_NS)
+        ):
+            return self._among_peers(now_ns, choice, turns.levels[choice.level])
+        return choice
+
+    def _turns_of(self, candidates: Sequence[Candidate]) -> Turns:
+        found = next((it for it in self._tables if it.candidates is candidates), None) or Turns(candidates)
+        self._tables = [found, *(it for it in self._tables if it is not found)][:TABLES_MAX]
+        return found
+
+    def _among_peers(self, now_ns: int, choice: Candidate, peers: Sequence[Candidate]) -> Candidate:
+        """Return one of a few free peers that is far less busy or clearly faster, or else the choice."""
+        start, is_timed = int(self._turn * 1e6), choice.latency_ns > NOTABLE_NS
+        for step in range(min(OTHERS_COMPARED, len(peers))):
+            other = peers[(start + step) % len(peers)]
+            if (
+                other is not choice
+                and (
+                    is_busier(now_ns, choice, other) or (is_timed and is_slower(choice, other, self._turn * MIXING % 1))
+                )
+                and other.state == "free"
+                and (choice.has_erred or not other.has_erred)
+            ):
+                return other
+        return choice
+
+    def _elsewhere(self, now_ns: int, request: BalancerRequest, choice: Candidate, turns: Turns) -> Candidate | None:
+        """Return the nearest free candidate in place of a choice that is not free, or None if it is better to wait."""
+        congested: list[Candidate] = []
+        for level in dict.fromkeys((choice.level, *turns.levels)):
+            peers = [it for it in turns.levels[level] if it.state != "full"]
+            if not peers:
+                continue
+            waited_ns = now_ns - request.since_ns + request.expected_wait_ns
+            if _detour_ns(choice, peers[0]) > (congested[0].latency_ns if congested else waited_ns):
+                break
+            if free := [it for it in peers if it.state == "free"]:
+                weights = list(accumulate(it.weight * it.ramp for it in free))
+                return self._among_peers(now_ns, free[bisect_right(weights, self._turn * 1e6 % 1 * weights[-1])], free)
+            congested += peers
+        return min(congested, key=lambda it: (it.in_flight + 1) / it.weight, default=None)
+
+
+def _detour_ns(near: Candidate, far: Candidate) -> float:
+    """Return the time that a request loses by leaving the region of `near`."""
+    return 0.0 if far.region == near.region else _rtt_ns(far) - _rtt_ns(near)
+
+
+def _rtt_ns(candidate: Candidate) -> float:
+    return min(UNKNOWN_RTT_NS, candidate.latency_ns or inf) if candidate.rtt_ns == inf else candidate.rtt_ns
