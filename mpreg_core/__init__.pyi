@@ -74,9 +74,9 @@ from mpreg_core.backoff import Backoff as Backoff
 from mpreg_core.contracts.access import ANYBODY as ANYBODY
 from mpreg_core.contracts.access import Authenticator as Authenticator
 from mpreg_core.contracts.balancer import Balancer as Balancer
+from mpreg_core.contracts.balancer import BalancerCandidate as BalancerCandidate
 from mpreg_core.contracts.balancer import BalancerContext as BalancerContext
 from mpreg_core.contracts.balancer import BalancerRequest as BalancerRequest
-from mpreg_core.contracts.balancer import Candidate as Candidate
 from mpreg_core.contracts.balancer import CandidateState as CandidateState
 from mpreg_core.contracts.caller import Call as Call
 from mpreg_core.contracts.caller import Caller as Caller

@@ -48,7 +48,7 @@ class BalancerRequest(Protocol):
     """How long a new request would wait for one of the full candidates. 0 if that is unknown, or it waits already."""
 
 
-class Candidate(Protocol):
+class BalancerCandidate(Protocol):
     """A healthy instance at this node, or the instances of one region behind another node. It is read-only.
 
     The counts are those of this node's calls, and change while the object stays the same.
@@ -94,7 +94,9 @@ class Candidate(Protocol):
 class Balancer(Protocol):
     """The balancer of one service at one node. `choose` runs for every request, so microseconds matter."""
 
-    def choose(self, now_ns: int, request: BalancerRequest, candidates: Sequence[Candidate]) -> Candidate | None:
+    def choose(
+        self, now_ns: int, request: BalancerRequest, candidates: Sequence[BalancerCandidate]
+    ) -> BalancerCandidate | None:
         """Return one of the `candidates`, or None to let the request wait.
 
         They are never empty, and are sorted by `level`. For a request with a key, each level is in that key's order of

@@ -1,6 +1,6 @@
 """Decides whether a candidate loses its turn to a peer."""
 
-from mpreg_core import NS_PER_MS, Candidate
+from mpreg_core import NS_PER_MS, BalancerCandidate
 
 BUSIER = 2
 """A candidate loses its turn if it has more than this many times the weighted calls in flight of another."""
@@ -15,7 +15,7 @@ KEPT_MIN = 0.2
 """A slower candidate keeps this fraction of its turns, so that its latency stays known."""
 
 
-def is_busier(now_ns: int, it: Candidate, other: Candidate) -> bool:
+def is_busier(now_ns: int, it: BalancerCandidate, other: BalancerCandidate) -> bool:
     """True if a candidate has far more calls in flight than another, or answers none of them while the other does.
 
     During slow start, `BUSIER` does not apply, and the bound shrinks by the ratio of latencies if it is the slower one.
@@ -32,7 +32,7 @@ def is_busier(now_ns: int, it: Candidate, other: Candidate) -> bool:
     return not other.unanswered or other.progress_ns >= stalled_ns
 
 
-def is_slower(it: Candidate, other: Candidate, draw: float) -> bool:
+def is_slower(it: BalancerCandidate, other: BalancerCandidate, draw: float) -> bool:
     """True if a candidate loses this turn to a faster one. `draw` is uniform in [0, 1).
 
     It loses none to one with a lower weight. Without a limit, the faster one may have no slot, so it must be no busier.

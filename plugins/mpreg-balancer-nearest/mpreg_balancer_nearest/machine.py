@@ -1,8 +1,8 @@
 """The balancer `nearest`: weighted turns while there is room, and late binding when there is none.
 
 Candidates take turns by their shares. Turns follow the golden ratio, a low-discrepancy sequence: they are as even as
-round robin, and need no state that a change of the weights would upset. A candidate loses its turn to a peer that is far
-less busy (the power of two choices, Mitzenmacher 2001), or clearly faster.
+round robin, and need no state that a change of the weights would upset. A candidate loses its turn to a peer that is
+far less busy (the power of two choices, Mitzenmacher 2001), or clearly faster.
 
 A request never waits for one instance, unless it has a key. It takes the nearest free slot, or else the first one that
 frees (Ousterhout et al. 2013, "Sparrow"). It leaves its region if it would wait longer than the detour takes.
@@ -16,7 +16,7 @@ from operator import attrgetter
 
 from mpreg_balancer_nearest.comparison import NOTABLE_NS, STALLED_NS, is_busier, is_slower
 from mpreg_balancer_nearest.sticky import by_key
-from mpreg_core import NS_PER_MS, BalancerContext, BalancerRequest, Candidate
+from mpreg_core import NS_PER_MS, BalancerCandidate, BalancerContext, BalancerRequest
 
 GOLDEN = 0.6180339887498949
 MIXING = 1009
@@ -33,7 +33,7 @@ TABLES_MAX = 16
 class Turns:
     """The interval of [0, 1) that belongs to each of some candidates, and the candidates by level."""
 
-    def __init__(self, candidates: Sequence[Candidate]) -> None:
+    def __init__(self, candidates: Sequence[BalancerCandidate]) -> None:
         self.candidates = candidates
         self.levels = {level: list(peers) for level, peers in groupby(candidates, attrgetter("level"))}
         sums = list(accumulate(map(attrgetter("share"), candidates)))
@@ -53,7 +53,9 @@ class NearestBalancer:
         """A higher priority goes first."""
         return -request.priority
 
-    def choose(self, now_ns: int, request: BalancerRequest, candidates: Sequence[Candidate]) -> Candidate | None:
+    def choose(
+        self, now_ns: int, request: BalancerRequest, candidates: Sequence[BalancerCandidate]
+    ) -> BalancerCandidate | None:
         """Return the candidate whose turn it is, or a better one."""
         if request.key:
             return by_key(now_ns, request, candidates)
@@ -69,12 +71,14 @@ class NearestBalancer:
             return self._among_peers(now_ns, choice, turns.levels[choice.level])
         return choice
 
-    def _turns_of(self, candidates: Sequence[Candidate]) -> Turns:
+    def _turns_of(self, candidates: Sequence[BalancerCandidate]) -> Turns:
         found = next((it for it in self._tables if it.candidates is candidates), None) or Turns(candidates)
         self._tables = [found, *(it for it in self._tables if it is not found)][:TABLES_MAX]
         return found
 
-    def _among_peers(self, now_ns: int, choice: Candidate, peers: Sequence[Candidate]) -> Candidate:
+    def _among_peers(
+        self, now_ns: int, choice: BalancerCandidate, peers: Sequence[BalancerCandidate]
+    ) -> BalancerCandidate:
         """Return one of a few free peers that is far less busy or clearly faster, or else the choice."""
         start, is_timed = int(self._turn * 1e6), choice.latency_ns > NOTABLE_NS
         for step in range(min(OTHERS_COMPARED, len(peers))):
@@ -90,9 +94,11 @@ class NearestBalancer:
                 return other
         return choice
 
-    def _elsewhere(self, now_ns: int, request: BalancerRequest, choice: Candidate, turns: Turns) -> Candidate | None:
+    def _elsewhere(
+        self, now_ns: int, request: BalancerRequest, choice: BalancerCandidate, turns: Turns
+    ) -> BalancerCandidate | None:
         """Return the nearest free candidate in place of a choice that is not free, or None if it is better to wait."""
-        congested: list[Candidate] = []
+        congested: list[BalancerCandidate] = []
         for level in dict.fromkeys((choice.level, *turns.levels)):
             peers = [it for it in turns.levels[level] if it.state != "full"]
             if not peers:
@@ -107,10 +113,10 @@ class NearestBalancer:
         return min(congested, key=lambda it: (it.in_flight + 1) / it.weight, default=None)
 
 
-def _detour_ns(near: Candidate, far: Candidate) -> float:
+def _detour_ns(near: BalancerCandidate, far: BalancerCandidate) -> float:
     """Return the time that a request loses by leaving the region of `near`."""
     return 0.0 if far.region == near.region else _rtt_ns(far) - _rtt_ns(near)
 
 
-def _rtt_ns(candidate: Candidate) -> float:
+def _rtt_ns(candidate: BalancerCandidate) -> float:
     return min(UNKNOWN_RTT_NS, candidate.latency_ns or inf) if candidate.rtt_ns == inf else candidate.rtt_ns

@@ -6,16 +6,16 @@ A candidate with far more than its share of the calls passes a key on to the nex
 
 from collections.abc import Sequence
 
-from mpreg_core import NS_PER_MS, NS_PER_S, BalancerRequest, Candidate
+from mpreg_core import NS_PER_MS, NS_PER_S, BalancerCandidate, BalancerRequest
 
 LOAD_FACTOR, LOAD_SLACK = 1.25, 8
-"""The bound is this multiple of a candidate's share, plus the slack. Without it, two requests of a session would part."""
+"""The bound is this multiple of a candidate's share, plus the slack. The slack keeps a session together."""
 
 SHORT_NS, WAIT_NS_MAX = 100 * NS_PER_MS, NS_PER_S
 """A queue is short if it has one request for each slot, or takes `SHORT_NS`."""
 
 
-def by_key(now_ns: int, request: BalancerRequest, candidates: Sequence[Candidate]) -> Candidate | None:
+def by_key(now_ns: int, request: BalancerRequest, candidates: Sequence[BalancerCandidate]) -> BalancerCandidate | None:
     """Return the key's candidate, or the next one with room."""
     first = candidates[0]
     if first.in_flight + first.waiting > LOAD_SLACK:
@@ -27,12 +27,12 @@ def by_key(now_ns: int, request: BalancerRequest, candidates: Sequence[Candidate
     return next((it for it in candidates if it.state != "full"), None)
 
 
-def _is_worth_waiting(now_ns: int, request: BalancerRequest, it: Candidate) -> bool:
+def _is_worth_waiting(now_ns: int, request: BalancerRequest, it: BalancerCandidate) -> bool:
     if it.limit is None:  # another node has refused
         return False
     is_short = it.waiting < it.limit * max(1, SHORT_NS / (it.latency_ns or SHORT_NS))
     return is_short and now_ns - request.since_ns < min(WAIT_NS_MAX, (request.deadline_ns - request.since_ns) // 3)
 
 
-def _calls(it: Candidate) -> int:
+def _calls(it: BalancerCandidate) -> int:
     return it.in_flight + it.waiting

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 
 from mpreg_balancer_nearest.plugin import SPEC
-from mpreg_core.contracts.balancer import BalancerContext, BalancerRequest, Candidate
+from mpreg_core.contracts.balancer import BalancerCandidate, BalancerContext, BalancerRequest
 from mpreg_node.kernel.state import NodeState
 
 
@@ -16,7 +16,9 @@ class BalancerRunner:
             service=service, node=state.id, region=state.settings.region, rng=rng, now_ns=state.now_ns
         )
         machine = SPEC.create(context, SPEC.options())
-        self.choose: Callable[[int, BalancerRequest, Sequence[Candidate]], Candidate | None] = machine.choose
+        self.choose: Callable[[int, BalancerRequest, Sequence[BalancerCandidate]], BalancerCandidate | None] = (
+            machine.choose
+        )
         self.rank: Callable[[int, BalancerRequest], float] = machine.rank
 
 
