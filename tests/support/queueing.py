@@ -8,7 +8,9 @@ from dataclasses import dataclass
 from functools import partial
 
 from mpreg_core.units import NEVER_NS, ns, seconds
-from mpreg_node.features.requests.limiter import Limiter, Limiters, Waiter
+from mpreg_node.features.requests.limiter import Limiter
+from mpreg_node.features.requests.service_queue import ServiceQueues
+from mpreg_node.features.requests.waiters import Wait, Waiter
 
 
 @dataclass(eq=False)
@@ -31,8 +33,8 @@ class Model:
         self.streaming, self.is_gone = 0, False
         self.rng, self.cost, self.idle = random.Random(seed), cost, workers
         self.calls, self.events, self.hidden, self.order = [], [], deque(), itertools.count()
-        self.limiters = Limiters(self)
-        self.limiter = Limiter(self.limiters, self)
+        self.queues = ServiceQueues(self)
+        self.limiter = Limiter(self.queues.acquire("model"), self)
         self.configure = partial(self.limiter.configure, concurrency, is_adaptive=is_adaptive)
 
     def at(self, at_ns, *call):
@@ -54,14 +56,14 @@ class Model:
             self.offer(1, start, start + 0.5, timeout, caller)[0].repeats_until = end
 
     def run(self):
-        timers = self.limiters.timers
+        timers = self.queues.timers
         while self.events or timers.due_ns != NEVER_NS:
             if self.events and self.events[0][0] < timers.due_ns:
                 self.now_ns, _, event = heapq.heappop(self.events)
                 event()
             else:
                 self.now_ns = max(self.now_ns, timers.due_ns)
-                self.limiters.run()
+                self.queues.run()
         assert all(call.code for call in self.calls)
 
     def goodput(self, start, end):
@@ -70,8 +72,10 @@ class Model:
     def _arrive(self, call):
         self.configure()
         resume = partial(self._resume, call)
-        waiter = Waiter(self.limiter, call.caller, self.now_ns, ns(call.at + call.timeout), False, resume)
-        if verdict := "start" if self.limiter.has_slot else self.limiter.enqueue(waiter):
+        wait, queue = Wait([self.limiter], is_common=True), self.limiter.queue
+        deadline_ns, search = ns(call.at + call.timeout), lambda: "start" if self.limiter.has_slot else wait
+        waiter = Waiter(wait, call.caller, None, self.now_ns, deadline_ns, search, resume)
+        if verdict := "start" if self.limiter.has_slot and not queue.length else queue.enqueue(waiter):
             resume(verdict)
 
     def _resume(self, call, verdict):
@@ -107,7 +111,9 @@ class Model:
             self.work(seconds(self.now_ns) + 0.001, call.repeats_until, call.timeout, call.caller)
             if self.now_ns >= self.limiter.sample_ns:
                 budget_ms = round(1000 * call.timeout)
-                self.limiter.on_end(call.sent_ns, budget_ms, call.in_flight, is_sample=True, is_late=code != "ok")
+                self.limiter.on_end(
+                    call.sent_ns, budget_ms, call.in_flight, is_sample=True, is_late=code != "ok", is_ok=code == "ok"
+                )
 
 
 def share(calls, code):

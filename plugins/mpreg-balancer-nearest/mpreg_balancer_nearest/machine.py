@@ -115,7 +115,7 @@ class NearestBalancer:
 
 def _detour_ns(near: BalancerCandidate, far: BalancerCandidate) -> float:
     """Return the time that a request loses by leaving the region of `near`."""
-    return 0.0 if far.region == near.region else _rtt_ns(far) - _rtt_ns(near)
+    return 0.0 if far.region == near.region and far.rtt_ns < inf else _rtt_ns(far) - _rtt_ns(near)
 
 
 def _rtt_ns(candidate: BalancerCandidate) -> float:

@@ -12,6 +12,7 @@ from mpreg_gateway.calls import Ticket
 from mpreg_gateway.dialer import BaseUrl
 from mpreg_gateway.exchange import Client, Exchange
 from mpreg_gateway.http1 import Body, Head
+from mpreg_gateway.leases import Leases
 from mpreg_gateway.refusal import RefusalError
 from mpreg_gateway.rewrite import Routed
 from mpreg_gateway.tickets import Tickets
@@ -64,14 +65,16 @@ class Attempts(Struct):
     """What the attempts of one port share. `running` are those whose response has begun."""
 
     tickets: Tickets
+    leases: Leases
     budget_ns: Callable[[Pending], int]
     running: dict["HttpAttempt", Ticket] = {}
-    broken: set[Ticket] = set()
+    broken: set[tuple[str, str]] = set()
     """The instances at which a settled response has broken since the last sweep. Those are one fault."""
 
     def sweep(self, now_ns: int) -> None:
         """Report the responses that take a while."""
         self.broken.clear()
+        self.leases.sweep(seconds(now_ns))
         for attempt in self.running:
             if not attempt.is_quiet:
                 attempt.review(now_ns)
@@ -86,9 +89,9 @@ class HttpAttempt:
     local: Attempt
     pending: Pending
     was_retried: bool
-    ticket: Ticket | None = None
+    ticket: Ticket
+    sent_ns: int
     exchange: Exchange | None = None
-    sent_ns: int = 0
     is_delivered: bool = False
     is_last: bool = False
     """True if it timed out, or a part of the response has arrived."""
@@ -121,6 +124,7 @@ class HttpAttempt:
         pending.answered_ns = time.monotonic_ns()
         if status == 429 or (status == 503 and b"retry-after" in head.noted):
             pending.code = "overloaded"
+            self.shared.leases.release(self.ticket)
             self.local.end_overloaded()
             return
         result: Result = "ok" if status < 400 and pending.is_whole else "rejected"
@@ -131,7 +135,6 @@ class HttpAttempt:
         if is_last:
             self.end(result, message)
             return
-        assert self.ticket is not None
         self.verdict, self.shared.running[self] = (result, message), self.ticket
         if has_body:
             self.on_body(is_last=False)
@@ -140,7 +143,7 @@ class HttpAttempt:
 
     def on_tunnel(self) -> None:
         """Note that a `CONNECT` carries another protocol than HTTP/1, as far as is known."""
-        if self.verdict is None and self.ticket is not None:
+        if self.verdict is None:
             self.verdict, self.shared.running[self] = ("ok", ""), self.ticket
             self.pending.answered_ns = time.monotonic_ns()
             self.on_body(is_last=False)
@@ -200,8 +203,10 @@ class HttpAttempt:
         local, pending = self.local, self.pending
         if not local.is_open:
             return
+        if self.ticket.leases:
+            self.shared.leases.release(self.ticket)
         is_news = self.verdict is None or self._end_response(result)
-        is_remote = self.ticket is not None and bool(self.ticket.breakers)
+        is_remote = bool(self.ticket.breakers)
         budget_ns, is_late = 0 if result in (None, "refused") else self._budget_ns(), result == "timeout"
         if result == "abandoned" and self.exchange is not None:
             is_late = pending.waited_ns >= LATE_SHARE * budget_ns
@@ -216,8 +221,8 @@ class HttpAttempt:
         ticket = self.shared.running.pop(self)
         if not self.is_settled:
             return self._take_latency() or result != "ok"
-        if is_fault := result == "error" and ticket not in self.shared.broken:
-            self.shared.broken.add(ticket)
+        if is_fault := result == "error" and (ticket.service, ticket.key) not in self.shared.broken:
+            self.shared.broken.add((ticket.service, ticket.key))
         return is_fault
 
     def _budget_ns(self) -> int:
@@ -228,6 +233,5 @@ class HttpAttempt:
         return 0
 
     def _report(self, result: Result, message: str) -> None:
-        assert self.ticket is not None
         took_ns = (self.pending.answered_ns or time.monotonic_ns()) - self.sent_ns
         self.shared.tickets.report(self.ticket, result, message, took_ns, is_sample=self.local.is_first)

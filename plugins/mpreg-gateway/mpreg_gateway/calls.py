@@ -9,7 +9,7 @@ from mpreg_client.wire.opaque import HEAD_BYTES, frame_chunk
 from mpreg_core import InvalidInputError
 from mpreg_core.limits import HOPS_MAX
 from mpreg_gateway.options import TIMEOUT_S_MAX
-from mpreg_node import FeatureAccess, Result, RouteState
+from mpreg_node import FeatureAccess, NoRoom, Result, RouteState
 
 PICKS_MAX = 256
 OUTCOMES_MAX = 1_024
@@ -25,12 +25,16 @@ OpenStreams: TypeAlias = tuple[str, str, int, int]
 
 
 class PickCall(Struct, array_like=True):
-    """Asks a hub for the instances of `count` requests on `route`, except the backends in `avoid`."""
+    """Asks a hub for the instances of `count` requests on `route`, except the backends in `avoid`.
+
+    With `wants_lease`, the route is that of one request, which may wait there. Its ticket holds a slot at each hub.
+    """
 
     route: RouteState
     count: Annotated[int, Meta(ge=1, le=PICKS_MAX)]
     avoid: Annotated[tuple[str, ...], Meta(max_length=16 * HOPS_MAX)]
     timeout_s: Seconds
+    wants_lease: bool = False
 
 
 class Ticket(Struct, frozen=True, array_like=True):
@@ -38,7 +42,7 @@ class Ticket(Struct, frozen=True, array_like=True):
 
     `hub_host` and `networks` are that hub's address and `hubs.application_networks`. `breakers` has the node, the
     service and the backend of each circuit breaker on the path that wants the outcome. `concurrency`,
-    `is_last_resort` and `streams` are as in `Pick`.
+    `is_last_resort`, `streams` and `needs_lease` are as in `Pick`. Each of `leases` is a node and an id.
     """
 
     service: str
@@ -51,6 +55,8 @@ class Ticket(Struct, frozen=True, array_like=True):
     concurrency: Annotated[int, Meta(ge=0)] = 0
     is_last_resort: bool = False
     streams: Annotated[int, Meta(ge=0)] = 0
+    needs_lease: bool = False
+    leases: tuple[tuple[str, str], ...] = ()
 
 
 class Picked(Struct, array_like=True):
@@ -62,13 +68,19 @@ class Picked(Struct, array_like=True):
     tickets: list[Ticket]
     reason: str = ""
     is_timeout: bool = False
+    no_room: NoRoom | None = None
 
 
 class Report(Struct, array_like=True):
-    """Outcomes of requests whose tickets passed the receiver, and perhaps all such `streams` that are open now."""
+    """Outcomes of requests whose tickets passed the receiver, and perhaps all such `streams` that are open now.
+
+    `held` and `ended` are as in `LoadBalancer.renew`.
+    """
 
     outcomes: Annotated[list[Outcome], Meta(max_length=OUTCOMES_MAX)]
     streams: list[OpenStreams] | None = None
+    held: list[str] = []
+    ended: list[str] = []
 
 
 class Open(Struct, array_like=True, tag=1):

@@ -12,28 +12,30 @@ import anyio
 from anyio.abc import TaskGroup
 
 from mpreg_client.wire.retries import Retry
-from mpreg_core import InvalidInputError, NoRouteError, UnavailableError
+from mpreg_core import InvalidInputError
 from mpreg_core.units import NS_PER_MS, ns, seconds
 from mpreg_gateway.api import GatewayApi
-from mpreg_gateway.attempt import LATE_SHARE, Attempts, HttpAttempt, Pending
-from mpreg_gateway.calls import Picked, Ticket
+from mpreg_gateway.attempt import Attempts, HttpAttempt, Pending
+from mpreg_gateway.calls import Ticket
 from mpreg_gateway.client_timeouts import ClientTimeouts
 from mpreg_gateway.dialer import BaseUrl, base_url
 from mpreg_gateway.exchange import Client, ClientGoneError, Exchange
 from mpreg_gateway.http1 import Body
+from mpreg_gateway.leases import Leases
 from mpreg_gateway.options import GatewayOptions
 from mpreg_gateway.refusal import RefusalError
 from mpreg_gateway.relay import ConnectRelay
 from mpreg_gateway.rewrite import Routed
-from mpreg_gateway.search import SHEDS_MAX, Search
+from mpreg_gateway.search import Search, Sources
 from mpreg_gateway.streams import Stream, Streams
 from mpreg_gateway.tickets import Tickets
 from mpreg_gateway.tunnels import RelayError, StaleError, TunnelStream
 from mpreg_gateway.upstreams import Upstreams
 from mpreg_node import Attempt, CounterKey, Result, RouteWaiter
 
-ATTEMPTS_MAX = 8
 ROUTED_MAX = 10_000
+
+READY_POLL_NS = 200 * NS_PER_MS
 
 SERVICE_ERRORS = {
     "bad_gateway": "unavailable",
@@ -58,14 +60,14 @@ class Proxy:
         self.api = api
         self.tickets = Tickets(api.resolver, api.access, tasks, lambda lost: counts.update({REPORTS_LOST: lost}))
         self.upstreams = Upstreams(api.access, streams, tasks, api.networks, options.idle_timeout)
-        self._id = api.access.node.status().node.id
         self._options = options
         self._counts = counts
         self._balancer = api.balancer
         self._waiter = RouteWaiter(api.access.node)
         self._timeout_ns = ns(options.timeout)
         self._client_timeouts = ClientTimeouts()
-        self._attempts = Attempts(self.tickets, self.budget_ns)
+        self._attempts = Attempts(self.tickets, Leases(api.access, tasks), self.budget_ns)
+        self._sources = Sources(api.access.node.status().node.id, api.balancer, api.resolver, self._attempts)
         self._ended: list[tuple[str, str, int]] = []  # for `LoadBalancer.count`
         self._routed: set[str] = set()
         self._reserved: dict[Client, tuple[Attempt, Ticket]] = {}  # by a `CONNECT`, for the first request in its tunnel
@@ -79,7 +81,11 @@ class Proxy:
         try:
             if request.tags or request.key:
                 await self._prepare_selection(pending)
-            await self._forward(pending)
+            search = Search(self._sources, pending)
+            try:
+                await self._forward(pending, search)
+            finally:
+                search.at_node.close()
         except RefusalError as refusal:
             if refusal.code in SERVICE_ERRORS:
                 pending.code, pending.answered_ns = SERVICE_ERRORS[refusal.code], time.monotonic_ns()
@@ -97,20 +103,21 @@ class Proxy:
         except InvalidInputError as error:
             raise RefusalError("malformed", error.message) from None
 
-    async def _forward(self, pending: Pending) -> None:
+    async def _forward(self, pending: Pending, search: Search) -> None:
         """Dispatch a request, and hold it while a route is expected."""
         client, request, began_ns = pending.client, pending.request, pending.began_ns
         while True:
             try:
-                await self._dispatch(pending)
+                await self._dispatch(pending, search)
             except RefusalError as refusal:
                 if refusal.code == "overloaded":
                     self._balancer.count_shed(request.service, None)
                     self._client_timeouts.on_refusal(request.service, time.monotonic_ns())
                 if refusal.code == "no_route" and self.api.access.node.status().node.state == "draining":
                     raise RefusalError("unavailable", "this node is draining: use the gateway of another") from None
-                if not (refusal.code == "no_route" and await self._waiter.wait(request.service, began_ns)):
+                if not (refusal.code == "no_route" and await self._await_route(pending)):
                     raise
+                search.restart()
             else:
                 self._waiter.on_response(request.service, began_ns)
                 return
@@ -119,9 +126,17 @@ class Proxy:
                     now_ns = time.monotonic_ns()
                     self._client_timeouts.on_disconnect(request.service, client.peer[0], now_ns - began_ns, now_ns)
 
+    async def _await_route(self, pending: Pending) -> bool:
+        """Return True after a pause if a request without a route should pick again."""
+        if pending.request.wait_for_ready and pending.waited_ns + READY_POLL_NS < pending.timeout_ns:
+            await anyio.sleep(seconds(READY_POLL_NS))
+            return not pending.client.stream.is_ended
+        return await self._waiter.wait(pending.request.service, pending.began_ns)
+
     def release(self, client: Client) -> None:
         """Free the slot that a client's `CONNECT` has reserved, unless a request has taken it."""
         if reserved := self._reserved.pop(client, None):
+            self._attempts.leases.release(reserved[1])
             reserved[0].end(None)
 
     def budget_ns(self, pending: Pending) -> int:
@@ -150,21 +165,15 @@ class Proxy:
         self._routed.update(service for service, code, _ in ended if code != "no_route")
         self._balancer.count([it for it in ended if it[0] in self._routed])
 
-    async def _dispatch(self, pending: Pending) -> None:
+    async def _dispatch(self, pending: Pending, search: Search) -> None:
         """Try one instance after the other. The error `no_route` means that none has received the request."""
-        search, was_retried = Search(), False
-        while len(search.failed) < ATTEMPTS_MAX:
-            local, ticket = self._reserved.pop(pending.client, None) or (self._claim(pending, search), None)
-            if local is None:
-                break
-            attempt = HttpAttempt(self._attempts, local, pending, was_retried)
+        was_retried = False
+        while True:
+            local, ticket = self._reserved.pop(pending.client, None) or await search.next()
+            attempt = HttpAttempt(self._attempts, local, pending, was_retried, ticket, time.monotonic_ns())
             try:
-                ticket = ticket or await self._ticket(attempt, search)
-                if ticket is not None and pending.client.permit is not None:
+                if pending.client.permit is not None:
                     pending.client.permit.reach(ticket.service)
-                if ticket is None or not (local.has_slot or await self._wait(attempt, ticket, search)):
-                    continue
-                attempt.ticket, attempt.sent_ns = ticket, time.monotonic_ns()
                 refusal = await self._try(attempt, ticket)
             except RefusalError:
                 attempt.end(None)
@@ -173,8 +182,6 @@ class Proxy:
                 if local.is_open and pending.client not in self._reserved:
                     attempt.close()
             if refusal is None:
-                if search.spillover is not None and ticket.key not in search.spillover.first:
-                    self._balancer.count_shed(ticket.service, local.pick)
                 return
             search.fail(ticket.key, refusal, is_delivered=attempt.is_delivered)
             retry = attempt.retry()
@@ -182,74 +189,6 @@ class Proxy:
                 was_retried = True
             elif retry is not Retry.REROUTE:
                 raise refusal
-        raise search.outcome()
-
-    def _claim(self, pending: Pending, search: Search) -> Attempt | None:
-        """Pick the next backend, if one is left."""
-        request = pending.request
-        while True:
-            if search.sheds < SHEDS_MAX:
-                try:
-                    local = self._balancer.claim(request.service, search.avoid, tags=request.tags, key=request.key)
-                except NoRouteError as error:
-                    search.failure = search.failure or RefusalError("no_route", error.message)
-                else:
-                    local.is_first = not search.failed
-                    return local
-            if search.spillover is None or not search.spillover.has_second_pass:
-                return None
-            search.avoid, search.sheds = search.spillover.begin_second_pass(search.avoid), 0
-
-    async def _ticket(self, attempt: HttpAttempt, search: Search) -> Ticket | None:
-        """Return the instance of an attempt, or None if the request has to pick again."""
-        pick = attempt.local.pick
-        if pick.endpoint:
-            ticket: Ticket | Picked = Ticket(
-                pick.service, pick.key, pick.endpoint, self._id, concurrency=pick.concurrency
-            )
-        else:
-            ticket = await self.tickets.take(pick, search.avoid, is_retry=bool(search.failed))
-        if isinstance(ticket, Picked):
-            if search.spillover is None:
-                attempt.end("timeout" if ticket.is_timeout else None)
-                search.fail(pick.key, search.failure or RefusalError("no_route", ticket.reason), is_delivered=False)
-            else:
-                search.skip(pick.key)
-            return None
-        if search.spillover and search.spillover.needs_health and (pick.is_last_resort or ticket.is_last_resort):
-            search.skip(pick.key if pick.is_last_resort else ticket.key)
-            search.sheds += 1
-            return None
-        if not pick.endpoint:
-            attempt.local.claim_remote(ticket.service, ticket.key, ticket.concurrency, ticket.streams)
-        return ticket
-
-    async def _wait(self, attempt: HttpAttempt, ticket: Ticket, search: Search) -> bool:
-        """Wait for a slot. Return False if the request has to pick again."""
-        pending, local = attempt.pending, attempt.local
-        budget_ns, waited_ns, caller = self.budget_ns(pending), pending.waited_ns, pending.client.peer[0]
-        is_first_pass = search.spillover is None or not search.spillover.is_second_pass
-        try:
-            verdict, retry_after_s = await local.wait(
-                caller, seconds(waited_ns), seconds(max(0, budget_ns - waited_ns)), may_spill=is_first_pass
-            )
-        except UnavailableError as error:
-            raise RefusalError("unavailable", error.message) from None
-        if pending.client.stream.is_ended:
-            raise ClientGoneError
-        if self.budget_ns(pending) < min(LATE_SHARE * budget_ns, 2 * pending.waited_ns):
-            verdict = "expired"  # it queued before its client's timeout was known
-        if verdict == "start" or verdict == "gone":
-            return verdict == "start"
-        why = f"instance {ticket.key} of {ticket.service!r} is at its limit; retry later, or add instances"
-        refusal = RefusalError("overloaded", why, retry_after_s=retry_after_s)
-        is_healthy = not (local.pick.is_last_resort or ticket.is_last_resort)
-        search.shed(ticket.key, refusal, is_busy=verdict == "busy", is_healthy=is_healthy)
-        if verdict == "expired":
-            raise search.outcome()
-        if search.sheds > 1 and is_first_pass:
-            search.skip(*self._balancer.saturated(ticket.service))
-        return False
 
     async def _try(self, attempt: HttpAttempt, ticket: Ticket) -> RefusalError | None:
         """Make one attempt. Return its failure, or None."""
@@ -333,7 +272,6 @@ class Proxy:
 
     def _failed(self, attempt: HttpAttempt, result: Result, error: OSError) -> RefusalError:
         """End an attempt, and return the error for the client."""
-        assert attempt.ticket is not None
         why = error.strerror.lower() if error.strerror else str(error)
         if result == "timeout":
             why = f"no response within {seconds(attempt.pending.timeout_ns):g} s"

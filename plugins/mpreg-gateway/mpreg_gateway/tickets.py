@@ -2,13 +2,13 @@
 
 Each hub on a request's path makes a part of the choice. So a call for picks follows that path, and the last hub issues
 a ticket for each pick. A gateway fetches as many tickets as it has just used, before it needs them. Steady traffic thus
-waits for no hub, and has the shares, probes and canaries of the hubs' own requests.
+waits for no hub, and has the shares, probes and canaries of the hubs' own requests. `leases.py` has the exceptions.
 """
 
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
-from contextlib import suppress
+from contextlib import closing, suppress
 
 import anyio
 from anyio.abc import TaskGroup
@@ -16,7 +16,7 @@ from msgspec import structs
 
 from mpreg_client.wire.services import GATEWAY_PICK, GATEWAY_REPORT
 from mpreg_core import MpregError, NoRouteError, NotFoundError
-from mpreg_core.units import ns
+from mpreg_core.units import MS_PER_S, ns
 from mpreg_gateway.calls import (
     MESSAGE_CHARACTERS_MAX,
     OUTCOMES_MAX,
@@ -31,7 +31,8 @@ from mpreg_gateway.calls import (
     decode,
     encode,
 )
-from mpreg_node import FeatureAccess, LoadBalancer, Pick, Result, RouteState
+from mpreg_gateway.options import TIMEOUT_S_MAX
+from mpreg_node import FeatureAccess, InstanceSearch, LoadBalancer, NoRoom, Pick, Result, RouteState
 
 PICK_S, NEXT_HOP_SHARE = 3.0, 0.7
 """Timeout of a call for picks. A hub gives the next one a share of its own time, so that it can still try another."""
@@ -58,9 +59,17 @@ class Resolver:
     async def fetch(self, pick: Pick, count: int, avoid: tuple[str, ...] = (), timeout_s: float = PICK_S) -> Picked:
         """Ask the next hub of a pick for tickets."""
         assert pick.route is not None
-        call = PickCall(pick.route, count, avoid, timeout_s)
+        return await self._ask(pick, PickCall(pick.route, count, avoid, timeout_s))
+
+    async def lease(self, pick: Pick, route: RouteState, avoid: tuple[str, ...], timeout_s: float = PICK_S) -> Picked:
+        """Ask for the ticket of one request. Unless it may go elsewhere, it waits there as long as it can."""
+        if not route.may_spill:
+            timeout_s = min(TIMEOUT_S_MAX, PICK_S + route.budget_ms / MS_PER_S)
+        return await self._ask(pick, PickCall(route, 1, avoid, timeout_s, wants_lease=True))
+
+    async def _ask(self, pick: Pick, call: PickCall) -> Picked:
         try:
-            picked: Picked = await ask(self._access, pick.to, GATEWAY_PICK, call, Picked, timeout_s)
+            picked: Picked = await ask(self._access, pick.to, GATEWAY_PICK, call, Picked, call.timeout_s)
         except NotFoundError:
             return Picked([], f"{pick.to} runs an older release, or lacks the plugin gateway; upgrade it")
         except MpregError as error:
@@ -73,6 +82,8 @@ class Resolver:
         avoid, reason = call.avoid, ""
         with anyio.move_on_after(call.timeout_s * (1 - NEXT_HOP_SHARE)):
             await self._balancer.prepare_picks(call.route)
+        if call.wants_lease and call.route.path:
+            return encode(await self._lease(call))
         for _ in range(HUBS_TRIED_MAX):
             try:
                 picks = self._balancer.continue_picks(call.route, call.count, avoid)
@@ -84,29 +95,62 @@ class Resolver:
             avoid, reason = (*avoid, *dict.fromkeys(pick.key for pick in picks)), picked.reason
         return encode(Picked([], reason))
 
+    async def _lease(self, call: PickCall) -> Picked:
+        """Wait for a slot, here or behind another hub, and lease it to the gateway."""
+        avoid, reason, timeout_s = call.avoid, "", min(PICK_S, call.timeout_s * NEXT_HOP_SHARE)
+        try:
+            with closing(InstanceSearch.continued(self._balancer, call.route)) as search:
+                while not isinstance(attempt := await search.next(avoid), NoRoom):
+                    with attempt:
+                        pick, route = attempt.pick, search.route
+                        picked = (
+                            await self.lease(pick, route, call.avoid, timeout_s)
+                            if route
+                            else Picked([self._ticket(pick)])
+                        )
+                        if picked.tickets:
+                            ticket, lease = self._passed(picked.tickets[0], pick), attempt.lease(call.route.path[0])
+                            return Picked([structs.replace(ticket, leases=(*ticket.leases, (self._id, lease)))])
+                        if picked.no_room is not None:
+                            search.on_refusal(attempt, picked.no_room)
+                        else:
+                            attempt.end("timeout" if picked.is_timeout else None)
+                            avoid, reason = (*avoid, pick.key), picked.reason
+        except NoRouteError as error:
+            return Picked([], reason or error.message)
+        return Picked([], attempt.message, no_room=attempt)
+
+    def _ticket(self, pick: Pick) -> Ticket:
+        """Return the ticket for an endpoint of this node."""
+        host = self._access.node.status().node.routing.rpartition(":")[0].strip("[]")
+        ticket = Ticket(pick.service, pick.key, pick.endpoint, self._id, host, self._networks)
+        return structs.replace(ticket, concurrency=pick.concurrency, streams=pick.streams)
+
+    def _passed(self, ticket: Ticket, pick: Pick) -> Ticket:
+        """Add this node's pick to a ticket."""
+        own = ((self._id, pick.service, pick.key),) if pick.is_tracked else ()
+        return structs.replace(
+            ticket,
+            breakers=(*own, *ticket.breakers),
+            is_last_resort=ticket.is_last_resort or pick.is_last_resort,
+            needs_lease=ticket.needs_lease or pick.needs_lease,
+        )
+
     async def _resolve(self, picks: list[Pick], avoid: tuple[str, ...], timeout_s: float) -> Picked:
         """Return the tickets in the order of the picks, so that any first part of them has the right shares."""
         tickets: dict[Pick, deque[Ticket]] = {}
         reasons = [""]
-        host = self._access.node.status().node.routing.rpartition(":")[0].strip("[]")
 
         async def resolve(pick: Pick, count: int) -> None:
             if pick.endpoint:
-                ticket = Ticket(pick.service, pick.key, pick.endpoint, self._id, host, self._networks)
-                found = [structs.replace(ticket, concurrency=pick.concurrency, streams=pick.streams)] * count
+                found = [self._ticket(pick)] * count
             else:
                 picked = await self.fetch(pick, count, avoid, timeout_s)
                 found = picked.tickets
                 reasons[0] = picked.reason or reasons[0]
                 if picked.is_timeout:  # no ticket will report it
                     self._balancer.record(self._id, [(pick.service, pick.key, "timeout", "", ns(timeout_s), True)])
-            own = ((self._id, pick.service, pick.key),) if pick.is_tracked else ()
-            tickets[pick] = deque(
-                structs.replace(
-                    it, breakers=(*own, *it.breakers), is_last_resort=it.is_last_resort or pick.is_last_resort
-                )
-                for it in found
-            )
+            tickets[pick] = deque(self._passed(it, pick) for it in found)
 
         async with anyio.create_task_group() as tasks:
             for pick in dict.fromkeys(picks):
@@ -117,6 +161,8 @@ class Resolver:
         """Answer a `Report`."""
         report: Report = decode(payload, Report)
         self._balancer.record(origin, report.outcomes)
+        if report.held or report.ended:
+            self._balancer.renew(origin, report.held, report.ended)
         if report.streams is not None:
             self._balancer.record_streams(origin, report.streams)
         return encode(None)
@@ -219,7 +265,9 @@ class Tickets:
 
     def report_streams(self, streams: Iterable[tuple[Ticket, bool]], now: float) -> None:
         """Tell the hubs of all open responses. Each has its ticket, and whether it is quiet."""
-        counts = Counter((breaker, is_quiet) for ticket, is_quiet in streams for breaker in ticket.breakers)
+        counts = Counter(
+            (breaker, is_quiet) for ticket, is_quiet in streams if not ticket.leases for breaker in ticket.breakers
+        )
         reports: dict[str, list[OpenStreams]] = {node: [] for node in self._streams}
         for breaker in sorted({breaker for breaker, _ in counts}):
             (node, service, key), quiet = breaker, counts[breaker, True]

@@ -13,6 +13,8 @@ from mpreg_node.api.catalog_cache import is_live as is_live
 from mpreg_node.api.event_ring import EventRing as EventRing
 from mpreg_node.api.event_ring import event_json as event_json
 from mpreg_node.api.instance_fetch import NodeLocation as NodeLocation
+from mpreg_node.api.instance_search import InstanceSearch as InstanceSearch
+from mpreg_node.api.instance_search import NoRoom as NoRoom
 from mpreg_node.api.listeners import Listener as Listener
 from mpreg_node.api.listeners import listening as listening
 from mpreg_node.api.load_balancer import Attempt as Attempt
@@ -26,8 +28,8 @@ from mpreg_node.config.load import load_config as load_config
 from mpreg_node.config.model import NodeConfig as NodeConfig
 from mpreg_node.config.problems import ConfigProblems as ConfigProblems
 from mpreg_node.features.requests.breakers import Result as Result
-from mpreg_node.features.requests.picker import Pick as Pick
-from mpreg_node.features.requests.picker import RouteState as RouteState
+from mpreg_node.features.requests.picks import Pick as Pick
+from mpreg_node.features.requests.picks import RouteState as RouteState
 from mpreg_node.features.spec import Answer as Answer
 from mpreg_node.features.spec import AnyFeatureSpec as AnyFeatureSpec
 from mpreg_node.features.spec import FeatureAccess as FeatureAccess

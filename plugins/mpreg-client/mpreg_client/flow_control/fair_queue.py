@@ -1,14 +1,14 @@
 """A queue in which callers take turns (Nagle 1987, "On Packet Switches with Infinite Storage")."""
 
 from collections import OrderedDict
-from collections.abc import Hashable
-from itertools import islice
+from collections.abc import Callable, Hashable, Iterator
+from itertools import islice, takewhile
 from typing import Generic, TypeVar
 
 Item = TypeVar("Item", bound=Hashable)
 
 SCANNED_MAX = 64
-"""With more callers, `position` is an upper bound, and `heads` and `last` look at only so many."""
+"""With more callers, `position` is an upper bound, and `heads` looks at only so many."""
 
 
 class FairQueue(Generic[Item]):
@@ -40,10 +40,32 @@ class FairQueue(Generic[Item]):
         """Return the first item of each caller."""
         return [next(iter(it)) for it in islice(self._queues.values(), SCANNED_MAX)]
 
-    def last(self) -> Item:
-        """Return an item of the last round. The queue must not be empty."""
-        longest = max(islice(reversed(self._queues.values()), SCANNED_MAX), key=len)
-        return next(reversed(longest))
+    def in_turns(self, is_skipped: Callable[[Item], bool]) -> Iterator[Item]:
+        """Yield the items in the order of their turns. A caller's items end at the first that `is_skipped`."""
+        callers: Iterator[Iterator[Item]] = map(iter, self._queues.values())
+        while True:
+            left = []
+            for items in callers:
+                if (item := next(items, None)) is not None and not is_skipped(item):
+                    left.append(items)
+                    yield item
+            if not left:
+                return
+            callers = iter(left)
+
+    def set_turn(self, caller: Hashable, *, is_next: bool) -> None:
+        """Give a caller the next turn or the last one, if it has an item."""
+        if caller in self._queues:
+            self._queues.move_to_end(caller, last=not is_next)
+
+    def insert(self, caller: Hashable, item: Item, precedes: Callable[[Item], bool]) -> None:
+        """Add an item behind those of its caller that precede it, or behind `SCANNED_MAX` of them."""
+        queue = self._queues.get(caller)
+        is_last = queue is None or precedes(next(reversed(queue)))
+        before = [] if queue is None or is_last else [*takewhile(precedes, islice(queue, SCANNED_MAX)), item]
+        self.add(caller, item)
+        for each in reversed(before):
+            self._queues[caller].move_to_end(each, last=False)
 
     def add(self, caller: Hashable, item: Item) -> None:
         self._queues.setdefault(caller, OrderedDict())[item] = None

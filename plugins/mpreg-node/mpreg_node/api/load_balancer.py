@@ -16,8 +16,8 @@ from mpreg_node.features.requests.breakers import Result
 from mpreg_node.features.requests.dispatcher import BREAKDOWN_POLL_NS
 from mpreg_node.features.requests.frames import FlowKey
 from mpreg_node.features.requests.hold_policy import GONE_NS, LOST_NS, WAITS_NS
-from mpreg_node.features.requests.limiter import Verdict
-from mpreg_node.features.requests.picker import Pick, RouteState
+from mpreg_node.features.requests.picker import Verdict
+from mpreg_node.features.requests.picks import Pick, RouteState
 from mpreg_node.features.requests.subsets import Selection
 
 _RESULTS = (*get_args(Result), None)
@@ -130,6 +130,11 @@ class LoadBalancer:
         with self._step() as core:
             core.picker.reported.update((origin, self._name), streams)
 
+    def renew(self, holder: str, held: Sequence[str], ended: Sequence[str]) -> None:
+        """Extend the leases that the node `holder` has `held` by five seconds, and free the slots of the `ended` ones."""
+        with self._step() as core:
+            core.picker.renew(self._name, holder, held, ended)
+
     def endpoint_of(self, service: str, key: str) -> str:
         """Return the endpoint of an earlier pick, or an empty string if it is not registered at this node."""
         with self._step() as core:
@@ -209,6 +214,12 @@ class Attempt:
             self.is_open, balancer = False, self._balancer
             with balancer._step() as core:
                 core.picker.end(balancer._name, self._number, result, message, self.is_first, budget_ms, is_late)
+
+    def lease(self, holder: str) -> str:
+        """Hand the attempt of a continued search to the node `holder`. Return the id for `LoadBalancer.renew`."""
+        self.is_open = False
+        with self._balancer._step() as core:
+            return core.picker.lease(self._balancer._name, self._number, holder)
 
     def end_overloaded(self) -> None:
         """Report that the instance has refused the request as overloaded. That is no failure."""

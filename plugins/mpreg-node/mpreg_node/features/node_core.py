@@ -26,6 +26,7 @@ from mpreg_node.features.registry.stranded import StrandedOwners
 from mpreg_node.features.registry.takeover import Takeover
 from mpreg_node.features.requests.balancers import Balancers
 from mpreg_node.features.requests.hold_policy import HoldPolicy
+from mpreg_node.features.requests.listener_searches import ListenerSearches
 from mpreg_node.features.requests.locator import Locator
 from mpreg_node.features.requests.picker import Picker
 from mpreg_node.features.requests.requests import Requests
@@ -89,7 +90,9 @@ class NodeCore(Kernel):
         services = ClientServices(state, self.registry)
         hold_policy = HoldPolicy(state, self.uplink, self.directory)
         self.requests = Requests(state, locator, hold_policy, Suggestions(state, self.directory), services.serving)
-        self.picker = Picker(state, self.directory, locator, self.requests.parts.attempts)
+        placement = self.requests.dispatcher.placement
+        self.picker = Picker(state, self.directory, locator, self.requests.parts.attempts, placement)
+        self.searches = ListenerSearches(state, self.picker, placement, locator.planner.breakers)
         self.decisions = Decisions(state, self.replication)
         self.rollback = Rollback(state, self.replication, self.decisions)
         self.compaction = Compaction(state, self.replication, self.decisions, self.rollback)

@@ -55,5 +55,5 @@ def _labelled(now_ns: int, breakers: CircuitBreakers) -> Iterator[tuple[str, Con
 
 def _was_full(backends: list[Backend]) -> bool:
     return any(
-        it.limiter.queue or any(window.waited_ns or window.declines for window in it.windows or ()) for it in backends
+        it.limiter.waiting or any(window.waited_ns or window.declines for window in it.windows or ()) for it in backends
     )

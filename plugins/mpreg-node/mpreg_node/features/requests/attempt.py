@@ -90,7 +90,14 @@ class Attempt(Struct):
             limiter = backend.limiter
             if limiter.state.now_ns >= limiter.sample_ns:
                 is_sample, is_late = self.budget_ms > 0 and result not in (None, "refused"), result == "timeout"
-                limiter.on_end(self.sent_ns, self.budget_ms, self.in_flight, is_sample=is_sample, is_late=is_late)
+                limiter.on_end(
+                    self.sent_ns,
+                    self.budget_ms,
+                    self.in_flight,
+                    is_sample=is_sample,
+                    is_late=is_late,
+                    is_ok=result == "ok",
+                )
             if backend.is_probed and self.sent_ns >= backend.changed_ns:
                 backend.is_probed = False
         if self.client is not None:

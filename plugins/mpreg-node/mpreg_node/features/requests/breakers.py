@@ -25,7 +25,7 @@ from mpreg_core.backoff import Backoff
 from mpreg_core.contracts.events import BreakerChanged
 from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.features.requests.adaptive_limit import UNLIMITED
-from mpreg_node.features.requests.limiter import Limiter, Limiters
+from mpreg_node.features.requests.limiter import Limiter
 from mpreg_node.features.requests.outliers import (
     EVERYBODY,
     SCORE_PER_OUTCOME_MAX,
@@ -33,6 +33,7 @@ from mpreg_node.features.requests.outliers import (
     OutlierDetector,
 )
 from mpreg_node.features.requests.overload_counts import WINDOW_NS, OverloadCounts
+from mpreg_node.features.requests.service_queue import ServiceQueues
 from mpreg_node.features.requests.slow_start import SLOW_START_NS, ramp
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import TimerQueue
@@ -225,7 +226,7 @@ class Backend:
 
 
 class ServiceHealth:
-    """Backends and retry budget of one service at this node. `turn` is the load balancer's position in [0, 1).
+    """Backends and retry budget of one service at this node. `turn` is in [0, 1), and spreads canaries.
 
     `failing` tracks errors and time-outs, `waiting` slow replies, `rejecting` errors that blame the request. They are
     separate because a backend that was slow once is still a good witness against one that fails.
@@ -316,16 +317,22 @@ class ServiceHealth:
 
 
 class CircuitBreakers:
-    """Circuit breakers of the services that this node has balanced recently. `on_change` gets each transition."""
+    """Circuit breakers of the services that this node has balanced recently.
 
-    def __init__(self, state: NodeState, on_change: Callable[[Backend], None]) -> None:
+    `on_change` gets each transition, and `on_unused` a service that has lost its last backend.
+    """
+
+    def __init__(
+        self, state: NodeState, on_change: Callable[[Backend], None], on_unused: Callable[[str], None]
+    ) -> None:
+        self._on_unused = on_unused
         self._state = state
         self._on_change = on_change
         self._rng = state.stream("balancer")
         self.services: dict[str, ServiceHealth] = {}
         self._tripped: dict[Backend, None] = {}
         self._failed: dict[ServiceHealth, None] = {}  # all with evidence of failures, and some that had it
-        self.limiters = Limiters(state)
+        self.queues = ServiceQueues(state)
         self.overload = OverloadCounts()
         self.due: TimerQueue[Backend] = TimerQueue(self._on_deadline)
 
@@ -338,7 +345,7 @@ class CircuitBreakers:
         if backend is None:
             windows = (TrafficWindow(now_ns), TrafficWindow(now_ns)) if is_local else None
             backend = health.backends[key] = Backend(health, key, name, now_ns, windows)
-            backend.limiter = Limiter(self.limiters, backend, backend if is_local else None)
+            backend.limiter = Limiter(self.queues.acquire(service), backend, backend if is_local else None)
         backend.used_ns = now_ns
         return backend
 
@@ -520,9 +527,10 @@ class CircuitBreakers:
         if not health.backends:
             del self.services[health.name]
             self._failed.pop(health, None)
+            self._on_unused(health.name)
         health.forget(backend)
         self.due.cancel(backend)
-        backend.limiter.on_gone()
+        backend.limiter.queue.release()
         if backend.state != "closed":
             self._enter(backend, "closed")
 

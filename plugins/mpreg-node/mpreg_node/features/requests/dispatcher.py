@@ -4,8 +4,6 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import NamedTuple
 
-from msgspec import structs
-
 from mpreg_client.calls.states import TRANSITIONS
 from mpreg_client.wire import outcomes
 from mpreg_client.wire.frames import Call, CancelCall
@@ -19,11 +17,10 @@ from mpreg_node.compat.peers import has_metadata
 from mpreg_node.features.registry.instances import HANDLER
 from mpreg_node.features.requests.admission import AdmissionControl
 from mpreg_node.features.requests.attempt import HERE, Attempt, ConnectedClient
-from mpreg_node.features.requests.breakers import Backend, Caller
 from mpreg_node.features.requests.frames import CancelFrame, FlowKey, ReplyFrame, RequestFrame, Waypoint
-from mpreg_node.features.requests.limiter import Shed, Verdict, Waiter
 from mpreg_node.features.requests.locator import Candidate, Locator
 from mpreg_node.features.requests.next_hop import NextHop, next_hop
+from mpreg_node.features.requests.placement import Constraints, Placed, Placement
 from mpreg_node.features.requests.request_state import PendingRequest
 from mpreg_node.features.requests.shortcuts import Shortcuts
 from mpreg_node.kernel.actions import Abandon, Invoke
@@ -46,8 +43,9 @@ class NoRoute(NamedTuple):
 class Dispatcher:
     """Starts and cancels the attempts of requests. `clients` are those that serve, by the key of their instances.
 
-    `dispatch_again` gets a request that has left a queue without an attempt. `intercepted` maps internal services
-    to the feature that gets the calls of this node's clients first. It answers each, or passes it to `invoke`.
+    `dispatch_again` gets a request that has left a queue without an attempt, and `finish` one that it has refused.
+    `intercepted` maps internal services to the feature that gets the calls of this node's clients first. It
+    answers each, or passes it to `invoke`.
     """
 
     def __init__(
@@ -58,7 +56,10 @@ class Dispatcher:
         shortcuts: Shortcuts,
         admission: AdmissionControl,
         dispatch_again: Callable[[PendingRequest], None],
+        finish: Callable[[PendingRequest, ReplyFrame], None],
     ) -> None:
+        self._finish = finish
+        self.placement = Placement(state, locator)
         self._dispatch_again = dispatch_again
         self._state = state
         self._locator = locator
@@ -72,7 +73,7 @@ class Dispatcher:
         """Start an attempt at the best remaining candidate, or wait for it. Return the refusal if there is none."""
         if pending.route:
             return self._relay(pending)
-        flow, caller = pending.flow, (pending.path[0], pending.envelope.client)
+        flow = pending.flow
         if (
             flow.service in self.intercepted
             and pending.client
@@ -88,50 +89,52 @@ class Dispatcher:
             if self._locator.lacks_breakdowns(flow) and self._await_breakdowns(pending):
                 return None
         if flow.instance is None and not pending.is_retry:
-            pending.sample = caller
-        return self._try_candidates(pending, flow, caller)
+            pending.sample = pending.path[0], pending.envelope.client
+        first, search = self._locator.first(flow, pending), pending.search
+        if first is None or pending.is_retry or search.tried or search.spillover or first.key in pending.path:
+            if first is not None and self._is_senders_own(pending, first):
+                return pending.refusal(self._state.id, outcomes.NO_WAY, Reason.RETURNED.value)
+        elif pending.previous is not None and self._is_drained(pending, first):
+            return self._draining(pending)
+        elif not first.needs_placement and ((backend := first.backend) is None or backend.active < backend.room):
+            failure = self._start(pending, first)
+            return failure and self._place(pending, [first], failure.reason)
+        return self._place(pending, [], "")
 
-    def _try_candidates(self, pending: PendingRequest, flow: FlowKey, caller: Caller) -> ReplyFrame | None:
-        """Go through the candidates, until the request is sent or queued."""
-        avoid, reason, is_surplus = pending.path + pending.search.tried, "", False
-        for candidate in self._locator.candidates(flow, caller):
-            backend = candidate.backend
-            if candidate.key in avoid or (pending.is_retry and not self._takes_retry(pending, candidate)):
-                if self._is_senders_own(pending, candidate):
-                    return pending.refusal(self._state.id, outcomes.NO_WAY, Reason.RETURNED.value)
-                is_surplus |= _is_surplus_of(pending, candidate)
-                continue
-            if candidate.is_last_resort and _is_spared(pending, backend, is_surplus=is_surplus):
-                continue
-            if candidate.target is None and pending.previous is not None and self._state.refuses(flow.service):
+    def _place(self, pending: PendingRequest, unreachable: list[Candidate], reason: str) -> ReplyFrame | None:
+        """Send or queue a request. `reason` says why the last of some candidates is `unreachable`."""
+        within = Constraints(partial(self._takes_retry, pending) if pending.is_retry else bool, unreachable)
+        resume = partial(self._resume, pending)
+        while isinstance(found := self.placement.place(pending, within, resume), Candidate):
+            if pending.previous is not None and self._is_drained(pending, found):
                 self._set_timer(pending)
                 return self._draining(pending)
-            if backend is not None and backend.active >= backend.room:
-                if shed := self._ask_limiter(pending, candidate, backend):
-                    self._shed(pending, candidate, shed)
-                    continue
-                if pending.state == "queued":
-                    return None
-            if (failure := self._start(pending, candidate)) is None:
+            if (failure := self._start(pending, found)) is None:
                 return None
+            unreachable.append(found)
             reason = failure.reason
-        return self._on_exhausted(pending, reason)
+        if found is not None:
+            return found if isinstance(found, ReplyFrame) else None
+        if pending.search.spillover is not None and pending.state != "sent":
+            return pending.search.end_spillover(may_spill=pending.may_spill) or self._place(
+                pending, unreachable, reason
+            )
+        self._set_timer(pending)
+        return pending.refusal(self._state.id, outcomes.NO_WAY, self._locator.why_not(pending.flow, reason))
 
-    def _on_exhausted(self, pending: PendingRequest, reason: str) -> ReplyFrame | None:
-        """Begin a second pass after the last candidate, or return the refusal. `reason` is that of the last route."""
-        search = pending.search
-        if search.spillover is None or pending.state == "sent":
-            self._set_timer(pending)
-            return pending.refusal(self._state.id, outcomes.NO_WAY, self._locator.why_not(pending.flow, reason))
-        if pending.may_spill or not search.spillover.has_second_pass:
-            return search.no_room()
-        search.tried = search.spillover.begin_second_pass(search.tried)
-        return self.dispatch(pending)
+    def _resume(self, pending: PendingRequest, found: Placed) -> None:
+        if isinstance(found, ReplyFrame):
+            self._finish(pending, pending.errors.of_handler or found)
+        elif not isinstance(found, Candidate) or self._start(pending, found) is not None:
+            self._dispatch_again(pending)
+
+    def _is_drained(self, pending: PendingRequest, candidate: Candidate) -> bool:
+        return candidate.target is None and self._state.refuses(pending.flow.service)
 
     def _await_breakdowns(self, pending: PendingRequest) -> bool:
         """Hold a new request for a moment, within the first half of its time. Return True if it is held."""
         until_ns = self._state.now_ns + BREAKDOWN_POLL_NS.delay(pending.search.holds)
-        if pending.search.tried or 2 * until_ns > pending.started_ns + pending.deadline_ns:
+        if pending.search.tried or pending.search.spillover or 2 * until_ns > pending.started_ns + pending.deadline_ns:
             return False
         pending.hold("other hubs have not reported their instances yet")
         pending.search.holds += 1
@@ -143,7 +146,9 @@ class Dispatcher:
         it = pending.flow.selection
         if it is None or it.is_returned or not (it.key or it.subset) or candidate.key != pending.previous:
             return False
-        is_first = not (pending.search.tried or pending.is_retry or candidate.is_last_resort)
+        is_first = not (
+            pending.search.tried or pending.search.spillover or pending.is_retry or candidate.is_last_resort
+        )
         return is_first and candidate.flow.node == pending.previous and self._state.lower == "local"
 
     def _takes_retry(self, pending: PendingRequest, candidate: Candidate) -> bool:
@@ -182,54 +187,6 @@ class Dispatcher:
         """Return the name of a local instance if it is a client without `has_metadata`."""
         client = self._clients.get(candidate.key)
         return "" if client is None or client.has_metadata or candidate.local is None else candidate.local.id
-
-    def _ask_limiter(self, pending: PendingRequest, candidate: Candidate, backend: Backend) -> Shed:
-        """Return why a backend does not take a request. Else the request may start, unless it is now queued."""
-        limiter, has_choice = backend.limiter, pending.has_choice(backend)
-        if has_choice and limiter.would_refuse:
-            return "busy"
-        if limiter.has_slot:
-            return ""
-        if pending.attempts:  # a hedged request would only add to the load
-            return "busy"
-        caller, resume = (pending.path[0], pending.envelope.client), partial(self._resume, pending, candidate)
-        elsewhere = partial(self._has_room_elsewhere, pending, backend, caller)
-        waiter = Waiter(limiter, caller, pending.started_ns, pending.deadline_ns, has_choice, resume, elsewhere)
-        if not (shed := limiter.enqueue(waiter)):
-            pending.state, pending.waiter = TRANSITIONS[pending.state]["queue"], waiter
-        return shed
-
-    def _has_room_elsewhere(self, pending: PendingRequest, backend: Backend, caller: Caller) -> bool:
-        """Return True if a request that has settled for a long wait at a backend may now do better at another."""
-        if pending.is_retry or pending.waiter is None or (pending.waiter.may_spill and not backend.is_ejected):
-            return False
-        others = (it for it in self._locator.candidates(pending.flow, caller) if it.key not in pending.path)
-        healthy = (it.backend for it in others if it.backend is not None and not it.is_last_resort)
-        return any(it is not backend and (backend.is_ejected or it.limiter.has_room) for it in healthy)
-
-    def _resume(self, pending: PendingRequest, candidate: Candidate, verdict: Verdict) -> None:
-        pending.search_again()
-        if verdict == "busy" or verdict == "full":
-            self._shed(pending, candidate, verdict)
-        if verdict == "gone" and not pending.is_retry:
-            pending.search.on_room()
-        if verdict == "expired":
-            pending.deadline_ns = self._state.now_ns
-            self._shed(pending, candidate, "full")
-        if verdict != "start" or self._start(pending, candidate) is not None:
-            self._dispatch_again(pending)
-
-    def _shed(self, pending: PendingRequest, candidate: Candidate, shed: Shed) -> None:
-        """Note that a candidate has no room for a request."""
-        backend = candidate.backend
-        assert backend is not None
-        why = f"{backend.name} is at its limit, with {backend.active} requests for {pending.flow.service!r} in flight"
-        advice = "retry later, or add instances"
-        refusal = pending.refusal(self._state.id, outcomes.FULL, f"{why}; {advice}", backend.limiter.retry_after_ms)
-        pending.search.tried += (candidate.key,)
-        pending.search.on_full(
-            structs.replace(refusal, shed=shed), candidate.key, is_healthy=not candidate.is_last_resort
-        )
 
     def _set_timer(self, pending: PendingRequest) -> None:
         """Schedule the hedged request, or after that the end of a probe."""
@@ -352,6 +309,7 @@ class Dispatcher:
             is_shortcut=pending.is_shortcut or is_shortcut,
             may_spill=may_spill,
             failed_at=pending.failed_at,
+            queued_ms=pending.queued_ms if pending.search.spillover is None else pending.waited_ms(self._state.now_ns),
         )
         self._state.send_to((to,), REQUEST_CHANNEL, "routing", frame)
 
@@ -364,15 +322,3 @@ def _pass_over(pending: PendingRequest, candidate: Candidate, peer: str, feature
     pending.errors.old_peer = outcomes.too_old(peer, feature)
     pending.search.tried += (candidate.key,)
     return NoRoute(outcomes.TOO_OLD.when)
-
-
-def _is_surplus_of(pending: PendingRequest, candidate: Candidate) -> bool:
-    """Return True if a candidate is the local hub that has passed the request on although it has healthy instances."""
-    return pending.flow.beyond_pool and candidate.key in pending.path and not candidate.is_last_resort
-
-
-def _is_spared(pending: PendingRequest, backend: Backend | None, *, is_surplus: bool) -> bool:
-    """Return True if a last resort does not get a request, because it is the surplus of healthy backends."""
-    if backend is None:
-        return pending.search.needs_health
-    return (pending.search.needs_health or is_surplus) and (backend.state != "half_open" or backend.is_probed)

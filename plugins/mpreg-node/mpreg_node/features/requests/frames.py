@@ -93,6 +93,7 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
     - `is_shortcut`: this copy has taken a shortcut, so any other one is later.
     - `may_spill`: an earlier hop has another candidate, so the request is refused if it would wait long.
     - `failed_at`: the node whose handler failed it after a shortcut. The instances there do not get it again.
+    - `queued_ms`: for how long earlier hops have found no room for it.
     """
 
     id: Name
@@ -125,6 +126,7 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
     selection: Selection | None = None
     credit: int = 0
     priority: int = 0
+    queued_ms: Natural = 0
 
     @staticmethod
     def of(
@@ -143,13 +145,14 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
         is_shortcut: bool = False,
         may_spill: bool = False,
         failed_at: str = "",
+        queued_ms: int = 0,
     ) -> "RequestFrame":
         """Return the frame that carries an envelope to the next hop, with the budget that is left."""
         return RequestFrame(
             id, flow.service, it.payload, path, hops_left, budget_ms, idempotent, flow.node, flow.instance, flow.hub,
             flow.region, flow.climb, flow.policy, hedge_ms, is_hedge, it.client, it.trace, flow.served_in, flow.zone,
             flow.beyond_pool, is_retry, route, is_shortcut, may_spill, failed_at, it.identity, it.headers,
-            flow.selection, it.credit, it.priority,
+            flow.selection, it.credit, it.priority, queued_ms,
         )  # fmt: skip
 
     def envelope(self) -> RequestEnvelope:
@@ -251,6 +254,13 @@ class PartFrame(Struct, frozen=True, array_like=True, tag=6, gc=False):
     id: Name
     payload: bytes
     has_items: bool = False
+
+
+class RoomFrame(Struct, frozen=True, array_like=True, tag=7):
+    """Tells a node whose request was refused as `busy` that the service has free slots again."""
+
+    service: Name
+    slots: Natural
 
 
 class TreePath(Struct, frozen=True, array_like=True):

@@ -1,6 +1,6 @@
 """Lists the candidates that can serve a request, best first.
 
-The load balancer (`balancer.py`) orders the candidates of a service. If it picks another hub, the request is narrowed
+A plan (`balancer_plan.py`) orders the candidates of a service. If another hub is chosen, the request is narrowed
 to that hub, which picks among the instances behind it. A request with an explicit target goes to that target.
 
 The route cache saves the steps from a `FlowKey` to its plan, and from a pick to its candidate. Routing sees nothing
@@ -10,8 +10,7 @@ differ only in their keys share a plan.
 
 from collections.abc import Callable, Iterator
 from functools import lru_cache, partial
-from itertools import chain
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple, TypeAlias
 
 from msgspec import Struct, structs
 
@@ -29,9 +28,10 @@ from mpreg_node.features.registry.policies import (
     PolicyKind,
     ServicePolicy,
 )
-from mpreg_node.features.requests.balancer import BackendChoice, BalancerPlan
+from mpreg_node.features.requests.balancer_plan import BackendChoice, BalancerPlan
+from mpreg_node.features.requests.balancer_views import Routed
 from mpreg_node.features.requests.balancers import Balancers
-from mpreg_node.features.requests.breakers import Backend, Caller
+from mpreg_node.features.requests.breakers import Backend
 from mpreg_node.features.requests.frames import FlowKey
 from mpreg_node.features.requests.planner import Demand, InstanceScope, Planner
 from mpreg_node.features.requests.rendezvous import by_key, uniform
@@ -59,6 +59,19 @@ class Candidate(Struct, frozen=True):
     is_last_resort: bool = False
     region: str = ""
     """Empty if it is not known."""
+    plan: BalancerPlan | None = None
+    choice: BackendChoice | None = None
+    needs_placement: bool = False
+    """True if it is not the pick of a request just because it comes first."""
+
+    @property
+    def is_probe(self) -> bool:
+        """True if its backend is half-open, and waits for a request."""
+        return self.backend is not None and self.backend.state == "half_open" and not self.backend.is_probed
+
+
+Purpose: TypeAlias = Routed | Literal["listing"] | None
+"""A request gets its pick first. A listing asks no balancer. None is a dry run, which changes nothing."""
 
 
 class Shares(NamedTuple):
@@ -68,25 +81,16 @@ class Shares(NamedTuple):
     has_others: bool
 
 
-class Fallbacks(Struct, frozen=True):
-    """The candidates after the pick `first`. Few requests need them, so they are made on iteration."""
-
-    plan: BalancerPlan
-    candidate: Callable[[BackendChoice], Candidate]
-    first: BackendChoice
-
-    def __iter__(self) -> Iterator[Candidate]:
-        return map(self.candidate, self.plan.after(self.first))
-
-
 class CachedRoute(Struct, frozen=True):
     """The plan of a flow, and the candidates of the choices that it has picked so far."""
 
     plan: BalancerPlan
     demand: Demand
     candidate: Callable[[BackendChoice], Candidate]
-    picked: dict[BackendChoice, tuple[tuple[Candidate], Fallbacks]] = {}
-    local: dict[BackendChoice, Candidate] = {}
+    picked: dict[BackendChoice, Candidate] = {}
+
+    def cached(self, choice: BackendChoice) -> Candidate:
+        return self.picked.get(choice) or self.picked.setdefault(choice, self.candidate(choice))
 
 
 CACHE_NS = 100 * NS_PER_MS
@@ -121,29 +125,45 @@ class Locator:
         self._routes_until_ns = 0
         self._settled: set[tuple[str, Tags, bool]] = set()  # service, tags, has a key: their leases are old and renewed
 
-    def candidates(self, flow: FlowKey, caller: Caller | None, *, is_exact: bool = False) -> Iterator[Candidate]:
-        """Yield the candidates for one request, best first. Without a `caller`, it is a dry run.
+    def first(self, flow: FlowKey, request: Routed) -> Candidate | None:
+        """Return the first of `candidates`."""
+        now_ns, route = self._state.now_ns, self._routes.get(flow) if flow.selection is None else None
+        if route is None or now_ns >= self._routes_until_ns or now_ns >= route.plan.until_ns:
+            return next(self.candidates(flow, request), None)
+        choice = route.plan.pick(request, now_ns) or route.plan.picks[0]
+        return route.picked.get(choice) or route.cached(choice)
+
+    def candidates(self, flow: FlowKey, purpose: Purpose, *, is_exact: bool = False) -> Iterator[Candidate]:
+        """Yield the candidates of a flow, best first. A pick comes again in its own place.
 
         Unless it `is_exact`, the other shares of a split stand in for the request's own.
         """
         now_ns, selection = self._state.now_ns, flow.selection
         if selection is not None and selection.subset is not None and not is_exact:
-            return self._by_subsets(flow, selection, caller)
+            return self._by_subsets(flow, selection, purpose)
         if now_ns >= self._routes_until_ns:
             self._routes, self._routes_until_ns = {}, now_ns - now_ns % CACHE_NS + CACHE_NS
             self._settled.clear()
         route = self._routes.get(flow if selection is None else flow.kind)
-        if route is None or caller is None or now_ns >= route.plan.until_ns:
-            return self._to_service(flow, caller) if self._is_balanced(flow) else self._to_target(flow, caller)
+        if route is None or purpose is None or now_ns >= route.plan.until_ns:
+            return self._to_service(flow, purpose) if self._is_balanced(flow) else self._to_target(flow, purpose)
         if selection is not None and selection.key:
-            return map(partial(self._sticky_candidate, flow, route), by_key(route.plan, selection.key))
-        first = route.plan.pick(caller, now_ns) or route.plan.picks[0]
-        order = route.picked.get(first)
-        if order is None:
-            order = route.picked[first] = (route.candidate(first),), Fallbacks(route.plan, route.candidate, first)
-        return chain(*order)
+            return map(partial(self._sticky_candidate, flow, route), self._choices(route.plan, selection.key, purpose))
+        return map(route.cached, self._choices(route.plan, 0, purpose))
 
-    def _by_subsets(self, flow: FlowKey, selection: Selection, caller: Caller | None) -> Iterator[Candidate]:
+    def _choices(self, plan: BalancerPlan, key: int, purpose: Purpose) -> Iterator[BackendChoice]:
+        request = None if isinstance(purpose, str) else purpose
+        if key:
+            for ranked in by_key(plan, key):
+                if request is not None:
+                    yield plan.pick_among(ranked, request, self._state.now_ns)
+                yield from ranked
+            return
+        if request is not None and (pick := plan.pick(request, self._state.now_ns)) is not None:
+            yield pick
+        yield from plan.in_order()
+
+    def _by_subsets(self, flow: FlowKey, selection: Selection, purpose: Purpose) -> Iterator[Candidate]:
         """Yield the healthy candidates of each share in turn, and then all others.
 
         The first share that has one takes the request. The later ones are a last resort, so its surplus spares them.
@@ -151,8 +171,12 @@ class Locator:
         is_taken, is_leaf = False, self._state.upper == "local"
         for subset in self.splits.preferences(flow.service, selection.subset or EVERY_INSTANCE):
             narrowed, is_spare = structs.replace(flow, selection=structs.replace(selection, subset=subset)), is_taken
-            for it in self.candidates(narrowed, caller, is_exact=True):
-                is_usable = _is_usable(it) if it.is_known else is_leaf and (is_taken or not selection.is_returned)
+            for it in self.candidates(narrowed, purpose, is_exact=True):
+                is_usable = (
+                    (not it.is_last_resort or it.is_probe)
+                    if it.is_known
+                    else is_leaf and (is_taken or not selection.is_returned)
+                )
                 if is_usable or subset == EVERY_INSTANCE:
                     is_taken = True
                     yield structs.replace(it, is_last_resort=True) if is_spare else it
@@ -182,6 +206,8 @@ class Locator:
         """Return how the balancer splits a flow that came along `path`, or why that cannot be fixed in advance."""
         if flow.selection is None and flow.is_open and flow.service in self.splits.services:
             return "it has a split, which the first hub applies to each request"
+        if flow.is_open and not self.planner.balancers.follows_shares(flow.service):
+            return f"the balancer of {self._state.id} chooses for each request"
         if not self._is_balanced(flow):
             first = next((it for it in self._to_target(flow, None) if it.key not in path), None)
             return Shares([(first, 1.0)], False) if first is not None else self.why_not(flow)
@@ -206,7 +232,7 @@ class Locator:
         if plan.health is not None and any(it.limiter.is_saturated for it in plan.health.backends.values()):
             return f"a backend of {self._state.id} is at its limit"
         picks = [
-            (self._candidate(flow, wanted, choice), share * part)
+            (self._candidate(flow, wanted, each, choice), share * part)
             for wanted, each, share in plans
             for choice, part in zip(each.picks, each.shares, strict=True)
         ]
@@ -273,18 +299,18 @@ class Locator:
 
     # to a target
 
-    def _to_target(self, flow: FlowKey, caller: Caller | None) -> Iterator[Candidate]:
+    def _to_target(self, flow: FlowKey, purpose: Purpose) -> Iterator[Candidate]:
         me = self._state.id
         if flow.climb is not None:
             if self._state.stack_of(flow.climb) is not None:
-                yield from self._here(flow, caller)
+                yield from self._here(flow, purpose)
             elif self._state.parent is not None:
                 yield Candidate(flow, Target(node=self._state.parent))
         elif flow.node == me:
-            yield from self._here(flow, caller)
+            yield from self._here(flow, purpose)
         elif flow.node is not None:
             if not flow.service.startswith(INTERNAL) and self._directory.is_instance(flow.node):
-                yield from self._to_instance(structs.replace(flow, node=None, instance=flow.node), caller)
+                yield from self._to_instance(structs.replace(flow, node=None, instance=flow.node), purpose)
             else:
                 yield from self._to_node(flow, flow.node)
         elif flow.hub is not None and flow.hub != me:
@@ -292,18 +318,18 @@ class Locator:
         elif flow.hub is None and flow.region is not None:
             yield Candidate(flow, Target(region=flow.region))
         elif flow.instance is not None and flow.instance != me:
-            yield from self._to_instance(flow, caller)
+            yield from self._to_instance(flow, purpose)
         else:
-            yield from self._here(flow, caller)
+            yield from self._here(flow, purpose)
 
-    def _here(self, flow: FlowKey, caller: Caller | None) -> Iterator[Candidate]:
+    def _here(self, flow: FlowKey, purpose: Purpose) -> Iterator[Candidate]:
         """Yield the local candidates of a request that names this node. The driver reports a missing handler."""
         if flow.service.startswith(INTERNAL) or not self._directory.instances.of(flow.service):
             yield Candidate(flow, key=HANDLER)
         else:
             region, kind = self._state.settings.region, flow.selection and flow.selection.kind
             demand = Demand("here", region, flow.zone if flow.key else "", False, self._fails_open(flow), kind)
-            yield from self._planned(flow, caller, demand, is_whole_route=flow.climb is None)
+            yield from self._planned(flow, purpose, demand, is_whole_route=flow.climb is None)
 
     def _to_node(self, flow: FlowKey, node: NodeId) -> Iterator[Candidate]:
         for hub in self._state.summaries().values():
@@ -315,7 +341,7 @@ class Locator:
                 yield Candidate(flow, Target(node=node, hub=node, region=hub.region))
         yield Candidate(flow, Target(node=node))
 
-    def _to_instance(self, flow: FlowKey, caller: Caller | None) -> Iterator[Candidate]:
+    def _to_instance(self, flow: FlowKey, purpose: Purpose) -> Iterator[Candidate]:
         """Yield the candidates for a named instance. An application qualifies whatever its services and health.
 
         With grants, it gets only requests for its own services: the caller was authorized for that name.
@@ -325,7 +351,7 @@ class Locator:
         for service, local in self._directory.instances.named(name):
             is_asked = service == flow.service or (takes_any and local.kind == "application")
             if is_asked and local.takes_requests and not flow.service.startswith(INTERNAL):
-                is_counted = caller is not None and service == flow.service
+                is_counted = purpose is not None and service == flow.service
                 backend = self.planner.local_backend(service, local) if is_counted else None
                 yield _local_candidate(flow, local, backend)
         is_narrowed = flow.hub == state.id
@@ -345,11 +371,11 @@ class Locator:
 
     # to a service
 
-    def _to_service(self, flow: FlowKey, caller: Caller | None) -> Iterator[Candidate]:
+    def _to_service(self, flow: FlowKey, purpose: Purpose) -> Iterator[Candidate]:
         demand, policy = self._demand(flow), self.failover(flow)
         if policy is None:
-            return self._planned(flow, caller, demand, is_whole_route=True)
-        return self._with_policy(flow, caller, demand, policy)
+            return self._planned(flow, purpose, demand, is_whole_route=True)
+        return self._with_policy(flow, purpose, demand, policy)
 
     def _demand(self, flow: FlowKey) -> Demand:
         state = self._state
@@ -381,22 +407,23 @@ class Locator:
     def _groups(self, service: str, demand: Demand) -> list[InstanceGroup]:
         return demand.selected(self._directory.groups(service, demand.dimensions))
 
-    def _with_policy(
-        self, flow: FlowKey, caller: Caller | None, demand: Demand, policy: Failover
-    ) -> Iterator[Candidate]:
+    def _with_policy(self, flow: FlowKey, purpose: Purpose, demand: Demand, policy: Failover) -> Iterator[Candidate]:
         """Yield candidates under a failover policy. The first hub picks the region, and the hubs above keep it."""
         state, scope, here = self._state, demand.scope, self._state.settings.region
         if state.upper == "local":  # it serves its own callers, and its hub decides for the rest
-            candidates = self._planned(flow, caller, demand)
+            candidates = self._planned(flow, purpose, demand)
             yield from (candidate for candidate in candidates if candidate.target is None or not candidate.is_known)
         else:
             if scope == "own":
-                candidates = self._planned(flow, caller, Demand("here", here, selection=demand.selection))
+                candidates = self._planned(flow, purpose, Demand("here", here, selection=demand.selection))
                 yield from (candidate for candidate in candidates if candidate.key == HANDLER)
             if self._defers(demand, policy):
                 yield Candidate(flow, Target(node=state.parent), is_known=False)
-            for region in self._by_policy(flow, caller, demand, policy):
-                yield from self._planned(flow, caller, demand.confined(region))
+            regions = self._by_policy(flow, purpose, demand, policy)
+            if purpose is not None and len(regions) > 1:  # its backends show that a request has another choice
+                self.planner.plan(flow.service, demand.confined(regions[1]))
+            for region in regions:
+                yield from self._planned(flow, purpose, demand.confined(region))
             if not self._is_top():  # the hub above may know of more
                 yield Candidate(structs.replace(flow, beyond_pool=True), Target(node=state.parent), is_known=False)
 
@@ -405,14 +432,14 @@ class Locator:
         here = self._state.settings.region
         return demand.fails_open and not self._is_top() and here not in policy.shares(policy.regions(here), here)
 
-    def _by_policy(self, flow: FlowKey, caller: Caller | None, demand: Demand, policy: Failover) -> list[Region]:
+    def _by_policy(self, flow: FlowKey, purpose: Purpose, demand: Demand, policy: Failover) -> list[Region]:
         """The regions to try. Those in which all instances are ejected come last."""
         state, groups = self._state, self._groups(flow.service, demand)
 
         def draw(region: Region) -> float:
             if flow.key:
                 return uniform(flow.key, stable_hash(f"region {region}"))
-            return state.rng.random() if caller is not None else 0.5
+            return state.rng.random() if purpose is not None else 0.5
 
         live = {group.region for group in groups if group.live}
         usable = {group.region for group in groups if group.healthy or group.degraded}
@@ -421,35 +448,42 @@ class Locator:
         return list(dict.fromkeys((*chosen, *order)))
 
     def _planned(
-        self, flow: FlowKey, caller: Caller | None, demand: Demand, *, is_whole_route: bool = False
+        self, flow: FlowKey, purpose: Purpose, demand: Demand, *, is_whole_route: bool = False
     ) -> Iterator[Candidate]:
         """Yield the candidates of one plan. If the flow has no others, cache it."""
-        plan = (self.planner.preview if caller is None else self.planner.plan)(flow.service, demand)
-        candidate = partial(self._candidate, flow, demand)
-        if is_whole_route and caller is not None and plan.picks:
+        plan = (self.planner.preview if purpose is None else self.planner.plan)(flow.service, demand)
+        candidate = partial(self._candidate, flow, demand, plan)
+        if is_whole_route and purpose is not None and plan.picks:
             self._routes[flow.kind] = CachedRoute(plan, demand, candidate)
-        if flow.key:
-            return map(candidate, by_key(plan, flow.key))
-        return map(candidate, plan.choices(caller, self._state.now_ns))
+        return map(candidate, self._choices(plan, flow.key, purpose))
 
     def _sticky_candidate(self, flow: FlowKey, route: CachedRoute, choice: BackendChoice) -> Candidate:
         """As `_candidate`. All keys share that of a local instance, because no next hop reads its flow."""
-        if (found := route.local.get(choice)) is None:
-            found = self._candidate(flow, route.demand, choice)
+        if (found := route.picked.get(choice)) is None:
+            found = self._candidate(flow, route.demand, route.plan, choice)
             if found.target is None:
-                route.local[choice] = found
+                route.picked[choice] = found
         return found
 
-    def _candidate(self, flow: FlowKey, demand: Demand, choice: BackendChoice) -> Candidate:
+    def _candidate(self, flow: FlowKey, demand: Demand, plan: BalancerPlan, choice: BackendChoice) -> Candidate:
         """Return a choice of the plan for `demand` as a candidate."""
         backend = choice.backend
         if choice.local is not None:
             found = _local_candidate(flow, choice.local, backend)
         else:
             sent = self._narrowed(flow, choice, demand)
+            if (
+                choice.is_uplink and choice.region and not plan.follows_shares
+            ):  # the hub above may have another balancer
+                sent = structs.replace(sent, served_in=choice.region)
             found = Candidate(sent, choice.target, is_known=choice.is_known, key=choice.key, backend=backend)
         return structs.replace(
-            found, region=choice.region, is_last_resort=not choice.weight or backend is None or backend.is_ejected
+            found,
+            region=choice.region,
+            is_last_resort=not choice.weight or backend is None or backend.is_ejected,
+            plan=plan,
+            choice=choice,
+            needs_placement=choice.view is not None and not (plan.follows_shares and choice.view.share),
         )
 
     def _narrowed(self, flow: FlowKey, choice: BackendChoice, demand: Demand) -> FlowKey:
@@ -464,14 +498,6 @@ class Locator:
         if target.node is not None:
             return structs.replace(flow, node=target.node, zone=choice.zone if flow.key else flow.zone)
         return structs.replace(flow, hub=target.hub, region=target.region, served_in=choice.region, zone=choice.zone)
-
-
-def _is_usable(candidate: Candidate) -> bool:
-    """Return True for a candidate that is healthy, or due for a probe."""
-    backend = candidate.backend
-    return not candidate.is_last_resort or (
-        backend is not None and backend.state == "half_open" and not backend.is_probed
-    )
 
 
 def _as_text(labels: Labels) -> str:

@@ -30,7 +30,7 @@ class OpenAttempts:
 
     def __init__(self, breakers: CircuitBreakers) -> None:
         self.breakers = breakers
-        self.state = breakers.limiters.state
+        self.state = breakers.queues.state
         self.timers: TimerQueue[OpenAttempt] = TimerQueue(self._on_deadline)
 
     def open(self, load: Load, sample: Caller | None, sent_ns: int, budget_ms: int, in_flight: int) -> "OpenAttempt":
@@ -69,6 +69,9 @@ class OpenAttempt:
     item_ns: int | None = None
     is_judged: bool = False
     is_quiet: bool = False
+
+    def __post_init__(self) -> None:
+        self.load.limiter.parallelism.on_open(self.sent_ns)
 
     def on_item(self) -> None:
         """Note an item of the instance. The first one sets the latency, unless the stream is idle."""
@@ -121,6 +124,7 @@ class OpenAttempt:
     def end(self, result: Result | None, message: str) -> None:
         """Free the slot, and record the result. A caller that leaves has no complaint about the items that it got."""
         load = self.load
+        load.limiter.parallelism.on_closed(self.sent_ns)
         if result == "ok":
             self.on_item()
         elif result == "abandoned":
@@ -139,7 +143,7 @@ class OpenAttempt:
         self.release(is_answered=False)
         assert self.streaming_ns is not None
         load.streaming -= 1
-        load.limiter.on_stream_end(self.sent_ns, self.streaming_ns)
+        load.limiter.on_stream_end(self.sent_ns, self.streaming_ns, is_ok=result == "ok" and self.timing == "timed")
 
     def _confirm(self) -> None:
         if self.timing == "provisional" and self._was_overtaken(self.latency_ns):

@@ -4,33 +4,34 @@ It has no rules of its own. A pick is the first candidate that a request for the
 endpoint or a hub. `api/load_balancer.py` is the public interface.
 """
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import NamedTuple, TypeAlias
+from typing import Literal, TypeAlias
 
 from msgspec import Struct, structs
 
 from mpreg_client.calls.states import TRANSITIONS, CallState
 from mpreg_client.wire.frames import RequestEnvelope
-from mpreg_client.wire.outcomes import too_old
 from mpreg_client.wire.selectors import Selector
 from mpreg_core.ids import NodeId
-from mpreg_core.limits import HOPS_MAX
-from mpreg_core.units import NS_PER_S
-from mpreg_node.compat.peers import has_metadata
+from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.requests.attempt import Attempt
 from mpreg_node.features.requests.breakers import Backend, Result
 from mpreg_node.features.requests.frames import FlowKey, RequestFrame
-from mpreg_node.features.requests.limiter import Verdict, Waiter
 from mpreg_node.features.requests.locator import Locator
-from mpreg_node.features.requests.next_hop import next_hop
 from mpreg_node.features.requests.open_attempts import OpenAttempt, OpenAttempts
 from mpreg_node.features.requests.overload_counts import ShedOutcome
+from mpreg_node.features.requests.picks import Pick, Picks
+from mpreg_node.features.requests.placement import BOUND_NS, Placement
 from mpreg_node.features.requests.remote_limits import RemoteInstance, RemoteLimits
 from mpreg_node.features.requests.replies import count_call
-from mpreg_node.features.requests.reported_streams import ReportedStreams
+from mpreg_node.features.requests.reported_streams import LEASE_NS, ReportedStreams
+from mpreg_node.features.requests.request_state import PendingRequest
+from mpreg_node.features.requests.search import Search
 from mpreg_node.features.requests.subsets import Selection
+from mpreg_node.features.requests.waiters import Wait, Waiter
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import TimerQueue
@@ -40,28 +41,8 @@ PROBE_NS = 2 * NS_PER_S
 
 NAMES_NS = NS_PER_S
 
-RouteState: TypeAlias = RequestFrame
-"""The route of a pick so far, for the next hub. It is opaque: hash it, compare it, or encode it with msgspec."""
-
-
-class Pick(NamedTuple):
-    """The backend `key` of a service: an `endpoint` registered here, or the next hub `to`, which gets `route`.
-
-    `is_tracked`: the backend has a circuit breaker at this node. `concurrency` and `streams` are the limits that the
-    endpoint has registered, or 0. A backend that `is_last_resort` is degraded or ejected. One that `is_abroad` is in
-    another region.
-    """
-
-    service: str
-    key: str
-    is_tracked: bool
-    endpoint: str = ""
-    to: str = ""
-    route: RouteState | None = None
-    concurrency: int = 0
-    is_last_resort: bool = False
-    is_abroad: bool = False
-    streams: int = 0
+Verdict: TypeAlias = Literal["start", "busy", "full", "expired", "gone"]
+"""The end of a wait. `expired`: too little time is left for any backend. `gone`: the request must search anew."""
 
 
 class Claim(Struct):
@@ -69,6 +50,8 @@ class Claim(Struct):
 
     attempt: Attempt
     instance: Backend | RemoteInstance | None = None
+    demand: str = ""
+    """The service for whose demand it counts, if it belongs to no search."""
     waiter: Waiter | None = None
     in_flight: int = 0
     state: CallState = "routing"
@@ -82,20 +65,25 @@ class Picker(Feature):
     `client` is the listener's name. Its requests are balanced as those of one client.
     """
 
-    def __init__(self, state: NodeState, directory: Directory, locator: Locator, attempts: OpenAttempts) -> None:
+    def __init__(
+        self, state: NodeState, directory: Directory, locator: Locator, attempts: OpenAttempts, placement: Placement
+    ) -> None:
+        self.picks = Picks(state, locator, placement)
+        self._leases: dict[tuple[NodeId, str], int] = {}  # the numbers of their claims, by holder and id
+        self._expiries: TimerQueue[tuple[NodeId, str]] = TimerQueue(self._expire_leases)
         self._attempts = attempts
         self._state = state
         self._directory = directory
         self._locator = locator
         self._breakers = self._locator.planner.breakers
         self._claims: dict[int, Claim] = {}
-        self._remote = RemoteLimits(self._breakers.limiters)
+        self._remote = RemoteLimits(self._breakers.queues)
         self._number = 0
         self._probes: TimerQueue[Backend] = TimerQueue(self._release_probes)
         self._names: dict[str, str] = {}  # the services with capital letters, by their lower case
         self._names_version = self._names_due_ns = -1
         self.reported = ReportedStreams(state, locator.planner)
-        self.timed = (self._probes, self._remote.timers, self.reported.timers)
+        self.timed = (self._probes, self._remote.timers, self.reported.timers, self._expiries)
 
     def begin(self, client: str, service: str, avoid: tuple[str, ...]) -> tuple[int, Pick] | str:
         """Start an attempt at the best backend that is not in `avoid`. Return its number, or why there is none."""
@@ -111,23 +99,100 @@ class Picker(Feature):
         self, client: str, service: str, avoid: tuple[str, ...], selector: Selector | None = None
     ) -> tuple[int, Pick, bool] | str:
         """As `begin`, but within the instance's limit. Also return whether the attempt has a slot."""
-        state = self._state
-        if state.draining and not avoid:
-            return f"{state.id} is draining"
-        flow = FlowKey(self._spelled(service), selection=Selection.of(selector) if selector else None)
-        found = self._first(flow, client, (state.id,), HOPS_MAX, avoid)
+        if self._state.draining and not avoid:
+            return f"{self._state.id} is draining"
+        request = self._own_request(client, service, selector)
+        request.search.tried = avoid
+        found = self.picks.best(request, client)
         if isinstance(found, str):
             return found
         pick, backend = found
+        has_slot = bool(pick.endpoint) and (backend is None or backend.active < backend.room)
+        return self.add(client, pick, backend, pick.service, has_slot), pick, has_slot
+
+    def try_claim(self, client: str, service: str, selector: Selector | None) -> tuple[int, Pick] | FlowKey:
+        """As `claim`, if that takes no wait and nothing else of the request. Else return its flow, with its share."""
+        request = self._own_request(client, service, selector)
+        if self._state.draining or (found := self.picks.direct(request, client)) is None:
+            return request.flow
+        pick, backend = found
+        return self.add(client, pick, backend, pick.service, True), pick
+
+    def add(self, client: str, pick: Pick, backend: Backend | None, demand: str, has_slot: bool) -> int:
+        """Begin an attempt, and return its number. One at a hub gets its slot from `claim_remote`."""
         self._number += 1
-        attempt = Attempt(client, state.now_ns, backend)
-        claim = self._claims[self._number] = Claim(attempt, backend if pick.endpoint else None)
+        attempt = Attempt(client, self._state.now_ns, backend)
+        claim = self._claims[self._number] = Claim(attempt, backend if pick.endpoint else None, demand)
         if not pick.endpoint:
             attempt.begin()
-        elif backend is None or backend.active < backend.room:
+        elif has_slot:
             self._start(claim)
-            return self._number, pick, True
-        return self._number, pick, False
+        return self._number
+
+    def _own_request(self, client: str, service: str, selector: Selector | None) -> PendingRequest:
+        flow = FlowKey(self._spelled(service), selection=Selection.of(selector) if selector else None)
+        return PendingRequest(
+            "", flow, RequestEnvelope(b"", 0, client), (self._state.id,), self._state.now_ns, NEVER_NS
+        )
+
+    def request_of(self, frame: RequestFrame, avoid: tuple[str, ...]) -> PendingRequest | str:
+        """Return the request that a route stands for at this node, or why it cannot go on."""
+        here, now_ns = self._state.id, self._state.now_ns
+        if here in frame.path or frame.hops_left <= 0:
+            return f"routing loop at {here}"
+        return PendingRequest(
+            "",
+            structs.replace(frame.flow(), service=self._spelled(frame.service)),
+            frame.envelope(),
+            path=(*frame.path, here),
+            started_ns=now_ns,
+            deadline_ns=now_ns + frame.budget_ms * NS_PER_MS if frame.budget_ms else NEVER_NS,
+            previous=frame.path[-1] if frame.path else None,
+            hops_left=frame.hops_left - bool(frame.path),
+            may_spill=frame.may_spill,
+            queued_ms=frame.queued_ms,
+            search=Search(avoid),
+        )
+
+    def is_open(self, number: int) -> bool:
+        return number in self._claims
+
+    def claim_of(self, number: int) -> Claim:
+        return self._claims[number]
+
+    def start_at(self, number: int, instance: Backend | RemoteInstance) -> None:
+        """Give an attempt at a hub the slot of an instance behind it."""
+        self._claims[number].instance = instance
+        self._start(self._claims[number])
+
+    def demand(self) -> Counter[str]:
+        """Count the attempts of this node's listeners that belong to no search, by service."""
+        return Counter(it.demand for it in self._claims.values() if it.demand)
+
+    def lease(self, client: str, number: int, holder: NodeId) -> str:
+        """Keep an attempt as a running stream, while another node renews it. That node reports the outcome."""
+        claim, lease = self._claims[number], self._state.new_id()
+        claim.state = "sent"  # also at a hub, where only the holder names the instance
+        self.on_head(client, number, False, 0)
+        for opened in claim.opened:
+            opened.on_idle()
+        self._leases[holder, lease] = number
+        self.renew(client, holder, (lease,), ())
+        return lease
+
+    def renew(self, client: str, holder: NodeId, held: Sequence[str], ended: Sequence[str]) -> None:
+        """Extend some leases of a node, and end others. Unknown ones have expired."""
+        for lease in held:
+            if (holder, lease) in self._leases:
+                self._expiries.set((holder, lease), self._state.now_ns + LEASE_NS)
+        for lease in ended:
+            if (number := self._leases.pop((holder, lease), None)) is not None:
+                self._expiries.cancel((holder, lease))
+                self.end(client, number, None, "", False)
+
+    def _expire_leases(self) -> None:
+        for key in self._expiries.pop_due(self._state.now_ns):
+            self.end("", self._leases.pop(key), None, "", False)
 
     def lacks_breakdowns(self, flow: FlowKey) -> bool:
         """As in `Locator`."""
@@ -137,14 +202,14 @@ class Picker(Feature):
         """Name the instance behind the hub of an attempt. Return whether the attempt has a slot."""
         claim = self._claims[number]
         instance = claim.instance = self._remote.use(service, key, concurrency, streams)
-        if instance.active < instance.room:
+        if instance.active < instance.room or (instance.limiter.has_room and not instance.limiter.is_wanted):
             self._start(claim)
         return claim.state == "sent"
 
     def wait(
         self, answer: Callable[[object], None], number: int, caller: str, waited_ns: int, left_ns: int, may_spill: bool
     ) -> None:
-        """Queue an attempt for a slot. `answer` gets the verdict and the retry-after in ms."""
+        """Queue an attempt for a slot of its instance. `answer` gets the verdict and the retry-after in ms."""
         claim, now_ns = self._claims[number], self._state.now_ns
         assert claim.instance is not None
         limiter, resume = claim.instance.limiter, partial(self._resume, claim, answer)
@@ -152,22 +217,23 @@ class Picker(Feature):
             may_spill = False
         if may_spill and limiter.would_refuse:
             resume("busy")
-        elif limiter.has_slot:
+        elif limiter.has_slot and not limiter.is_wanted:
             resume("start")
         else:
-            who = claim.attempt.id, caller
-            claim.waiter = Waiter(limiter, who, now_ns - waited_ns, now_ns + left_ns, may_spill, resume)
+            wait, who = Wait([limiter], is_bound=True, is_common=True), (claim.attempt.id, caller)
+            search, stay_ns = partial(_slot_of, claim.instance, wait), BOUND_NS if may_spill else 0
+            claim.waiter = Waiter(wait, who, limiter, now_ns - waited_ns, now_ns + left_ns, search, resume, 0, stay_ns)
             claim.state = TRANSITIONS[claim.state]["queue"]
-            if shed := limiter.enqueue(claim.waiter):
-                resume(shed)
+            if refusal := self._breakers.queues.of(wait.limiters).enqueue(claim.waiter):
+                resume(refusal)
 
     def saturated(self, service: str) -> tuple[str, ...]:
-        """Return the keys of the instances that have a queue at this node, or are at their known capacity."""
+        """Return the keys of the instances that have no room, as far as this node knows."""
         health, limiters = self._breakers.services.get(service), {}
         if health is not None:
             limiters = {key: it.limiter for key, it in health.backends.items() if it.windows is not None}
         limiters.update((key, it.limiter) for key, it in self._remote.of(service).items())
-        return tuple(key for key, it in limiters.items() if it.queue or it.would_refuse)
+        return tuple(key for key, it in limiters.items() if it.is_wanted or not it.has_room)
 
     def on_head(self, client: str, number: int, is_sample: bool, budget_ms: int) -> None:
         """Note that a response has begun. That frees its slot of a fixed `concurrency`."""
@@ -223,7 +289,7 @@ class Picker(Feature):
         attempt, instance = claim.attempt, claim.instance
         is_due = instance is not None and state.now_ns >= instance.limiter.sample_ns
         if claim.waiter is not None:
-            claim.waiter.limiter.cancel(claim.waiter)
+            self._breakers.queues.cancel(claim.waiter)
         if attempt.in_flight:
             attempt.end(self._breakers, (state.id, client) if is_sample else None, result, message)
         if instance is None or not claim.in_flight:
@@ -232,9 +298,16 @@ class Picker(Feature):
             instance.active -= 1
         if is_due or instance.active > 2 * claim.in_flight:  # while a backlog grows, each sample counts
             limiter = instance.limiter
-            limiter.on_end(attempt.sent_ns, budget_ms, claim.in_flight, is_sample=budget_ms > 0, is_late=is_late)
+            limiter.on_end(
+                attempt.sent_ns,
+                budget_ms,
+                claim.in_flight,
+                is_sample=budget_ms > 0,
+                is_late=is_late,
+                is_ok=result == "ok",
+            )
             if not instance.room:
-                limiter.drain()
+                limiter.queue.drain()
 
     def end_overloaded(self, client: str, number: int) -> None:
         """End an attempt that its instance has refused as overloaded."""
@@ -258,7 +331,7 @@ class Picker(Feature):
             claim.state, claim.waiter = TRANSITIONS[claim.state]["search"], None
         if verdict == "start":
             self._start(claim)
-        answer((verdict, claim.instance.limiter.retry_after_ms))
+        answer((verdict, self._breakers.queues.of(limiters := [claim.instance.limiter]).retry_after_ms(limiters)))
 
     def count_shed(self, service: str, outcome: ShedOutcome) -> None:
         """Count a request that found its first instance full."""
@@ -270,12 +343,10 @@ class Picker(Feature):
 
     def pick(self, frame: RequestFrame, avoid: tuple[str, ...], count: int) -> list[Pick] | str:
         """Pick the backends for `count` requests that arrive here as `frame`, or return why there is none."""
-        here = self._state.id
-        if here in frame.path or frame.hops_left <= 0:
-            return f"routing loop at {here}"
-        flow, picks = structs.replace(frame.flow(), service=self._spelled(frame.service)), []
+        picks = []
         for _ in range(count):
-            found = self._first(flow, frame.client, (*frame.path, here), frame.hops_left - 1, avoid)
+            request = self.request_of(frame, avoid)
+            found = request if isinstance(request, str) else self.picks.best(request, frame.client)
             if isinstance(found, str):
                 return found
             pick, backend = found
@@ -297,50 +368,6 @@ class Picker(Feature):
         """Return the endpoint of an instance that is registered here, or an empty string."""
         return next((local.endpoint for local in self._directory.instances.of(service) if local.key == key), "")
 
-    def _first(
-        self, flow: FlowKey, client: str, path: tuple[NodeId, ...], hops_left: int, tried: tuple[str, ...]
-    ) -> tuple[Pick, Backend | None] | str:
-        if flow.service in self._locator.splits.services:
-            flow = self._locator.splits.assign(flow, is_largest=bool(tried))  # else retries would add to a canary
-        service, avoid, reason, has_others = flow.service, path + tried, "", False
-        for candidate in self._locator.candidates(flow, (path[0], client)):
-            if candidate.key in avoid:
-                continue
-            backend, local = candidate.backend, candidate.local
-            is_tracked = backend is not None
-            is_last = (
-                candidate.is_last_resort and backend is not None and (backend.state != "half_open" or backend.is_probed)
-            )
-            if local is not None and local.endpoint.startswith(("http://", "https://")):
-                return Pick(
-                    service,
-                    local.key,
-                    is_tracked,
-                    local.endpoint,
-                    "",
-                    None,
-                    local.concurrency,
-                    is_last,
-                    False,
-                    local.streams,
-                ), backend
-            is_remote = local is None and candidate.target is not None
-            hop = next_hop(self._state, flow, candidate, frozenset(avoid)) if is_remote else None
-            if isinstance(hop, str):
-                reason = hop
-            elif hop is None or hop.member.tier == "cluster":
-                has_others = True
-            elif flow.selection is not None and flow.selection.feature and not has_metadata(hop.member):
-                reason = too_old(f"the node {hop.member.id}", flow.selection.feature)
-            else:
-                to = hop.member.id
-                route = RequestFrame.of(client, hop.flow, RequestEnvelope(b"", 0, client), path, hops_left=hops_left)
-                is_abroad = candidate.region not in ("", self._state.settings.region)
-                return Pick(service, candidate.key or to, is_tracked, "", to, route, 0, is_last, is_abroad), backend
-        if has_others:
-            return f"no healthy instance of {service!r} has an HTTP endpoint"
-        return self._locator.why_not(flow, reason)
-
     def _spelled(self, service: str) -> str:
         """Return the registered spelling of a name. A host name has no case."""
         directory, now_ns = self._directory, self._state.now_ns
@@ -353,3 +380,7 @@ class Picker(Feature):
     def _release_probes(self) -> None:
         for backend in self._probes.pop_due(self._state.now_ns):
             backend.is_probed = False
+
+
+def _slot_of(instance: Backend | RemoteInstance, wait: Wait) -> Verdict | Wait:
+    return "gone" if instance.is_gone else "start" if instance.limiter.has_slot else wait

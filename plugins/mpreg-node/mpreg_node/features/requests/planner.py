@@ -13,7 +13,7 @@ from mpreg_core.names import PARTS
 from mpreg_core.units import NEVER_NS, NS_PER_MS
 from mpreg_node.features.registry.directory import Advertisement, Directory
 from mpreg_node.features.registry.instances import HANDLER, LocalInstance
-from mpreg_node.features.requests.balancer import BackendChoice, BalancerPlan, Priority
+from mpreg_node.features.requests.balancer_plan import BackendChoice, BalancerPlan, Priority
 from mpreg_node.features.requests.balancers import Balancers
 from mpreg_node.features.requests.breakers import FORGET_NS, Backend, CircuitBreakers
 from mpreg_node.features.requests.rendezvous import contenders
@@ -95,12 +95,12 @@ class Planner:
         self._state = state
         self._directory = directory
         directory.observers.append(self._on_service)
-        self.breakers = CircuitBreakers(state, self._on_breaker)
+        self.breakers = CircuitBreakers(state, self._on_breaker, balancers.forget)
         self._plans: dict[str, dict[Demand, BalancerPlan]] = {}
         self._prune_ns = 0
         self._starts: BoundedCache[str, SlowStart] = BoundedCache(PLANS_MAX)
         self._expiring = Round(state, lambda: FORGET_NS if self.breakers.services else NEVER_NS, self._expire)
-        self.timed = (self.breakers.due, self.breakers.limiters.timers, self._expiring)
+        self.timed = (self.breakers.due, self.breakers.queues.timers, self._expiring)
 
     def plan(self, service: str, demand: Demand) -> BalancerPlan:
         """Return the plan for a request that is about to be sent."""
@@ -112,6 +112,9 @@ class Planner:
             self._prune(now_ns)
         self.track(service)
         plan = self._make(service, demand, is_used=True)
+        if plan.health is not None:
+            balancer, here = self.balancers.of(service), self._state.settings.region
+            plan.use(balancer, here, now_ns, follows_shares=self.balancers.follows_shares(service))
         if len(self._plans) >= PLANS_MAX or (plans is not None and len(plans) >= PLANS_MAX):
             self._drop(*self._plans)
         plan.until_ns = now_ns + PLAN_NS
@@ -215,8 +218,8 @@ class Planner:
             choices = [choice for choice in choices if choice.region == demand.region]
         if selection.key and not is_leaf:
             _level_regions(choices)
-        has_other_subsets = selection.subset is not None and not is_leaf
-        if len(choices) > 1 or has_other_subsets or any(choice.local is not None for choice in choices):
+        has_other_plans = (selection.subset is not None or demand.is_confined) and not is_leaf
+        if len(choices) > 1 or has_other_plans or any(choice.local is not None for choice in choices):
             for choice in choices:
                 self._attach_backend(service, choice, is_used=is_used)
         no_spill = is_leaf or demand.is_sticky or demand.scope in ("here", "below", "own")
@@ -261,6 +264,7 @@ class Planner:
                 is_live=local.status != "unhealthy",
                 ramp=self._ramp(service, local.key),
                 contenders=contenders((groups[local.key],)) if demand.is_sticky else (),
+                tags=self._directory.instances.tags_of(local),
             )
 
     def _remote(self, service: str, offer: Advertisement, demand: Demand) -> Iterator[BackendChoice]:
@@ -291,7 +295,17 @@ class Planner:
                 is_live=group.live > 0,
                 ramp=1 - withheld / sum(it.capacity for it in parts),
                 contenders=contenders(parts) if demand.is_sticky else (),
+                rtt_ns=self._rtt_ns(offer, region) if is_farthest else rtt_ns,
             )
+
+    def _rtt_ns(self, offer: Advertisement, region: Region) -> float:
+        """Estimate the round trip to a region behind a member. Beyond the hub above, only coordinates tell it."""
+        rtt_ns, state = self._distance(offer.stack, offer.member)[0], self._state
+        if not offer.is_uplink or region == offer.member.region:
+            return rtt_ns
+        here = offer.member.coordinates or state.settings.coordinates
+        places = (it.coordinates for it in state.summaries().values() if it.region == region)
+        return rtt_ns + min((great_circle_km(here, it) for it in places if here and it), default=inf) * RTT_NS_PER_KM
 
     def _distance(self, stack: PoolStack, member: Member) -> tuple[float, float]:
         """Return the round-trip time and the distance in km. The lower of two samples counts, to skip a delayed one."""
@@ -305,7 +319,8 @@ class Planner:
         is_leaf, target = self._state.upper == "local", Target(node=parent)
         weight = 1.0 if is_leaf else 0.0
         return BackendChoice(
-            parent, (SEEN, inf, inf), "", "", weight, weight, target=target, is_uplink=True, is_known=False
+            parent, (SEEN, inf, inf), "", "", weight, weight, target=target, is_uplink=True, is_known=False,
+            rtt_ns=inf,
         )  # fmt: skip
 
     def _truncated_summaries(self, service: str, demand: Demand) -> Iterator[BackendChoice]:

@@ -1,11 +1,8 @@
-"""Sticky requests: weighted rendezvous hashing with bounded load.
+"""Sticky requests: weighted rendezvous hashing.
 
 Each instance has a score for each key, and the highest one wins (Thaler and Ravishankar 1998; with the weights of
 Schindelhauer and Schomaker 2005). A member has the best score of the instances behind it. So every route ends at the
 same instance, and an instance that goes takes only its own keys along.
-
-A backend with far more than its share of the requests in flight passes a key on to the next in that key's order
-(Mirrokni, Thorup and Zadimoghaddam 2018, "Consistent Hashing with Bounded Loads").
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -14,11 +11,8 @@ from math import log
 from operator import itemgetter
 
 from mpreg_client.wire.selectors import stable_hash
-from mpreg_node.features.requests.balancer import BackendChoice, BalancerPlan, Contender
+from mpreg_node.features.requests.balancer_plan import BackendChoice, BalancerPlan, Contender
 from mpreg_node.wire.directory_rows import IDENTITY, InstanceGroup
-
-LOAD_FACTOR, LOAD_SLACK = 1.25, 8
-"""The bound is this multiple of a backend's share, plus the slack. Without it, two requests of a session would part."""
 
 _MASK = 2**64 - 1
 _seed = lru_cache(16_384)(stable_hash)
@@ -42,17 +36,17 @@ def contenders(groups: Iterable[InstanceGroup]) -> tuple[Contender, ...]:
     return tuple(found)
 
 
-def by_key(plan: BalancerPlan, key: int) -> Iterator[BackendChoice]:
-    """Yield all choices for a request with a key, the pick first. A half-open backend is probed by one of its keys."""
+def by_key(plan: BalancerPlan, key: int) -> Iterator[list[BackendChoice]]:
+    """Yield each level in the order of a key. A half-open backend is probed by one of its keys."""
     probes = plan.due_probes()
     for level in plan.levels:
         if probes:
             nearest = min(it.priority for it in probes)
             rivals = level if level[0].priority <= nearest else ()
             if (first := _ranked([*probes, *rivals], key)[0]) in probes:
-                yield first
+                yield [first]
             probes = []
-        yield from _bounded(_ranked(level, key)) if len(level) > 1 else level
+        yield _ranked(level, key) if len(level) > 1 else level
 
 
 def _ranked(choices: Sequence[BackendChoice], key: int) -> list[BackendChoice]:
@@ -76,15 +70,3 @@ def _tie_break(score: float, choice: BackendChoice, key: int) -> tuple[float, fl
     tied = (it for it in choice.contenders if -it.weight / log(uniform(key, it.name)) == score)
     by_node = max((-it.capacity / log(uniform(key, it.identity)) for it in tied), default=0.0)
     return by_node, uniform(key, _seed(f"backend {choice.key}"))
-
-
-def _bounded(ranked: list[BackendChoice]) -> list[BackendChoice]:
-    """Move the backends that are at their bound to the end."""
-    if _active(ranked[0]) <= LOAD_SLACK or not (weight := sum(it.weight for it in ranked)):
-        return ranked
-    per_weight = LOAD_FACTOR * (1 + sum(map(_active, ranked))) / weight
-    return sorted(ranked, key=lambda it: _active(it) >= per_weight * it.weight + LOAD_SLACK)
-
-
-def _active(choice: BackendChoice) -> int:
-    return 0 if choice.backend is None else choice.backend.load + len(choice.backend.limiter.queue)

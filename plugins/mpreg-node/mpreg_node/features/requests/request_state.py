@@ -23,12 +23,13 @@ from mpreg_core.api.headers import needs_support
 from mpreg_core.ids import NodeId
 from mpreg_core.limits import ERROR_CHARACTERS_MAX, HOPS_MAX
 from mpreg_core.names import INTERNAL, Endpoint
+from mpreg_core.units import NS_PER_MS
 from mpreg_node.features.requests.attempt import Attempt, ConnectedClient
 from mpreg_node.features.requests.breakers import Backend, Caller
 from mpreg_node.features.requests.frames import FlowKey, ReplyFrame, Waypoint
-from mpreg_node.features.requests.limiter import Waiter
 from mpreg_node.features.requests.open_attempts import OpenAttempt
 from mpreg_node.features.requests.search import Search
+from mpreg_node.features.requests.waiters import Waiter
 
 
 class EarlierErrors(Struct):
@@ -94,6 +95,7 @@ class PendingRequest(Struct):
     route: tuple[Waypoint, ...] = ()
     may_spill: bool = False
     failed_at: NodeId = ""
+    queued_ms: int = 0
 
     state: CallState = "routing"
     sample: Caller | None = None
@@ -103,7 +105,7 @@ class PendingRequest(Struct):
     attempts: tuple[Attempt, ...] = ()
     """Open attempts: none while held, two while hedged."""
     waiter: Waiter | None = None
-    """While queued: its place in the queue of a local instance."""
+    """While queued: its place in the queue of its service."""
     hedge_ns: int = 0
     """When to send the hedged request."""
     search: Search = field(default_factory=Search)
@@ -128,7 +130,15 @@ class PendingRequest(Struct):
         if self.may_spill:
             return True
         has_others = backend is not None and len(backend.service.backends) > 1
-        return has_others and self.flow.instance is None and not self.search.is_second_pass
+        return has_others and self.flow.instance is None and not self.search.insists
+
+    def waited_ms(self, now_ns: int) -> int:
+        """Return `queued_ms` for the next hop."""
+        return (
+            self.queued_ms
+            if self.search.spillover is None
+            else self.queued_ms + 1 + (now_ns - self.started_ns) // NS_PER_MS
+        )
 
     def hold(self, reason: str) -> None:
         """Wait for a route."""
@@ -162,7 +172,7 @@ class PendingRequest(Struct):
             is_balanced=backend is not None,
             has_others=backend is not None and len(backend.service.backends) > 1 and flow.instance is None,
             was_retried=error.was_retried or self.is_retry,
-            has_spilled=self.search.has_spilled and (not error.shed or self.search.is_second_pass),
+            has_spilled=self.search.has_spilled and error.shed != "busy" and (not error.shed or self.search.insists),
             is_shortcut=attempt.shortcut is not None,
             tree_has_others=attempt.shortcut is not None and attempt.shortcut[0].has_others,
         )

@@ -39,6 +39,7 @@ from mpreg_node.features.requests.frames import (
     PartFrame,
     ReplyFrame,
     RequestFrame,
+    RoomFrame,
     RouteFound,
     RouteQuery,
 )
@@ -102,17 +103,21 @@ class Requests(Feature):
         self._number = 0
         self.log = RequestLog(state)
         self.shortcuts = Shortcuts(state, locator, self._on_path_lost)
-        self.dispatcher = Dispatcher(state, locator, clients, self.shortcuts, self.admission, self._dispatch_again)
+        self.dispatcher = Dispatcher(
+            state, locator, clients, self.shortcuts, self.admission, self._dispatch_again, self._finish
+        )
+        notices = self.dispatcher.placement.notices
         # Replies of local handlers, for deduplication: a request that is repeated before its deadline runs once.
         self.answered: BoundedCache[str, ReplyFrame] = BoundedCache(DEDUPE_IDS_MAX, DEDUPE_BYTES_MAX)
         self.parts = PartRelay(state, self.admission, locator.planner, self._finish)
-        self.timed = (self.admission, *locator.planner.timed, self.shortcuts.paths, *self.parts.timed)
+        self.timed = (self.admission, *locator.planner.timed, self.shortcuts.paths, *self.parts.timed, notices.timers)
         self.frames = {
             REQUESTS: {
                 RequestFrame: self.on_request,
                 ReplyFrame: lambda source, _, reply: self.on_reply(source, reply),
                 CancelFrame: lambda source, _, cancel: self.on_cancel(source, cancel),
                 PartFrame: self.parts.on_frame,
+                RoomFrame: lambda source, _, notice: notices.on_notice(source, notice),
                 RouteQuery: lambda source, _, query: self.shortcuts.queries.on_query(source, query),
                 RouteFound: lambda source, _, found: self.shortcuts.queries.on_found(found),
             }
@@ -198,7 +203,7 @@ class Requests(Feature):
     def flush(self, service: str, key: str) -> None:
         """Pass its queue to a program that is about to withdraw a service. Its own slots keep its `concurrency`."""
         if (backend := self._breakers.find(service, key)) is not None:
-            backend.limiter.flush(has_others=len(backend.service.backends) > 1)
+            self._breakers.queues.services[service].flush(backend.limiter)
 
     def is_open(self, request_id: str) -> bool:
         """Return True until the request has ended."""
@@ -240,7 +245,7 @@ class Requests(Feature):
     def _cancel(self, pending: PendingRequest) -> None:
         self.admission.leave(pending)
         if pending.waiter is not None:
-            pending.waiter.limiter.cancel(pending.waiter)
+            self._breakers.queues.cancel(pending.waiter)
         for attempt in pending.attempts:
             attempt.end(self._breakers, pending.sample, "abandoned")
             self.dispatcher.cancel(attempt)
@@ -277,6 +282,7 @@ class Requests(Feature):
             is_shortcut=frame.is_shortcut,
             route=frame.route,
             may_spill=frame.may_spill,
+            queued_ms=frame.queued_ms,
         )
         if frame.is_retry:
             pending.is_retry, pending.failed_at = True, frame.failed_at
@@ -381,7 +387,7 @@ class Requests(Feature):
             self.answered.keep(self._state.now_ns, call, reply, pending.deadline_ns, size_of(reply))
         self._finish(pending, reply, attempt)
         if attempt.backend is not None and not attempt.backend.room:  # its slot does not wait for a timer
-            attempt.backend.limiter.drain()
+            attempt.backend.limiter.queue.drain()
 
     # failures
 
@@ -497,11 +503,12 @@ class Requests(Feature):
         backend = attempt.backend
         if attempt.shortcut is not None or error.delivered:
             return
-        if error.shed:
+        if error.shed or (backend is not None and pending.search.spillover is not None and attempt.to != HERE):
             keys = (attempt.to, backend.key) if backend is not None else (attempt.to,)
-            pending.search.on_full(error, *keys, is_healthy=backend is None or not backend.is_ejected)
+            is_healthy = backend is None or not backend.is_ejected
+            pending.search.on_refusal(self._state.now_ns, error, *keys, is_healthy=is_healthy, is_tracked=bool(backend))
         if backend is not None and pending.search.spillover is not None:
-            backend.limiter.on_refusal(is_decline=bool(error.shed) and attempt.to == HERE)
+            backend.limiter.on_refusal(error.shed or "full", is_decline=bool(error.shed) and attempt.to == HERE)
             if error.shed and attempt.to == HERE and not backend.in_flight:
                 backend.on_failure(self._state.now_ns, f"it refuses although it is idle: {error.message}")
 
@@ -532,7 +539,7 @@ class Requests(Feature):
 
     def _time_out(self, pending: PendingRequest) -> None:
         if pending.waiter is not None:
-            pending.waiter.limiter.cancel(pending.waiter)
+            self._breakers.queues.cancel(pending.waiter)
         if waiting := " and ".join(attempt.to or "the handler" for attempt in pending.attempts):
             error = pending.refusal(self._state.id, outcomes.NO_ANSWER, f"timed out waiting for a reply from {waiting}")
         elif pending.state == "queued" or pending.search.spillover is not None:
@@ -555,6 +562,7 @@ class Requests(Feature):
         is_final = refusal.reason is Reason.DRAINING and (pending.previous is not None or pending.flow.node is not None)
         is_final = is_final or refusal.reason is Reason.RETURNED
         is_final = is_final or bool(pending.route) or pending.is_from_shortcut  # its sender decides
+        is_final = is_final or (pending.may_spill and pending.queued_ms > 0)
         is_final = (
             is_final
             or pending.search.spillover is not None
@@ -598,7 +606,7 @@ class Requests(Feature):
             reply = self._count_shed(pending, reply)
             if reply.code not in ROUTE_ERRORS:
                 self._hold_policy.on_served(flow)
-            is_logged = not (pending.bounces(reply) or reply.code == INTERRUPTED.code)
+            is_logged = not (pending.bounces(reply) or reply.code == INTERRUPTED.code or reply.shed == "busy")
         else:
             if reply.spilled or pending.search.spillover is not None:
                 reply = self._count_shed(pending, reply)
@@ -654,4 +662,4 @@ class Requests(Feature):
             stack.router.call("on_outcome", attempt.to, ok, self._state.now_ns - attempt.sent_ns)
 
 
-_sent = MessageDecoder((RequestFrame, ReplyFrame, CancelFrame, PartFrame, RouteQuery, RouteFound))
+_sent = MessageDecoder((RequestFrame, ReplyFrame, CancelFrame, PartFrame, RoomFrame, RouteQuery, RouteFound))

@@ -1,12 +1,32 @@
 """The search of a request for a backend: what it has tried, how often it was held, and who had no room."""
 
-from msgspec import Struct, structs
+from msgspec import Struct
 
-from mpreg_client.calls.spillover import Spillover
+from mpreg_core.units import NS_PER_MS
 from mpreg_node.features.requests.attempt import Attempt
 from mpreg_node.features.requests.frames import ReplyFrame
 from mpreg_node.features.requests.overload_counts import Spilled
 from mpreg_node.kernel.state import NodeState
+
+REST_NS = 100 * NS_PER_MS
+"""For this long after a refusal, a request tests no known capacity. Else it would miss the slots of its own node."""
+
+
+class Spillover(Struct):
+    """The search of a request for room, once a backend has had none."""
+
+    first: tuple[str, ...]
+    """The keys of the first backend without room."""
+    needs_health: bool
+    """True if a healthy backend was full, so that no degraded or ejected one gets the request."""
+    refusal: ReplyFrame | None = None
+    """What the request gets if no backend is left."""
+    deferred: tuple[str, ...] = ()
+    """The keys of nodes that had no other instance. They are tried again after `rest_ns`, if the request still waits."""
+    rest_ns: int = 0
+    has_waited: bool = False
+    insists: bool = False
+    """True if it goes to a backend that has refused others, because waiting here would gain nothing."""
 
 
 class Search(Struct):
@@ -21,7 +41,7 @@ class Search(Struct):
     holds: int = 0
     is_known: bool = False
     """True if a known candidate had no route."""
-    spillover: Spillover[ReplyFrame] | None = None
+    spillover: Spillover | None = None
     has_spilled: bool = False
     """True if a backend has refused the request as overloaded."""
     moved: Spilled = ""
@@ -33,9 +53,9 @@ class Search(Struct):
         return not (self.tried or self.holds or self.last_failed) and self.spillover is None
 
     @property
-    def is_second_pass(self) -> bool:
-        """True if the request has found no backend with a short wait."""
-        return self.spillover is not None and self.spillover.is_second_pass
+    def insists(self) -> bool:
+        """As in `Spillover`."""
+        return self.spillover is not None and self.spillover.insists
 
     @property
     def needs_health(self) -> bool:
@@ -46,17 +66,36 @@ class Search(Struct):
         """Forget the routes that have failed."""
         self.holds, self.tried, self.last_failed, self.is_transient = self.holds + 1, (), None, False
 
-    def on_room(self) -> None:
-        """Forget the backends that had no room."""
-        self.tried, self.spillover, self.has_spilled, self.moved = (), None, False, ""
+    def on_full(self, *keys: str, is_healthy: bool) -> Spillover:
+        """Note that the backend with these keys has no room."""
+        self.spillover = self.spillover or Spillover(keys, is_healthy)
+        return self.spillover
 
-    def on_full(self, refusal: ReplyFrame, *keys: str, is_healthy: bool) -> None:
-        """Note the refusal of the backend with these keys. The caller should retry when the first one has room."""
-        it = self.spillover = self.spillover or Spillover(refusal, keys, is_healthy)
-        if refusal.shed == "busy":
-            it.on_busy(*keys)
-        elif it.refusal.shed == "busy" or refusal.retry_after_ms < it.refusal.retry_after_ms:
+    def on_refusal(self, now_ns: int, refusal: ReplyFrame, *keys: str, is_healthy: bool, is_tracked: bool) -> None:
+        """Note the refusal of the backend with these keys. The caller should retry when the first one has room.
+
+        The request may return to a `busy` backend once its limiter, if it `is_tracked`, has room again.
+        """
+        it = self.on_full(*keys, is_healthy=is_healthy)
+        it.rest_ns = now_ns + REST_NS
+        if not refusal.shed:
+            it.deferred += keys
+            return
+        if refusal.shed == "busy" and is_tracked and not it.insists:
+            self.untry(keys)
+        if it.refusal is None or it.refusal.shed == "busy" or refusal.retry_after_ms < it.refusal.retry_after_ms:
             it.refusal = refusal
+
+    def end_spillover(self, *, may_spill: bool) -> ReplyFrame | None:
+        """Return the refusal of a request without candidates. None: those that it waited for are gone, so it starts anew."""
+        refusal = None if self.spillover is None else self.spillover.refusal
+        if refusal is not None and (may_spill or refusal.shed == "full"):
+            return refusal
+        self.spillover, self.moved = None, ""
+        return None
+
+    def untry(self, keys: tuple[str, ...]) -> None:
+        self.tried = tuple(key for key in self.tried if key not in keys)
 
     def on_spilled(self, key: str, *, is_abroad: bool) -> None:
         """Note the backend of a new attempt, after another one had no room."""
@@ -71,8 +110,3 @@ class Search(Struct):
             if is_holder and member.region == state.settings.region:
                 return "" if member.id in self.spillover.first else "moved"
         return "cross_region" if reply.spilled == "cross_region" else self.moved
-
-    def no_room(self) -> ReplyFrame:
-        """Return the reply to a request that has found no room."""
-        assert self.spillover is not None
-        return structs.replace(self.spillover.refusal, shed="busy" if self.spillover.has_busy else "full")

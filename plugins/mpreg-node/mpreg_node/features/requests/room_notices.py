@@ -1,0 +1,51 @@
+"""Tells the nodes that were refused as `busy` when there is room again (Lu et al. 2011, "Join-Idle-Queue").
+
+A notice is only a hint. Without it, the other node finds the room when its known capacity has grown.
+"""
+
+from collections.abc import Sequence
+
+from mpreg_core.ids import NodeId
+from mpreg_node.compat.peers import BALANCERS_PROTOCOL
+from mpreg_node.features.requests.breakers import CircuitBreakers
+from mpreg_node.features.requests.frames import RoomFrame
+from mpreg_node.features.requests.limiter import KNOWN_NS, Limiter
+from mpreg_node.features.requests.service_queue import REVIEW_NS
+from mpreg_node.kernel.state import NodeState, has_protocol
+from mpreg_node.kernel.timers import TimerQueue
+from mpreg_node.wire.channels import REQUEST_CHANNEL
+
+SLOTS_MAX = 64
+"""Bound on the slots in a notice, for a backend whose limit was lifted."""
+
+
+class RoomNotices:
+    """The members that wait for a notice, by service. Each gets one for its last refusal."""
+
+    def __init__(self, state: NodeState, breakers: CircuitBreakers) -> None:
+        self._state, self._breakers = state, breakers
+        self._refused: dict[tuple[str, NodeId], tuple[Sequence[Limiter], int]] = {}  # for which limiters, and when
+        self.timers: TimerQueue[tuple[str, NodeId]] = TimerQueue(self._review)
+
+    def on_busy(self, service: str, node: NodeId, limiters: Sequence[Limiter]) -> None:
+        """Note that a node's request has found no slot of these limiters."""
+        if (service, node) not in self._refused:
+            self.timers.set((service, node), self._state.now_ns + REVIEW_NS)
+        self._refused[service, node] = [it for it in limiters if not it.free_slots], self._state.now_ns
+
+    def on_notice(self, source: NodeId, notice: RoomFrame) -> None:
+        if (backend := self._breakers.find(notice.service, source)) is not None:
+            backend.limiter.on_room(min(notice.slots, SLOTS_MAX))
+
+    def _review(self) -> None:
+        state = self._state
+        for key in self.timers.pop_due(state.now_ns):
+            (service, node), (limiters, refused_ns) = key, self._refused[key]
+            slots, member = sum(it.free_slots for it in limiters), state.member(node)
+            if member is None or not has_protocol(member, BALANCERS_PROTOCOL) or state.now_ns - refused_ns >= KNOWN_NS:
+                del self._refused[key]
+            elif slots:
+                del self._refused[key]
+                state.send((member.address,), REQUEST_CHANNEL, "routing", RoomFrame(service, min(slots, SLOTS_MAX)))
+            else:
+                self.timers.set(key, state.now_ns + REVIEW_NS)
