@@ -12,7 +12,7 @@ from mpreg_core import Json
 
 SHADOW_S_MAX = 86_400
 
-Swappable = Literal["failure_detector", "gossip", "consensus", "routing", "transport"]
+Swappable = Literal["failure_detector", "gossip", "consensus", "routing", "transport", "balancer"]
 
 
 class SwapBody(Input, frozen=True):
@@ -50,7 +50,8 @@ class SwapAnswer(Struct, frozen=True):
 
 
 async def strategies(call: Call[Nothing, Nothing]) -> dict[str, Json]:
-    return {"strategies": [to_builtins(each) for each in call.node.feature("swap").all()]}
+    swaps = call.node.feature("swap")
+    return {"strategies": to_builtins(swaps.all()), "balancers": to_builtins(swaps.balancers())}
 
 
 async def swap(call: Call[Nothing, SwapBody]) -> SwapAnswer:

@@ -15,7 +15,7 @@ from mpreg_cli.program.exits import REFUSED, fail
 from mpreg_cli.program.groups import group
 from mpreg_cli.program.options import OutputOption, VerbCommand
 from mpreg_cli.program.progress_bar import waiting
-from mpreg_cli.render import Rows, facts
+from mpreg_cli.render import Rows, facts, stack
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -148,9 +148,9 @@ def draw_shadow(answer: Answer) -> Rows:
     )  # fmt: skip
 
 
-def draw_all(answer: Answer) -> Rows:
-    """A row for each family in each pool."""
-    return Rows(
+def draw_all(answer: Answer) -> "RenderableType":
+    """A row for each family in each pool. If services differ in their balancers, a row for each of those, too."""
+    pools = Rows(
         ("POOL", "FAMILY", "STRATEGY", "BESIDE", "CONFIGURED", "EPOCH"),
         (
             (each["pool"], each["family"], each["strategy"], each["beside"], each["configured"], each["epoch"])
@@ -158,3 +158,5 @@ def draw_all(answer: Answer) -> Rows:
         ),
         right=("EPOCH",),
     )
+    services = [(each["service"], each["strategy"], each["selected"]) for each in answer.get("balancers", ())]
+    return stack(pools, Rows(("SERVICE", "BALANCER", "SELECTED"), services)) if len(services) > 1 else pools

@@ -23,6 +23,7 @@ from mpreg_node.features.spec import FeatureSpec
 from mpreg_node.kernel.bindings import (
     NODE_JOURNAL,
     Chosen,
+    NodeBindings,
     NodeSettings,
     PartsOf,
     PoolBindings,
@@ -138,10 +139,10 @@ def carrier(plan: Plan, chosen: Chosen) -> Transport:
 def parts_of(resolved: Resolved) -> PartsOf:
     """The strategies with their options bound, as the node takes them."""
     made = {
-        tier: PoolBindings(**{family: part_of(chosen) for family, chosen in pool.items() if family != "transport"})
+        tier: PoolBindings(**{family: part_of(it) for family, it in pool.items() if family in PoolBindings._fields})
         for tier, pool in resolved.pools.items()
     }
-    return made.__getitem__
+    return NodeBindings(made, {tier: part_of(pool["balancer"]) for tier, pool in resolved.pools.items()})
 
 
 def settings_of(

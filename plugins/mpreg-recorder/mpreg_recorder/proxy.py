@@ -42,8 +42,11 @@ READS = frozenset(("registry/split_target", "leases/lease"))
 """Frequent calls that change nothing, and so are not logged."""
 
 
-CLOCKS = {name: f"state/{name}" for name in ("lag_ns", "system_offset_ns")}
-"""Paths of the attributes that the driver sets each second, between two steps: a fifth of an idle node's inputs."""
+CLOCKS = {name: f"state/{name}" for name in ("lag_ns", "system_offset_ns", "interrupted_call")}
+"""Paths of the attributes that the driver sets by its clock: a fifth of an idle node's inputs.
+
+`interrupted_call` is set during a step. It is logged before that step, so a replay knows it in time.
+"""
 
 
 class PartProxy:

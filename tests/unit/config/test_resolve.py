@@ -22,6 +22,7 @@ DEFAULTS = {
     "failure_detector": "swim",
     "consensus": "quorum",
     "routing": "hub",
+    "balancer": "nearest",
 }
 
 
@@ -328,7 +329,7 @@ def test_a_mistake_in_another_tier_is_a_problem_on_every_node_that_shares_the_fi
         ),
         (
             "rooting=graph",
-            "--plugins rooting=graph: expected one of transport, gossip, failure_detector, consensus, routing, m",
+            "--plugins rooting=graph: expected one of transport, gossip, failure_detector, consensus, routing, b",
         ),
         (
             "lokal:phi",

@@ -246,7 +246,9 @@ LINES: dict[type, Callable[[str, Any], Line | None]] = {
     ),
     StrategyFailed: lambda pool, event: (
         ERROR,
-        f"{event.family} {event.strategy} in {pool}: {event.error} ({'stopped' if event.stopped else 'restarted'})",
+        f"{event.family} {event.strategy} in {pool}: {event.error} ({'stopped' if event.stopped else 'restarted'})"
+        if pool
+        else f"{event.family} {event.strategy}: {event.error}",
     ),
     SuccessionChanged: lambda pool, event: (
         WARNING,

@@ -73,6 +73,8 @@ def _why_fixed(driver: Driver, before: Plan, after: Plan, path: Path) -> str:
         )
         return "" if can_change and old.spec is new.spec and is_same else OPEN
     family = next((family for family, name in SECTION_OF.items() if name == section), None)
+    if family == "balancer":  # it has no protocol
+        return ""
     if family is not None:
         pools = [
             (pool[family], after.resolved.pools[tier][family])
@@ -117,6 +119,7 @@ def change(driver: Driver, before: Plan, after: Plan) -> None:
         if _credentials(before) != _credentials(after):
             core.clients.reauthenticate()
         state.parts_of = parts_of(after.resolved)
+        core.balancers.refresh()
         for tier, strategies in after.resolved.pools.items():
             for family in MACHINES:
                 if strategies[family] != before.resolved.pools[tier][family]:

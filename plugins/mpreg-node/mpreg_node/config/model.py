@@ -20,8 +20,8 @@ from mpreg_node.config.endpoints import parse_endpoint
 from mpreg_node.config.problems import Origins, Path, Problem
 from mpreg_node.config.redact import redact
 
-SECTION_OF: dict[Family, str] = {"transport": "transport", **PLANE_OF}
-"""Family -> the section that selects its strategy. The section is named after the family's plane."""
+SECTION_OF: dict[Family, str] = {"transport": "transport", **PLANE_OF, "balancer": "balancer"}
+"""Family -> the section that selects its strategy. The section is named after the family's plane, if it has one."""
 
 DEFAULT_STRATEGIES: dict[Family, str] = {
     "transport": "tcp",
@@ -29,6 +29,7 @@ DEFAULT_STRATEGIES: dict[Family, str] = {
     "failure_detector": "swim",
     "consensus": "quorum",
     "routing": "hub",
+    "balancer": "nearest",
 }
 """Family -> the strategy of a pool for which nothing else was chosen."""
 
@@ -414,6 +415,7 @@ class NodeConfig(Section, frozen=True, kw_only=True):
     consensus: Choice = Choice(path=("consensus",))
     routing: Choice = Choice(path=("routing",))
     transport: Choice = Choice(path=("transport",))
+    balancer: Choice = Choice(path=("balancer",))
     tiers: dict[PoolTier, dict[Family, Choice]] = {}
     hubs: HubsSection = HubsSection()
     memory: MemorySection = MemorySection()

@@ -78,13 +78,10 @@ class NodeCore(Kernel):
         self.replication = Replication(state)
         self._future_writes = future_writes = FutureWrites(state, self.clock, self.replication)
         self.clock.on_corrected, self.clock.on_polled = future_writes.on_corrected, future_writes.repair
-        self.balancers = Balancers(state)
-        splits = Splits(
-            state,
-            self.directory.dimensions,
-            lambda: [it.key for it in self.replication.entries(SERVICE_POLICY.prefix, "federation")],
-            partial(self.replication.policy, SERVICE_POLICY),
-        )
+        policy_of = partial(self.replication.policy, SERVICE_POLICY)
+        self.balancers = Balancers(state, self._policy_keys, policy_of)
+        self.replication.check_balancer = self.balancers.bind
+        splits = Splits(state, self.directory.dimensions, self._policy_keys, policy_of)
         locator = Locator(state, self.directory, self.uplink, splits, self.replication.policy, self.balancers)
         services = ClientServices(state, self.registry)
         hold_policy = HoldPolicy(state, self.uplink, self.directory)
@@ -111,11 +108,14 @@ class NodeCore(Kernel):
             self.registrations, self.directory, self.registry, self.takeover, self.owners, stranded,
             self.messages.fanout.propagation, self.messages, self.requests,
             self.clients, self.succession, self.round_trips, self.failback, self.id_conflicts,
-            self.handoff, self.tables, self.probes, self.picker, splits, self.puts,
+            self.handoff, self.tables, self.probes, self.picker, splits, self.balancers, self.puts,
         ):  # fmt: skip
             self.add(feature)
         self.plugin_features: dict[str, Feature] = {}
         self.itself = self  # for readers: it bypasses a proxy, such as the recorder's
+
+    def _policy_keys(self) -> list[str]:
+        return [it.key for it in self.replication.entries(SERVICE_POLICY.prefix, "federation")]
 
     def add_plugin_features(self, specs: Iterable[AnyFeatureSpec], find: FindStrategy) -> None:
         """Create the features of plugins, before the start. `plugin_features` has them by name, except those that
@@ -123,10 +123,11 @@ class NodeCore(Kernel):
 
         `find` returns an installed strategy.
         """
+        self.balancers.find = find
         context = FeatureContext(
             self.state, self.requests, self.registrations, self.replication, self.decisions,
             StrategyMigration(self.state, self.pools), find, self.directory, self.takeover, self.tables, self.messages,
-            self.probes, self._future_writes, self.plugin_features,
+            self.probes, self._future_writes, self.plugin_features, self.balancers,
         )  # fmt: skip
         for spec in specs:
             try:

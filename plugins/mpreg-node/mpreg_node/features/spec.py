@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from mpreg_node.features.registry.directory import Directory
     from mpreg_node.features.registry.registrations import RegistrationStore
     from mpreg_node.features.registry.takeover import Takeover
+    from mpreg_node.features.requests.balancers import Balancers
     from mpreg_node.features.requests.requests import Requests
     from mpreg_node.features.shared.tables import Tables
     from mpreg_node.features.state.decisions import Decisions
@@ -69,6 +70,7 @@ class FeatureContext:
     - `probes`: test the ports of members, gossip, the engines and the disk.
     - `future_writes`: repairs keys that were written under a clock far ahead.
     - `plugin_features`: the inner parts of all plugins' features, by name, once the node runs.
+    - `balancers`: selects the balancer of each service.
     """
 
     state: NodeState
@@ -85,6 +87,7 @@ class FeatureContext:
     probes: Probes = _NOT_GIVEN
     future_writes: FutureWrites = _NOT_GIVEN
     plugin_features: Mapping[str, Feature] = field(default_factory=dict)
+    balancers: Balancers = _NOT_GIVEN
 
 
 @dataclass(frozen=True, slots=True)

@@ -34,6 +34,7 @@ class StrategyBinding:
     companion: Callable[[CompanionContext], Awaitable[None]] | None = None
     outside: Callable[[], Outside] | None = None
     options: Struct | None = None  # those that `create` uses, if they are known
+    follows_shares: bool = False  # as in `BalancerSpec`
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +67,7 @@ def part_of(chosen: Chosen) -> StrategyBinding:
         companion=bound(getattr(spec, "companion", None)),
         outside=bound(getattr(spec, "outside", None)),
         options=chosen.options,
+        follows_shares=getattr(spec, "follows_shares", False),
     )
 
 
@@ -88,6 +90,17 @@ class PoolBindings(NamedTuple):
     gossip: StrategyBinding
     consensus: StrategyBinding
     routing: StrategyBinding
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class NodeBindings:
+    """A `PartsOf` that also has the balancer of each tier. With any other `PartsOf`, a node has the default one."""
+
+    pools: Mapping[PoolTier, PoolBindings]
+    balancers: Mapping[PoolTier, StrategyBinding]
+
+    def __call__(self, tier: PoolTier) -> PoolBindings:
+        return self.pools[tier]
 
 
 class FailedMember(Struct, frozen=True, array_like=True):

@@ -108,6 +108,7 @@ class NodeState:
     - `cut_off`: tier -> why the transport of that pool reaches nobody.
     - `troubles`: endpoint -> why the last attempt to reach it failed.
     - `lag_ns`: the recent lag of the event loop.
+    - `interrupted_call`: the number of the last call of a balancer that the watchdog has interrupted.
     - `system_offset_ns`: the system clock minus `now_ns`. `features/state/clock.py` derives `wall_offset_ns` from it,
       and sets `has_majority_time`. It is told of a change by `on_system_clock`.
     """
@@ -141,6 +142,7 @@ class NodeState:
         self.wall_offset_ns = self._system_offset_ns = 0
         self.has_majority_time = False
         self.lag_ns = 0
+        self.interrupted_call = 0
         self.cut_off: Mapping[PoolTier, str] = {}
         self.troubles: Mapping[Endpoint, str] = {}
         self.paths = Paths()

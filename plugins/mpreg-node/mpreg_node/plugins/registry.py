@@ -4,6 +4,8 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, TypeVar
 
+from mpreg_balancer_nearest import __version__ as nearest_version
+from mpreg_balancer_nearest import plugin as nearest
 from mpreg_core.api.messages import Json
 from mpreg_core.contracts.caller import CallerSpec
 from mpreg_core.contracts.events import Occurrence
@@ -11,6 +13,7 @@ from mpreg_core.contracts.merge import MergePolicySpec
 from mpreg_core.contracts.service import ServiceSpec
 from mpreg_core.contracts.strategy import AnySpec, StrategySpec
 from mpreg_core.errors import DuplicateStrategyError, PluginError, UnknownStrategyError
+from mpreg_core.hookspecs import ENTRY_POINT_GROUP
 from mpreg_core.ids import Family
 from mpreg_node.config.model import DEFAULT_STRATEGIES
 from mpreg_node.features.spec import FeatureSpec
@@ -94,6 +97,12 @@ class Strategy:
     found: Found
 
 
+DEFAULT_BALANCER = Strategy(
+    nearest.SPEC, Found("nearest", ENTRY_POINT_GROUP, "mpreg-balancer-nearest", nearest_version, lambda: nearest)
+)
+"""It replaces a balancer that fails, so a node has it even if its plugin is blocked."""
+
+
 class Plugins:
     """The plugins of this process, each list by distribution and entry point.
 
@@ -119,9 +128,14 @@ class Plugins:
         """The names of a family's strategies, sorted."""
         return sorted(name for its_family, name in self.strategies if its_family == family)
 
+    def get(self, family: Family, name: str) -> Strategy | None:
+        """A strategy, or None if it is not installed."""
+        is_default_balancer = (family, name) == ("balancer", nearest.SPEC.name)
+        return self.strategies.get((family, name), DEFAULT_BALANCER if is_default_balancer else None)
+
     def find(self, family: Family, name: str) -> Strategy:
         """A strategy. Raises the error of the plugin called so if that failed, else `UnknownStrategyError`."""
-        strategy = self.strategies.get((family, name))
+        strategy = self.get(family, name)
         if strategy is not None:
             return strategy
         raise self.missing(family, name, self.names(family))

@@ -11,10 +11,10 @@ from typing import TypeAlias
 from msgspec import Struct, structs
 
 from mpreg_core.errors import PluginError, did_you_mean
-from mpreg_core.ids import FAMILIES, Family, PoolTier
+from mpreg_core.ids import Family, PoolTier
 from mpreg_node.config.decode import FAILED, Decoder, field_types, unknown_key
 from mpreg_node.config.load import POOL_TIERS
-from mpreg_node.config.model import DEFAULT_STRATEGIES, Choice, NodeConfig
+from mpreg_node.config.model import DEFAULT_STRATEGIES, SECTION_OF, Choice, NodeConfig
 from mpreg_node.config.problems import ConfigProblems, Path, Problem, problem_at
 from mpreg_node.config.redact import is_secret_key
 from mpreg_node.features.spec import FeatureSpec
@@ -23,7 +23,7 @@ from mpreg_node.plugins.registry import Plugins, Strategy
 
 FLAG = "--plugins"
 TIERS: dict[str, PoolTier] = {"global": "global", "regional": "regional", "local": "local"}
-FAMILY_WORDS: dict[str, Family] = {**{family: family for family in FAMILIES}, "membership": "failure_detector"}
+FAMILY_WORDS: dict[str, Family] = {**{family: family for family in SECTION_OF}, "membership": "failure_detector"}
 """Word -> family: each family's own name and its section's."""
 
 Selected: TypeAlias = Mapping[tuple[PoolTier | None, Family], str]
@@ -115,16 +115,16 @@ class _Resolver:
         self.cause: PluginError | None = None
 
     def pool(self, tier: PoolTier, absent: Collection[Family] = ()) -> PoolStrategies | None:
-        chosen = {family: self.choose(tier, family) for family in FAMILIES if family not in absent}
+        chosen = {family: self.choose(tier, family) for family in SECTION_OF if family not in absent}
         found = {family: each for family, each in chosen.items() if each is not None}
-        return found if len(found) == len(FAMILIES) else None
+        return found if len(found) == len(SECTION_OF) else None
 
     def pool_elsewhere(self, tier: PoolTier) -> PoolStrategies | None:
         """The strategies of a tier that this node is not in; None if one is not installed here: no more than a warning.
 
         A name that resembles an installed one counts as misspelt. The nodes of that tier warn of ignored options.
         """
-        absent = [family for family in FAMILIES if self._is_absent(tier, family)]
+        absent = [family for family in SECTION_OF if self._is_absent(tier, family)]
         known = list(self.warnings)
         strategies = self.pool(tier, absent)
         self.warnings = known
@@ -138,7 +138,7 @@ class _Resolver:
     def _is_absent(self, tier: PoolTier, family: Family) -> bool:
         name, _ = self._name(tier, family)
         is_misspelt = name != DEFAULT_STRATEGIES[family] and did_you_mean(name, self.plugins.names(family))
-        return (family, name) not in self.plugins.strategies and not is_misspelt
+        return self.plugins.get(family, name) is None and not is_misspelt
 
     def _name(self, tier: PoolTier, family: Family) -> tuple[str, Path]:
         """The strategy's name, and the key that says it."""
@@ -221,7 +221,7 @@ class _Resolver:
 
         It was written for another strategy. It is a problem only if that one is installed and lacks it, too.
         """
-        other = self.plugins.strategies.get((family, option.written_for))
+        other = self.plugins.get(family, option.written_for)
         if other is not None and key not in field_types(other.spec.options):
             self.problems.append(self._at(option.path, unknown_key(key, list(field_types(other.spec.options)))))
         else:
@@ -269,6 +269,8 @@ def _parse(item: str, plugins: Plugins) -> tuple[tuple[PoolTier | None, Family],
 
 def _family_of(name: str, plugins: Plugins) -> Family:
     families = [family for family, its_name in plugins.strategies if its_name == name]
+    if name == DEFAULT_STRATEGIES["balancer"]:  # it is always there, and an older plugin of this name keeps the name
+        families = [family for family in families if family != "balancer"] or ["balancer"]
     if len(families) == 1:
         return families[0]
     if families:

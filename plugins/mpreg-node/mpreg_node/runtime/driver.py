@@ -41,6 +41,7 @@ from mpreg_node.kernel.actions import (
     WriteRecord,
 )
 from mpreg_node.runtime import clock
+from mpreg_node.runtime.balancer_watchdog import BalancerWatchdog
 from mpreg_node.runtime.callers import Callers
 from mpreg_node.runtime.companions import Companions
 from mpreg_node.runtime.handlers import Handlers
@@ -111,6 +112,7 @@ class Driver:
         self.seals = seals
         self.opened_ns = self.refused_ns = clock.now_ns()  # when the last sealed datagram was opened, or none could be
         self._callers = callers
+        self._watchdog: BalancerWatchdog | None = None
         self.lag_s = 0.0
         self._disk_failure = ""  # as the node knows it
         self.cut_off: dict[PoolTier, str] = {}  # why the transport reaches nobody in the pool of a tier
@@ -144,6 +146,8 @@ class Driver:
             self.core, self._has_core = self._make_core(bound), True
             self.core.state.cut_off, self.core.state.troubles = self.cut_off, self.outbox.troubles
             self.outbox.is_optional = lambda to: self.core.itself.requests.shortcuts.paths.is_unproven(to)
+            self.core.itself.balancers.on_guarded = partial(self._watch_balancers)  # snapshots omit such a partial
+            stack.callback(self._watch_balancers, False)
             await tasks.start(self.journal.run, self._on_persisted, self._on_storage_failed, self._on_refused)
             self.carry_out(self.core.start(clock.now_ns(), clock.wall_offset_ns()))
             tasks.start_soon(self._keep_time)
@@ -172,6 +176,15 @@ class Driver:
             AskOutside: lambda action: companions.ask(self.core, action),
         }
         tasks.start_soon(self.handlers.run)
+
+    def _watch_balancers(self, is_needed: bool) -> None:
+        """Start or stop the watchdog. A node that has only the default balancer has none."""
+        if is_needed and self._watchdog is None and not self._is_over:
+            on_blocked = partial(setattr, self.core.state, "interrupted_call")
+            self._watchdog = BalancerWatchdog(self.core.itself.balancers.calls, on_blocked)
+        elif not is_needed and self._watchdog is not None:
+            self._watchdog.stop()
+            self._watchdog = None
 
     async def _close(self) -> None:
         with anyio.CancelScope(shield=True):

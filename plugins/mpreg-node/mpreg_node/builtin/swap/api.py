@@ -14,6 +14,7 @@ from mpreg_node.api.rpc import answering
 from mpreg_node.builtin.swap.tickets import Tickets
 from mpreg_node.builtin.swap.transport_swap import TransportSwap
 from mpreg_node.builtin.swap.trial import PATIENCE_S, Trial, Tried, TryCall
+from mpreg_node.features.requests.balancers import ServiceBalancer
 from mpreg_node.features.swap.comparison import CompareCall, Compared
 from mpreg_node.features.swap.feature import Swaps
 from mpreg_node.features.swap.outcomes import AtWork, Swapped, refusal
@@ -55,7 +56,18 @@ class SwapApi:
             )
             for pool in pools.values()
         ]  # fmt: skip
-        return sorted([*self._swaps.at_work(), *transports], key=lambda each: [*pools].index(each.pool))
+        balancers = [
+            AtWork(
+                pool.id, "balancer", self._swaps.balancers.of_pool(pool.tier).strategy, "",
+                self._swaps.balancers.configured(pool.tier).strategy, self._swaps.strategies(pool.id).epoch,
+            )
+            for pool in pools.values()
+        ]  # fmt: skip
+        return sorted([*self._swaps.at_work(), *transports, *balancers], key=lambda each: [*pools].index(each.pool))
+
+    def balancers(self) -> Sequence[ServiceBalancer]:
+        """Return the balancers that this node uses, by service."""
+        return self._swaps.balancers.at_work()
 
     async def swap(
         self,
@@ -92,7 +104,7 @@ class SwapApi:
         return outcome
 
     async def _try(self, pool: PoolId, family: Family, pick: Pick, ticket: str) -> None:
-        """Run a trial at all members. Raise an error if one cannot reach the engine's external service."""
+        """Run a trial at all members. Raise an error if one cannot create a balancer, or reach an engine's store."""
         call, lacks = TryCall(pool, pick.use, pick.options, ticket, family), dict[NodeId, Tried]()
 
         async def ask(member: NodeId) -> None:

@@ -6,7 +6,6 @@ closed, so each member first runs the new one briefly. That instance gets no pro
 
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import Any
@@ -17,6 +16,7 @@ from msgspec import Struct
 
 from mpreg_core import (
     Ask,
+    BalancerContext,
     CompanionContext,
     Effect,
     Family,
@@ -51,21 +51,24 @@ class Tried(Struct, frozen=True):
 
 
 class Trial:
-    """One strategy. It `counts` only for an engine with a companion, which runs for at most `PATIENCE_S`."""
+    """One strategy. It `counts` for a balancer, and for an engine with a companion, which runs up to `PATIENCE_S`."""
 
-    def __init__(self, part: StrategyBinding, context: StrategyContext) -> None:
+    def __init__(self, part: StrategyBinding, context: StrategyContext | BalancerContext) -> None:
         self._part = part
         self._context = context
         self._machine: Any = None
-        self.counts = part.companion is not None
+        self.counts = part.companion is not None or part.family == "balancer"
         self._failure = ""
 
     async def run(self) -> Tried:
         """Load the strategy. If it is an engine with a companion, say whether it can decide."""
         await pause()
-        with suppress(Exception):  # the swap itself reports a strategy that cannot be created
+        try:
             await anyio.to_thread.run_sync(run_throttled, partial(self._part.create, self._context))
-        if not self.counts:
+        except Exception as error:
+            if self._part.family == "balancer":  # for the other families, the swap itself reports it
+                return Tried(str(error))
+        if self._part.companion is None:
             return Tried()
         self._machine = self._part.create(self._context)
         asking, questions = anyio.create_memory_object_stream[Struct](inf)
@@ -83,6 +86,7 @@ class Trial:
 
     async def _run_companion(self, questions: AsyncIterator[Struct], answer: SendMessage) -> None:
         context = self._context
+        assert isinstance(context, StrategyContext)
         place = context.me.id, context.federation, context.pool
         assert self._part.companion is not None
         try:

@@ -52,6 +52,15 @@ ADVICE: dict[str, tuple[str, str]] = {
         "force-leave ID`. If it runs, see `mpreg health` there, and check its `network.advertise_host` and the "
         "firewalls.",
     ),
+    "balancer_failed": (
+        "Requests are served, but this node chooses their instances with the default balancer.",
+        "Fix the plugin, test it with `mpreg plugins check`, and restart the node. Or select another balancer or other "
+        "options. `mpreg strategy list` at the node shows the services.",
+    ),
+    "balancer_missing": (
+        "Requests are served, but this node chooses their instances with the balancer of its tier.",
+        "Install the same version of the plugin on all nodes and restart them, or select another balancer.",
+    ),
     "lost_nodes": (
         "They may be dead, or cut off with their hub. Services that only they served are unavailable.",
         "Check that their machines are up. Restart the hub, or let them join another one.",

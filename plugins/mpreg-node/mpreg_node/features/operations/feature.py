@@ -86,7 +86,7 @@ class Operations(Feature):
         self.findings.say(replace(each, since_ms=max(0, each.since_ms + ahead_ms)) for each in found)
 
     def _of_plugins(self) -> list[Finding]:
-        state, found = self.state, list[Problem]()
+        state, found = self.state, list[Problem](self.context.balancers.problems())
         for name, feature in self.context.plugin_features.items():
             state.core_errors.attempt(f"the checks of feature {name}", lambda it: found.extend(it.problems()), feature)
         return [Finding(kind, where, shortened(what), state.wall_ms) for kind, where, what in found]

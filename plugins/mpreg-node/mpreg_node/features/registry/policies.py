@@ -1,7 +1,8 @@
 """The replicated keys that configure a service for the whole federation, and their validation."""
 
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Annotated, Generic, TypeVar
+from typing import Annotated, Any, Generic, TypeAlias, TypeVar
 
 from msgspec import Meta, Struct, ValidationError, convert
 
@@ -15,6 +16,9 @@ from mpreg_node.features.registry.failover import Failover
 
 PolicyT = TypeVar("PolicyT")
 
+CheckBalancer: TypeAlias = Callable[[str, Mapping[str, Any]], object]
+"""Gets the name and the options of a balancer. Raises `InvalidInputError` if this node cannot use them."""
+
 
 class SplitShare(Struct, frozen=True, forbid_unknown_fields=True):
     """The instances with all these `tags` get `percent` of the requests."""
@@ -26,11 +30,13 @@ class SplitShare(Struct, frozen=True, forbid_unknown_fields=True):
 class ServicePolicy(Struct, frozen=True, forbid_unknown_fields=True):
     """With `fail_open`, unhealthy instances get requests while no healthy or degraded one is left.
 
-    The requests that `split` leaves go to the instances that none of its shares selects.
+    The requests that `split` leaves go to the instances that none of its shares selects. `balancer` is a name, or
+    the name as `strategy` beside its options.
     """
 
     fail_open: bool = False
     split: Annotated[tuple[SplitShare, ...], Meta(max_length=SPLIT_SHARES_MAX)] = ()
+    balancer: str | dict[str, Any] | None = None
 
     def __post_init__(self) -> None:
         if (percent := round(sum(it.percent for it in self.split), 9)) > 100:
@@ -39,6 +45,15 @@ class ServicePolicy(Struct, frozen=True, forbid_unknown_fields=True):
             raise ValueError("two shares of `split` have the same tags")
         if len({name for it in self.split for name in it.tags}) > TAGS_MAX:
             raise ValueError(f"`split` names more than {TAGS_MAX} tags")
+        name = self.balancer.get("strategy") if isinstance(self.balancer, dict) else self.balancer
+        if self.balancer is not None and not (isinstance(name, str) and name):
+            raise ValueError('`balancer` has no name: write "<name>" or {"strategy": "<name>", "<option>": <value>}')
+
+    def named_balancer(self) -> tuple[str, dict[str, Any]]:
+        """Return the name of the balancer, which is empty if there is none, and its options."""
+        if not isinstance(self.balancer, dict):
+            return self.balancer or "", {}
+        return self.balancer["strategy"], {key: value for key, value in self.balancer.items() if key != "strategy"}
 
 
 @dataclass(frozen=True, eq=False)
@@ -63,14 +78,20 @@ SERVICE_POLICY = PolicyKind(
     SERVICE_POLICIES,
     ServicePolicy,
     "service policy",
-    '{"fail_open": <true or false>, "split": [{"tags": {"<name>": "<value>"}, "percent": <0 to 100>}]}',
+    '{"fail_open": <true or false>, "split": [{"tags": {"<name>": "<value>"}, "percent": <0 to 100>}], '
+    '"balancer": "<name>"}',
 )
 
 
-def check_policy(key: str, value: Json, scope: Scope) -> None:
+def check_policy(key: str, value: Json, scope: Scope, check_balancer: CheckBalancer | None = None) -> None:
     """Raise `InvalidInputError` if a policy's key gets an invalid value, or a scope other than `federation`."""
     for kind in (FAILOVER, SERVICE_POLICY):
         if key.startswith(kind.prefix):
-            kind.read(value, key)
+            policy = kind.read(value, key)
             if scope != "federation":
                 raise InvalidInputError(f"expected scope federation for a {kind.name}, got {scope}", where=key)
+            if check_balancer is not None and isinstance(policy, ServicePolicy) and policy.balancer:
+                try:
+                    check_balancer(*policy.named_balancer())
+                except InvalidInputError as error:
+                    raise InvalidInputError(error.message, where=key) from error

@@ -222,7 +222,7 @@ class Decisions(Feature):
         """
         if not gone:
             check_key(key)
-            check_policy(key, value, scope)
+            check_policy(key, value, scope, self._replication.check_balancer)
         full = full_key(scope, pool, key) if pool else self._replication.scopes.full(scope, key)
         if not own:
             check_free(full)

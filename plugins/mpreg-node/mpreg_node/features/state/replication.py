@@ -29,6 +29,7 @@ from mpreg_node.crdt.registers import Decision, Lease
 from mpreg_node.crdt.store import StateStore
 from mpreg_node.crdt.version import encode
 from mpreg_node.features.registry.policies import (
+    CheckBalancer,
     PolicyKind,
     PolicyT,
     check_policy,
@@ -85,6 +86,7 @@ class Replication(Feature):
         without_it = "this node then gets its keys only from its pools"
         self.journaled = JournaledStore(state, self.store, STATE_JOURNAL, without_it, self.store.known_keys)
         self.on_merged: Callable[[FullKey], None] = lambda full: None  # another replica's version changed a key
+        self.check_balancer: CheckBalancer | None = None
         self.at_end = self.journaled.write
         self.items = {STATE: Topic(self.on_remote, self._is_news)}
 
@@ -125,7 +127,7 @@ class Replication(Feature):
         Raises as `StateStore.put`, `InvalidInputError` for a bad policy, and `LateWriteError` outside its window.
         """
         check_key(key)
-        check_policy(key, value, scope)
+        check_policy(key, value, scope, self.check_balancer)
         full, wall_ms = self.scopes.full(scope, key), self._state.wall_ms
         after = 0 if window is None else place_in(window, self.store.stamp(full), wall_ms)
         change = self.store.put(full, value, policy, if_version, lease, wall_ms=wall_ms, after=after)

@@ -6,7 +6,8 @@
 3. Commit: when all present members announce the new protocol, the coordinator proposes to activate the new strategy.
 4. Roll back: after a time-out, also if the coordinator has failed, any member proposes to keep only the old strategy.
 
-A member that was offline fetches the current decision from others.
+A transport or a balancer is committed right after the preflight. A member that was offline fetches the current
+decision from others.
 """
 
 from collections.abc import Callable, Mapping
@@ -19,6 +20,7 @@ from mpreg_core import (
     NS_PER_MS,
     NS_PER_S,
     PLANES,
+    BalancerContext,
     ChannelRefused,
     Closed,
     ConflictError,
@@ -63,7 +65,17 @@ from mpreg_node.features.swap.outcomes import (
 )
 from mpreg_node.features.swap.preflight import Preflight
 from mpreg_node.features.swap.reconciler import WARM_NS, Reconciler
-from mpreg_node.features.swap.record import CONFIGURED, FAMILIES, KEY, Change, Pick, Strategies, as_decided, write
+from mpreg_node.features.swap.record import (
+    CONFIGURED,
+    EXCLUSIVE,
+    FAMILIES,
+    KEY,
+    Change,
+    Pick,
+    Strategies,
+    as_decided,
+    write,
+)
 from mpreg_node.features.swap.retries import SwapRetry
 from mpreg_node.features.swap.stragglers import StragglerRepair
 from mpreg_node.features.swap.transports import OwnTransports
@@ -89,6 +101,7 @@ class Swaps(Feature):
     def __init__(self, context: FeatureContext) -> None:
         self._state = context.state
         self._decisions = context.decisions
+        self.balancers = context.balancers
         self.reconciler = Reconciler(context)
         self.engines = EngineSwap(
             context, lambda tier, pick: self.reconciler.part(tier, "consensus", pick), lambda text: self.on_change(text)
@@ -147,7 +160,7 @@ class Swaps(Feature):
     def _save(self) -> None:
         """An engine writes down its own decisions, but the node needs these before it has an engine."""
         pools = [stack.pool for stack in self._state.lowest_first()]
-        known = {pool: each for pool in pools if (each := self.strategies(pool)).runs}
+        known = {pool: each for pool in pools if (each := self.strategies(pool)).runs or each.balancer}
         if known != self._saved and self._state.settings.durable:
             self._saved = known
             self._journal.append(msgpack.encode(known), checkpoint=True)
@@ -192,11 +205,11 @@ class Swaps(Feature):
         `shadow`: the new strategy only works beside the old one, for `within_ns`, or until the next swap begins.
         """
         stack = self._stack(pool)
-        if family not in (*FAMILIES, "consensus", "transport"):
-            raise InvalidInputError(f"expected one of {', '.join(FAMILIES)}, consensus, transport, got {family!r:.80}")
+        if family not in (*FAMILIES, *EXCLUSIVE):
+            raise InvalidInputError(f"expected one of {', '.join((*FAMILIES, *EXCLUSIVE))}, got {family!r:.80}")
         if family == "consensus" and (why := why_not(stack)):
             raise ConflictError(f"{self._state.id}: {why}")
-        if family in ("consensus", "transport") and shadow:
+        if family in EXCLUSIVE and shadow:
             raise InvalidInputError(f"two {family} strategies cannot run side by side: swap it without --shadow")
         self._check_free(pool)
         try:
@@ -267,7 +280,7 @@ class Swaps(Feature):
                 answer(UnavailableError(f"{stack.pool} has committed another swap meanwhile: try again"))
 
         value = self.strategies(stack.pool).prepared(change)
-        if family == "transport":  # all members have tried it
+        if family in ("transport", "balancer"):  # all members have tried it
             value = value.committed()
         self._propose(stack, value, decided, min(DECIDE_NS, within_ns))
 
@@ -355,12 +368,17 @@ class Swaps(Feature):
         """The present members of a pool of this node. Raises `NotFoundError`."""
         return [member.id for member in self._stack(pool).table.present()]
 
-    def trial(self, pool: PoolId, family: Family, pick: Pick) -> tuple[StrategyBinding, StrategyContext] | None:
+    def trial(
+        self, pool: PoolId, family: Family, pick: Pick
+    ) -> tuple[StrategyBinding, StrategyContext | BalancerContext] | None:
         """A strategy to try, and its context. None if it runs. Raises `NotFoundError`, and what the strategy raises."""
         stack = self._stack(pool)
         if self.strategies(pool).pick(family) == pick:
             return None
-        return self.reconciler.part(stack.tier, family, pick), _trial_context(self._state, stack, family)
+        part = self.reconciler.part(stack.tier, family, pick)
+        if family == "balancer":
+            return part, self.balancers.context("")
+        return part, _trial_context(self._state, stack, family)
 
     def compare(self, pool: PoolId) -> Compared:
         """Compare the shadow strategy with the active one at this node. Raises `NotFoundError`."""

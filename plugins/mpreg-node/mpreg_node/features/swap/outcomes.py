@@ -22,6 +22,7 @@ Answer = Callable[[Any], None]
 """Gets the outcome of a swap, or an error."""
 
 SILENT = "did not respond: if it runs, unblock its swap plugin; if not, try again as soon as it is back"
+NO_BALANCERS = "its release has no balancers: upgrade it to 0.4 or later"
 
 
 class Swapped(Struct, frozen=True):
@@ -55,6 +56,8 @@ class AtWork(Struct, frozen=True):
 def not_for_all(tier: PoolTier, family: Family, use: str) -> InvalidInputError:
     """Return the error for options with a secret: every viewer may read a pool's decisions."""
     remedy = "name a file on each member instead, if the strategy has an option for that"
+    if family == "balancer":
+        remedy = f"write them into tiers.{tier}.balancer of each member, and run `mpreg reload` there"
     if family == "transport":
         remedy = (
             f"write the options into tiers.{tier}.transport of each member, run `mpreg reload` there, and swap without"

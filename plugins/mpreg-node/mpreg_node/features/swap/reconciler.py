@@ -71,11 +71,14 @@ class Reconciler:
         self._state = context.state
         self._beside = context.beside
         self._find = context.find_strategy
+        self._balancers = context.balancers
         self._leads: dict[tuple[PoolTier, Family], Pick] = {}  # by tier: a node has one pool of each
         self.runs: dict[tuple[PoolId, Family], FamilyState] = {}
 
     def part(self, tier: PoolTier, family: Family, pick: Pick) -> StrategyBinding:
         """A strategy with its options. Raises `PluginError`, `ValidationError`, and what the strategy raises."""
+        if pick == CONFIGURED and family == "balancer":
+            return self._balancers.configured(tier)
         if pick == CONFIGURED:
             return next(part for part in self._state.parts_of(tier) if part.family == family)
         return part_of(self.chosen(family, pick))
@@ -111,7 +114,7 @@ class Reconciler:
         if part.family == "transport":
             uses_sockets = self._find("transport", part.strategy).spec.proves_source
             return self._state.settings.relays.get(stack.tier, "") == ("" if uses_sockets else part.strategy)
-        leads = stack.leading(part.family).part
+        leads = self._balancers.of_pool(stack.tier) if part.family == "balancer" else stack.leading(part.family).part
         return (leads.strategy, leads.options) == (part.strategy, part.options)
 
     def begin_with(self, strategies: Strategies, pool: PoolId) -> PoolTier:
@@ -123,6 +126,7 @@ class Reconciler:
                 self._leads[tier, family] = pick
             except Exception as error:
                 self._state.core_errors.add(f"creating the {family} {pick}", error)
+        self._swap_balancer(tier, strategies.pick("balancer"))
         return tier
 
     def enter(self, stack: PoolStack) -> None:
@@ -148,6 +152,8 @@ class Reconciler:
 
     def follow(self, stack: PoolStack, strategies: Strategies) -> Iterator[tuple[Family, Pick]]:
         """Take the next step towards the pool's decision. Return the strategies that are active from now on."""
+        if self._swap_balancer(stack.tier, strategies.pick("balancer")):
+            yield "balancer", strategies.pick("balancer")
         swap = strategies.swap
         for family in FAMILIES:
             run, wanted = self.runs[stack.pool, family], strategies.pick(family)
@@ -161,6 +167,13 @@ class Reconciler:
                 run.is_old = False
             elif run.beside is not None and (not run.is_old or self._state.now_ns - run.since_ns >= LINGER_NS):
                 self._end(stack, family, run)
+
+    def _swap_balancer(self, tier: PoolTier, pick: Pick) -> bool:
+        """Activate a balancer at once: it has no protocol. Return True if it is new, and can run here."""
+        if self._leads.get((tier, "balancer"), CONFIGURED) == pick:
+            return False
+        self._leads[tier, "balancer"] = pick
+        return self._balancers.swap(tier, pick.use, pick.options)
 
     def _prepare(self, stack: PoolStack, family: Family, run: FamilyState, pick: Pick) -> None:
         if pick in (run.beside, run.broken):

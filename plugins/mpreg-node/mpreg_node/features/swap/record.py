@@ -16,6 +16,9 @@ KEY = "mpreg.strategies"
 FAMILIES: tuple[Family, ...] = ("failure_detector", "gossip", "routing")
 """The families whose strategies can run side by side. Consensus engines cannot: see `engine_swap.py`."""
 
+EXCLUSIVE: tuple[Family, ...] = ("consensus", "transport", "balancer")
+"""The other families. They have no shadow mode."""
+
 
 class Pick(Struct, frozen=True):
     """A strategy and its options. Without a name: what each node has in its configuration."""
@@ -64,7 +67,8 @@ class Strategies(Struct, frozen=True):
     """The strategies in force, by family, and the swap under way.
 
     `epoch` counts the swaps that were committed; `done` is the id of the last one. `undone` says why the last swap was
-    rolled back. `engine` is the consensus engine, if it was ever swapped.
+    rolled back. `engine` is the consensus engine, if it was ever swapped. `balancer` is not in `runs`, where an
+    unknown family would make the record unreadable for release 0.3.
     """
 
     epoch: int = 0
@@ -73,11 +77,14 @@ class Strategies(Struct, frozen=True):
     done: str = ""
     undone: str = ""
     engine: Engine | None = None
+    balancer: Pick | None = None
 
     def pick(self, family: Family) -> Pick:
         """Return the active strategy of a family."""
         if family == "consensus" and self.engine is not None:
             return self.engine.pick
+        if family == "balancer":
+            return self.balancer or CONFIGURED
         return self.runs.get(family, CONFIGURED)
 
     def aim(self, family: Family) -> Pick:
@@ -92,8 +99,12 @@ class Strategies(Struct, frozen=True):
     def committed(self, engine: Engine | None = None) -> "Strategies":
         """The new strategy leads. `engine`: if it is the consensus engine."""
         assert self.swap is not None
-        runs = self.runs if engine is not None else {**self.runs, self.swap.family: self.swap.to}
-        return Strategies(self.epoch + 1, runs, done=self.swap.id, engine=engine or self.engine)
+        done = structs.replace(self, epoch=self.epoch + 1, swap=None, done=self.swap.id, undone="")
+        if engine is not None:
+            return structs.replace(done, engine=engine)
+        if self.swap.family == "balancer":
+            return structs.replace(done, balancer=self.swap.to)
+        return structs.replace(done, runs={**self.runs, self.swap.family: self.swap.to})
 
     def without_shadow(self) -> "Strategies":
         """The strategy in the shadow ends."""
