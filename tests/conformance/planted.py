@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+import planted_balancers
 import planted_ends
 import planted_impure
 import planted_late
@@ -475,6 +476,7 @@ GAPS = engine(Gaps)
 """This one conforms: the index is an order, and no count."""
 
 PLANTED = (
+    *planted_balancers.PLANTED,
     ("a pool forms", gossip(NeverTells)),
     ("purity", planted_impure.SPEC),
     ("purity", planted_late.SPEC),

@@ -8,6 +8,9 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from mpreg_testkit.conformance.balancer_inputs import FakeCandidate as FakeCandidate
+    from mpreg_testkit.conformance.balancer_inputs import FakeRequest as FakeRequest
+    from mpreg_testkit.conformance.balancer_inputs import balancer_context as balancer_context
     from mpreg_testkit.conformance.kit import check_strategy as check_strategy
     from mpreg_testkit.conformance.report import Finding as Finding
     from mpreg_testkit.conformance.report import Report as Report
@@ -42,6 +45,7 @@ if TYPE_CHECKING:
     from mpreg_testkit.sim.world import World as World
 
 _EXPORTS = {
+    "conformance.balancer_inputs": "FakeCandidate FakeRequest balancer_context",
     "conformance.kit": "check_strategy",
     "conformance.report": "Finding Report",
     "conformance.subject": "Pool Subject",

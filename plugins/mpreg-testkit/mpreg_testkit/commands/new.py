@@ -35,6 +35,8 @@ class Template:
     option: str
     edits: Mapping[str, str]
     needs: str
+    context: str = "StrategyContext"
+    has_protocol: bool = True  # it has messages and a snapshot
 
 
 UNKNOWN_SOURCE = "file:///PATH-OF-MPREG"
@@ -71,6 +73,7 @@ TEMPLATES = {
         },
         needs="DIGEST_FANOUT, FRAME_BYTES_MAX, NOTHING, NS_PER_S, Delivered, Effects, Emit, GossipContext, Item, "
         "Member, NodeId, Send",
+        context="GossipContext",
     ),
     "routing": Template(
         machine="Straight",
@@ -87,6 +90,23 @@ TEMPLATES = {
         },
         needs="NOTHING, Effects, Forward, Local, NodeId, Policy, Refuse, Route, StrategyContext, Target, View, ns",
     ),
+    "balancer": Template(
+        machine="LeastBusy",
+        message="",
+        hook="mpreg_balancers",
+        contract="Balancer",
+        spec="BalancerSpec",
+        option='    - `calls_per_level`: how many calls each level of distance counts as.\n    """\n\n    '
+        "calls_per_level: Annotated[float, Meta(ge=0, le=1_000_000)] = 4.0\n",
+        edits={
+            "    calls_per_level = 4.0\n\n": "",
+            "        self.rng = context.rng\n": "        self.rng = context.rng\n"
+            "        self.calls_per_level = options.calls_per_level\n",
+        },
+        needs="BalancerCandidate, BalancerContext, BalancerRequest",
+        context="BalancerContext",
+        has_protocol=False,
+    ),
 }
 
 
@@ -98,7 +118,7 @@ def command(
         typer.Option(metavar="NAME", help="The strategy's name. Default: the directory's name.", show_default=False),
     ] = None,
 ) -> None:
-    """Create a plugin project for a failure detector, gossip strategy or router. It works and has tests.
+    """Create a plugin project for a failure detector, gossip strategy, router or balancer. It works and has tests.
 
     Example: mpreg plugins new mpreg-mine --family gossip
     """
@@ -197,7 +217,6 @@ def project(name: str, family: str, source: str = UNKNOWN_SOURCE) -> dict[str, s
     """Return the files of a project, by their path in it. Its tox installs mpreg from `source`."""
     template, package = TEMPLATES[family], f"mpreg_{name}"
     kind = _class_name(name)
-    context = "GossipContext" if family == "gossip" else "StrategyContext"
     values = {
         "name": name,
         "source": source,
@@ -206,8 +225,8 @@ def project(name: str, family: str, source: str = UNKNOWN_SOURCE) -> dict[str, s
         "kind": kind,
         "family": family,
         "hook": template.hook,
-        "imports": ", ".join(sorted((template.contract, template.spec, context))),
-        "context": context,
+        "imports": ", ".join(sorted((template.contract, template.spec, template.context))),
+        "context": template.context,
         "contract": template.contract,
         "spec": template.spec,
         "message": template.message,
@@ -223,9 +242,13 @@ def project(name: str, family: str, source: str = UNKNOWN_SOURCE) -> dict[str, s
         f"{package}/plugin.py": PLUGIN if template.message else PLUGIN.replace(_MESSAGE_IMPORT, ""),
         "tests/test_conformance.py": TESTS,
     }
+    if not template.has_protocol:
+        for old, new in _WITHOUT_PROTOCOL.items():
+            files = {path: text.replace(old, new) for path, text in files.items()}
     made = {path: _filled(text, values) for path, text in files.items()}
     made[f"{package}/machine.py"] = _machine(template, kind, package)
-    made[f"{package}/messages.py"] = _messages(template)
+    if template.has_protocol:
+        made[f"{package}/messages.py"] = _messages(template)
     return made
 
 
@@ -252,14 +275,18 @@ def _machine(template: Template, kind: str, package: str) -> str:
     top = ["from collections import deque"] if "deque" in source else []
     top += ["from collections.abc import Sequence"] if "Sequence[" in source else []
     top += ["from typing import Any"] if "Any)" in source else []
+    output = "effects" if template.has_protocol else "choices"
     own = ", ".join(sorted(filter(None, ("Snapshot", template.message))))
+    messages = (
+        f"from msgspec import Struct\n\nfrom {package}.messages import {own}\n" if template.has_protocol else "\n"
+    )
     return (
-        '"""The strategy: a pure machine. Time and randomness come in, effects go out; see mpreg\'s '
+        f'"""The strategy: a pure machine. Time and randomness come in, {output} go out; see mpreg\'s '
         'contracts."""\n\n'
         + "\n".join(top)
         + "\n\nfrom mpreg_core import (\n"
         + "".join(f"    {each},\n" for each in template.needs.split(", "))
-        + f")\nfrom msgspec import Struct\n\nfrom {package}.messages import {own}\n"
+        + f")\n{messages}"
         + f"from {package}.options import {kind}Options\n\n\n{source}"
     )
 
@@ -278,6 +305,15 @@ def _messages(template: Template) -> str:
 
 
 _MESSAGE_IMPORT = "from {package}.messages import {message}\n"
+
+_WITHOUT_PROTOCOL = {
+    "from typing import Any\n": "",
+    "{contract}[Any]": "{contract}",
+    "for one pool": "for one service",
+    "    messages={messages},\n": "",
+    "| `messages.py` | its wire messages |\n": "",
+}
+"""The edits of the texts below for a balancer."""
 
 SNAPSHOT = '''
 

@@ -11,6 +11,7 @@ from mpreg_core import AnySpec, ConfigError, Family, MergePolicySpec
 from mpreg_core.errors import in_words, place_of
 from mpreg_node.config.decode import field_types
 from mpreg_node.config.quantities import with_plain_numbers
+from mpreg_testkit.conformance import balancer_checks as balancer
 from mpreg_testkit.conformance import consensus_checks as consensus
 from mpreg_testkit.conformance import detector_checks as detector
 from mpreg_testkit.conformance import gossip_checks as gossip
@@ -113,6 +114,18 @@ CHECKS: Sequence[Check] = (
         router.members_are_reached,
         router.requests_arrive,
         router.what_is_gone_is_not_taken,
+    ),
+    *_checks(
+        ("balancer",),
+        balancer.choices_are_candidates,
+        balancer.ranks_are_numbers,
+        balancer.inputs_stay_unchanged,
+        balancer.idle_instances_get_work,
+        balancer.shares_are_followed,
+        balancer.memory_is_bounded,
+        balancer.purity,
+        machine.determinism,
+        machine.options,
     ),
     *_checks(
         ("transport",),

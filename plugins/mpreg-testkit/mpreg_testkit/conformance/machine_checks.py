@@ -8,6 +8,7 @@ import msgspec
 from msgspec import Struct
 
 from mpreg_core import NS_PER_S, NodeId, ns
+from mpreg_testkit.conformance.balancer_checks import digest_of_choices
 from mpreg_testkit.conformance.extremes import held_by, hostile_messages, sizes
 from mpreg_testkit.conformance.report import NoPoolError, NotApplicableError, NotConformingError
 from mpreg_testkit.conformance.sources import impure_import
@@ -52,11 +53,11 @@ def purity(subject: Subject) -> None:
 
 
 def determinism(subject: Subject) -> None:
-    """The same seed gives the same frames, also if Python's hash seed differs."""
-    seed = subject.seeds[0]
+    """The same seed gives the same frames or choices, also if Python's hash seed differs."""
+    seed, output = subject.seeds[0], "choices" if subject.family == "balancer" else "frames"
     first, second = digest_of(subject, seed), digest_of(subject, seed)
     if first != second:
-        raise NotConformingError("the same frames from the same seed", "other frames in the same process", seed)
+        raise NotConformingError(f"the same {output} from the same seed", f"other {output} in the same process", seed)
     if not subject.name:
         raise NotApplicableError("tried in one process only: the strategy has no importable name")
     options = msgspec.json.encode(subject.options).decode()
@@ -74,12 +75,14 @@ def determinism(subject: Subject) -> None:
             raise NotConformingError("a run in a process of its own", done.stderr.strip().rpartition("\n")[2], seed)
         if done.stdout.strip() != first:
             raise NotConformingError(
-                "the same frames whatever the hash seed", f"other frames with PYTHONHASHSEED={hash_seed}", seed
+                f"the same {output} whatever the hash seed", f"other {output} with PYTHONHASHSEED={hash_seed}", seed
             )
 
 
 def digest_of(subject: Subject, seed: int) -> str:
-    """A hash over every frame of a busy run."""
+    """A hash over every frame of a busy run, or over the choices of a balancer."""
+    if subject.family == "balancer":
+        return digest_of_choices(subject, seed)
     pool = _busy(subject, None, seed)
     return pool.world.digest()
 
@@ -201,7 +204,10 @@ def _try_option(subject: Subject, name: str, value: Any) -> None:
     except (msgspec.ValidationError, ValueError):
         return
     try:
-        Subject(subject.spec, chosen).pool(3, 1).world.run(3)
+        if subject.family == "balancer":
+            digest_of_choices(Subject(subject.spec, chosen), 1)
+        else:
+            Subject(subject.spec, chosen).pool(3, 1).world.run(3)
     except NotConformingError:
         return  # the value is useless but valid, which is the operator's choice
     except Exception as error:

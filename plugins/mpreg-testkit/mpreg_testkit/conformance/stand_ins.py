@@ -12,6 +12,9 @@ from mpreg_core import (
     NOTHING,
     NS_PER_MS,
     NS_PER_S,
+    BalancerCandidate,
+    BalancerContext,
+    BalancerRequest,
     ConsensusContext,
     ConsensusSpec,
     Decided,
@@ -371,3 +374,28 @@ DICTATOR = ConsensusSpec(
 STRAIGHT = RouterSpec(
     name="straight", summary="Routes directly, else to the parent hub.", options=NoOptions, create=Straight
 )
+
+
+class LeastBusy:
+    """Sends each request to the candidate with the fewest calls for its weight. Distance counts as further calls."""
+
+    calls_per_level = 4.0
+
+    def __init__(self, context: BalancerContext, options: NoOptions) -> None:
+        self.rng = context.rng
+
+    def choose(
+        self, now_ns: int, request: BalancerRequest, candidates: Sequence[BalancerCandidate]
+    ) -> BalancerCandidate | None:
+        """Return a candidate with a free slot, or None to wait for the first slot that frees."""
+        if request.key:
+            return candidates[0]  # all nodes agree on the first one for a sticky key
+        usable = [it for it in candidates if it.state != "full"]
+        return min(usable, key=lambda it: (self.cost(it), self.rng.random()), default=None)
+
+    def cost(self, candidate: BalancerCandidate) -> float:
+        return (candidate.in_flight + candidate.level * self.calls_per_level) / candidate.weight
+
+    def rank(self, now_ns: int, request: BalancerRequest) -> float:
+        """A waiting request with a higher priority goes first."""
+        return -request.priority

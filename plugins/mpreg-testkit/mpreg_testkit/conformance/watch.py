@@ -61,7 +61,7 @@ class Watch:
         """A `create` whose machines are watched."""
 
         def made(context: Any) -> Watched:
-            with self._guard():
+            with self.guard():
                 machine = create(context)
             self.machines.append(machine)
             return Watched(machine, self)
@@ -79,7 +79,7 @@ class Watch:
         if machine.next_deadline() != before:
             self.say("deadlines", f"next_deadline changed from call to call: {before}, {machine.next_deadline()}")
         try:
-            with self._guard():
+            with self.guard():
                 effects = getattr(machine, name)(now_ns, *arguments)
         except ImpureError as error:
             self.say("purity", f"{name} called {error}")
@@ -151,7 +151,7 @@ class Watch:
             self.say("snapshot", f"it has {size} bytes, more than {SNAPSHOT_BYTES_MAX}")
 
     @contextmanager
-    def _guard(self) -> Iterator[None]:
+    def guard(self) -> Iterator[None]:
         """Make the forbidden functions raise while a machine runs."""
         if not self.guarded:
             yield
