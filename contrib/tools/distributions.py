@@ -1,7 +1,7 @@
 """The distributions of a release, as the root's pyproject.toml lists them. They have one version.
 
-`python contrib/tools/distributions.py 0.4.0` gives them that version. `contrib/mpreg-gossip-ring` is not one of them:
-it shows how somebody else's plugin looks.
+`python contrib/tools/distributions.py 0.4.0` gives them that version. The plugins in `contrib` are not among them:
+they show how somebody else's plugin looks.
 """
 
 import os

@@ -26,6 +26,7 @@ import mpreg_node
 from mpreg_cli.program.option_docs import descriptions, rows
 from mpreg_core import hookspecs
 from mpreg_core.contracts import effects, events, failure_detector, machine, router, service
+from mpreg_core.contracts.balancer import Balancer, BalancerCandidate, BalancerContext, BalancerRequest
 from mpreg_core.contracts.caller import Call, Caller, CallerSpec
 from mpreg_core.contracts.command import CommandSpec
 from mpreg_core.contracts.consensus import ConsensusEngine, Proposal, Voters
@@ -35,7 +36,7 @@ from mpreg_core.contracts.members import Member, Speaks
 from mpreg_core.contracts.outside import AskingEngine, CompanionContext, Outside
 from mpreg_core.contracts.router import Forward, Local, Refuse, Router, Target, View
 from mpreg_core.contracts.service import ServiceContext, ServicePlan, ServiceSpec
-from mpreg_core.contracts.strategy import ConsensusContext, GossipContext, StrategyContext, StrategySpec
+from mpreg_core.contracts.strategy import BalancerSpec, ConsensusContext, GossipContext, StrategyContext, StrategySpec
 from mpreg_core.contracts.transport import Transport
 from mpreg_core.toolbox import outliers, pause_guard, routing, timers
 from mpreg_node.config.model import SECTION_OF, NodeConfig, Section
@@ -73,6 +74,11 @@ CONTRACTS = (
     Refuse,
     Local,
     Transport,
+    Balancer,
+    BalancerSpec,
+    BalancerContext,
+    BalancerRequest,
+    BalancerCandidate,
 )
 """What every author needs first, then family by family."""
 
@@ -87,6 +93,7 @@ HOOK_EXAMPLES = {
     "mpreg_failure_detectors": "plugins/mpreg-detector-swim/mpreg_detector_swim/plugin.py",
     "mpreg_consensus_engines": "plugins/mpreg-consensus-raft/mpreg_consensus_raft/plugin.py",
     "mpreg_routers": "plugins/mpreg-routing-hub/mpreg_routing_hub/plugin.py",
+    "mpreg_balancers": "plugins/mpreg-balancer-nearest/mpreg_balancer_nearest/plugin.py",
     "mpreg_services": "plugins/mpreg-admin-http/mpreg_admin_http/plugin.py",
     "mpreg_merge_policies": "contrib/examples/span.py",
     "mpreg_callers": "plugins/mpreg-applications/mpreg_applications/plugin.py",

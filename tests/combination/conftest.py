@@ -31,6 +31,7 @@ OTHERS: Mapping[str, Mapping[str, str]] = {
     "alt": {"failure_detector": "phi", "gossip": "plumtree", "consensus": "raft", "routing": "graph"},
     "detector": {"failure_detector": "phi"},
     "routing": {"routing": "graph"},
+    **({"balancer": {"balancer": "cheapest"}} if HERE == "balancer" else {}),  # only its own environment has it
 }
 """Combination -> the strategies it has in place of the defaults."""
 
@@ -88,8 +89,8 @@ def is_alone() -> bool:
 
 @pytest.fixture
 def strategies(combination: str) -> dict[str, str]:
-    """Family -> strategy of the combination."""
-    return {**DEFAULTS, **OTHERS[combination]}
+    """Family -> strategy of the combination, for the families that the status of a pool names."""
+    return {family: OTHERS[combination].get(family, name) for family, name in DEFAULTS.items()}
 
 
 @pytest.fixture

@@ -25,7 +25,11 @@ def bare(mpreg):
 
 @pytest.mark.parametrize(
     ("package", "below"),
-    [("mpreg_core", []), ("mpreg_client", ["mpreg_core"]), ("mpreg_node", ["mpreg_client", "mpreg_core"])],
+    [
+        ("mpreg_core", []),
+        ("mpreg_client", ["mpreg_core"]),
+        ("mpreg_node", ["mpreg_balancer_nearest", "mpreg_client", "mpreg_core"]),
+    ],
 )
 def test_every_module_imports_without_a_plugin(package, below):
     program = f"""

@@ -30,7 +30,7 @@ async def first_change(events, change, member):
                 return event
 
 
-async def test_a_federation_forms_works_and_says_good_bye(grow, strategies):
+async def test_a_federation_forms_works_and_says_good_bye(grow, strategies, combination):
     async with grow() as tree:
         for node in tree.values():
             for pool in node.status().pools:
@@ -47,6 +47,8 @@ async def test_a_federation_forms_works_and_says_good_bye(grow, strategies):
 
         await tree["c2"].serve("double", double)
         assert (await once_known(tree["g"], "double", 21)).payload == 42
+        balancers = {it.strategy for node in tree.values() for it in node.feature("swap").balancers()}
+        assert balancers == {"cheapest" if combination == "balancer" else "nearest"}
 
         await tree["c1"].state.put("colour", "blue", scope="federation")
         with anyio.fail_after(KNOWN_S):

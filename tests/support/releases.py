@@ -95,7 +95,8 @@ def install(commit, folder):
     installation = Installation(commit, home / "bin" / "python", source)
     projects = [source, source / "mpreg_core", *source.glob("plugins/*"), *source.glob("contrib/mpreg*")]
     projects = [project for project in projects if (project / "pyproject.toml").exists()]
-    projects.remove(source / "contrib/mpreg-gossip-ring")  # an example, which users do not have
+    examples = ("mpreg-balancer-cheapest", "mpreg-gossip-ring")  # users do not have them
+    projects = [project for project in projects if project.name not in examples]
     for project in projects:
         for name, target in register(project, site).get("scripts", {}).items():
             module, function = target.split(":")
