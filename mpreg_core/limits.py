@@ -204,6 +204,8 @@ TABLES_BYTES_MAX = 256 * MIB  # all copies of one topic in one pool
 """Finding `outdated_directory` at the writer."""
 
 # requests
+PRIORITY_MAX = 10  # of a request; the lowest is its negative
+"""Refused: `InvalidInputError`."""
 REQUESTS_PENDING_MAX = 10_000  # admission control adds bounded reserves, as for leases and probes
 """Refused: `OverloadedError`."""
 WATCHES_WAITING_MAX = REQUESTS_PENDING_MAX // 2  # of these, requests that wait for changes and events

@@ -54,6 +54,7 @@ class Request(Struct, frozen=True, dict=True):
     - `identity`: the caller, as the first node verified it. None if nobody was authenticated, if a node's own program
       calls, or if a node of release 0.2 or older passed the request on.
     - `headers`: those of the caller, read-only. A lookup ignores case. Nobody has verified them.
+    - `priority`: that of the caller. The handler's own requests inherit it.
     """
 
     id: str
@@ -65,6 +66,7 @@ class Request(Struct, frozen=True, dict=True):
     trace: str = ""
     identity: Principal | None = None
     headers: Mapping[str, str] = NO_HEADERS
+    priority: int = 0
 
     @property
     def left_s(self) -> float:
@@ -136,6 +138,8 @@ class RequestOptions(TypedDict, total=False):
     tags: Mapping[str, str] | None
     key: str | None
     headers: Mapping[str, str] | None
+    priority: int | None
+    wait_for_ready: bool
 
 
 class Requesting(Protocol):
@@ -209,12 +213,15 @@ class MessagesApi(Protocol):
         tags: Mapping[str, str] | None = None,
         key: str | None = None,
         headers: Mapping[str, str] | None = None,
+        priority: int | None = None,
+        wait_for_ready: bool = False,
     ) -> Any:
         """Send a request to the nearest healthy instance of a service, and return its `Reply`.
 
         With `reply=Paid`, it returns the payload as that type. An `idempotent` request is retried at another instance
         after a failure, or after `hedge` seconds. A handler's request ends by the handler's deadline, unless
         `inherit_deadline` is false. Only instances with all `tags` serve it, and one `key` keeps to one instance.
+        Under overload, a higher `priority` goes first. With `wait_for_ready`, it waits for an instance to appear.
         """
 
     async def serve(

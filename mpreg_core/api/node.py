@@ -242,6 +242,8 @@ class OperationsApi(Protocol):
         tags: Mapping[str, str] | None = None,
         key: str | None = None,
         headers: Mapping[str, str] | None = None,
+        priority: int | None = None,
+        wait_for_ready: bool = False,
         identity: Principal | None = None,
     ) -> TraceView:
         """Send a request, and report the time spent at each hop. A failed request is an outcome, and raises nothing.
@@ -255,6 +257,8 @@ class OperationsApi(Protocol):
         :param tags: the tags that the instance must have.
         :param key: requests with the same key reach the same instance.
         :param headers: text for the handler, beside the payload.
+        :param priority: from -10 to 10. Under overload, a higher one goes first.
+        :param wait_for_ready: if the service has no instance, wait for one until the deadline.
         :param identity: the caller that the handler sees.
         :returns: the `TraceView`.
         :raises PayloadTooLargeError: the payload is too large.
@@ -332,6 +336,8 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
         tags: Mapping[str, str] | None = None,
         key: str | None = None,
         headers: Mapping[str, str] | None = None,
+        priority: int | None = None,
+        wait_for_ready: bool = False,
         identity: Principal | None = None,
     ) -> Any:
         """Send a request as a client does, perhaps for a caller that this node has authenticated and authorized.
@@ -348,6 +354,8 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
         :param tags: the tags that the instance must have.
         :param key: requests with the same key reach the same instance.
         :param headers: text for the handler, beside the payload.
+        :param priority: from -10 to 10. Under overload, a higher one goes first.
+        :param wait_for_ready: if the service has no instance, wait for one until the deadline.
         :param identity: the caller that the handler sees.
         :returns: the `Reply`, or with `reply` its payload.
         :raises RequestError: the request failed.

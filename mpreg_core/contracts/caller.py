@@ -21,6 +21,7 @@ class Call:
     - `deadline`: when the caller stops waiting, by `anyio.current_time()`. Send nothing after it.
     - `identity`: the verified caller, or None.
     - `headers`: the caller's, already validated. `to_http` gives their names in HTTP.
+    - `priority`: the request's. 0 is the default, and a higher one is more important.
     """
 
     address: str
@@ -33,6 +34,7 @@ class Call:
     deadline: float = inf
     identity: Principal | None = None
     headers: Mapping[str, str] = NO_HEADERS
+    priority: int = 0
 
 
 class Caller(Protocol):

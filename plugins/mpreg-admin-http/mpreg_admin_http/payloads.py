@@ -9,6 +9,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType, structs
 from mpreg_admin_http.messages import Input, Name, Timeout
 from mpreg_core import Body, InvalidInputError, Json, Message, Principal, Reply, TraceView, from_http
 from mpreg_core.api.headers import check_headers
+from mpreg_core.limits import PRIORITY_MAX
 from mpreg_node.runtime.trace_headers import without_unfit_context
 
 _TRACEPARENT = re.compile("[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
@@ -18,7 +19,8 @@ class RequestBody(Input, frozen=True):
     """A request to a service. `target` is a node or instance; an `idempotent` one may be tried again elsewhere.
 
     After `hedge` seconds without an answer an idempotent one is asked elsewhere as well. Only instances with all
-    `tags` serve it, and requests with one `key` reach the same instance.
+    `tags` serve it, and requests with one `key` reach the same instance. Under overload, a higher `priority` goes
+    first. With `wait_for_ready`, a request for a service without instances waits until its `timeout`.
     """
 
     service: Name
@@ -31,6 +33,8 @@ class RequestBody(Input, frozen=True):
     headers: dict[str, str] | None = None
     tags: dict[str, str] | None = None
     key: str | None = None
+    priority: Annotated[int, Meta(ge=-PRIORITY_MAX, le=PRIORITY_MAX)] = 0
+    wait_for_ready: bool = False
 
 
 class PublishBody(Input, frozen=True):

@@ -54,8 +54,16 @@ def _options(call: Call[Nothing, RequestBody]) -> dict[str, Any]:
         "headers": headers or None,
         "tags": body.tags,
         "key": body.key,
+        "priority": body.priority,
+        "wait_for_ready": body.wait_for_ready,
         "identity": call.access.principal,
     }
+
+
+async def _check_call(call: AnyCall) -> None:
+    call.access.require("call", call.body.service)
+    if call.body.priority > 0:
+        call.access.require("prioritize", call.body.service)
 
 
 async def traces(call: Call[TracesQuery, Nothing]) -> TracesAnswer:
@@ -131,7 +139,7 @@ async def traffic(call: Call[Nothing, Nothing]) -> TrafficAnswer:
     return call.backend.traffic.report(time.time())
 
 
-_CALL = needs("call", "the service", lambda call: call.body.service)
+_CALL = Rule("`call` for the service, and `prioritize` for a `priority` above 0", _check_call)
 _TRACES = shows("the services with `call` or `serve`, and `message` only with `serve`")
 _PUBLISH = needs("publish", "the topic", lambda call: call.body.topic)
 _SUBSCRIBE = Rule("it shows only the topics with `subscribe`; `queue` needs it for the whole pattern", _check_subscribe)

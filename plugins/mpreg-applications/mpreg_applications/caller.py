@@ -180,6 +180,8 @@ def _headers(call: Call, left_s: float) -> dict[str, str]:
         **identity_headers(call.identity),
         **to_http(call.headers),
     }
+    if call.priority:
+        headers["x-mpreg-priority"] = str(call.priority)
     if left_s < inf:
         headers["x-mpreg-timeout-ms"] = str(ceil(left_s * 1000))
     if call.trace.isascii() and call.trace.isprintable() and call.trace:

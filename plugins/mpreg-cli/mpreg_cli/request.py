@@ -24,6 +24,7 @@ from mpreg_cli.poll import show
 from mpreg_cli.program.options import OutputOption
 from mpreg_cli.program.progress_bar import waiting
 from mpreg_cli.render import facts
+from mpreg_core.limits import PRIORITY_MAX
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -50,6 +51,13 @@ def command(
             metavar="SECONDS", help="Send a hedged request to another instance after this time.", show_default=False
         ),
     ] = None,
+    priority: Annotated[
+        int,
+        typer.Option(min=-PRIORITY_MAX, max=PRIORITY_MAX, metavar="N", help="Under overload, a higher one goes first."),
+    ] = 0,
+    wait_for_ready: Annotated[
+        bool, typer.Option("--wait-for-ready", help="If the service has no instance, wait for one until the timeout.")
+    ] = False,
     raw: Annotated[bool, typer.Option("--raw", help="Print only the payload. Bytes are not changed.")] = False,
     api: ApiOption = API_URL,
     token: TokenOption = "",
@@ -67,6 +75,8 @@ def command(
         "idempotent": idempotent,
         "hedge": hedge,
         **metadata(headers, tags, key),
+        **({"priority": priority} if priority else {}),  # an older node refuses unknown fields
+        **({"wait_for_ready": True} if wait_for_ready else {}),
     }
 
     def ask(node: NodeHttp) -> Answer:

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 from mpreg_client.wire.payload import await_hint, encode_payload
 from mpreg_core.api.messages import Payload, Request
 from mpreg_core.errors import InvalidInputError, PayloadTooLargeError, did_you_mean
-from mpreg_core.limits import HEDGE_S_MIN, NAME_CHARACTERS_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
+from mpreg_core.limits import HEDGE_S_MIN, NAME_CHARACTERS_MAX, PRIORITY_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
 from mpreg_core.names import is_pattern
 
 C = TypeVar("C", bound=type)
@@ -181,6 +181,21 @@ def check_hedge(hedge_s: float | None, *, idempotent: bool) -> None:
         raise InvalidInputError("a request with `hedge` may run twice: set idempotent=True, or leave out `hedge`")
     if not (isinstance(hedge_s, int | float) and HEDGE_S_MIN <= hedge_s <= REQUEST_TIMEOUT_S_MAX):
         raise InvalidInputError(f"expected a hedge of {HEDGE_S_MIN} to {REQUEST_TIMEOUT_S_MAX} s, got {hedge_s!r:.80}")
+
+
+def check_priority(priority: int) -> int:
+    """Return a priority as a plain integer, also that of an `IntEnum`. Raises `InvalidInputError`."""
+    if not isinstance(priority, int) or isinstance(priority, bool) or abs(priority) > PRIORITY_MAX:
+        expected = f"an integer from -{PRIORITY_MAX} to {PRIORITY_MAX}"
+        raise InvalidInputError(f"priority: expected {expected}, got {priority!r:.80}; a higher one is more important")
+    return int(priority)
+
+
+def check_wait_for_ready(given: object) -> bool:
+    """Return the option. Raises `InvalidInputError`: a number here is probably meant as seconds."""
+    if not isinstance(given, bool):
+        raise InvalidInputError(f"wait_for_ready: expected True or False, got {given!r:.80}; `timeout` ends the wait")
+    return given
 
 
 def request_payload(

@@ -26,10 +26,12 @@ from mpreg_client.arguments import (
     check_pattern,
     check_texts,
     check_timeout,
+    check_wait_for_ready,
     explains_wrong_calls,
     request_payload,
 )
 from mpreg_client.compat.hubs import lacks_service, return_unread_jobs
+from mpreg_client.compat.readiness import must_poll, poll_until_ready
 from mpreg_client.consumers import receiving
 from mpreg_client.environment import default_hubs, default_name, default_tls, default_token
 from mpreg_client.federation import Federation
@@ -43,7 +45,7 @@ from mpreg_client.link import Link
 from mpreg_client.registrations import ClientRegistrations
 from mpreg_client.runtime.background import run_shielded, spawn_detached
 from mpreg_client.runtime.call_path import CallPath, Opening
-from mpreg_client.runtime.nesting import parent_of
+from mpreg_client.runtime.nesting import parent_of, priority_of, running_call
 from mpreg_client.runtime.teardown import Teardown
 from mpreg_client.services import ServiceTable
 from mpreg_client.shortcuts.links import ClientFlow, ClientUpstream
@@ -303,6 +305,8 @@ class Client(Federation):
         tags: Mapping[str, str] | None = None,
         key: str | None = None,
         headers: Mapping[str, str] | None = None,
+        priority: int | None = None,
+        wait_for_ready: bool = False,
     ) -> Any:
         """Send a request to the nearest healthy instance of a service, and wait for the reply.
 
@@ -321,6 +325,9 @@ class Client(Federation):
         :param tags: only an instance with all these tags serves the request, in whichever region it is.
         :param key: requests with the same key reach the same instance of the nearest locality, while that has room.
         :param headers: text for the handler, beside the payload: up to 64 names and 8 KiB.
+        :param priority: from -10 to 10. Under overload, a lower one waits longer and is refused first. The default is
+            0, or in a handler that of its request. Above 0, a role needs the grant `prioritize`.
+        :param wait_for_ready: if there is no healthy instance, wait for one until the deadline.
         :returns: a `Reply`, or a value of the type `reply`.
         :raises NoRouteError: there is no healthy instance, or the route broke.
         :raises RequestTimeoutError: no reply arrived before the deadline.
@@ -341,7 +348,8 @@ class Client(Federation):
             if operation is not None:
                 headers, trace = operation.headers, operation.trace
             block = b"" if headers is None else encode_headers(headers)
-            parent = parent_of(service)
+            running = running_call.get()
+            parent = running and parent_of(service)
             if parent is not None and inherit_deadline:
                 timeout = parent.timeout_for(timeout)
             begun_ns, attached = time.monotonic_ns(), self._attached
@@ -351,6 +359,8 @@ class Client(Federation):
                 check_texts(trace=trace)
             selector = None if tags is None and key is None else selector_of(tags, key, target)
             is_open = target is None and hedge is None and selector is None
+            if running and running.priority > 0:  # only its own hub knows which calls a client serves
+                is_open = False
             flow = attached.shortcuts.flows.get(service) if is_open else None
             upstream = attached.shortcuts.pick(service, flow, begun_ns) if flow is not None else None
             request = ClientRequest.of(
@@ -363,6 +373,8 @@ class Client(Federation):
                 scope=upstream.scope if upstream is not None else None,
                 selector=selector,
             )
+            if priority is not None or wait_for_ready is not False or (running and running.priority):
+                request = _scheduled(request, priority_of(service, priority), priority is None, wait_for_ready)
             try:
                 if flow is not None and upstream is not None:
                     answer = await self._by_shortcut(request, flow, upstream, begun_ns)
@@ -388,6 +400,7 @@ class Client(Federation):
         begun_ns, shortcuts = time.monotonic_ns(), self._attached.shortcuts
         selector = selector_of(it.tags, it.key, it.target)
         is_open = it.target is None and selector is None and not it.service.startswith(PARTS)
+        is_open = is_open and priority_of(it.service, None) <= 0  # as in `request`
         flow = shortcuts.flows.get(it.service) if is_open else None
         upstream = shortcuts.pick(it.service, flow, begun_ns) if flow is not None else None
         budget_ms, headers = round(it.timeout_s * 1000) or 1, encode_headers(it.headers)
@@ -400,6 +413,7 @@ class Client(Federation):
             scope=upstream.scope if upstream is not None else None,
             selector=selector,
         )
+        request = _scheduled(request, it.priority or 0, it.is_inherited, it.wait_for_ready)
         if flow is not None and upstream is not None:
             answer = await self._by_shortcut(request, flow, upstream, begun_ns, path)
         else:
@@ -883,7 +897,20 @@ class Client(Federation):
         else:
             return waiting.answer
         error.definite = error.definite and not waiting.lost
+        if link is None and isinstance(message, ClientRequest) and must_poll(message, waiting.link, error):
+            return await poll_until_ready(partial(self._send_again, message, path), message, waiting.begun_s, error)
         raise error
+
+    async def _send_again(self, request: ClientRequest, path: CallPath | None, left_s: float) -> Any:
+        number, budget_ms = self._attached.pending.new_number(), round(left_s * 1000)
+        request = structs.replace(request, number=number, budget_ms=budget_ms, wait_for_ready=False)
+        return await self._outcome(request, left_s + SPARE_S, again=request.idempotent, path=path)
+
+
+def _scheduled(request: ClientRequest, priority: int, is_inherited: bool, wait_for_ready: bool) -> ClientRequest:
+    """Return a request with the options that say how it waits. Raises `InvalidInputError`."""
+    check_wait_for_ready(wait_for_ready)
+    return structs.replace(request, priority=priority, is_inherited=is_inherited, wait_for_ready=wait_for_ready)
 
 
 def _checked(call: msgspec.Struct) -> Json:

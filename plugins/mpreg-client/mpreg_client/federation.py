@@ -160,6 +160,8 @@ class Federation(MessagesApi, ABC):
         tags: Mapping[str, str] | None = None,
         key: str | None = None,
         idempotent: bool = False,
+        priority: int | None = None,
+        wait_for_ready: bool = False,
     ) -> "Stream[T]":
         """Call a service whose handler has `yield`. The request is sent when a loop or an `async with` begins.
 
@@ -175,6 +177,8 @@ class Federation(MessagesApi, ABC):
         :param tags: as in `request`.
         :param key: as in `request`.
         :param idempotent: the handler may run twice, so the stream is retried if it fails before its first item.
+        :param priority: as in `request`.
+        :param wait_for_ready: as in `request`. It waits as long as for a slot.
         :returns: the `Stream`.
         :raises ReplyTypeError: an item is not of the type `item`.
 
@@ -191,6 +195,7 @@ class Federation(MessagesApi, ABC):
 
         _check_wait(timeout)
         routing: RequestOptions = {"target": target, "tags": tags, "key": key, "idempotent": idempotent}
+        routing |= {"priority": priority, "wait_for_ready": wait_for_ready}
         return Stream(self, self._middleware, StreamCall(service, payload, item, timeout, headers, routing))
 
     # services

@@ -93,7 +93,7 @@ class Link:
         self.hub = self.next_hub = self.name = ""
         self.default_scope: Scope = "federation"  # the hub's
         self.clock = HubClock()
-        self.has_shortcuts = self.has_metadata = False
+        self.has_shortcuts = self.has_metadata = self.has_balancers = False
         self.rtt_ns = 0
         self.heard_at = time.monotonic()
         self.left = anyio.Event()
@@ -171,7 +171,7 @@ class Link:
             advice = OTHER_FEDERATION if welcome.code == WrongFederationError.code else ""
             raise error_of(welcome.code, welcome.message + advice, welcome.node)
         self.hub, self.default_scope, self.has_shortcuts = welcome.node, welcome.default_scope, welcome.has_shortcuts
-        self.has_metadata = welcome.has_metadata
+        self.has_metadata, self.has_balancers = welcome.has_metadata, welcome.has_balancers
         self.clock.set(welcome.wall_ms)
         if welcome.now_ns:
             self._offset.on_round_trip(self._exchanged_s, seconds(welcome.now_ns), time.monotonic())

@@ -26,10 +26,10 @@ class PendingCall:
     whatever comes now, the call may have taken effect.
     """
 
-    __slots__ = ("_begun_s", "again", "answer", "ended", "is_over", "link", "lost", "message")
+    __slots__ = ("again", "answer", "begun_s", "ended", "is_over", "link", "lost", "message")
 
     def __init__(self, ended: OneShot[None], message: Struct, *, again: bool) -> None:
-        self._begun_s = time.monotonic()
+        self.begun_s = time.monotonic()
         self.ended = ended
         self.message = message
         self.again = again
@@ -50,7 +50,7 @@ class PendingCall:
             self.end(error_at(TOO_OLD, link.hub, too_old(f"the hub {link.hub}", feature)))
             return
         try:
-            link.put(_timed(self.message, self._begun_s, link))
+            link.put(_timed(self.message, self.begun_s, link))
         except UnavailableError as error:
             self.end(error)
 

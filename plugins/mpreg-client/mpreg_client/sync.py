@@ -243,6 +243,8 @@ class Client(_Blocking):
         tags: Mapping[str, str] | None = None,
         key: str | None = None,
         idempotent: bool = False,
+        priority: int | None = None,
+        wait_for_ready: bool = False,
     ) -> "Stream[T]":
         """Call a service whose handler has `yield`. The request is sent when a loop or a `with` block begins."""
 
@@ -257,6 +259,8 @@ class Client(_Blocking):
                 tags=tags,
                 key=key,
                 idempotent=idempotent,
+                priority=priority,
+                wait_for_ready=wait_for_ready,
             )
 
         return Stream(self._thread, self._thread.run(stream))

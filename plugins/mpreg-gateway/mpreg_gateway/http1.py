@@ -24,8 +24,10 @@ HOP_BY_HOP = frozenset((
     b"transfer-encoding", b"upgrade",
 ))  # fmt: skip
 TIMEOUT, KEY, TAGS = b"x-mpreg-timeout-ms", b"x-mpreg-key", b"x-mpreg-tags"
-IDENTITY = re.compile(rb"(?:%b)[\s:]" % "|".join(IDENTITY_HEADERS).replace("-", "[^a-z0-9:]").encode(), re.IGNORECASE)
-"""The start of a line with the verified caller. Some CGI servers take any punctuation for `-`."""
+PRIORITY, WAIT_FOR_READY = b"x-mpreg-priority", b"x-mpreg-wait-for-ready"
+_VERIFIED = (*IDENTITY_HEADERS, PRIORITY.decode())
+IDENTITY = re.compile(rb"(?:%b)[\s:]" % "|".join(_VERIFIED).replace("-", "[^a-z0-9:]").encode(), re.IGNORECASE)
+"""The start of a line with the verified caller or priority. Some CGI servers take any punctuation for `-`."""
 
 SERVICE = re.compile(rb"x[^a-z0-9:]mpreg[^a-z0-9:]service:", re.IGNORECASE)
 """The start of the line in which a hub tells an application the service of a request."""
@@ -38,7 +40,8 @@ FORWARDING = re.compile(
 AUTHORITY = re.compile(rb"(?:[\w.~-]{1,300}|\[[0-9A-Fa-f:.]{2,45}\])(?::(\d{0,5}))?")
 """A host, and its port as the group."""
 
-_NOTED = HOP_BY_HOP | {b"authorization", b"content-length", b"host", b"retry-after", TIMEOUT, KEY, TAGS}
+_OPTIONS = {TIMEOUT, KEY, TAGS, PRIORITY, WAIT_FOR_READY}
+_NOTED = HOP_BY_HOP | _OPTIONS | {b"authorization", b"content-length", b"host", b"retry-after"}
 _ESSENTIAL = frozenset((b"content-length", b"host"))
 _NO_TRAILERS = _NOTED - {b"retry-after"}
 _NO_OPTIONS: frozenset[bytes] = frozenset()

@@ -1,4 +1,4 @@
-"""Authorizes a request: it needs `call` for the service that it reaches.
+"""Authorizes a request: it needs `call` for the service that it reaches, and `prioritize` for a priority above 0.
 
 A host name has no case, but a grant has, and only the instance's hub knows the registered spelling. So a request is
 checked twice: before any lookup, whether some spelling is granted, and then with the service of each ticket.
@@ -36,6 +36,8 @@ class Permit:
         self._checked, self._reached = present, self._reached or self._spelled(request.service)
         try:
             access.require("call", self._reached)
+            if request.priority > 0:
+                access.require("prioritize", self._reached)
             # An application with several services on one port tells them apart by one of these two headers.
             if not (host := service_in(request.host)):
                 access.require_role("operator", "a Host other than NAME.service.mpreg in a tunnel")
@@ -51,6 +53,8 @@ class Permit:
         if service != self._reached:
             try:
                 self.access.require("call", service, "calling a service of this name in another case")
+                if self._request.priority > 0:
+                    self.access.require("prioritize", service, "a priority above 0 for this name in another case")
             except ForbiddenError as error:
                 raise RefusalError("forbidden", error.message) from None
             self._reached = service

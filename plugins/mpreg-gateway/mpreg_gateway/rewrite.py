@@ -6,10 +6,10 @@ from random import getrandbits
 from urllib.parse import unquote, unquote_to_bytes
 
 from mpreg_core import INTERNAL
-from mpreg_core.limits import NAME_CHARACTERS_MAX
+from mpreg_core.limits import NAME_CHARACTERS_MAX, PRIORITY_MAX
 from mpreg_gateway.dialer import BaseUrl
 from mpreg_gateway.forwarded import Origin, replace_forwarded
-from mpreg_gateway.http1 import AUTHORITY, CHUNKED, KEY, SERVICE, TAGS, TIMEOUT, Head, shown
+from mpreg_gateway.http1 import AUTHORITY, CHUNKED, KEY, PRIORITY, SERVICE, TAGS, TIMEOUT, WAIT_FOR_READY, Head, shown
 from mpreg_gateway.refusal import RefusalError
 
 _HOST = re.compile(rb"([\w.~-]+)\.service\.mpreg\.?(?::\d{0,5})?", re.IGNORECASE)
@@ -23,10 +23,23 @@ class Routed:
     """A request for a service. `tunnel` is the `CONNECT` that it follows, if any. Raises `RefusalError`.
 
     `timeout_ms` is the timeout that the client has stated, or None. `upgrade` has the protocols that it asks for.
-    `key` and `tags` select its instance.
+    `key` and `tags` select its instance. `priority` and `wait_for_ready` say how it waits for one.
     """
 
-    __slots__ = ("_fields", "head", "host", "is_connect", "key", "service", "tags", "target", "timeout_ms", "upgrade")
+    __slots__ = (
+        "_fields",
+        "head",
+        "host",
+        "is_connect",
+        "key",
+        "priority",
+        "service",
+        "tags",
+        "target",
+        "timeout_ms",
+        "upgrade",
+        "wait_for_ready",
+    )
 
     def __init__(self, head: Head, origin: Origin, tunnel: "Routed | None") -> None:
         noted, target = head.noted, head.target
@@ -65,6 +78,12 @@ class Routed:
             head.drop((TIMEOUT,))
         self.key: str | None = _key_in(noted[KEY]) if KEY in noted else tunnel.key if tunnel else None
         self.tags: dict[str, str] | None = _tags_in(noted[TAGS]) if TAGS in noted else tunnel.tags if tunnel else None
+        self.priority: int = _priority_in(noted[PRIORITY]) if PRIORITY in noted else tunnel.priority if tunnel else 0
+        if self.priority:
+            self._fields += b"X-Mpreg-Priority: %d\r\n" % self.priority
+        self.wait_for_ready: bool = (
+            _waits(noted[WAIT_FOR_READY]) if WAIT_FOR_READY in noted else tunnel is not None and tunnel.wait_for_ready
+        )
         if b"te" in noted and b"trailers" in head.tokens(b"te"):
             self._fields += b"TE: trailers\r\n"
         self.upgrade = b""
@@ -112,6 +131,21 @@ def _key_in(values: list[bytes]) -> str | None:
     if len(values) > 1:
         raise RefusalError("malformed", f"expected one {KEY.decode()} header, got {len(values)}")
     return values[0].strip().decode(errors="surrogateescape") or None
+
+
+def _priority_in(values: list[bytes]) -> int:
+    text = b",".join(values) or b"0"
+    if not re.fullmatch(rb"[+-]?\d{1,9}", text) or abs(int(text)) > PRIORITY_MAX:
+        expected = f"one integer from -{PRIORITY_MAX} to {PRIORITY_MAX} as {PRIORITY.decode()}"
+        raise RefusalError("malformed", f"expected {expected}, got {shown(text)}")
+    return int(text)
+
+
+def _waits(values: list[bytes]) -> bool:
+    text = b",".join(values)
+    if text.lower() not in (b"true", b"1", b"false", b"0", b""):
+        raise RefusalError("malformed", f"expected true or false as {WAIT_FOR_READY.decode()}, got {shown(text)}")
+    return text.lower() in (b"true", b"1")
 
 
 def _tags_in(values: list[bytes]) -> dict[str, str]:

@@ -35,6 +35,8 @@ async def request_body(
     *,
     target: str | None = None,
     timeout: float = 60.0,
+    priority: int | None = None,
+    wait_for_ready: bool = False,
 ) -> Reply:
     """Send a request with a body of up to 64 MiB, streamed in parts, to a service of `serving_body`.
 
@@ -46,6 +48,8 @@ async def request_body(
     :param payload: a small payload beside the body, which the handler gets as `Request.payload`.
     :param target: the id of a node or an instance that must serve the request.
     :param timeout: the deadline for the whole exchange, in seconds.
+    :param priority: as in `Client.request`.
+    :param wait_for_ready: as in `Client.request`.
     :returns: the `Reply`.
     :raises InvalidInputError: the service replied with a body; use `reply_body`.
 
@@ -58,7 +62,9 @@ async def request_body(
             reply = await request_body(client, "files.size", bytes(1_000_000))
             assert reply.payload == 1_000_000
     """
-    async with reply_body(asker, service, payload, body, target=target, timeout=timeout) as answer:
+    async with reply_body(
+        asker, service, payload, body, target=target, timeout=timeout, priority=priority, wait_for_ready=wait_for_ready
+    ) as answer:
         if not answer.ended:
             message = f"{service} replies with a body in parts: call it with mpreg_client.reply_body"
             raise InvalidInputError(message, definite=False)  # its handler ran
@@ -74,6 +80,8 @@ async def reply_body(
     *,
     target: str | None = None,
     timeout: float = 60.0,
+    priority: int | None = None,
+    wait_for_ready: bool = False,
 ) -> AsyncIterator[ReplyBody]:
     """Send a request to a service of `serving_body`, and stream its reply while the context is open.
 
@@ -86,6 +94,8 @@ async def reply_body(
     :param body: a request body, as in `request_body`.
     :param target: the id of a node or an instance that must serve the request.
     :param timeout: the deadline for the whole exchange, including your reading, in seconds.
+    :param priority: as in `Client.request`.
+    :param wait_for_ready: as in `Client.request`.
     :returns: a context manager that yields the `ReplyBody`.
 
     Example::
@@ -105,7 +115,17 @@ async def reply_body(
     wrapper = OpenOperation(middleware_of(asker).sending("request", service, payload, None))
     operation = wrapper.operation
     headers, trace = (operation.headers, operation.trace) if operation else (None, "")
-    request = Opening(opening(service), begin, timeout, WINDOW_BYTES, target, headers=headers, trace=trace)
+    request = Opening(
+        opening(service),
+        begin,
+        timeout,
+        WINDOW_BYTES,
+        target,
+        headers=headers,
+        trace=trace,
+        priority=priority,
+        wait_for_ready=wait_for_ready,
+    )
     exchange = Exchange(OutgoingCall(asker, request), service, timeout)
     try:
         async with aclosing(pieces(body, InvalidInputError)) as parts, AsyncExitStack() as stack:

@@ -18,7 +18,7 @@ from mpreg_client.parts.duplex import Duplex
 from mpreg_client.parts.messages import LAST_SEGMENT, STOP_S, Address, End, Resume, segment_of
 from mpreg_client.runtime.background import spawn_detached
 from mpreg_client.runtime.call_path import CallPath, Opening, is_interruption
-from mpreg_client.runtime.nesting import parent_of
+from mpreg_client.runtime.nesting import parent_of, priority_of
 from mpreg_client.traces import current_trace
 from mpreg_client.wire.outcomes import explain_timeout
 from mpreg_client.wire.parts import GO_AWAY, INTERRUPTED, KEEPALIVE_S
@@ -59,7 +59,13 @@ def carrier_of(caller: MessagesApi) -> Carrier:
     """Return the carrier of a client or node. Any other `MessagesApi` has only requests, so its calls are polled."""
 
     async def request(it: Opening, path: CallPath) -> Reply:
-        options = {"idempotent": it.idempotent, "tags": it.tags, "key": it.key, "headers": it.headers}
+        options: dict[str, object] = {
+            "idempotent": it.idempotent,
+            "tags": it.tags,
+            "key": it.key,
+            "headers": it.headers,
+        }
+        options |= {"priority": it.priority, "wait_for_ready": it.wait_for_ready}
         given: RequestOptions = {name: value for name, value in options.items() if value}  # type: ignore[assignment]
         given |= {"target": it.target, "timeout": it.timeout_s, "trace": it.trace}
         return await caller.request(it.service, it.payload, **given)
@@ -104,7 +110,13 @@ class OutgoingCall(Duplex):
         """Wait until an instance has accepted the call, or has replied. Raises the errors of `request`."""
         it, parent, begun_s = self._opening, parent_of(self._opening.service), time.monotonic()
         timeout_s = it.timeout_s if parent is None else parent.timeout_for(it.timeout_s)
-        self._opening = structs.replace(it, timeout_s=timeout_s, trace=it.trace or current_trace())
+        self._opening = structs.replace(
+            it,
+            timeout_s=timeout_s,
+            trace=it.trace or current_trace(),
+            priority=priority_of(it.service, it.priority),
+            is_inherited=it.priority is None,
+        )
         spawn_detached(self._run)
         try:
             while self.address is None and not self.is_over:
@@ -290,7 +302,8 @@ class OutgoingCall(Duplex):
             target = None if tries % 2 and self.address.instance else self.address.node
             left_s = ATTEMPT_S if self.path else min(ATTEMPT_S, max(ATTEMPT_S_MIN, self._give_up_s - time.monotonic()))
             resume = Resume(self.channel.call, next(self._attempts))
-            path = self._begin(Opening(self.address.service, resume, left_s, self._opening.credit, target))
+            opening = Opening(self.address.service, resume, left_s, self._opening.credit, target)
+            path = self._begin(structs.replace(opening, priority=self._opening.priority, is_inherited=True))
             while path in self._requests and path is not self.path:
                 await self.changed()
             if self.path is path or (self.path is not None and tries):

@@ -25,6 +25,10 @@ class Opening(Struct, frozen=True):
     key: str | None = None
     headers: Mapping[str, str] | None = None
     trace: str = ""
+    priority: int | None = None
+    wait_for_ready: bool = False
+    is_inherited: bool = False
+    """As in `ClientRequest`."""
 
 
 class SendBuffer(Protocol):

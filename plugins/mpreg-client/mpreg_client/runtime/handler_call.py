@@ -76,14 +76,15 @@ async def outcome_of(
     Only the node's own services do one thing each, so their errors say whether it took effect.
     `DeclinedError` is the handler's own word that it did nothing: no request raises it.
     """
-    running_call.set(running := RunningCall(deadline_s, task or current_task(), parts))
+    running_call.set(running := RunningCall(deadline_s, task or current_task(), parts, envelope.priority))
     running_calls[running] = service
     try:
         payload = decode_payload(envelope.payload)
         headers = decode_headers(envelope.headers) if envelope.headers else NO_HEADERS
         request = Request(
-            call, service, payload, path[0], path, envelope.client, envelope.trace, envelope.identity, headers
-        )
+            call, service, payload, path[0], path, envelope.client, envelope.trace, envelope.identity, headers,
+            envelope.priority,
+        )  # fmt: skip
         vars(request)["time_left"] = lambda: max(0.0, deadline_s - time.monotonic())
         given = await handler(request)
     except BaseException as error:
@@ -91,7 +92,7 @@ async def outcome_of(
             raise
         return failure_of(error, service, envelope.trace, was_retried=running.was_retried(error))
     finally:
-        running.is_over, running.task = True, None
+        running.is_over, running.task, running.priority = True, None, 0
         running_calls.pop(running, None)
     response = given if type(given) is Response else None
     try:

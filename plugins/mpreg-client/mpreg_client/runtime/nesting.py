@@ -1,13 +1,17 @@
-"""The requests of a handler: they inherit its deadline, and if one fails, no layer above retries."""
+"""The requests of a handler: they inherit its deadline and priority, and if one fails, no layer above retries."""
 
 import os
 import sys
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
+from math import inf
 
 import anyio
 from msgspec import Struct
 
+from mpreg_client.arguments import check_priority
 from mpreg_client.runtime.awaiters import is_awaited_by
 from mpreg_client.runtime.call_path import ServedPath
 from mpreg_core.errors import MpregError, OverloadedError, RequestError
@@ -26,6 +30,8 @@ class RunningCall(Struct, gc=False, eq=False):
     """The task of an async handler, while it runs."""
     path: ServedPath | None = None
     """Set if the caller takes parts."""
+    priority: int = 0
+    """That of the request while its handler runs, and then 0."""
     is_over: bool = False
     has_failed_request: bool = False
 
@@ -73,6 +79,25 @@ def parent_of(service: str) -> RunningCall | None:
     """
     call = running_call.get()
     return None if call is None or call.is_over or str(service).startswith((INTERNAL, PARTS)) else call
+
+
+def priority_of(service: str, given: int | None) -> int:
+    """Return the priority of a request: the given one, else that of its handler. Raises `InvalidInputError`."""
+    if given is not None:
+        return check_priority(given)
+    call = running_call.get()
+    return call.priority if call is not None and call.priority and not str(service).startswith(INTERNAL) else 0
+
+
+@contextmanager
+def without_deadline(priority: int) -> Iterator[None]:
+    """Run a handler that outlasts the request which has opened it. Its requests inherit only the priority."""
+    call = RunningCall(inf, priority=priority, is_over=True)
+    running_call.set(call if priority else None)
+    try:
+        yield
+    finally:
+        call.priority = 0
 
 
 def enter_thread() -> None:

@@ -119,6 +119,8 @@ class Stream(Generic[T]):
                 routing.get("key"),
                 {**check_headers(operation.headers if operation else call.headers), STREAM: "1"},
                 operation.trace if operation else "",
+                routing.get("priority"),
+                routing.get("wait_for_ready", False),
             )
             source = OutgoingCall(self._caller, opening)
             source.channel.sender.end = End()  # the caller has no items

@@ -95,6 +95,9 @@ class ClientRequest(Struct, frozen=True, array_like=True, tag=2, gc=False):
     With a `scope`, the request takes a shortcut: the hub serves it from there, or refuses it at once. If it
     `is_retry`, a handler has already failed it, and the instances of the node `failed_at` do not get it again.
     `deadline_ns` is its deadline on the hub's monotonic clock, or 0.
+
+    The hub refuses a `priority` that the client may not have, or lowers it if it `is_inherited`. With
+    `wait_for_ready`, the hub holds the request while its service has no instance.
     """
 
     number: int
@@ -112,6 +115,9 @@ class ClientRequest(Struct, frozen=True, array_like=True, tag=2, gc=False):
     headers: HeaderBlock = b""
     selector: Selector | None = None
     credit: int = 0
+    priority: int = 0
+    is_inherited: bool = False
+    wait_for_ready: bool = False
 
     @staticmethod
     def of(
@@ -130,12 +136,14 @@ class ClientRequest(Struct, frozen=True, array_like=True, tag=2, gc=False):
             raise InvalidInputError(f"idempotent: expected True or False, got {idempotent!r:.80}")
         return ClientRequest(
             number, service, it.payload, it.budget_ms, idempotent, target, hedge_ms, it.trace, scope, 0, False, "",
-            it.headers or b"", selector, it.credit,
+            it.headers or b"", selector, it.credit, it.priority,
         )  # fmt: skip
 
     def envelope(self, client: str, identity: Principal | None = None) -> RequestEnvelope:
         """Return the envelope, with the name and the identity that the hub knows the client by."""
-        return RequestEnvelope(self.payload, self.budget_ms, client, self.trace, identity, self.headers, self.credit)
+        return RequestEnvelope(
+            self.payload, self.budget_ms, client, self.trace, identity, self.headers, self.credit, self.priority
+        )
 
 
 class Offer(Struct, frozen=True, array_like=True, tag=3):
@@ -208,6 +216,7 @@ class ClientWelcome(Struct, frozen=True, array_like=True, tag=8):
 
     If it `has_shortcuts`, it answers `FindShortcut`. `wall_ms` is its time; if that is 0, its writes take no `Window`.
     `now_ns` is its monotonic time, or 0. If it `has_metadata`, it knows headers, tags and keys.
+    If it `has_balancers`, it knows priorities, `wait_for_ready` and reported load.
     """
 
     node: Name
@@ -218,6 +227,7 @@ class ClientWelcome(Struct, frozen=True, array_like=True, tag=8):
     wall_ms: Annotated[int, Meta(ge=0, le=2**46)] = 0
     now_ns: int = 0
     has_metadata: bool = False
+    has_balancers: bool = False
 
 
 class Answer(Struct, frozen=True, array_like=True, tag=9, gc=False):
@@ -253,19 +263,27 @@ class Call(Struct, frozen=True, array_like=True, tag=10, gc=False):
     identity: Principal | None = None
     headers: HeaderBlock | None = None
     credit: int = 0
+    priority: int = 0
 
     @staticmethod
     def of(call: str, service: str, it: RequestEnvelope, path: Path, budget_ms: int, deadline_ns: int = 0) -> "Call":
         """Return the frame that carries an envelope to a client's handler, with the budget that is left."""
         return Call(
             call, service, it.payload, path, budget_ms, it.client, it.trace, deadline_ns, it.identity, it.headers,
-            it.credit,
+            it.credit, it.priority,
         )  # fmt: skip
 
     def envelope(self) -> RequestEnvelope:
         """Return the envelope."""
         return RequestEnvelope(
-            self.payload, self.budget_ms, self.client, self.trace, self.identity, self.headers, self.credit
+            self.payload,
+            self.budget_ms,
+            self.client,
+            self.trace,
+            self.identity,
+            self.headers,
+            self.credit,
+            self.priority,
         )
 
 

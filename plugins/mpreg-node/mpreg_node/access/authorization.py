@@ -22,7 +22,7 @@ from mpreg_node.access.reserved import (
     service_of,
 )
 
-Action = Literal[Verb, "discover", "inspect", "join", "read_counter"]
+Action = Literal[Verb, "discover", "inspect", "join", "read_counter", "prioritize"]
 """A verb, or one of these: see a service, see a queue, subscribe in a queue group, read a counter."""
 
 RULES: Mapping[Action, tuple[Role, tuple[Verb, ...]]] = {
@@ -33,6 +33,7 @@ RULES: Mapping[Action, tuple[Role, tuple[Verb, ...]]] = {
     "inspect": ("viewer", ("enqueue", "dequeue")),
     "join": ("operator", ("subscribe",)),
     "read_counter": ("viewer", ("count", "read")),
+    "prioritize": ("operator", ()),
 }
 """Action -> the weakest built-in role that may do it, and the verbs of which another role needs one."""
 
@@ -179,7 +180,7 @@ def at_least(roles: Collection[str], least: Role) -> str:
 def _needs(action: Action, name: str) -> tuple[tuple[Verb, ...], str]:
     """Return the verbs that allow an action, and the name that they must be granted for."""
     verbs = RULES[action][1]
-    if action in ("call", "serve", "discover"):
+    if action in ("call", "serve", "discover", "prioritize"):
         service = service_of(name)
         if action == "call" and name.startswith(PARTS):  # a server calls its own parts, too
             return ("call", "serve"), service

@@ -21,6 +21,7 @@ _DOING: dict[Action, str] = {
     "count": "changing the counter",
     "enqueue": "putting jobs into",
     "dequeue": "taking jobs from",
+    "prioritize": "a priority above 0 for",
     "discover": "looking up",
     "inspect": "inspecting the queue",
     "join": "subscribing with a queue to",

@@ -59,6 +59,7 @@ class Commands:
         selector: Selector | None = None,
         heard: Callable[[Outcome], None] | None = None,
         path: CallPath | None = None,
+        wait_for_ready: bool = False,
         **envelope: Any,
     ) -> Reply:
         """Send a request. Raises its `RequestError`, `InvalidInputError` or `PayloadTooLargeError`.
@@ -82,6 +83,7 @@ class Commands:
                 climb=climb,
                 hedge_ns=ns(hedge_s or 0),
                 selector=selector,
+                wait_for_ready=wait_for_ready,
                 **envelope,
             )
             request_ids.append(request_id)

@@ -9,12 +9,18 @@ from typing import TYPE_CHECKING, Any, Protocol
 import anyio
 import msgspec
 
-from mpreg_client.arguments import check_concurrency, check_texts, check_timeout, explains_wrong_calls
+from mpreg_client.arguments import (
+    check_concurrency,
+    check_texts,
+    check_timeout,
+    check_wait_for_ready,
+    explains_wrong_calls,
+)
 from mpreg_client.consumers import receiving
 from mpreg_client.federation import Federation
 from mpreg_client.handlers import adapt
 from mpreg_client.runtime.call_path import CallPath, Opening
-from mpreg_client.runtime.nesting import parent_of
+from mpreg_client.runtime.nesting import parent_of, priority_of
 from mpreg_client.streams.producer import Producer
 from mpreg_client.subscriptions import Subscriptions
 from mpreg_client.traces import current_trace
@@ -312,6 +318,8 @@ class RunningNode(Federation, NodeApi):
         tags: Mapping[str, str] | None = None,
         key: str | None = None,
         headers: Mapping[str, str] | None = None,
+        priority: int | None = None,
+        wait_for_ready: bool = False,
         identity: Principal | None = None,
         heard: Callable[[Outcome], None] | None = None,
     ) -> Any:
@@ -337,6 +345,8 @@ class RunningNode(Federation, NodeApi):
                         identity=identity,
                         headers=encode_headers(headers),
                         heard=heard,
+                        priority=priority_of(service, priority),
+                        wait_for_ready=check_wait_for_ready(wait_for_ready),
                     )
             except BaseException as error:
                 explain_timeout(error, service, timeout, time.monotonic() - begun_s)
@@ -360,6 +370,8 @@ class RunningNode(Federation, NodeApi):
                 trace=told,
                 headers=encode_headers(it.headers),
                 credit=it.credit,
+                priority=it.priority or 0,
+                wait_for_ready=check_wait_for_ready(it.wait_for_ready),
             )
 
     def _span(self, service: str, trace: str) -> AbstractContextManager[str]:

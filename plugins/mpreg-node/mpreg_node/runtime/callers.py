@@ -84,6 +84,7 @@ class Callers:
             anyio.current_time() + left_s,
             envelope.identity,
             headers,
+            envelope.priority,
         )
         try:
             caller = self._caller(invoke.endpoint)

@@ -1,12 +1,12 @@
 """Authentication and authorization of clients, by token and role as over HTTP."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from ipaddress import ip_address
 from typing import Any
 
 from msgspec import Struct
 
-from mpreg_client.arguments import check_pattern
+from mpreg_client.arguments import check_pattern, check_priority
 from mpreg_client.wire.frames import (
     CancelRequest,
     ClientHello,
@@ -37,6 +37,7 @@ from mpreg_core.names import Endpoint
 from mpreg_core.units import NEVER_NS, NS_PER_MS
 from mpreg_node.access.authorization import Action
 from mpreg_node.features.clients.session import ClientSession, send_to_client
+from mpreg_node.features.requests.request_state import PendingRequest
 from mpreg_node.kernel.state import NodeState
 
 GRANTED_MAX = 4_096
@@ -118,6 +119,24 @@ RULES: dict[type[Struct], Callable[[ClientSession, Any, NodeId], None] | None] =
     **dict.fromkeys((CancelRequest, Handled, Part, Ping, Took)),
 }
 """The rule of each message after the hello. Those without one only continue what the session itself began."""
+
+
+def granted_priority(session: ClientSession, request: ClientRequest, in_flight: Mapping[str, PendingRequest]) -> int:
+    """Return the priority that a request gets. Raises `ForbiddenError` or `InvalidInputError`.
+
+    Without the grant, a client may go as high as a call that it serves now.
+    """
+    wanted, served = check_priority(request.priority), 0
+    if wanted <= 0 or session.may_ask_until_ns or session.access.decide("prioritize", request.service).is_allowed:
+        return wanted
+    for call in filter(None, map(in_flight.get, reversed(session.calls))):
+        served = max(served, call.envelope.priority)
+        if served >= wanted:
+            return wanted
+    if request.is_inherited:
+        return served
+    session.access.require("prioritize", request.service)
+    return wanted
 
 
 def is_granted(state: NodeState, session: ClientSession, action: Action, name: str) -> bool:

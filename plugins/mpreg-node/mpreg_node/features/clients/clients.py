@@ -47,6 +47,7 @@ from mpreg_node.features.clients.access import (
     admit,
     apply_roles,
     expired,
+    granted_priority,
     is_revoked,
     require,
     revocations_digest,
@@ -220,6 +221,7 @@ class Clients(Feature):
             wall_ms=state.wall_ms,
             now_ns=state.now_ns,
             has_metadata=True,
+            has_balancers=True,
         )
         send_to_client(state, source, welcome)
 
@@ -242,6 +244,9 @@ class Clients(Feature):
                 deadline_ns = request.deadline_ns
                 if deadline_ns <= now_ns:
                     raise RequestTimeoutError("the request's deadline expired before the hub read it")
+            if request.priority:
+                priority = granted_priority(session, request, self._requests.admission.pending)
+                request = structs.replace(request, priority=priority)
         except MpregError as error:
             self._refuse(session, request, error)
             return
@@ -256,7 +261,7 @@ class Clients(Feature):
         hedge_ms = request.hedge_ms if request.hedge_ms > 0 else 0
         pending = PendingRequest(
             request_id, flow, envelope, (state.id,), now_ns, deadline_ns, request.idempotent, hedge_ms, source.host,
-            session, request.number,
+            session, request.number, request.wait_for_ready,
         )  # fmt: skip
         if request.scope is not None:
             pending.may_spill = True

@@ -13,6 +13,8 @@ A request for a service that was not served recently fails at once, unless a hub
 request whose target another node chose, because that node may have a second candidate, and any forwarded request at a
 draining node. Only the first node waits for a lost service: it may return behind any node on the path, and requests
 never go backwards.
+
+A request with `wait_for_ready` is always held at its first node (`parking.py`).
 """
 
 from mpreg_core.backoff import Backoff
@@ -51,7 +53,7 @@ class HoldPolicy:
     def __init__(self, state: NodeState, uplink: Uplink, directory: Directory) -> None:
         self._state = state
         self._uplink = uplink
-        self._directory = directory
+        self.directory = directory
         # values: when the target was last seen, and `unknown_ns`
         self._last_seen: BoundedCache[FlowKey, tuple[int, int]] = BoundedCache(REMEMBERED_MAX)
         self._gone: BoundedCache[NodeId, NodeId] = BoundedCache(REMEMBERED_MAX)
@@ -87,7 +89,7 @@ class HoldPolicy:
 
     def is_transient(self, pending: PendingRequest) -> bool:
         """Return True if a request has no route because its target may be moving between hubs."""
-        flow, directory = pending.flow, self._directory
+        flow, directory = pending.flow, self.directory
         if pending.search.is_transient:
             return True
         if flow.node is not None or flow.climb is not None:
@@ -135,4 +137,4 @@ class HoldPolicy:
 
     def _served(self, node: NodeId, service: str) -> bool:
         members = ((stack, stack.table.member(node)) for stack in self._state.lowest_first())
-        return any(it is not None and SERVICE + service in self._directory.rows_of(stack, it) for stack, it in members)
+        return any(it is not None and SERVICE + service in self.directory.rows_of(stack, it) for stack, it in members)

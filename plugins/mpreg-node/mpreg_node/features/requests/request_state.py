@@ -81,6 +81,8 @@ class PendingRequest(Struct):
     client: ConnectedClient | None = None
     number: int = 0
     """The number that the `client` gave the request."""
+    wait_for_ready: bool = False
+    """True if this is its first node, and holds it while its service has no instance."""
     answer: Callable[["Outcome"], None] | None = None
     previous: NodeId | None = None
     endpoint: Endpoint | None = None

@@ -45,6 +45,7 @@ from mpreg_node.features.requests.frames import (
 from mpreg_node.features.requests.hold_policy import LOST_NS, HoldPolicy
 from mpreg_node.features.requests.limiter import retry_after_ms
 from mpreg_node.features.requests.locator import Locator
+from mpreg_node.features.requests.parking import ParkedRequests
 from mpreg_node.features.requests.part_relay import PartRelay
 from mpreg_node.features.requests.replies import deliver_reply, no_room, send_back, size_of
 from mpreg_node.features.requests.request_log import SAMPLED, SLOW_NS, RequestLog
@@ -106,7 +107,14 @@ class Requests(Feature):
         # Replies of local handlers, for deduplication: a request that is repeated before its deadline runs once.
         self.answered: BoundedCache[str, ReplyFrame] = BoundedCache(DEDUPE_IDS_MAX, DEDUPE_BYTES_MAX)
         self.parts = PartRelay(state, self.admission, locator.planner, self._finish)
-        self.timed = (self.admission, *locator.planner.timed, self.shortcuts.paths, *self.parts.timed)
+        self._parked = ParkedRequests(state, hold_policy.directory, self._pending, self._dispatch_again, self._finish)
+        self.timed = (
+            self.admission,
+            *locator.planner.timed,
+            self.shortcuts.paths,
+            *self.parts.timed,
+            self._parked.timers,
+        )
         self.frames = {
             REQUESTS: {
                 RequestFrame: self.on_request,
@@ -141,6 +149,7 @@ class Requests(Feature):
         hedge_ns: int = 0,
         host: str = "",
         selector: Selector | None = None,
+        wait_for_ready: bool = False,
         **envelope: Any,
     ) -> str:
         """Start a request of a local caller, and return its id for `cancel`. `answer` gets the outcome in time.
@@ -160,6 +169,7 @@ class Requests(Feature):
             idempotent=idempotent,
             hedge_ms=hedge_ns // NS_PER_MS,
             host=host,
+            wait_for_ready=wait_for_ready,
             answer=answer,
         )
         self.admit(pending)
@@ -561,7 +571,8 @@ class Requests(Feature):
             or pending.errors.of_handler is not None
             or bool(pending.failed_at)
         )
-        wait_ns = None if is_final or pending.errors.old_peer else self._hold_policy.wait_ns(pending)
+        hold = self._parked.park if pending.wait_for_ready else self._hold_policy.wait_ns
+        wait_ns = None if is_final or pending.errors.old_peer else hold(pending)
         if wait_ns is None:
             return False
         pending.hold(refusal.message)
