@@ -54,6 +54,10 @@ TAGS_MAX = 16  # of a node, a handler, a request or a split
 """Refused: `InvalidInputError`, or in the node's configuration."""
 TAG_BYTES_MAX = 128  # of the name or value of such a tag, and of an instance's zone
 """Refused: `InvalidInputError`, or in the node's configuration."""
+LOAD_NAMES_MAX = 16  # numbers that an instance reports
+"""Refused: `InvalidInputError`. If a service's instances use more names, other hubs see the most common ones."""
+LOAD_VALUE_MAX = 10**18  # magnitude of such a number
+"""Refused: `InvalidInputError`."""
 RECORD_TAGS_BYTES_MAX = 32 * 1024  # of all handlers at a node of tier `cluster`, with the names of their services
 """Refused: at `serve`."""
 SPLIT_SHARES_MAX = 8  # of one service

@@ -84,6 +84,7 @@ class Instance(Struct, frozen=True, kw_only=True):
     - `is_failing`: all its recent requests failed, and `output` says how. The payloads may be the cause, so it stays
       available.
     - `distance_km`, `rtt_ms`: from the queried node, if known. The round trip is the sum of the hops that lead there.
+    - `load`: that of an application's heartbeat. `reported_load` has the numbers of a program's `report_load`.
     """
 
     service: str
@@ -109,6 +110,7 @@ class Instance(Struct, frozen=True, kw_only=True):
     is_failing: bool = False
     owner: str = ""
     checks: tuple[HealthCheck, ...] = ()
+    reported_load: dict[str, float] = {}
 
     @property
     def is_available(self) -> bool:
@@ -121,7 +123,9 @@ class Instance(Struct, frozen=True, kw_only=True):
         :meta private:
         """
         output = "" if self.is_failing else self.output
-        return structs.replace(self, traffic=NO_TRAFFIC, load=0.0, rtt_ms=rtt_ms, is_failing=False, output=output)
+        return structs.replace(
+            self, traffic=NO_TRAFFIC, load=0.0, reported_load={}, rtt_ms=rtt_ms, is_failing=False, output=output
+        )
 
 
 class Service(Struct, frozen=True):

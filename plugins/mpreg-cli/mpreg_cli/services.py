@@ -228,6 +228,8 @@ def _notes(instance: Answer) -> list[str]:
     notes = [instance["output"]] if instance["output"] else []
     if instance["breaker"] != "closed":
         notes.append(f"breaker {instance['breaker'].replace('_', '-')}: {instance['breaker_reason']}")
+    if load := instance.get("reported_load"):
+        notes.append("reports " + ", ".join(f"{name}={value:g}" for name, value in load.items()))
     return notes
 
 

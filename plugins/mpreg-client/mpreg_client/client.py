@@ -67,6 +67,7 @@ from mpreg_client.wire.frames import (
     RequestEnvelope,
     Subscribe,
 )
+from mpreg_client.wire.load import Load
 from mpreg_client.wire.outcomes import (
     NO_ANSWER,
     NODE_LOST,
@@ -659,6 +660,9 @@ class Client(Federation):
         finally:
             self._serving.remove(service)
             self._handlers.retire(service)
+
+    def _report_load(self, service: str, load: Load) -> None:
+        self._attached.report_load(service, load)
 
     # calls of the hub's internal services (`wire/services.py`); those that change nothing fail over to the next hub
 

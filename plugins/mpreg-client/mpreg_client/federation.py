@@ -23,12 +23,14 @@ from mpreg_client.state import KeyValueBase
 from mpreg_client.wire.catalog import SERVICES_LISTED
 from mpreg_client.wire.key_prefixes import LEADERS as LEADERS
 from mpreg_client.wire.key_prefixes import LOCKS as LOCKS
+from mpreg_client.wire.load import Load, checked_load
 from mpreg_core.api.catalog import Catalog, InstanceStatus, Service
 from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
 from mpreg_core.api.members import MemberSeen
 from mpreg_core.api.messages import MessagesApi, Payload, RequestOptions, T, TypeForm, Value
 from mpreg_core.api.state import ANYTHING, DEFAULT_SCOPE, Decision, Scope
-from mpreg_core.errors import InvalidInputError, MpregError, NotFoundError
+from mpreg_core.errors import InvalidInputError, MpregError, NotFoundError, did_you_mean
+from mpreg_core.names import BODY
 
 if TYPE_CHECKING:
     from mpreg_client.barriers import Barrier
@@ -199,6 +201,37 @@ class Federation(MessagesApi, ABC):
         return Stream(self, self._middleware, StreamCall(service, payload, item, timeout, headers, routing))
 
     # services
+
+    async def report_load(self, service: str, load: Mapping[str, float]) -> None:
+        """Report how busy this program's instance of a service is. Balancers and the catalog see the numbers.
+
+        Call it in a handler or at any other time, as often as you like: it does not wait for the hub. A report replaces
+        the one before, and stays after a reconnect. After `stop_serving`, it does nothing.
+
+        :param service: a service that this program serves.
+        :param load: up to 16 names, each with a finite number.
+        :raises InvalidInputError: a name or a number is invalid, or this program has never served the service.
+
+        Example::
+
+            async def render(request: Request) -> str:
+                return "done"
+
+            await client.serve("render", render)
+            await client.report_load("render", {"queue": 3, "gpu_memory": 0.6})
+        """
+        check_texts(service=service)
+        checked, served = checked_load(load), self._loops.services
+        names = [name for name in (service, BODY + service) if name in served]
+        if not names:
+            hint = did_you_mean(service, sorted(served)) or "; call `serve` first"
+            raise InvalidInputError(f"expected a service that this program serves, got {service!r}{hint}")
+        for name in names:
+            self._report_load(name, checked)
+        await anyio.lowlevel.checkpoint()
+
+    def _report_load(self, service: str, load: Load) -> None:
+        raise NotImplementedError
 
     async def discover(self, service: str, *, near: Coordinates | None = None, limit: int = 10) -> Sequence[Candidate]:
         """List the instances of a service, in the order in which requests prefer them.

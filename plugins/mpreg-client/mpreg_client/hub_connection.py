@@ -18,7 +18,7 @@ from math import inf
 
 import anyio
 from anyio.abc import TaskGroup
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from mpreg_client.hub_selection import HubSelector
 from mpreg_client.link import BrokenLinkError, Link
@@ -44,6 +44,7 @@ from mpreg_client.wire.frames import (
     Subscribe,
     Took,
 )
+from mpreg_client.wire.load import Load
 from mpreg_client.wire.outcomes import HUB_LOST, TIME_SPENT, error_at, error_of, too_old
 from mpreg_client.wire.parts import GO_AWAY
 from mpreg_client.write_order import HubClock
@@ -70,6 +71,9 @@ MOVE_S = 0.5
 
 WITHDRAW_S = 5.0
 """Time for a draining hub to confirm that it sends no more calls."""
+
+REPORT_S = 0.05
+"""Least interval between two reports of load."""
 
 RECONNECT_S = Backoff(0.05, 5.0)
 
@@ -98,6 +102,8 @@ class HubConnection:
         self._had_hub = False
         self._drain_until = inf
         self._to_acknowledge: dict[tuple[str, str], None] = {}  # messages by id, and their queues
+        self._unreported: dict[str, None] = {}  # the services whose load has changed
+        self._has_unreported = anyio.Event()
 
     def put(self, message: Struct) -> None:
         """Send a message if a hub is connected. Services and subscriptions are restored at the next hub anyway."""
@@ -114,6 +120,24 @@ class HubConnection:
             link = next(reversed(self._calls), None)
         if link is not None:
             waiting.send(link)
+
+    def report_load(self, service: str, load: Load) -> None:
+        """Set the load in the offer of a service, and have the hub told soon."""
+        offer = self._serving.offers.get(service)
+        if offer is not None and offer.load != load:
+            self._serving.offers[service], self._unreported[service] = structs.replace(offer, load=load), None
+            self._has_unreported.set()
+
+    async def _send_reports(self) -> None:
+        while True:
+            await self._has_unreported.wait()
+            link = self.link
+            if link is None or link.is_writable:
+                services, self._unreported, self._has_unreported = self._unreported, {}, anyio.Event()
+                if link is not None and link.has_balancers:
+                    for offer in filter(None, map(self._serving.offers.get, services)):
+                        link.put(offer)
+            await anyio.sleep(REPORT_S)
 
     def took(self, queue: str, message: Message) -> None:
         """Acknowledge a message of a queue group."""
@@ -162,6 +186,7 @@ class HubConnection:
         """Keep a hub connected, until cancelled."""
         failures = 0
         async with anyio.create_task_group() as links:
+            links.start_soon(self._send_reports)
             while True:
                 link = await self._selector.nearest(self._connect_timeout_s)
                 if link is None:

@@ -195,6 +195,7 @@ class Client(_Blocking):
 
     publish = _blocking(AsyncClient.publish)
     stop_serving = _blocking(AsyncClient.stop_serving)
+    report_load = _blocking(AsyncClient.report_load)
     propose = _blocking(AsyncClient.propose)
     discover = _blocking(AsyncClient.discover)
     catalog = _blocking(AsyncClient.catalog)

@@ -7,6 +7,7 @@ from typing import Annotated, TypeAlias
 
 from msgspec import Meta, Struct
 
+from mpreg_client.wire.load import Load
 from mpreg_client.wire.selectors import Selector, Tags
 from mpreg_core.api.headers import HeaderBlock
 from mpreg_core.api.identity import Principal
@@ -150,6 +151,7 @@ class Offer(Struct, frozen=True, array_like=True, tag=3):
     """The client serves a service from now on, or no longer; `Done` follows.
 
     `concurrency` is the most calls that it runs at once, or 0. If it `is_adaptive`, the hub may find a lower limit.
+    To report a new `load`, the client repeats its offer with the `number` 0.
     """
 
     number: int
@@ -158,6 +160,7 @@ class Offer(Struct, frozen=True, array_like=True, tag=3):
     concurrency: Annotated[int, Meta(ge=0)] = 0
     is_adaptive: bool = True
     tags: Tags = ()
+    load: Load = ()
 
 
 class Handled(Struct, frozen=True, array_like=True, tag=4, gc=False):

@@ -123,6 +123,7 @@ def _described(core: NodeCore, service: str, local: LocalInstance) -> Instance:
         zone=local.zone,
         coordinates=settings.coordinates,
         load=local.load,
+        reported_load=dict(local.reported),
         output=local.reason,
         rtt_ms=0.0,
     )

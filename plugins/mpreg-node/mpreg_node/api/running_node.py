@@ -27,6 +27,7 @@ from mpreg_client.traces import current_trace
 from mpreg_client.typed import read_reply, taking_requests
 from mpreg_client.wire.catalog import SERVICES_LISTED, CatalogCall
 from mpreg_client.wire.frames import Delivery
+from mpreg_client.wire.load import Load
 from mpreg_client.wire.outcomes import explain_timeout
 from mpreg_client.wire.payload import encode_payload
 from mpreg_client.wire.selectors import selector_of, tags_of
@@ -399,6 +400,10 @@ class RunningNode(Federation, NodeApi):
                 core.registry.serve(service, None, concurrency, tags_of(tags), streams)
             self.add_handler(service, adapted, concurrency or 0)
             self._loops.services.add(service)
+
+    def _report_load(self, service: str, load: Load) -> None:
+        with self._driver.step() as core:
+            core.registry.report_load(service, load)
 
     def access(self, identity: Identity, door: str, source: str = "") -> Access:
         """Return what a caller may do here. `door` and `source` say where it came in, for reports.

@@ -86,6 +86,8 @@ class NodeCore(Kernel):
             partial(self.replication.policy, SERVICE_POLICY),
         )
         locator = Locator(state, self.directory, self.uplink, splits, self.replication.policy, self.balancers)
+        self.directory.instances.follows_shares = self.balancers.follows_shares
+        self.balancers.observers.append(self.directory.on_balancer)
         services = ClientServices(state, self.registry)
         hold_policy = HoldPolicy(state, self.uplink, self.directory)
         self.requests = Requests(state, locator, hold_policy, Suggestions(state, self.directory), services.serving)

@@ -9,16 +9,20 @@
 | `#` | how many instances there are |
 | `#<hub>` | the same of another region's hub, in what a regional hub advertises downwards |
 
-Rows have what a load balancer needs, and change when that does. Endpoints and the exact load are not in them.
+Rows have what a load balancer needs, and change when that does. Endpoints are not in them.
 Only a service whose requests use tags, keys or a split has the rows `w` and `b`.
+Only a service whose balancer may read them, or whose instances report named numbers, has `load` and `tags`.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Annotated, TypeAlias
 
 from msgspec import Meta, Struct, msgpack, structs
 
+from mpreg_client.wire.load import LoadName, LoadValue
+from mpreg_client.wire.selectors import Tags
 from mpreg_core.api.catalog import InstanceKind
+from mpreg_core.limits import LOAD_NAMES_MAX, LOAD_VALUE_MAX
 from mpreg_core.names import Name
 from mpreg_node.wire.hub_summary import COUNT_MAX, Count
 
@@ -36,6 +40,10 @@ REASON_CHARACTERS_MAX = 160
 CAPACITY_MAX = 1e24
 
 Capacity: TypeAlias = Annotated[float, Meta(ge=0, le=CAPACITY_MAX)]
+MeanLoad: TypeAlias = Annotated[
+    tuple[tuple[LoadName, LoadValue, Annotated[int, Meta(ge=1, le=COUNT_MAX)]], ...], Meta(max_length=LOAD_NAMES_MAX)
+]
+"""Each name with its mean, and the number of instances that report it."""
 
 
 class InstanceGroup(Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
@@ -48,6 +56,7 @@ class InstanceGroup(Struct, frozen=True, array_like=True, omit_defaults=True, gc
     - `reason`: what is wrong with that one, if none is healthy.
     - `labels`: what its instances have in common, in a breakdown. A dimension that is missing is not known yet.
     - `is_opaque`: they are behind a node that is too old for breakdowns. They count as having no tags.
+    - `load`, `tags`: what the healthy ones report, and the tags that all of those have.
     """
 
     region: Name
@@ -64,6 +73,8 @@ class InstanceGroup(Struct, frozen=True, array_like=True, omit_defaults=True, gc
     reason: Annotated[str, Meta(max_length=REASON_CHARACTERS_MAX)] = ""
     labels: Labels = ()
     is_opaque: bool = False
+    load: MeanLoad = ()
+    tags: Tags = ()
 
     @property
     def live(self) -> int:
@@ -90,6 +101,21 @@ decode_groups = msgpack.Decoder(Groups).decode
 decode_holder = msgpack.Decoder(Holder).decode
 decode_dimensions = msgpack.Decoder(Dimensions).decode
 decode_count = msgpack.Decoder(Count).decode
+
+
+def encode_groups(groups: Iterable[InstanceGroup]) -> bytes:
+    """Return the row of groups. One without `load` and `tags` spends no bytes on them."""
+    return encode([it if it.load or it.tags else structs.astuple(it)[:-2] for it in groups])
+
+
+def bare(group: InstanceGroup) -> InstanceGroup:
+    """Return a group without `load` and `tags`. Only balancers read those."""
+    return structs.replace(group, load=(), tags=())
+
+
+def bare_row(key: str, row: bytes) -> bytes:
+    """Return any row without the `load` and `tags` of its groups."""
+    return encode_groups(map(bare, decode_groups(row))) if key.startswith((SERVICE, BREAKDOWN)) else row
 
 
 def check_row(key: str, row: bytes) -> None:
@@ -145,10 +171,26 @@ def total(groups: Iterable[InstanceGroup]) -> InstanceGroup:
     )
     capacity = min(CAPACITY_MAX, sum(part.capacity for part in parts))
     weight = min(CAPACITY_MAX, sum(part.weight for part in parts))
-    return InstanceGroup(
+    summed = InstanceGroup(
         best.region, healthy, capacity, weight, best.sample, best.hub, best.zone,
         degraded, unhealthy, ejected, lost, best.reason,
     )  # fmt: skip
+    return _with_reports(summed, parts)
+
+
+def _with_reports(group: InstanceGroup, parts: Sequence[InstanceGroup]) -> InstanceGroup:
+    """Return a group with the mean load and the common tags of the healthy ones among its `parts`."""
+    if not [it for it in parts if it.load or it.tags] or not (healthy := [it for it in parts if it.healthy]):
+        return group
+    sums: dict[str, float] = {}
+    counts: dict[str, int] = {}
+    for part in healthy:
+        for name, mean, count in part.load:
+            sums[name], counts[name] = sums.get(name, 0.0) + mean * count, counts.get(name, 0) + count
+    names, bound = sorted(counts, key=lambda name: (-counts[name], name))[:LOAD_NAMES_MAX], float(LOAD_VALUE_MAX)
+    load = tuple((it, max(-bound, min(sums[it] / counts[it], bound)), min(counts[it], COUNT_MAX)) for it in names)
+    tags = tuple(tag for tag in healthy[0].tags if all(tag in it.tags for it in healthy))
+    return structs.replace(group, load=load, tags=tags)
 
 
 def down(
@@ -165,14 +207,16 @@ def down(
 def outline(groups: Iterable[InstanceGroup]) -> Groups:
     """For each region only the best status that an instance has there. It changes far less often than the counts."""
     regions: dict[str, InstanceGroup] = {}
+    parts: dict[str, list[InstanceGroup]] = {}
     for group in groups:
+        parts.setdefault(group.region, []).append(group)
         if group.healthy:
             regions[group.region] = InstanceGroup(group.region)
         elif group.degraded and not regions.get(group.region, group).healthy:
             regions[group.region] = down(InstanceGroup(group.region), "", degraded=1)
         elif group.ejected:
             regions.setdefault(group.region, down(InstanceGroup(group.region), "", ejected=1))
-    return tuple(regions[region] for region in sorted(regions))
+    return tuple(_with_reports(regions[region], parts[region]) for region in sorted(regions))
 
 
 def unavailable(groups: Iterable[InstanceGroup]) -> str:

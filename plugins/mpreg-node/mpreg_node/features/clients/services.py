@@ -1,5 +1,7 @@
 """Services of clients: each client is an instance of the services that it offers."""
 
+from msgspec import structs
+
 from mpreg_client.wire.frames import Done, Offer
 from mpreg_core.contracts.events import ServingChanged
 from mpreg_core.errors import MpregError, OverloadedError
@@ -25,7 +27,9 @@ class ClientServices:
         if service not in session.offers and len(session.offers) >= SERVICES_PER_CLUSTER_MAX:
             message = f"a client serves at most {SERVICES_PER_CLUSTER_MAX} services; open another client for more"
             raise OverloadedError(message)
-        if offer.number or is_granted(self._state, session, "serve", service):
+        if _is_load_report(offer, session.offers.get(service)):
+            self._registry.report_load(service, offer.load, str(session.source))
+        elif offer.number or is_granted(self._state, session, "serve", service):
             self._serve(session, offer)
         session.offers[service] = offer
 
@@ -49,6 +53,7 @@ class ClientServices:
             concurrency=offer.concurrency,
             is_adaptive=offer.is_adaptive or not offer.concurrency,
             tags=dict(offer.tags),
+            reported=offer.load,
         )
         self._registry.serve(service, local)
         if service not in session.services:
@@ -76,3 +81,7 @@ class ClientServices:
         """Call a client no more, although it has not withdrawn its services."""
         for service in tuple(session.offers):
             self.withdraw(session, service, "" if self._state.draining else why)
+
+
+def _is_load_report(offer: Offer, before: Offer | None) -> bool:
+    return before is not None and offer == structs.replace(before, number=0, load=offer.load)

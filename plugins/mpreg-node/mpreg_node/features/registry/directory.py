@@ -11,6 +11,8 @@ So a change costs one small row at each hub. The rows of a member without a tabl
 from its record if it is a node of a local pool (`registry.py`), from its summary if it is a hub of an older release.
 
 The dimensions that a hub wants of a service spread along the same tree, and each hub then advertises a breakdown too.
+
+Reported load changes all the time. So it is passed on at a bounded rate, and no observer hears of it.
 """
 
 from collections import deque
@@ -46,6 +48,8 @@ from mpreg_node.wire.directory_rows import (
     Holder,
     InstanceGroup,
     anonymous,
+    bare,
+    bare_row,
     by_labels,
     check_row,
     decode_count,
@@ -54,6 +58,7 @@ from mpreg_node.wire.directory_rows import (
     decode_holder,
     down,
     encode,
+    encode_groups,
     identity,
     merged,
     outline,
@@ -64,6 +69,9 @@ TOPIC, DERIVED, REMAINING = "services", "derived services", "remaining services"
 
 ADVERTISE_NS = 2 * NS_PER_MS
 """Debounce delay before rows are recomputed, because changes come in bursts."""
+
+LOAD_NS = NS_PER_S
+"""Least interval at which a node advertises changes of load."""
 
 REPLACED_NS = 5 * NS_PER_S
 """A lost instance is forgotten if its region has another one after this time. Earlier, that one may be lost, too."""
@@ -104,9 +112,9 @@ class Directory(Feature, Timer):
     def __init__(self, state: NodeState, tables: Tables, instances: Instances) -> None:
         self._state = state
         self.instances = instances
-        instances.on_change = self._on_instance
+        instances.on_change, instances.on_load = self._on_instance, self._on_load
         self.dimensions = OwnDimensions(state, lambda service: self._touch((WANTED + service,)))
-        self._table = tables.open(TOPIC, _subscribes, check_row, self._on_rows)
+        self._table = tables.open(TOPIC, _subscribes, check_row, self._on_table)
         self._stale: dict[str, None] = {}  # the keys whose rows are to be computed again
         self._ejected: dict[str, set[str]] = {}
         self._withdrawn: BoundedCache[str, bool] = BoundedCache(WITHDRAWN_MAX)
@@ -117,7 +125,10 @@ class Directory(Feature, Timer):
         self.changes = 0  # counts the calls of the observers
         self._recent: deque[str | None] = deque(maxlen=RECENT_MAX)
         self._forgetting = Round(state, lambda: REPLACED_NS if instances.lost else NEVER_NS, self._forget_lost)
-        self.timed = (self, self._forgetting)
+        self._stale_load: dict[str, None] = {}  # by service
+        self._load_round = Round(state, lambda: LOAD_NS if self._stale_load else NEVER_NS, self._advertise_load)
+        self._load_round.due_ns = NEVER_NS
+        self.timed = (self, self._forgetting, self._load_round)
         roles = (NodeStateChanged, PoolJoined, PoolLeft, SuccessionChanged)
         self.events = {MemberChanged: self._on_member, **dict.fromkeys(roles, self._on_role)}
 
@@ -244,7 +255,36 @@ class Directory(Feature, Timer):
         before = stack.told[DERIVED].pop(node, {})
         if rows:
             stack.told[DERIVED][node] = rows
-        self._on_rows(stack, node, difference(before, rows))
+        self._on_table(stack, node, {key: before.get(key) for key in difference(before, rows)})
+
+    def on_balancer(self, service: str | None) -> None:
+        """Begin or cease to advertise load, because the balancer of a service has changed. None means all services."""
+        for name in sorted(self.instances.services()) if service is None else (service,):
+            self._on_load(name)
+
+    def _on_load(self, service: str) -> None:
+        self._stale_load[service] = None
+        if self._load_round.due_ns == NEVER_NS:
+            self._load_round.hurry()
+
+    def _advertise_load(self) -> None:
+        services, self._stale_load = self._stale_load, {}
+        if services and self._state.settings.tier == "cluster":
+            self.on_local()
+        elif services:
+            self._stale.update((SERVICE + service, None) for service in services)
+            self.on_deadline()
+
+    def _on_table(self, stack: PoolStack, node: NodeId, before: Mapping[str, bytes | None]) -> None:
+        """Handle the changed rows of a member. `before` has what they were."""
+        member, changed = stack.table.member(node), []
+        rows = self.rows_of(stack, member) if member is not None else {}
+        for key, old in before.items():
+            if not (old and (new := rows.get(key)) and old != new and bare_row(key, old) == bare_row(key, new)):
+                changed.append(key)
+            elif self._state.settings.tier != "cluster":
+                self._on_load(key[1:])
+        self._on_rows(stack, node, changed)
 
     def eject(self, service: str, key: str, *, is_ejected: bool) -> None:
         """Record that the circuit breaker of a local instance or member has opened, or is no longer open."""
@@ -380,12 +420,12 @@ class Directory(Feature, Timer):
         sources: Sources,
         combine: Callable[[Iterable[InstanceGroup]], Groups],
     ) -> None:
-        """Set both rows for one pool. A breakdown that is too large first loses its identities."""
+        """Set both rows for one pool. A breakdown that is too large loses its load, and then its identities."""
         groups, row = list(self._known(service, sources, dimensions)) if dimensions else [], None
         if tier == self._state.lower:
             groups = [it if it.region == self._state.settings.region else anonymous(it) for it in groups]
-        for each in (groups, map(anonymous, groups)) if groups else ():
-            if len(encoded := encode(by_labels(each, combine))) <= BREAKDOWN_BYTES_MAX:
+        for each in (groups, map(bare, groups), map(anonymous, map(bare, groups))) if groups else ():
+            if len(encoded := encode_groups(by_labels(each, combine))) <= BREAKDOWN_BYTES_MAX:
                 row = encoded
                 break
             self._state.exceeded("BREAKDOWN_BYTES_MAX")
@@ -399,7 +439,7 @@ class Directory(Feature, Timer):
             row = None
             if key.startswith(SERVICE):
                 groups = merged(self._known(key[1:], below))
-                row = encode(groups) if groups else None
+                row = encode_groups(groups) if groups else None
             elif key.startswith(INSTANCE):
                 holder = self.instances.holder(key[1:])
                 held = (rows[key] for member, rows in below if key in rows and member.status != "failed")
@@ -414,7 +454,7 @@ class Directory(Feature, Timer):
         """A row for the regional pool that this hub leads. The ids of instances take the default route."""
         if key.startswith(SERVICE):
             groups = self._seen_from_below(self._known(key[1:], beyond))
-            return encode(groups) if groups else None
+            return encode_groups(groups) if groups else None
         if key.startswith(COUNT):
             return next((rows.get(COUNT) for member, rows in beyond if COUNT + member.id == key), None)
         return None

@@ -7,10 +7,12 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
 from msgspec import Struct, structs
 
+from mpreg_client.wire.load import Load
 from mpreg_core.api.catalog import InstanceKind
 from mpreg_core.api.clusters import MAINTENANCE, NODE_FAILED, Cluster, ClusterStatus
 from mpreg_core.ids import ZONE
-from mpreg_core.limits import LOST_INSTANCES_MAX, TAG_BYTES_MAX
+from mpreg_core.limits import LOST_INSTANCES_MAX, TAG_BYTES_MAX, TAGS_MAX
+from mpreg_core.names import PARTS
 from mpreg_node.features.registry.registrations import Removal
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.wire.directory_rows import (
@@ -40,6 +42,7 @@ class LocalInstance(Struct, frozen=True):
     `node` is set for an application that was registered as served by a member. `reason` says why it is not healthy.
     `concurrency` is the most requests that it takes at once, or 0. If it `is_adaptive`, the limit may be lower.
     One that `is_withdrawn` is in maintenance, or its owner has failed. `tags` are its own, without those of its node.
+    `load` is that of an application's heartbeat, and `reported` are the named numbers of a Python program.
     """
 
     key: str
@@ -57,6 +60,12 @@ class LocalInstance(Struct, frozen=True):
     is_withdrawn: bool = False
     tags: Mapping[str, str] = {}
     streams: int = 0
+    reported: Load = ()
+
+    @property
+    def named_load(self) -> Load:
+        """Its load as balancers see it."""
+        return (("load", float(self.load)),) if self.kind == "application" else self.reported
 
     @property
     def calls_max(self) -> int:
@@ -86,6 +95,8 @@ class Instances:
 
     `lost` has the instances that disappeared without a deregistration, by service and id. Without it, a service would
     vanish with its last instance, and no health check would report it.
+
+    `on_load` gets a service of whose rows only the load may have changed. `follows_shares` is as in `Balancers`.
     """
 
     def __init__(self, state: NodeState) -> None:
@@ -94,6 +105,9 @@ class Instances:
         self._services_of: dict[str, dict[tuple[str, str], None]] = {}  # id -> its services and keys
         self.lost: dict[str, dict[str, LostInstance]] = {}
         self.on_change: Callable[[str, str], None] = lambda service, instance: None
+        self.on_load: Callable[[str], None] = lambda service: None
+        self.follows_shares: Callable[[str], bool] = lambda service: True
+        self._loads: dict[tuple[str, str], dict[str, float]] = {}  # those that `load_of` has returned
 
     def services(self) -> Collection[str]:
         """The services with an instance here, lost ones included."""
@@ -130,6 +144,14 @@ class Instances:
         """The tags of an instance. This node's own handlers also have those of the node."""
         return {**self._state.settings.tags, **local.tags} if local.kind == "node" else local.tags
 
+    def load_of(self, service: str, key: str) -> Mapping[str, float]:
+        """The numbers that an instance reports. The mapping follows later reports, while the instance exists."""
+        if (load := self._loads.get((service, key))) is None:
+            if not self.has(service, key):
+                return {}
+            load = self._loads[service, key] = dict(self._by_service[service][key].named_load)
+        return load
+
     def labels(self, local: LocalInstance, dimensions: Dimensions) -> Labels:
         """An instance's values in some dimensions. A value that is too long for any request to name counts as none."""
         tags = self.tags_of(local)
@@ -143,12 +165,26 @@ class Instances:
         for local in self.of(service):
             endpoints.setdefault((local.id, "" if local.kind == "application" else local.key), []).append(local)
         groups = [self._group(parts, ejected) for parts in endpoints.values()]
+        if groups and self._advertises_load(service):
+            groups = [self._described(it, parts[0]) for it, parts in zip(groups, endpoints.values(), strict=True)]
         if dimensions:
             labels = (self.labels(parts[0], dimensions) for parts in endpoints.values())
             return by_labels((structs.replace(it, labels=next(labels)) for it in groups), merged)
         for lost in self.lost.get(service, {}).values():
             groups.append(down(self._group([self._zoned(lost.local)], ()), lost.local.reason, lost=1))
         return merged(groups)
+
+    def _advertises_load(self, service: str) -> bool:
+        is_reported = any(it.reported for it in self._by_service[service].values())
+        return is_reported or not (service.startswith(PARTS) or self.follows_shares(service))
+
+    def _described(self, group: InstanceGroup, local: LocalInstance) -> InstanceGroup:
+        """Add an instance's load to its group, and as many tags as a request could name."""
+        if not group.healthy:
+            return group
+        tags = sorted(it for it in self.tags_of(local).items() if it[0] and max(map(len, it)) <= TAG_BYTES_MAX)
+        load = tuple((name, value, 1) for name, value in local.named_load)
+        return structs.replace(group, load=load, tags=tuple(tags[:TAGS_MAX]))
 
     def _group(self, endpoints: list[LocalInstance], ejected: Collection[str]) -> InstanceGroup:
         """One instance as a group."""
@@ -167,17 +203,28 @@ class Instances:
         """Add an instance, or replace the one with its key. It stands in for the lost ones of its service."""
         entries = self._by_service.setdefault(service, {})
         before, entries[local.key] = entries.get(local.key), local
-        if before is not None and before.weight == local.weight and structs.replace(before, load=local.load) == local:
-            return  # no row changes, and a plan takes the load up when it is next made
+        if (load := self._loads.get((service, local.key))) is not None:
+            load.clear()
+            load.update(local.named_load)
+        if before is not None and _differs_only_in_load(before, local):  # the plans stay valid
+            if before.reported != local.reported or (before.load != local.load and not self.follows_shares(service)):
+                self.on_load(service)
+            return
         self._services_of.setdefault(local.id, {})[service, local.key] = None
         self.lost.pop(service, None)
         self.on_change(service, local.id)
+
+    def report_load(self, service: str, key: str, load: Load) -> None:
+        """Replace the named numbers of an instance, if it is there."""
+        if self.has(service, key):
+            self.add(service, structs.replace(self._by_service[service][key], reported=load))
 
     def remove(self, service: str, key: str, lost_because: str = "") -> None:
         """Remove an instance, if it is there. With a reason, it is remembered as lost."""
         local = self._by_service.get(service, {}).pop(key, None)
         if local is None:
             return
+        self._loads.pop((service, key), None)
         if not self._by_service[service]:
             del self._by_service[service]
         del self._services_of[local.id][service, key]
@@ -219,6 +266,10 @@ class Instances:
                 self.add(service, local)
         for service, key in (entry for entry in old if entry not in new):
             self.remove(service, key, lost_because)
+
+
+def _differs_only_in_load(before: LocalInstance, after: LocalInstance) -> bool:
+    return before.weight == after.weight and structs.replace(before, load=after.load, reported=after.reported) == after
 
 
 def drain_reason(node: str) -> str:

@@ -9,6 +9,7 @@ from msgspec import Struct, msgpack, structs
 
 from mpreg_client.arguments import check_concurrency
 from mpreg_client.instance_checks import wrong_numbers
+from mpreg_client.wire.load import Load
 from mpreg_client.wire.selectors import Tags
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.contracts.events import ClusterChanged, MemberChanged
@@ -47,9 +48,11 @@ from mpreg_node.wire.directory_rows import (
     Groups,
     Holder,
     InstanceGroup,
+    bare_row,
     check_row,
     decode_groups,
     encode,
+    encode_groups,
     name_bytes,
 )
 
@@ -156,6 +159,10 @@ class NodeRegistry(Feature):
             message = f"the tags of this node's services may take {RECORD_TAGS_BYTES_MAX} bytes; use a hub for more"
             raise InvalidInputError(message, where=self._state.id)
 
+    def report_load(self, service: str, load: Load, key: str = HANDLER) -> None:
+        """Set the load of this node's handler, or of the client with this key."""
+        self._directory.instances.report_load(service, key, load)
+
     def unserve(self, service: str, key: str = HANDLER, lost_because: str = "") -> None:
         """The handler or the client with this key serves it no longer; others may go on."""
         servers = self.served.get(service, set())
@@ -216,15 +223,15 @@ class NodeRegistry(Feature):
             return hub_as_cluster(settings, directory.instances.services() - directory.instances.lost.keys()), {}
         if settings.tier != "cluster":
             return None, {}
-        rows, usual = {}, (InstanceGroup(settings.region, sample=settings.id, hub=settings.id),)
+        rows, usual = {}, self._usual()
         for service in sorted(directory.instances.services()):
             groups = self._reported(service)
             if groups != usual:
-                rows[SERVICE + service] = encode(groups)
+                rows[SERVICE + service] = encode_groups(groups)
             found = directory.instances.of(service)
             names = sorted({name for local in found for name in local.tags})
             if names or (len(found) > 1 and settings.tags and directory.instances.has(service, HANDLER)):
-                rows[BREAKDOWN + service] = encode(self._reported(service, (IDENTITY, *names)))
+                rows[BREAKDOWN + service] = encode_groups(self._reported(service, (IDENTITY, *names)))
         clients = sorted(name for name in directory.instances.ids() if name != settings.id)
         rows.update((INSTANCE + name, encode(Holder(settings.id, "client"))) for name in clients)
         return instance, rows
@@ -252,8 +259,18 @@ class NodeRegistry(Feature):
         )
         if len(msgpack.encode(record)) > ITEM_BYTES_MAX:
             self._state.count("mpreg_service_records_cut_total")
-            record = structs.replace(record, rows={})
+            record = structs.replace(record, rows=self._without_load(rows))
+            if len(msgpack.encode(record)) > ITEM_BYTES_MAX:
+                record = structs.replace(record, rows={})
         stack.publish(service_item(record, self._state.wall_ms))
+
+    def _without_load(self, rows: dict[str, bytes]) -> dict[str, bytes]:
+        usual = encode_groups(self._usual())
+        return {key: bare for key, row in rows.items() if (bare := bare_row(key, row)) != usual}
+
+    def _usual(self) -> Groups:
+        """One healthy handler, for which a record needs no row."""
+        return (InstanceGroup(self._state.settings.region, sample=self._state.id, hub=self._state.id),)
 
     def _written(self, stack: PoolStack) -> Version:
         held = stack.items.get(f"{SERVICE_RECORD}/{self._state.id}")
@@ -272,9 +289,11 @@ class NodeRegistry(Feature):
         if not self._is_news(stack, record):
             return
         stack.items.put(item)
+        version, announced = self._directory.version, _announced(stack)
         self._directory.derive(stack, record.node, self._rows(stack, record))
-        announced = _announced(stack)
         is_known = record.node in announced
+        if is_known and version == self._directory.version and announced[record.node] == record.instance:
+            return  # at most its load has changed
         if record.instance is None:
             announced.pop(record.node, None)
             self._state.emit(stack, ClusterChanged(record.node, "deregistered"))
@@ -290,9 +309,11 @@ class NodeRegistry(Feature):
         rows = dict(record.rows)
         for key in (key for key in record.rows if key.startswith((SERVICE, BREAKDOWN))):
             at = instance.hub if instance is not None else node
-            rows[key] = encode([structs.replace(it, zone=it.zone or zone, hub=at) for it in decode_groups(rows[key])])
+            rows[key] = encode_groups(
+                structs.replace(it, zone=it.zone or zone, hub=at) for it in decode_groups(rows[key])
+            )
         if instance is not None:
-            usual = encode((InstanceGroup(instance.region, sample=node, hub=instance.hub, zone=zone),))
+            usual = encode_groups((InstanceGroup(instance.region, sample=node, hub=instance.hub, zone=zone),))
             rows = {SERVICE + service: usual for service in instance.services} | rows
             rows |= {INSTANCE + node: encode(Holder(node, "node")), COUNT: encode(1)}
         return rows
