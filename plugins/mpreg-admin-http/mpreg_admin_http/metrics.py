@@ -111,6 +111,7 @@ _HELP = {
     "mpreg_service_requests_in_flight": "Requests that this node's instances are handling.",
     "mpreg_service_requests_waiting": "Requests in the queues of this node's instances.",
     "mpreg_service_shed_total": "Requests from this node that found an instance full: refused, moved or cross_region.",
+    "mpreg_service_demand": "Calls that began at this node, and run or wait: of 1,000 services, and `mpreg.other`.",
     "mpreg_service_instances": "Instances by service and status: of the 32 worst services, and `mpreg.other`.",
     "mpreg_services": "Services by status: of the `federation` at the highest hubs, elsewhere those of the `node`.",
     "mpreg_state_bytes": "Size of the replicated keys, in bytes. New writes are refused at 268435456.",

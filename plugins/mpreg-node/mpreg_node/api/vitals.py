@@ -7,7 +7,9 @@ from mpreg_core.api.node import AddedCheck, HealthReport, Status
 from mpreg_core.ids import Family
 from mpreg_core.units import MS_PER_S, NS_PER_S, seconds
 from mpreg_node.features.node_core import NodeCore
+from mpreg_node.features.operations.findings import OTHER_SERVICES
 from mpreg_node.features.probes.health import Observed, Quorum, assess
+from mpreg_node.features.requests.demand import demand_by_service
 from mpreg_node.kernel.context import CounterKey
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.runtime import clock
@@ -96,6 +98,8 @@ def counters(driver: Driver, tls: Certificates | None) -> Mapping[CounterKey, fl
     numbers["mpreg_event_loop_lag_seconds", ()] = driver.lag_s
     numbers["mpreg_outbox_bytes", ()] = float(driver.outbox.waiting_bytes)
     numbers["mpreg_requests_pending", ()] = float(len(core.requests))
+    for service, calls in demand_by_service(core.requests.admission, {}, OTHER_SERVICES).items():
+        numbers["mpreg_service_demand", (("service", service),)] = float(calls)
     numbers["mpreg_messages_in_custody", ()] = float(len(core.messages.custody))
     numbers["mpreg_state_keys", ()] = float(len(core.replication.store))
     numbers["mpreg_state_bytes", ()] = float(core.replication.store.bytes)

@@ -264,7 +264,7 @@ class Directory(Feature, Timer):
 
     def _on_load(self, service: str) -> None:
         self._stale_load[service] = None
-        if self._load_round.due_ns == NEVER_NS:
+        if self._load_round.due_ns >= NEVER_NS:  # else the last round was within `LOAD_NS`
             self._load_round.hurry()
 
     def _advertise_load(self) -> None:
