@@ -14,6 +14,8 @@ def value(kind, name, number):
             return b'{"number":"%d"}' % number
         case inspect.BytesType():
             return f"{name}-{number}".encode()
+        case inspect.IntType() if name == "priority":
+            return 1 + number % 10
         case inspect.IntType() | inspect.FloatType():
             return sum(name.encode()) + number
         case inspect.BoolType():

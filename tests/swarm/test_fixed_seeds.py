@@ -80,6 +80,7 @@ LATER_PARTS = (
     "large_writes",
     "slow_disks",
     "slow_pool",
+    "scaling",
 )
 """No plan of those seeds had these."""
 

@@ -8,6 +8,7 @@ from swarm.workloads.locks import Locks, Semaphores
 from swarm.workloads.messages import Messages
 from swarm.workloads.names import Names
 from swarm.workloads.queues import OperatedQueues, Queues
+from swarm.workloads.scaling import Scaling
 from swarm.workloads.services import OwnedServices, Registrations, Requests
 from swarm.workloads.streams import Streams
 from swarm.workloads.teams import Teams
@@ -36,4 +37,5 @@ WORKLOADS = {
     "operated_queues": OperatedQueues,
     "write_bursts": WriteBursts,
     "large_writes": LargeWrites,
+    "scaling": Scaling,
 }

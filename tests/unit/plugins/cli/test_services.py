@@ -157,3 +157,9 @@ def test_an_instance_that_fails_all_its_requests_is_not_shown_as_healthy():
     assert services.state_of(failing) == "degraded"
     assert services.state_of(failing | {"breaker": "open"}) == "ejected"
     assert services.state_of(failing | {"status": "unhealthy"}) == "unhealthy"
+
+
+@pytest.mark.slow
+def test_a_request_waits_for_a_service_until_its_timeout(elsewhere):
+    result = elsewhere("request", "absent", "1", "--wait-for-ready", "--priority", "-3", "--timeout", "0.5")
+    assert (result.exit_code, "no route before the deadline" in " ".join(result.output.split())) == (1, True)
