@@ -54,6 +54,10 @@ TAGS_MAX = 16  # of a node, a handler, a request or a split
 """Refused: `InvalidInputError`, or in the node's configuration."""
 TAG_BYTES_MAX = 128  # of the name or value of such a tag, and of an instance's zone
 """Refused: `InvalidInputError`, or in the node's configuration."""
+LOAD_NAMES_MAX = 16  # numbers that an instance reports
+"""Refused: `InvalidInputError`. If a service's instances use more names, other hubs see the most common ones."""
+LOAD_VALUE_MAX = 10**18  # magnitude of such a number
+"""Refused: `InvalidInputError`."""
 RECORD_TAGS_BYTES_MAX = 32 * 1024  # of all handlers at a node of tier `cluster`, with the names of their services
 """Refused: at `serve`."""
 SPLIT_SHARES_MAX = 8  # of one service
@@ -204,6 +208,8 @@ TABLES_BYTES_MAX = 256 * MIB  # all copies of one topic in one pool
 """Finding `outdated_directory` at the writer."""
 
 # requests
+PRIORITY_MAX = 10  # of a request; the lowest is its negative
+"""Refused: `InvalidInputError`."""
 REQUESTS_PENDING_MAX = 10_000  # admission control adds bounded reserves, as for leases and probes
 """Refused: `OverloadedError`."""
 WATCHES_WAITING_MAX = REQUESTS_PENDING_MAX // 2  # of these, requests that wait for changes and events

@@ -195,6 +195,7 @@ class Client(_Blocking):
 
     publish = _blocking(AsyncClient.publish)
     stop_serving = _blocking(AsyncClient.stop_serving)
+    report_load = _blocking(AsyncClient.report_load)
     propose = _blocking(AsyncClient.propose)
     discover = _blocking(AsyncClient.discover)
     catalog = _blocking(AsyncClient.catalog)
@@ -243,6 +244,8 @@ class Client(_Blocking):
         tags: Mapping[str, str] | None = None,
         key: str | None = None,
         idempotent: bool = False,
+        priority: int | None = None,
+        wait_for_ready: bool = False,
     ) -> "Stream[T]":
         """Call a service whose handler has `yield`. The request is sent when a loop or a `with` block begins."""
 
@@ -257,6 +260,8 @@ class Client(_Blocking):
                 tags=tags,
                 key=key,
                 idempotent=idempotent,
+                priority=priority,
+                wait_for_ready=wait_for_ready,
             )
 
         return Stream(self._thread, self._thread.run(stream))

@@ -27,7 +27,7 @@ class NoRoom(Struct, frozen=True, array_like=True):
 class InstanceSearch:
     """The search of one request for a slot, over all its attempts. `tags` and `key` are as in `LoadBalancer.claim`.
 
-    Most requests need only `try_claim`. The others call `open` once, `next` for each attempt, and at last `close`. After
+    Most requests need only `try_claim`. The others call `open` once, `next` for each attempt, and `close`. After
     `next`, `route` describes the request for the next hub, and `instance` names a deferred one whose slot it has got.
     """
 

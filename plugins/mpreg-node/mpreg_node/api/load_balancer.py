@@ -131,7 +131,7 @@ class LoadBalancer:
             core.picker.reported.update((origin, self._name), streams)
 
     def renew(self, holder: str, held: Sequence[str], ended: Sequence[str]) -> None:
-        """Extend the leases that the node `holder` has `held` by five seconds, and free the slots of the `ended` ones."""
+        """Extend the leases that the node `holder` has `held` by five seconds, and free the `ended` ones."""
         with self._step() as core:
             core.picker.renew(self._name, holder, held, ended)
 

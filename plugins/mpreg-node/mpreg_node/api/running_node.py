@@ -9,18 +9,25 @@ from typing import TYPE_CHECKING, Any, Protocol
 import anyio
 import msgspec
 
-from mpreg_client.arguments import check_concurrency, check_texts, check_timeout, explains_wrong_calls
+from mpreg_client.arguments import (
+    check_concurrency,
+    check_texts,
+    check_timeout,
+    check_wait_for_ready,
+    explains_wrong_calls,
+)
 from mpreg_client.consumers import receiving
 from mpreg_client.federation import Federation
 from mpreg_client.handlers import adapt
 from mpreg_client.runtime.call_path import CallPath, Opening
-from mpreg_client.runtime.nesting import parent_of
+from mpreg_client.runtime.nesting import parent_of, priority_of
 from mpreg_client.streams.producer import Producer
 from mpreg_client.subscriptions import Subscriptions
 from mpreg_client.traces import current_trace
 from mpreg_client.typed import read_reply, taking_requests
 from mpreg_client.wire.catalog import SERVICES_LISTED, CatalogCall
 from mpreg_client.wire.frames import Delivery
+from mpreg_client.wire.load import Load
 from mpreg_client.wire.outcomes import explain_timeout
 from mpreg_client.wire.payload import encode_payload
 from mpreg_client.wire.selectors import selector_of, tags_of
@@ -312,6 +319,8 @@ class RunningNode(Federation, NodeApi):
         tags: Mapping[str, str] | None = None,
         key: str | None = None,
         headers: Mapping[str, str] | None = None,
+        priority: int | None = None,
+        wait_for_ready: bool = False,
         identity: Principal | None = None,
         heard: Callable[[Outcome], None] | None = None,
     ) -> Any:
@@ -337,6 +346,8 @@ class RunningNode(Federation, NodeApi):
                         identity=identity,
                         headers=encode_headers(headers),
                         heard=heard,
+                        priority=priority_of(service, priority),
+                        wait_for_ready=check_wait_for_ready(wait_for_ready),
                     )
             except BaseException as error:
                 explain_timeout(error, service, timeout, time.monotonic() - begun_s)
@@ -360,6 +371,8 @@ class RunningNode(Federation, NodeApi):
                 trace=told,
                 headers=encode_headers(it.headers),
                 credit=it.credit,
+                priority=it.priority or 0,
+                wait_for_ready=check_wait_for_ready(it.wait_for_ready),
             )
 
     def _span(self, service: str, trace: str) -> AbstractContextManager[str]:
@@ -387,6 +400,10 @@ class RunningNode(Federation, NodeApi):
                 core.registry.serve(service, None, concurrency, tags_of(tags), streams)
             self.add_handler(service, adapted, concurrency or 0)
             self._loops.services.add(service)
+
+    def _report_load(self, service: str, load: Load) -> None:
+        with self._driver.step() as core:
+            core.registry.report_load(service, load)
 
     def access(self, identity: Identity, door: str, source: str = "") -> Access:
         """Return what a caller may do here. `door` and `source` say where it came in, for reports.

@@ -84,6 +84,8 @@ class NodeCore(Kernel):
         self.replication.check_balancer = self.balancers.bind
         splits = Splits(state, self.directory.dimensions, self._policy_keys, policy_of)
         locator = Locator(state, self.directory, self.uplink, splits, self.replication.policy, self.balancers)
+        self.directory.instances.follows_shares = self.balancers.follows_shares
+        self.balancers.observers.append(self.directory.on_balancer)
         services = ClientServices(state, self.registry)
         hold_policy = HoldPolicy(state, self.uplink, self.directory)
         self.requests = Requests(state, locator, hold_policy, Suggestions(state, self.directory), services.serving)

@@ -86,7 +86,7 @@ class Limiter:
         """`on_end` need not be called before this time."""
         self.samples = 0
         self.gap_ns = self.streamed_ns = self.spread_ns = 0.0
-        """Means: the time between two free slots, that of a slot after the first item, and the deviation of a slot's."""
+        """The mean time between two free slots, that of a call after its first item, and a call's mean deviation."""
         self.refusal: Shed = ""
         """The backend's last one."""
         self.is_flushing = False

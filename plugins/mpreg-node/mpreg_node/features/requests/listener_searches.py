@@ -1,4 +1,4 @@
-"""The requests of listeners that look for a slot. They wait in the same queues, and obey the same balancers, as others."""
+"""The requests of listeners that look for a slot. They have the same queues and balancers as all others."""
 
 from collections import Counter
 from collections.abc import Callable

@@ -58,7 +58,7 @@ class Picks:
         return None if isinstance(pick, str) else (pick, backend)
 
     def best(self, request: PendingRequest, listener: str) -> tuple[Pick, Backend | None] | str:
-        """Return the pick of a new request that cannot wait, although it may have no room. Else say why there is none."""
+        """Return the pick of a new request that cannot wait, although it may have no room. Else say why not."""
         if (direct := self.direct(request, listener)) is not None:
             return direct
         within, reason = Constraints(leads_to_http), ""

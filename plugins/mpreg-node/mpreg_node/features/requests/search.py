@@ -22,7 +22,7 @@ class Spillover(Struct):
     refusal: ReplyFrame | None = None
     """What the request gets if no backend is left."""
     deferred: tuple[str, ...] = ()
-    """The keys of nodes that had no other instance. They are tried again after `rest_ns`, if the request still waits."""
+    """The keys of nodes that had no other instance. A waiting request tries them again after `rest_ns`."""
     rest_ns: int = 0
     has_waited: bool = False
     insists: bool = False
@@ -87,7 +87,7 @@ class Search(Struct):
             it.refusal = refusal
 
     def end_spillover(self, *, may_spill: bool) -> ReplyFrame | None:
-        """Return the refusal of a request without candidates. None: those that it waited for are gone, so it starts anew."""
+        """Return the refusal of a request without candidates. None if it starts anew, because they are gone."""
         refusal = None if self.spillover is None else self.spillover.refusal
         if refusal is not None and (may_spill or refusal.shed == "full"):
             return refusal
