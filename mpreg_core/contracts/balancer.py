@@ -33,19 +33,37 @@ class BalancerContext:
 class BalancerRequest(Protocol):
     """A request, a stream, or an HTTP request at the gateway. It is read-only, and valid during one call."""
 
-    service: str
-    key: int
-    """The hash of its sticky key, or 0."""
-    tags: Mapping[str, str]
-    """The tags that it asks for. All candidates have them."""
-    priority: int
-    """0 is the default, and a higher one is more important."""
-    headers: Mapping[str, str]
-    since_ns: int
-    """When it began to look for an instance."""
-    deadline_ns: int
-    expected_wait_ns: float
-    """How long a new request would wait for one of the full candidates. 0 if that is unknown, or it waits already."""
+    @property
+    def service(self) -> str:
+        """The name of its service."""
+
+    @property
+    def key(self) -> int:
+        """The hash of its sticky key, or 0."""
+
+    @property
+    def tags(self) -> Mapping[str, str]:
+        """The tags that it asks for. All candidates have them."""
+
+    @property
+    def priority(self) -> int:
+        """0 is the default, and a higher one is more important."""
+
+    @property
+    def headers(self) -> Mapping[str, str]:
+        """Its headers, with names in lower case."""
+
+    @property
+    def since_ns(self) -> int:
+        """When it began to look for an instance."""
+
+    @property
+    def deadline_ns(self) -> int:
+        """When its caller stops waiting."""
+
+    @property
+    def expected_wait_ns(self) -> float:
+        """How long a new request would wait for one of the full candidates. 0 if that is unknown, or it waits already."""
 
 
 class BalancerCandidate(Protocol):
@@ -54,41 +72,81 @@ class BalancerCandidate(Protocol):
     The counts are those of this node's calls, and change while the object stays the same.
     """
 
-    id: str
-    """The id of the instance, or of the other node."""
-    region: Region
-    zone: str
-    level: int
-    """Its locality. Lower is nearer: the caller's zone, the rest of its region, then other regions by round trip."""
-    rtt_ns: float
-    """The round trip from this node: 0 for its own instances, and infinite if it is unknown."""
-    tags: Mapping[str, str]
-    """The tags that all its instances have."""
-    load: Mapping[str, float]
-    """The numbers that its instances report, as their means. That of an application's heartbeat is `load`."""
-    capacity: float
-    """The registered capacity of its instances."""
-    weight: float
-    """The part of the capacity that is available. It is above 0."""
-    ramp: float
-    """The fraction of its weight that slow start leaves it."""
-    share: float
-    """The fraction of all requests that locality, weights and slow start give it. 0 if nearer ones are healthy."""
-    state: CandidateState
-    limit: int | None
-    """The most calls that an instance at this node takes at once, if it has a limit."""
-    in_flight: int
-    """Its open calls. Of the streams that have gone quiet, only a few count."""
-    unanswered: int
-    """Those that have no reply or first item yet."""
-    waiting: int
-    """The other requests that wait for it."""
-    latency_ns: float
-    """The moving average of the time to a reply or first item, with the round trip. 0 before the first one."""
-    progress_ns: int
-    """When it last answered, or got a call while it had none."""
-    has_erred: bool
-    """True if its last call ended with an error. One that fails fast looks idle."""
+    @property
+    def id(self) -> str:
+        """The id of the instance, or of the other node."""
+
+    @property
+    def region(self) -> Region:
+        """The region of its instances."""
+
+    @property
+    def zone(self) -> str:
+        """Their zone, if it has one and that matters to the caller."""
+
+    @property
+    def level(self) -> int:
+        """Lower is nearer: the caller's zone, the rest of its region, then other regions by round trip."""
+
+    @property
+    def rtt_ns(self) -> float:
+        """The round trip from this node: 0 for its own instances, and infinite if it is unknown."""
+
+    @property
+    def tags(self) -> Mapping[str, str]:
+        """The tags that all its instances have."""
+
+    @property
+    def load(self) -> Mapping[str, float]:
+        """The numbers that its instances report, as their means. That of an application's heartbeat is `load`."""
+
+    @property
+    def capacity(self) -> float:
+        """The registered capacity of its instances."""
+
+    @property
+    def weight(self) -> float:
+        """The part of the capacity that is available. It is above 0."""
+
+    @property
+    def ramp(self) -> float:
+        """The fraction of its weight that slow start leaves it."""
+
+    @property
+    def share(self) -> float:
+        """The fraction of all requests that locality, weights and slow start give it. 0 if nearer ones are healthy."""
+
+    @property
+    def state(self) -> CandidateState:
+        """Whether it has room for this request."""
+
+    @property
+    def limit(self) -> int | None:
+        """The most calls that an instance at this node takes at once, if it has a limit."""
+
+    @property
+    def in_flight(self) -> int:
+        """Its open calls. Of the streams that have gone quiet, only a few count."""
+
+    @property
+    def unanswered(self) -> int:
+        """Those that have no reply or first item yet."""
+
+    @property
+    def waiting(self) -> int:
+        """The other requests that wait for it."""
+
+    @property
+    def latency_ns(self) -> float:
+        """The moving average of the time to a reply or first item, with the round trip. 0 before the first one."""
+
+    @property
+    def progress_ns(self) -> int:
+        """When it last answered, or got a call while it had none."""
+
+    @property
+    def has_erred(self) -> bool:
+        """True if its last call ended with an error. One that fails fast looks idle."""
 
 
 class Balancer(Protocol):

@@ -169,7 +169,8 @@ class Proxy:
         """Try one instance after the other. The error `no_route` means that none has received the request."""
         was_retried = False
         while True:
-            local, ticket = self._reserved.pop(pending.client, None) or await search.next()
+            reserved = self._reserved.pop(pending.client, None)
+            local, ticket = reserved or await search.next()
             attempt = HttpAttempt(self._attempts, local, pending, was_retried, ticket, time.monotonic_ns())
             try:
                 if pending.client.permit is not None:

@@ -66,7 +66,7 @@ class InstanceSearch:
 
     def open(self, caller: str, left_s: float, *, priority: int = 0, headers: Mapping[str, str] | None = None) -> None:
         """Describe the request. Callers take turns, and it waits for at most `left_s`. Raises `InvalidInputError`."""
-        flow = self._flow or FlowKey(self._service, selection=self._selector and Selection.of(self._selector))
+        flow = self._flow or FlowKey(self._service, selection=Selection.of(self._selector) if self._selector else None)
         envelope = RequestEnvelope(b"", 0, caller, headers=encode_headers(headers), priority=priority)
         self._open(RequestFrame.of("", flow, envelope, (), budget_ms=max(1, round(left_s * MS_PER_S))))
 
