@@ -2,14 +2,16 @@
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from functools import partial
 
-from mpreg_core import Coordinates, Json, NodeId, Scope, Tier, ns
+from mpreg_core import NS_PER_MS, Coordinates, Json, NodeId, Scope, Tier, ns
+from mpreg_node.features.state.decisions import DecisionMade
 from mpreg_node.kernel.actions import Invoke
 from mpreg_node.kernel.bindings import NodeSettings, PartsOf
 from mpreg_testkit.installed import core_with, installed_features
 from mpreg_testkit.sim.latency import LatencyMatrix
 from mpreg_testkit.sim.network import Faults
-from mpreg_testkit.sim.node import SimNode
+from mpreg_testkit.sim.node import Answer, SimNode
 from mpreg_testkit.sim.world import World, address_of
 
 REGION_NAMES = ("us-east", "eu-west", "ap-south", "sa-east", "ap-east", "us-west", "eu-north", "af-south")
@@ -49,6 +51,7 @@ class Fleet:
         self.parts = parts
         self.regions: dict[NodeId, str] = {}
         self.handled: Counter[bytes] = Counter()
+        self.decision_ms: list[float] = []  # the latency of each committed proposal
         self.latency = latency
         if latency is not None:
             self.world.network.use_round_trips(self.regions, latency.rtts_ms)
@@ -148,7 +151,15 @@ class Fleet:
 
     def propose(self, at: NodeId, key: str, value: Json, timeout_s: float, scope: Scope = "pool") -> int:
         """Begin a proposal; gives the token of its outcome."""
-        return self.world.ask(at, lambda core, answer: core.decisions.propose(answer, scope, key, value, ns(timeout_s)))
+        timed = partial(self._on_decided, self.world.now_ns)
+        return self.world.ask(
+            at, lambda core, answer: core.decisions.propose(partial(timed, answer), scope, key, value, ns(timeout_s))
+        )
+
+    def _on_decided(self, began_ns: int, answer: Answer, made: object) -> None:
+        if isinstance(made, DecisionMade) and made.applied:
+            self.decision_ms.append((self.world.now_ns - began_ns) / NS_PER_MS)
+        answer(made)
 
 
 def _places(

@@ -8,7 +8,6 @@ with itself is the round trip between its nodes, and may be left out.
 """
 
 import csv
-import io
 import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
@@ -20,13 +19,13 @@ from unicodedata import normalize
 
 from mpreg_core import Coordinates, InvalidInputError, did_you_mean
 from mpreg_core.text_files import read_text_file
+from mpreg_testkit.sim.csv_rows import DELIMITERS, rows_of
 
 FILE_BYTES_MAX = 16 * 1024 * 1024
 RTT_MS_MAX = 10_000.0
 REGION_CHARACTERS_MAX = 48
 """The ids of a region's nodes begin with its name, and have at most 63 characters."""
 
-DELIMITERS = ",;\t|"
 NO_VALUE = ("", "-", "\N{EN DASH}", "\N{EM DASH}", "n/a", "na", "#n/a", "null")
 _NUMBER = re.compile(r"\+?(\d+[.,]?\d*|[.,]\d+)(e[+-]?\d+)?", re.ASCII)
 _THOUSANDS = re.compile(r"[1-9]\d{0,2},\d{3}")
@@ -107,13 +106,7 @@ def _csv_cells(text: str) -> Iterator[Cell]:
 
 def _rows(text: str, delimiter: str) -> list[tuple[int, list[str]]]:
     """Line number and cells. Empty rows and comments are left out."""
-    reader = csv.reader(io.StringIO(text), delimiter=delimiter, skipinitialspace=True)
-    rows = []
-    for row in reader:
-        cells = [cell.strip().lstrip("\ufeff") for cell in row]
-        if any(cells) and not cells[0].startswith("#"):
-            rows.append((reader.line_num, cells))
-    return rows
+    return [(line, cells) for line, cells in rows_of(text, delimiter) if not cells[0].startswith("#")]
 
 
 def _usual_width(rows: Sequence[tuple[int, Sequence[str]]]) -> tuple[int, int]:
@@ -135,7 +128,7 @@ def _once(names: Sequence[tuple[str, str]]) -> list[str]:
     """The regions of names, each given with its place. No two may be the same."""
     seen: dict[str, str] = {}
     for name, place in names:
-        region = _region(name, place)
+        region = region_of(name, place)
         if region in seen:
             raise ValueError(f"{place}: expected each site once, got {name!r} also at {seen[region]}: rename one")
         seen[region] = place
@@ -161,7 +154,7 @@ def _from_json(text: str, name: str | None) -> LatencyMatrix:
         cells += [Cell(source, target, value, f"{rows_path}.{source}.{target}") for target, value in targets.items()]
     places = _object(chosen.get("coordinates", {}), f"{path}.coordinates") if "rtt_ms" in chosen else {}
     paths = {site: f"{path}.coordinates.{site}" for site in places}
-    return _matrix(cells, {_region(site, paths[site]): _place(places[site], paths[site]) for site in places})
+    return _matrix(cells, {region_of(site, paths[site]): _place(places[site], paths[site]) for site in places})
 
 
 def _without_repeats(pairs: Sequence[tuple[str, object]]) -> dict[str, object]:
@@ -208,8 +201,8 @@ def _place(value: object, path: str) -> Coordinates:
 
 
 def _matrix(cells: Sequence[Cell], places: Mapping[str, Coordinates]) -> LatencyMatrix:
-    regions = {cell.source: _region(cell.source, cell.place) for cell in cells}
-    regions |= {cell.target: _region(cell.target, cell.place) for cell in cells}
+    regions = {cell.source: region_of(cell.source, cell.place) for cell in cells}
+    regions |= {cell.target: region_of(cell.target, cell.place) for cell in cells}
     sites = tuple(dict.fromkeys(regions.values()))
     if len(sites) < 2:
         raise ValueError(f"expected round trips between two sites or more, got {len(sites)}")
@@ -228,7 +221,7 @@ def _matrix(cells: Sequence[Cell], places: Mapping[str, Coordinates]) -> Latency
     return LatencyMatrix(sites, rtts_ms, places)
 
 
-def _region(name: str, place: str) -> str:
+def region_of(name: str, place: str) -> str:
     """The name of a site as that of a region: `São Paulo` is `sao-paulo`."""
     plain = normalize("NFKD", name).encode("ascii", "ignore").decode().lower()
     region = re.sub(r"[^a-z0-9._]+", "-", plain).strip("-._")

@@ -11,6 +11,7 @@ from mpreg_core import MpregError, NodeId, Occurrence
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.kernel.actions import Invoke, WriteRecord
 from mpreg_node.kernel.bindings import NodeSettings, PartsOf
+from mpreg_testkit.sim.application import Application
 from mpreg_testkit.sim.disk import Disk
 
 Handler = Callable[[Invoke], tuple[str, bytes]]
@@ -25,7 +26,8 @@ class SimNode:
     """One node. `events` since it was started, `results` by the numbers that `World.ask` gave.
 
     `checks` is what health checks find, by instance. `handling_s` is how long a request takes, by the endpoint of an
-    application, or by the service of a handler. The default is 0.1 ms.
+    application, or by the service of a handler. The default is 0.1 ms. An endpoint in `applications` has slots and
+    a queue instead, and echoes the payload.
     """
 
     id: NodeId
@@ -54,6 +56,7 @@ class SimNode:
     name: bytes = b""
     bytes_sent: int = 0
     handling_s: dict[str, float] = field(default_factory=dict)
+    applications: dict[str, Application] = field(default_factory=dict)
 
     @property
     def stopped(self) -> str:

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 from html import escape
+from itertools import cycle
 from math import ceil, floor, log10
 from statistics import median
 
@@ -45,7 +46,7 @@ def shares(series: Sequence[Sequence[float]], unit: str) -> str:
     points = [
         [(max(value, least), 100 * place / len(each)) for place, value in enumerate(sorted(each), 1)] for each in series
     ]
-    note = "; ".join(f"median {median(each):.3g} {unit} of {len(each)}" for each in series if each)
+    note = "; ".join(f"median {_short(median(each))} {unit} of {len(each)}" for each in series if each)
     return lines(points, unit, "%", by_decades=True) + f'<p class="dim">{note}</p>'
 
 
@@ -62,6 +63,14 @@ def bars(values: Sequence[tuple[str, float, str]]) -> str:
         for at, (name, value, beside) in enumerate(values)
     )
     return f'<svg viewBox="0 0 {WIDTH} {len(values) * row + 6}" role="img">{drawn}</svg>'
+
+
+def legend(names: Sequence[str]) -> str:
+    """The name of each curve, in its colour."""
+    spans = (
+        f'<span style="color:{colour}">&#9632; {escape(name)}</span>' for name, colour in zip(names, cycle(COLOURS))
+    )
+    return f"<p>{' '.join(spans)}</p>"
 
 
 def _decade(power: int, low: float, high: float) -> str:

@@ -8,7 +8,7 @@ from html import escape
 
 from mpreg_cli.program import dashboard
 from mpreg_core import Json
-from mpreg_testkit.sim.plots import COLOURS, WIDTH, bars, lines, shares
+from mpreg_testkit.sim.plots import COLOURS, WIDTH, bars, legend, lines, shares
 from mpreg_testkit.sim.scenario import Load, Outcome
 from mpreg_testkit.sim.stretch import Probe
 
@@ -49,12 +49,14 @@ def figures(name: str, outcome: Outcome) -> dict[str, Json]:
         "requests": outcome.requests,
         "requests_answered": outcome.answered,
         "requests_failed": dict(outcome.failures.most_common()),
-        "request_ms_p50": _quantile(outcome.request_ms, 0.5),
-        "request_ms_p99": _quantile(outcome.request_ms, 0.99),
-        "detection_s_p50": _quantile(outcome.detection_s, 0.5),
-        "detection_s_max": _quantile(outcome.detection_s, 1.0),
-        "spread_s_p50": _quantile(outcome.spread_s, 0.5),
-        "spread_s_p99": _quantile(outcome.spread_s, 0.99),
+        "request_ms_p50": quantile(outcome.request_ms, 0.5),
+        "request_ms_p99": quantile(outcome.request_ms, 0.99),
+        "detection_s_p50": quantile(outcome.detection_s, 0.5),
+        "detection_s_max": quantile(outcome.detection_s, 1.0),
+        "spread_s_p50": quantile(outcome.spread_s, 0.5),
+        "spread_s_p99": quantile(outcome.spread_s, 0.99),
+        "decision_ms_p50": quantile(outcome.decision_ms, 0.5),
+        "decision_ms_p99": quantile(outcome.decision_ms, 0.99),
         "false_failures": outcome.false_failures,
         **(_stretch(outcome.probes) if outcome.plan.latency is not None else {}),
     }
@@ -66,16 +68,17 @@ def _stretch(probes: Sequence[Probe]) -> dict[str, Json]:
     return {
         "region_pairs": len(probes),
         "region_pairs_answered": len(values),
-        "stretch_p50": _quantile(values, 0.5),
-        "stretch_p95": _quantile(values, 0.95),
-        "stretch_max": _quantile(values, 1.0),
+        "stretch_p50": quantile(values, 0.5),
+        "stretch_p95": quantile(values, 0.95),
+        "stretch_max": quantile(values, 1.0),
         "stretch_max_pair": max(stretch, key=stretch.__getitem__, default=None),
         "detours": sum(each.has_detour for each in probes),
         "detours_taken": sum(each.took_detour for each in probes),
     }
 
 
-def _quantile(values: Sequence[float], share: float) -> float | None:
+def quantile(values: Sequence[float], share: float) -> float | None:
+    """Return the value above this share of the others, to three decimals. None if there is no value."""
     ordered = sorted(values)
     return round(ordered[min(len(ordered) - 1, int(share * len(ordered)))], 3) if ordered else None
 
@@ -107,16 +110,17 @@ def page(runs: Sequence[tuple[str, Outcome]], command: str) -> str:
         f"<h2>Reproduce</h2><p><code>{escape(command)}</code></p>",
     ]
     if len(runs) > 1:
-        legend = " ".join(
-            f'<span style="color:{COLOURS[at % len(COLOURS)]}">&#9632; {escape(name)}</span>'
-            for at, (name, _) in enumerate(runs)
-        )
-        parts.insert(1, f"<p>{legend}</p>")
+        parts.insert(1, legend([name for name, _ in runs]))
     if recordings:
         return dashboard.in_one_file(recordings, "".join(parts))
+    return plain_page("".join(parts))
+
+
+def plain_page(body: str) -> str:
+    """Return a page without the dashboard."""
     head = '<meta charset="utf-8"><meta name="viewport" content="width=device-width, initial-scale=1">'
     title = f"<title>mpreg simulate</title><style>{STYLE}</style>"
-    return f"<!doctype html><html lang=en>{head}{title}{''.join(parts)}</html>\n"
+    return f"<!doctype html><html lang=en>{head}{title}{body}</html>\n"
 
 
 def _of(name: str, runs: Sequence[tuple[str, Outcome]]) -> str:

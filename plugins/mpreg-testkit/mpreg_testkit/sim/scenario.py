@@ -95,6 +95,7 @@ class Outcome:
     recording: dict[str, Json] | None = None
     probes: Sequence[Probe] = ()
     failures: Counter[str] = field(default_factory=Counter)
+    decision_ms: list[float] = field(default_factory=list)
 
     @property
     def held(self) -> bool:
@@ -127,7 +128,7 @@ class Run:
     def play(self) -> Outcome:
         """Form the fleet, run the workload under faults, recover, and check. Raises `RunawayError`."""
         outcome, begun_s = self.outcome, self.now_s
-        with _rare_collections(), watched(self.world):
+        with rare_collections(), watched(self.world):
             outcome.formed_s = self._until_whole(FORM_S)
             if outcome.formed_s is not None:
                 self._work(self.now_s)
@@ -268,6 +269,7 @@ class Run:
             violations(seen) if outcome.formed_s is not None else (("forms", "the fleet did not form"),)
         )
         outcome.detection_s, outcome.spread_s = self.observer.detection_s, self.observer.spread_s
+        outcome.decision_ms = self.fleet.decision_ms
         outcome.false_failures = len(seen.accused)
         requests = [asked for asked in seen.asked if asked.kind == "request"]
         outcome.requests = len(requests)
@@ -311,7 +313,7 @@ def _average(loads: Sequence[Load]) -> Load:
 
 
 @contextmanager
-def _rare_collections() -> Iterator[None]:
+def rare_collections() -> Iterator[None]:
     """Collect garbage less often. Scanning a world's long-lived objects would take a quarter of the time."""
     held = gc.get_threshold()
     gc.set_threshold(500_000, 20, 20)

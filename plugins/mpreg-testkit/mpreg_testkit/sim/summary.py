@@ -1,10 +1,11 @@
 """The result of a simulated run as text: its measurements, and the invariants that were checked."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from mpreg_cli.program.text import facts, table
 from mpreg_testkit.sim.checkers import CHECKERS
+from mpreg_testkit.sim.comparison import Row, side_by_side
 from mpreg_testkit.sim.report import figures
 from mpreg_testkit.sim.scenario import Outcome
 
@@ -12,6 +13,58 @@ EXPECTED_FAILURES = (
     "A request may fail during a fault: that violates no invariant.\n"
     "It must end once and by its deadline, unless its caller stops first."
 )
+
+COMPARED = (
+    ("formed after", "s", "formed_s"),
+    ("recovered after", "s", "whole_again_s"),
+    ("requests sent", "", "requests"),
+    ("requests answered", "", "requests_answered"),
+    ("failed: {}", "", "requests_failed"),
+    ("request latency p50", "ms", "request_ms_p50"),
+    ("request latency p99", "ms", "request_ms_p99"),
+    ("write replication p50", "s", "spread_s_p50"),
+    ("write replication p99", "s", "spread_s_p99"),
+    ("decision latency p50", "ms", "decision_ms_p50"),
+    ("decision latency p99", "ms", "decision_ms_p99"),
+    ("failure detection p50", "s", "detection_s_p50"),
+    ("failure detection max", "s", "detection_s_max"),
+    ("false positives", "", "false_failures"),
+    ("simulated time", "s", "virtual_s"),
+    ("traffic", "frames", "frames"),
+    ("traffic", "B", "bytes"),
+    ("per {} node", "frames/s", "frames_per_node_s"),
+    ("per {} node", "B/s", "bytes_per_node_s"),
+    ("per idle node", "frames/s", "idle_frames_per_node_s"),
+    ("per idle node", "B/s", "idle_bytes_per_node_s"),
+    ("region pairs", "", "region_pairs"),
+    ("region pairs answered", "", "region_pairs_answered"),
+    ("stretch p50", "", "stretch_p50"),
+    ("stretch p95", "", "stretch_p95"),
+    ("stretch max", "", "stretch_max"),
+    ("worst pair", "", "stretch_max_pair"),
+    ("detours available", "", "detours"),
+    ("detours taken", "", "detours_taken"),
+)
+"""The label, unit and figure of each row of a comparison. A figure that is a mapping has a row for each key."""
+
+
+def comparison(pair: Sequence[tuple[str, Outcome]]) -> str:
+    """Render two runs that differ only in their strategies: what they share, then one table with the differences."""
+    runs: list[Mapping[str, Any]] = [figures(name, outcome) for name, outcome in pair]
+    shared = {label: text for label, text in _measurements(runs[0]).items() if label in ("nodes", "seed", "faults")}
+    shared["digest"] = ", ".join(run["digest"] for run in runs)
+    rows = [Row("result", "", [_result(run) for run in runs])]
+    for label, unit, key in COMPARED:
+        if isinstance(runs[0].get(key), dict):
+            names = dict.fromkeys(name for run in runs for name in run[key])
+            rows += [Row(label.format(name), unit, [run[key].get(name, 0) for run in runs]) for name in names]
+        else:
+            rows.append(Row(label, unit, [run.get(key) for run in runs]))
+    header, *cells = side_by_side([name for name, _ in pair], rows, has_difference=True)
+    parts = [facts(shared), table(header, cells)]
+    if any(outcome.held and outcome.failures for _, outcome in pair):
+        parts.append(EXPECTED_FAILURES)
+    return "\n\n".join(parts)
 
 
 def summary(name: str, outcome: Outcome) -> str:

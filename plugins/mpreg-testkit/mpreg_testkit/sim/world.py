@@ -29,7 +29,7 @@ from mpreg_core import (
 )
 from mpreg_core.api.clusters import ClusterStatus
 from mpreg_node.features.node_core import NodeCore
-from mpreg_node.kernel.actions import Action, AskOutside, CheckHealth, Invoke, Resolve, Transmit, WriteRecord
+from mpreg_node.kernel.actions import Abandon, Action, AskOutside, CheckHealth, Invoke, Resolve, Transmit, WriteRecord
 from mpreg_node.kernel.bindings import NodeSettings, PartsOf
 from mpreg_testkit.sim.errors import CoreBugError, RunawayError
 from mpreg_testkit.sim.network import Faults, Network
@@ -294,6 +294,9 @@ class World:
             self._write(node, action)
         elif isinstance(action, Invoke):
             self._invoke(node, action)
+        elif isinstance(action, Abandon):
+            for application in node.applications.values():
+                application.abandon(action.call)
         elif isinstance(action, AskOutside):
             self.outsides.ask(node, action)
         elif isinstance(action, CheckHealth):
@@ -392,15 +395,20 @@ class World:
             self._do(node, node.core.on_checked(self._now(node), action.cluster, error, action.poll, status))
 
     def _invoke(self, node: SimNode, action: Invoke) -> None:
-        handler = node.handlers.get(action.service)
-        code, payload = handler(action) if handler is not None else ("not_found", b"")
-        begun, life = handler is not None and not (action.endpoint and code == "unavailable"), node.life
+        life = node.life
 
-        def handled() -> None:
+        def handled(code: str, payload: bytes, begun: bool) -> None:
             if node.life == life and node.alive:
                 self._do(node, node.core.on_handled(self._now(node), action.call, code, payload, delivered=begun))
 
-        self.later(node.handling_s.get(action.endpoint or action.service, 0.000_1), handled)
+        if (application := node.applications.get(action.endpoint)) is not None:
+            timeout_s = seconds(action.deadline_ns - self._now(node))
+            return application.invoke(action, timeout_s, partial(handled, "", action.payload, begun=True))
+        handler = node.handlers.get(action.service)
+        code, payload = handler(action) if handler is not None else ("not_found", b"")
+        begun = handler is not None and not (action.endpoint and code == "unavailable")
+        handling_s = node.handling_s.get(action.endpoint or action.service, 0.000_1)
+        self.later(handling_s, partial(handled, code, payload, begun))
 
 
 def address_of(node: NodeId) -> Address:

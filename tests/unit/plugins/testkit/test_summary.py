@@ -9,7 +9,7 @@ from mpreg_testkit import Run
 from mpreg_testkit.commands.simulate import plan
 from mpreg_testkit.sim.checkers import CHECKERS
 from mpreg_testkit.sim.report import figures
-from mpreg_testkit.sim.summary import EXPECTED_FAILURES, summary
+from mpreg_testkit.sim.summary import EXPECTED_FAILURES, comparison, summary
 
 pytestmark = pytest.mark.slow
 
@@ -44,3 +44,11 @@ def test_no_invariant_is_said_to_hold_if_the_federation_did_not_form(outcome):
     text = summary("run", replace(outcome, formed_s=None, violations=[("forms", "the fleet did not form")]))
     assert "did not form" in text
     assert "held" not in text
+
+
+def test_a_comparison_is_one_table_with_the_differences(outcome):
+    assert outcome.decision_ms
+    pair = [("one", replace(outcome, decision_ms=[10.0])), ("other", replace(outcome, decision_ms=[15.0]))]
+    rows = [re.split(r"\s{2,}", line) for line in comparison(pair).splitlines()]
+    assert rows.count(["figure", "one", "other", "difference"]) == 1
+    assert ["decision latency p50", "10 ms", "15 ms", "+5 ms (+50.0 %)"] in rows
