@@ -1,10 +1,7 @@
-"""`mpreg simulate`: runs a federation in the simulator under faults, and checks its invariants."""
+"""`mpreg simulate`: runs a federation in the simulator under faults, or replays a trace in it."""
 
-import json
 import shlex
-import sys
-import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, NamedTuple
@@ -14,6 +11,7 @@ import typer
 from mpreg_cli.program.exits import DONE, NO, REFUSED, USAGE, fail, say
 from mpreg_cli.program.options import OutputOption, wants_json
 from mpreg_cli.program.text import to_json
+from mpreg_testkit.commands.simulate_output import progress, write_report
 
 if TYPE_CHECKING:
     from mpreg_testkit.sim.faults import Schedule
@@ -48,7 +46,11 @@ def command(
     duration: Annotated[
         float | None,
         typer.Option(
-            metavar="S", min=1, max=86_400, help="Simulated seconds of workload.  [default: 60.0]", show_default=False
+            metavar="S",
+            min=1,
+            max=86_400,
+            help="Simulated seconds of workload. With --trace, replay only its first seconds.  [default: 60.0]",
+            show_default=False,
         ),
     ] = None,
     faults: Annotated[
@@ -72,17 +74,51 @@ def command(
         typer.Option(metavar="DIR", help="Write report.html and figures.json to this directory.", show_default=False),
     ] = None,
     output: OutputOption = None,
+    trace: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", help="Replay this CSV of arrivals and costs, without faults.", show_default=False),
+    ] = None,
+    setup: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", help="The trace's columns, and your instances, as YAML.", show_default=False),
+    ] = None,
+    load: Annotated[
+        str | None,
+        typer.Option(
+            metavar="SHARE", help="Scale the trace to this share of the capacity, like 85%.", show_default=False
+        ),
+    ] = None,
 ) -> None:
     """Simulate a federation under injected faults, and check its invariants. Exit code 1: one was violated.
 
+    With --trace, replay your own traffic against your regions and instances, beside an ideal queue.
+
     Example: mpreg simulate --shape 1x4x5 --faults region-loss:us-east@10+30
     """
-    from mpreg_core import ConfigError, InvalidInputError, PluginError
-    from mpreg_testkit.sim.errors import RunawayError
     from mpreg_testkit.sim.faults_file import FaultsFile, is_faults_file, read_faults_file
 
     sides = [tuple(plugins or ()), *([tuple(compare)] if compare else [])]
-    try:
+    if trace is not None:
+        from mpreg_testkit.commands.simulate_trace import TraceCommand
+
+        _refuse({"--shape": shape}, "expected no shape with --trace: describe the regions in the file of --setup")
+        _refuse({"--faults": faults not in ("default", "none")}, "expected no faults with --trace: leave out the flag")
+        with _exits():
+            measured, options = _latency(latency, matrix)
+            TraceCommand(
+                trace=trace,
+                setup=setup,
+                load=load,
+                duration_s=duration,
+                config=config,
+                sides=sides,
+                seed=1 if seed is None else seed,
+                latency=measured,
+                latency_options=options,
+            ).run(report, as_json=wants_json(output))
+        return
+    _refuse({"--setup": setup, "--load": load}, "expected a trace, got none: add --trace FILE")
+    with _exits():
         in_file = FaultsFile(faults=(faults,))
         if is_faults_file(faults):
             in_file, warnings = read_faults_file(Path(faults))
@@ -103,21 +139,34 @@ def command(
             for each in shapes
             for specs in sides
         ]
+        outcomes = [(run.name, _played(run.name, run.plan, records=report is not None)) for run in runs]
+    again = " && ".join(replay(run, config, run.plan.faults) for run in runs)
+    _write(outcomes, wants_json(output), report, again, compares=bool(compare))
+    for run, (name, outcome) in zip(runs, outcomes, strict=True):
+        _explain(name, outcome, run, config)
+    raise SystemExit(DONE if all(outcome.held for _, outcome in outcomes) else NO)
+
+
+def _refuse(flags: Mapping[str, object], why: str) -> None:
+    for flag, value in flags.items():
+        if value:
+            fail(f"{flag}: {why}", USAGE)
+
+
+@contextmanager
+def _exits() -> Iterator[None]:
+    """End the command with the message and the exit code of an expected error."""
+    from mpreg_core import ConfigError, InvalidInputError, PluginError, UnavailableError
+    from mpreg_testkit.sim.errors import RunawayError
+
+    try:
+        yield
     except InvalidInputError as error:
         fail(str(error), USAGE)
     except (ConfigError, PluginError) as error:
         fail(str(error), REFUSED)
-    try:
-        outcomes = [(run.name, _played(run.name, run.plan, records=report is not None)) for run in runs]
-    except PluginError as error:
-        fail(str(error), REFUSED)
-    except RunawayError as error:
+    except (RunawayError, UnavailableError) as error:
         fail(str(error), NO)
-    again = " && ".join(replay(run, config, run.plan.faults) for run in runs)
-    _write(outcomes, wants_json(output), report, again)
-    for run, (name, outcome) in zip(runs, outcomes, strict=True):
-        _explain(name, outcome, run, config)
-    raise SystemExit(DONE if all(outcome.held for _, outcome in outcomes) else NO)
 
 
 class Wanted(NamedTuple):
@@ -180,39 +229,25 @@ def plan(
 def _played(name: str, wanted: "Plan", *, records: bool) -> "Outcome":
     from mpreg_testkit.sim.scenario import Run
 
-    with _progress(name) as on_progress:
+    with progress(name) as on_progress:
         return Run(wanted, on_progress, records=records).play()
 
 
-@contextmanager
-def _progress(name: str) -> Iterator[Callable[[float], None]]:
-    """A bar on a terminal; elsewhere nothing."""
-    if not sys.stderr.isatty():
-        yield lambda share: None
-        return
-    from rich.console import Console
-    from rich.progress import Progress
-
-    with Progress(console=Console(stderr=True), transient=True) as progress:
-        task = progress.add_task(name, total=1.0)
-        yield lambda share: progress.update(task, completed=share)
-
-
-def _write(outcomes: Sequence[tuple[str, "Outcome"]], as_json: bool, report: Path | None, again: str) -> None:
+def _write(
+    outcomes: Sequence[tuple[str, "Outcome"]], as_json: bool, report: Path | None, again: str, *, compares: bool
+) -> None:
     from mpreg_testkit.sim.report import figures, page
-    from mpreg_testkit.sim.summary import summary
+    from mpreg_testkit.sim.summary import comparison, summary
 
     found = [figures(name, outcome) for name, outcome in outcomes]
     if as_json:
         print(to_json(found if len(found) > 1 else found[0], indent=2))
+    elif compares:
+        print("\n\n".join(comparison(outcomes[at : at + 2]) for at in range(0, len(outcomes), 2)))
     else:
         print("\n\n".join(summary(name, outcome) for name, outcome in outcomes))
     if report is not None:
-        report.mkdir(parents=True, exist_ok=True)
-        (report / "report.html").write_text(page(outcomes, again))
-        stamp = {"written": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()), "again": again, "runs": found}
-        (report / "figures.json").write_text(json.dumps(stamp, indent=2) + "\n")
-        say(f"mpreg: the report is in {report / 'report.html'}")
+        write_report(report, page(outcomes, again), again, {"runs": found})
 
 
 def replay(run: Wanted, config: str | None, faults: "Schedule") -> str:

@@ -1,0 +1,147 @@
+"""Replays a trace through real nodes and balancers, as unary calls. Callers do not wait for each other, or retry."""
+
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from itertools import cycle
+from typing import NamedTuple
+
+from mpreg_client.wire.key_prefixes import FAILOVER_POLICIES, SERVICE_POLICIES
+from mpreg_client.wire.selectors import selector_of
+from mpreg_core import Cluster, NodeId, StrategyFailed, Tier, UnavailableError, ns, seconds
+from mpreg_node.features.node_core import NodeCore
+from mpreg_node.features.requests.request_state import Outcome
+from mpreg_node.kernel.actions import Invoke
+from mpreg_node.kernel.bindings import PartsOf
+from mpreg_testkit.sim.application import Application
+from mpreg_testkit.sim.fleet import Fleet
+from mpreg_testkit.sim.latency import LatencyMatrix
+from mpreg_testkit.sim.scenario import FORM_S, SLACK_S, rare_collections
+from mpreg_testkit.sim.stretch import warm_up
+from mpreg_testkit.sim.watchdog import watched
+from mpreg_testkit.traces.model import Instance, Request, Result
+from mpreg_testkit.traces.setup import Setup
+
+SERVICE = "traced"
+
+STEP_S = 1.0
+"""Progress is reported at least this often in simulated time."""
+
+
+class Hub(NamedTuple):
+    """A hub's place in the tree."""
+
+    id: NodeId
+    tier: Tier
+    region: str
+    parent: NodeId | None
+
+
+def hubs_of(setup: Setup) -> Iterator[Hub]:
+    """Yield the smallest tree for a setup, parents first.
+
+    The first hub of the first region is the global one. The next hub of each region is regional, and the rest local.
+    """
+    top = f"{setup.regions[0]}-hub-1"
+    yield Hub(top, "global", setup.regions[0], None)
+    for region in setup.regions:
+        count = max((it.hub for it in setup.instances if it.region == region), default=1)
+        names = [name for number in range(1, count + 1) if (name := f"{region}-hub-{number}") != top]
+        yield from (Hub(name, "regional", region, top) for name in names[:1])
+        yield from (Hub(name, "local", region, names[0]) for name in names[1:])
+
+
+class Replay:
+    """One run of a trace. A request's payload is its index. `failures` has the first error of each strategy."""
+
+    def __init__(
+        self,
+        requests: Sequence[Request],
+        setup: Setup,
+        parts: PartsOf,
+        seed: int = 1,
+        latency: LatencyMatrix | None = None,
+    ) -> None:
+        self.failures: dict[str, str] = {}
+        self._requests = requests
+        self._setup = setup
+        self._fleet = Fleet(parts, seed, latency=latency or setup.latency())
+        self._world = self._fleet.world
+        self._served_by: dict[int, Instance] = {}
+        self._results: dict[int, Result] = {}
+
+    def play(self, on_progress: Callable[[float], None] = lambda share: None) -> list[Result]:
+        """Return the result of each request. Raises `RunawayError`, or `UnavailableError` if no federation forms."""
+        world, requests = self._world, self._requests
+        with rare_collections(), watched(world):
+            hubs = self._form()
+            entries = {it: cycle([hub.id for hub in hubs if hub.region == it]) for it in self._setup.regions}
+            start_ns = world.now_ns
+            for row, request in enumerate(requests):
+                while (left_ns := start_ns + ns(request.arrival_s) - world.now_ns) > 0:
+                    world.run(min(STEP_S, seconds(left_ns)))
+                    self._take_events()
+                    on_progress(seconds(world.now_ns - start_ns) / requests[-1].arrival_s)
+                hub = next(entries[request.region])
+                world.nodes[hub].steps = 0  # a burst of the trace is no strategy that loops
+                world.progress += 1
+                world.command(hub, partial(self._ask, row))
+            world.run_until(lambda: len(self._results) == len(requests), self._setup.timeout + SLACK_S)
+            self._take_events()
+        return [self._results.get(row) or Result(it, "no_outcome") for row, it in enumerate(requests)]
+
+    def _form(self) -> list[Hub]:
+        fleet, setup, hubs = self._fleet, self._setup, list(hubs_of(self._setup))
+        for hub in hubs:
+            fleet.add(*hub)
+        self._world.run_until(fleet.is_whole, FORM_S)
+        if not fleet.is_whole():
+            raise UnavailableError(f"the hubs did not join in {FORM_S:g} s: check the round trips and the strategies")
+        for prefix, policy in ((SERVICE_POLICIES, setup.policy), (FAILOVER_POLICIES, setup.failover)):
+            if policy:
+                fleet.put(hubs[0].id, prefix + SERVICE, policy)
+        for instance in setup.each_instance():
+            self._register(instance)
+        warm_up(fleet)
+        return hubs
+
+    def _register(self, it: Instance) -> None:
+        world, hub, endpoint = self._world, f"{it.region}-hub-{it.hub}", f"http://{it.id}"
+        world.nodes[hub].applications[endpoint] = Application(it.slots, partial(self._begin, it), world.later)
+        cluster = Cluster(
+            id=it.id,
+            services=(SERVICE,),
+            endpoints=(endpoint,),
+            capacity=it.weight,
+            tags=dict(it.tags),
+            concurrency=it.slots if it.declared else None,
+        )
+        world.command(hub, lambda core: core.registrations.register(cluster))
+
+    def _ask(self, row: int, core: NodeCore) -> None:
+        request, timeout_ns = self._requests[row], ns(self._setup.timeout)
+        selector = selector_of(None, request.key or None, None)
+        core.requests.ask(
+            partial(self._end, row), SERVICE, b"%d" % row, timeout_ns, selector=selector, priority=request.priority
+        )
+
+    def _begin(self, instance: Instance, action: Invoke) -> float:
+        """Note where a request runs, and return how long it takes there."""
+        row = int(action.payload)
+        self._served_by[row] = instance
+        return self._requests[row].cost_s / instance.speed
+
+    def _end(self, row: int, outcome: Outcome) -> None:
+        request = self._requests[row]
+        if outcome.reply.code:
+            self._results[row] = Result(request, outcome.reply.code)
+        else:
+            instance = self._served_by.pop(row)
+            rest_s = (request.cost_s - request.first_item_s) / instance.speed
+            self._results[row] = Result(request, "", seconds(outcome.duration_ns) - rest_s, instance)
+
+    def _take_events(self) -> None:
+        for node in self._world.nodes.values():
+            for event in (it.event for it in node.events):
+                if isinstance(event, StrategyFailed):
+                    self.failures.setdefault(f"{event.family} {event.strategy}", event.error)
+            node.events.clear()

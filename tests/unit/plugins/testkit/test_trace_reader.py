@@ -1,0 +1,103 @@
+"""A trace is read as a spreadsheet saves it, or refused with its line."""
+
+import re
+
+import pytest
+
+from mpreg_core import InvalidInputError
+from mpreg_testkit.traces.model import Request
+from mpreg_testkit.traces.reader import read_trace
+from mpreg_testkit.traces.setup import Columns, Setup, read_setup
+
+
+@pytest.fixture
+def read(tmp_path):
+    def read(text, **columns):
+        (file := tmp_path / "trace.csv").write_bytes(text.encode() if isinstance(text, str) else text)
+        return read_trace(file, Setup(columns=Columns(**columns), callers=("us", "São Paulo")))
+
+    return read
+
+
+@pytest.mark.parametrize(
+    ("text", "columns"),
+    [
+        ("\ufeffarrival,cost\r\n1,0.5\r\n3,1200\r\n,\r\n\r\n", {}),
+        ("arrival\tcost\n3\t1200\n1\t0,5".encode("utf-16"), {}),
+        ("sep=;\narrival;Durée\n1;0,5\n3;1.200".encode("cp1252"), {"cost": "durée"}),
+        ('Requests, May\n\n,Arrival , Cost\n,"1",.5\n# a comment\n,3,"1,200"', {}),
+        ("arrival,cost\n1,500ms\narrival,cost\n3,20m", {}),
+        ("id,arrival,cost\n#1,1,0.5\n#2,3,1.2E3", {}),
+        ("t,tookMs\n1700000000000,500\n1700000002000,1200000", {"arrival": "1ms * t", "cost": "tookMs"}),
+        ("arrival,a,b\n1,1,0\n3,3,1199", {"cost": "a * 250ms + b + 0.25"}),
+        ("arrival;cost\n1,000;500ms\n3,000;1200", {"decimal": "comma"}),
+        ("arrival,cost\n1/2/24 23:59:59,0.5\n1/3/24 0:00:01,1200", {"dates": "month-first"}),
+    ],
+)
+def test_each_form_gives_the_same_requests(read, text, columns):
+    assert read(text, **columns) == [Request(0, 0.5, 0.5, "us"), Request(2, 1200, 1200, "sao-paulo")]
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        ("2023-11-16 18:15:46.6805900", "2023-11-16 18:15:48.6805900"),
+        ("2024-03-31T00:59:59Z", "2024-03-31T03:00:01+02:00"),
+        ("01.02.2024 23:59:59,5", "02.02.2024 00:00:01,5"),
+        ("1/31/2024 11:59:59 PM", "2/1/2024 12:00:01 AM"),
+        ("01/02/2024 10:00:00", "01/02/2024 10:00:02"),
+        ("[31/Jan/2024:23:59:59 +0000]", "Thu, 01 Feb 2024 00:00:01 GMT"),
+        ("9:59:59", "10:00:01"),
+    ],
+)
+def test_timestamps_are_two_seconds_apart(read, first, second):
+    assert [it.arrival_s for it in read(f"arrival;cost\n{first};1\n{second};1")] == [0, 2]
+
+
+@pytest.mark.parametrize(
+    ("rows", "message"),
+    [
+        ("", "below the header in line 1"),
+        ("1,1\n\n2,", "line 4, column cost: expected a number such as 12.5, got an empty cell"),
+        ("1,nan", "line 2, column cost"),
+        ("1,-1", "line 2, column cost: expected 0 or more"),
+        ("1,1\n#REF!,1", "line 3, column arrival"),
+        ("1,0,5", "line 2: expected 2 cells as in the header, got 3"),
+        ('1,"1\n2,1', "line 2: expected a row of CSV"),
+        ('1,"1,234"', "may be 1234 or 1.234"),
+        ('1.5,0.5\n2,"0,5"', "line 3, column cost"),
+        ("1700000000000,1", "arrival: 1ms * arrival"),
+        ("45246.76,1", "arrival: 1d * arrival"),
+        ("1700000000,1\n0,1\n1700000001,1", "line 3, column arrival: expected an arrival within 7 days"),
+        ("15:46.7,1", "line 2, column arrival: expected a timestamp"),
+        ("23:59:59,1\n00:00:01,1", "past midnight"),
+        ("1/2/24 23:59:59,1\n1/3/24 0:00:01,1", "line 3, column arrival: expected a date with one reading"),
+        ("1/31/24 1:00:00,1\n1/32/24 1:00:00,1", "line 3, column arrival"),
+        ("2024-01-01 10:00:00Z,1\n2024-01-01 10:00:01,1", "line 3, column arrival: expected a date and time with a"),
+    ],
+)
+def test_a_bad_row_is_refused(read, rows, message):
+    with pytest.raises(InvalidInputError, match=re.escape(message)):
+        read(f"arrival,cost\n{rows}")
+
+
+def test_the_optional_columns_are_read_and_checked(read):
+    head, columns = "arrival,cost,f,r,p,k\n", {"first_item": "f", "region": "r", "priority": "p", "key": "k"}
+    assert read(head + "5,2,1,São Paulo,-1,ann", **columns) == [Request(0, 2, 1, "sao-paulo", -1, "ann")]
+    for row in ("5,2,3,us,,", "5,2,1,eu,,", "5,2,1,us,high,", "5,2,1,us,99,"):
+        with pytest.raises(InvalidInputError, match="line 2"):
+            read(head + row, **columns)
+
+
+def test_a_missing_column_shows_the_header(read):
+    with pytest.raises(InvalidInputError, match="line 2: expected a column 'arrival', got 'time', 'took'"):
+        read("Requests\ntime;took\n1,5;2,5")
+
+
+@pytest.mark.parametrize(
+    "line", ["instances: [{slot: 4}]", "columns: {cost: a * b}", "columns: {arrival: 5}", "policy: {splt: []}"]
+)
+def test_a_bad_setup_is_refused_with_its_line(tmp_path, line):
+    (file := tmp_path / "setup.yaml").write_text(f"timeout: 5s\n{line}\n")
+    with pytest.raises(InvalidInputError, match=r"setup\.yaml:2"):
+        read_setup(file)
