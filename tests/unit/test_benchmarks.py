@@ -2,6 +2,7 @@
 
 import inspect
 import runpy
+import subprocess
 import sys
 from pathlib import Path
 
@@ -47,7 +48,20 @@ def test_a_long_benchmark_starts(
     monkeypatch.setattr(sys, "argv", [name, "--help"])
     with pytest.raises(SystemExit) as ended:
         runpy.run_path(str(FOLDER / f"{name}.py"), run_name="__main__")
-    option = {"detours": "--seed", "planet": "--regions", "churn": "--count"}.get(
+    option = {"detours": "--seed", "planet": "--regions", "churn": "--count", "trace_replay": "--slices"}.get(
         name, "--runs"
     )  # a simulated run needs no repeats
     assert (ended.value.code, option in capsys.readouterr().out) == (0, True)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(90)
+def test_a_trace_is_replayed_in_each_way(tmp_path: Path) -> None:
+    rows = "".join(f"{at},100,20\n" for at in range(100))
+    (tmp_path / "trace.csv").write_text(f"TIMESTAMP,ContextTokens,GeneratedTokens\n{rows}")
+    ways = ["unary", "stream", "gateway", "simulated"]
+    flags = ["--load", "0.2", "--seconds", "1", "--slices", "0", "--ways", *ways]
+    command = [sys.executable, str(FOLDER / "trace_replay.py"), "trace.csv", *flags]
+    lines = subprocess.check_output(command, cwd=tmp_path, text=True).splitlines()
+    cells = [[cell.strip() for cell in line.split("|")] for line in lines[2:]]
+    assert [(it[3], it[5]) for it in cells] == [(way, "100.0") for way in (*ways, "ideal")]

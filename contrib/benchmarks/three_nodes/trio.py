@@ -27,6 +27,7 @@ RETRY_S = 0.005
 ANSWER_S = 0.5
 START_S = 60
 FILL_IN_FLIGHT = 32
+PORTS = range(10_000, 32_000)
 
 
 class Unavailable(Exception):
@@ -51,7 +52,7 @@ def free_ports(count: int) -> list[int]:
     No port is given twice, because its process may not listen yet.
     """
     while True:
-        base = random.randrange(10_000, 32_000)
+        base = random.choice(PORTS)
         if not _given.isdisjoint(range(base, base + count)):
             continue
         _given.update(range(base, base + count))

@@ -1,0 +1,1 @@
+"""The parts of `trace_replay.py`: its cases, the processes that balance, and the servers and callers of each way."""
