@@ -63,7 +63,7 @@ class BalancerRequest(Protocol):
 
     @property
     def expected_wait_ns(self) -> float:
-        """How long a new request would wait for one of the full candidates. 0 if that is unknown, or it waits already."""
+        """How long a new request would wait for a full candidate. 0 if that is unknown, or it waits already."""
 
 
 class BalancerCandidate(Protocol):

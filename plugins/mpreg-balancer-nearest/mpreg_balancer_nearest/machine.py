@@ -10,11 +10,12 @@ frees (Ousterhout et al. 2013, "Sparrow"). It leaves its region if it would wait
 
 from bisect import bisect_right
 from collections.abc import Sequence
+from functools import partial
 from itertools import accumulate, groupby
 from math import inf
 from operator import attrgetter
 
-from mpreg_balancer_nearest.comparison import NOTABLE_NS, STALLED_NS, is_busier, is_slower
+from mpreg_balancer_nearest.comparison import LONG_NS, NOTABLE_NS, STALLED_NS, is_busier, is_slower
 from mpreg_balancer_nearest.sticky import by_key
 from mpreg_core import NS_PER_MS, BalancerCandidate, BalancerContext, BalancerRequest
 
@@ -26,6 +27,9 @@ OTHERS_COMPARED = 3
 
 UNKNOWN_RTT_NS = 100 * NS_PER_MS
 """Stands for the round trip to another region, unless its replies are faster."""
+
+FIRST_REPLY_NS = 500 * NS_PER_MS
+"""The rest of a burst waits at most so long for a service's first reply, which shows whether it is slow."""
 
 TABLES_MAX = 16
 
@@ -103,14 +107,26 @@ class NearestBalancer:
             peers = [it for it in turns.levels[level] if it.state != "full"]
             if not peers:
                 continue
-            waited_ns = now_ns - request.since_ns + request.expected_wait_ns
-            if _detour_ns(choice, peers[0]) > (congested[0].latency_ns if congested else waited_ns):
+            detour_ns, waited_ns = _detour_ns(choice, peers[0]), now_ns - request.since_ns
+            if congested and peers[0].level > choice.level:
+                near = congested[0]
+                delay_ns = max(near.latency_ns, now_ns - near.progress_ns)
+                if not near.latency_ns and delay_ns < min(FIRST_REPLY_NS, (request.deadline_ns - now_ns) / 10):
+                    return None
+                if delay_ns < max(LONG_NS, detour_ns):
+                    break
+            elif detour_ns > waited_ns and detour_ns > waited_ns + request.expected_wait_ns:
                 break
             if free := [it for it in peers if it.state == "free"]:
                 weights = list(accumulate(it.weight * it.ramp for it in free))
                 return self._among_peers(now_ns, free[bisect_right(weights, self._turn * 1e6 % 1 * weights[-1])], free)
             congested += peers
-        return min(congested, key=lambda it: (it.in_flight + 1) / it.weight, default=None)
+        return min(congested, key=partial(_relative_load, choice), default=None)
+
+
+def _relative_load(near: BalancerCandidate, it: BalancerCandidate) -> float:
+    """A local hub does not know the size of another region, so that weighs at least as much as a near candidate."""
+    return (it.in_flight + 1) / (it.weight * it.ramp if it.region == near.region else max(it.weight, near.weight))
 
 
 def _detour_ns(near: BalancerCandidate, far: BalancerCandidate) -> float:

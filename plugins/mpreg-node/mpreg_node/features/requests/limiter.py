@@ -1,7 +1,7 @@
 """The concurrency limit of a backend, and the time for which calls hold its slots.
 
-There are two limits. One counts the calls that wait for their reply or first item, and may adapt. The other counts
-streams until they end, and is set, or found by `parallelism.py`. The one with less room is in force.
+There are two limits. One counts the calls that wait for their reply or first item, and may adapt. The other is fixed,
+and counts streams until they end. The one with less room is in force.
 
 A backend may also refuse requests itself: it is another hub, or its handler declines. The number of calls that it had
 in flight then is its known capacity, which grows again with time.
@@ -96,6 +96,7 @@ class Limiter:
         self._is_limited = False  # by its owner, so that no queue hides inside it
         self._capacity, self._growth, self._refused_ns = UNLIMITED, 1.0, 0
         self._wanted_ns = -GROWTH_NS
+        self._update()
 
     def configure(self, concurrency: int, *, is_adaptive: bool, streams: int = 0) -> None:
         """Set the most active calls, and the most calls in all; 0 is any number. An adaptive limit may be lower."""
@@ -103,6 +104,8 @@ class Limiter:
         self._ceiling = min(concurrency or UNLIMITED, self._streams_max)
         self._adaptive = (self._adaptive or AdaptiveLimit()) if is_adaptive else None
         self._is_limited = self._ceiling != UNLIMITED and not is_adaptive
+        if self._is_limited:
+            self.parallelism.window, self.parallelism.is_tracking = UNLIMITED, False
         self.review()
 
     @property
@@ -196,13 +199,6 @@ class Limiter:
         if self._adaptive is not None:
             self._adaptive.needed_ns = self.state.now_ns
 
-    def lift_if_unsure(self) -> bool:
-        """Lift a limit whose evidence is too weak for a refusal. Return True if there was one."""
-        if is_unsure := self.limit == self.parallelism.limit != UNLIMITED and not self.parallelism.is_sure:
-            self.parallelism.doubt()
-            self._on_slot()
-        return is_unsure
-
     # calls
 
     def on_end(
@@ -230,6 +226,12 @@ class Limiter:
         elif self.limit == self._ceiling and not is_tracked and (took_ns < FAST_SHARE * budget_ns or not budget_ns):
             is_baseline = in_flight < SAMPLES_MIN < self._load.active
             self.sample_ns = now_ns + max(NS_PER_MS, 0 if is_baseline else round(SAMPLE_SHARE * budget_ns))
+
+    def on_silence(self, silent_ns: int) -> None:
+        """As in `Parallelism`."""
+        if not self._is_limited:
+            self.parallelism.on_silence(silent_ns)
+        self._update()
 
     def on_streaming(self, sent_ns: int, in_flight: int, *, is_sample: bool) -> None:
         """Note that an active call is now streaming."""
@@ -282,19 +284,13 @@ class Limiter:
         """Lift a limit that is not needed, or under which nothing ends."""
         if self._adaptive is not None:
             self._adaptive.review(self.state.now_ns, self._load.active)
-        if self.parallelism.is_tracking:
-            self.parallelism.review(self.state.now_ns, is_wanted=self.queue.length > 0 and not self.has_slot)
         self._update()
 
     def _update(self) -> None:
-        load, self._streams, room, calls_max = self._load, 0, self._ceiling, self._streams_max
-        if self._adaptive is not None:
-            room = min(room, self._adaptive.limit, self.parallelism.limit)
-            if self.parallelism.limit < calls_max:
-                calls_max = self.parallelism.limit
-        self.limit = room
-        if load.streaming and calls_max != UNLIMITED and calls_max - load.streaming <= room:
-            room, self.limit, self._streams = calls_max - load.streaming, calls_max, load.streaming
+        load, self._streams = self._load, 0
+        room = self.limit = self._ceiling if self._adaptive is None else min(self._ceiling, self._adaptive.limit)
+        if load.streaming and self._streams_max != UNLIMITED and self._streams_max - load.streaming <= room:
+            room, self.limit, self._streams = self._streams_max - load.streaming, self._streams_max, load.streaming
         if self.parallelism.is_tracking:
             room = min(room, max(1, self.parallelism.window - load.streaming))
         if self.refusal and self.has_refused:

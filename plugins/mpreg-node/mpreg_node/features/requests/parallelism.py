@@ -4,17 +4,16 @@ If calls differ widely in cost, their latency hides a queue inside the instance 
 queue starts calls in order, so a call that ends before three earlier ones shows that four ran at once. It probably also
 ran beside those that ended less than the shortest latency before it, which covers calls of equal cost.
 
-Three decisions need more and more evidence:
-
-1. Beyond a `window` above that number, the backend is congested, and a balancer may prefer another.
-2. If calls reach the same number again and again, although more were in flight, that is the number of its slots. The
-   `limit` is one more, so that a single call can prove it wrong. Further calls wait at the node.
-3. Only a limit that `is_sure` may cause a refusal.
+Beyond a `window` around that number, the backend is congested, and a balancer may prefer another. That needs less
+evidence than a limit, because no request waits or is refused for it.
 """
 
 from bisect import bisect_left, bisect_right, insort
 from collections import deque
+from collections.abc import Sequence
 from itertools import takewhile
+from math import ceil, sqrt
+from statistics import fmean
 
 from msgspec import Struct
 
@@ -24,49 +23,71 @@ from mpreg_node.features.requests.adaptive_limit import UNLIMITED
 TRACKED_NS = 250 * NS_PER_MS
 """Calls are slow if their mean duration is longer. Others give `adaptive_limit.py` enough samples in time."""
 
-SAMPLES_MAX = 64
-"""Samples that are kept. A backend that runs so many calls at once has neither a window nor a limit."""
+SAMPLES_MAX, SAMPLES_MIN, EPOCH = 64, 8, 4_096
+"""Samples that are kept, that a mean needs, and after which the highest number of calls is found anew.
 
-WINDOW_TIMES, WINDOW_MIN = 1.5, 6
+A backend that runs `SAMPLES_MAX` calls at once has no window.
+"""
 
-HITS_MIN, HITS_SURE = 4, 12
-"""Calls that must have reached the number of slots for a limit, and for a refusal."""
+NARROW, WIDE, WINDOW_MIN = 1.25, 3, 4
+"""The window is a multiple of the number of calls, so that it can grow. It is wide if more calls took no longer."""
+
+FIRST_WINDOW, SILENT_NS = 16, 500 * NS_PER_MS
+"""The window until the first call has ended. One that ends no call for this long has the smallest window."""
+
+HITS_MIN, TESTED_EVERY = 2, 4
+"""If so many calls have reached that number although more were in flight, it is the window, except for a test."""
 
 
-class Overlap(Struct, frozen=True, gc=False):
-    """A call that began as one of `in_flight`. At least `proven` calls ran at once, and `probable` ones did."""
+class Overlap(Struct, frozen=True):
+    """A call that shows that `proven` calls ran at once. Other earlier ones ended these `gaps_ns` before it, sorted."""
 
     took_ns: int
-    in_flight: int
     proven: int
-    probable: int
+    gaps_ns: Sequence[int] = ()
+
+    @property
+    def in_flight(self) -> int:
+        """The calls when it began, itself included."""
+        return self.proven + len(self.gaps_ns)
+
+    def probable(self, ran_ns: float) -> int:
+        """Return the calls that ran at once if this one ran for at least `ran_ns`."""
+        return self.proven + bisect_left(self.gaps_ns, ran_ns)
 
 
 class Parallelism:
-    """The `window` and the `limit` of one backend, or `UNLIMITED`. While it `is_tracking`, it needs each call's end."""
+    """The `window` of one backend, or `UNLIMITED`. While it `is_tracking`, it needs each call's end."""
 
     def __init__(self) -> None:
-        self.window = self.limit = UNLIMITED
-        self.is_tracking = False
+        self.window, self.is_tracking = FIRST_WINDOW, True
         self._streams: list[int] = []  # when the open ones were sent, sorted
         self._ends: deque[tuple[int, int, int]] = deque(maxlen=4 * SAMPLES_MAX)  # ended, sent, in flight
         self._samples: deque[Overlap] = deque(maxlen=SAMPLES_MAX)
-        self._slots = self._hits = self._progress_ns = 0
-
-    @property
-    def is_sure(self) -> bool:
-        return self._hits >= HITS_SURE
+        self._slots = self._hits = self._count = 0
+        self._earlier_slots = 0  # of the samples of this epoch that are gone
+        self._ran_ns = 0.0  # for which each call probably runs; the more latencies differ, the less the shortest says
+        self._is_elastic = False
 
     def on_call(self, now_ns: int, sent_ns: int, in_flight: int, *, is_ok: bool) -> None:
         """Note the end of a call that began as one of `in_flight`. One that has failed may never have run."""
         if is_ok:
             earlier = self._earlier_ends(sent_ns, in_flight)
             self._add(now_ns, sent_ns, max(1, in_flight - len(earlier)) + bisect_right(self._streams, sent_ns), earlier)
+        elif not self._samples and now_ns - sent_ns < TRACKED_NS:
+            self._conclude()
         self._ends.append((now_ns, sent_ns, in_flight))
+
+    def on_silence(self, silent_ns: int) -> None:
+        """Note for how long the backend has had calls, and answered none. Streams may be waiting for an event."""
+        if silent_ns > SILENT_NS and not (self._samples or self._streams):
+            self.window, self.is_tracking = max(WINDOW_MIN, ceil(NARROW * self._slots)), True
 
     def on_open(self, sent_ns: int) -> None:
         """Note that a call has turned out to be a stream."""
         insort(self._streams, sent_ns)
+        if not self._samples:
+            self._conclude()
 
     def on_closed(self, sent_ns: int) -> None:
         """Undo `on_open`."""
@@ -80,21 +101,10 @@ class Parallelism:
             self._ends.append((now_ns, sent_ns, 0))
 
     def on_running(self, streams: int) -> None:
-        """Note that so many streams are running. They never fill a limit or a window."""
+        """Note that so many streams are running. They never fill the window."""
         if self.is_tracking and streams > self._slots:
-            self._samples.append(Overlap(self._samples[-1].took_ns, streams, streams, streams))
+            self._earlier_slots = streams
             self._conclude()
-
-    def review(self, now_ns: int, *, is_wanted: bool) -> None:
-        """Lift a limit under which nothing ends while calls wait. Its handlers may wait for those."""
-        if self.limit == UNLIMITED or not is_wanted:
-            self._progress_ns = now_ns
-        elif now_ns - self._progress_ns > max(it.took_ns for it in self._samples):
-            self.doubt()
-
-    def doubt(self) -> None:
-        """Lift the limit until there is new evidence."""
-        self.limit, self._hits = UNLIMITED, 0
 
     def _earlier_ends(self, sent_ns: int, in_flight: int) -> list[int]:
         """Return when those calls have ended that were in flight when this one was sent."""
@@ -102,25 +112,44 @@ class Parallelism:
         return [it[0] for it in since if it[1:] < (sent_ns, in_flight)]
 
     def _add(self, now_ns: int, sent_ns: int, proven: int, earlier: list[int]) -> None:
-        took_ns, self._progress_ns = now_ns - sent_ns, now_ns
-        began_ns = now_ns - 0.9 * min([took_ns, *(it.took_ns for it in self._samples)])
-        probable = proven + sum(ended_ns > began_ns for ended_ns in earlier)
-        self._samples.append(Overlap(took_ns, proven + len(earlier), proven, probable))
-        self._hits += proven == probable == self._slots and len(earlier) > 0
+        samples, sample = self._samples, Overlap(now_ns - sent_ns, proven, [now_ns - it for it in earlier])
+        if len(samples) == SAMPLES_MAX:
+            oldest = samples[0]  # a long queue would have raised the shortest latency
+            self._earlier_slots = max(
+                self._earlier_slots, oldest.probable(self._ran_ns) if self._is_elastic else oldest.proven
+            )
+        samples.append(sample)
+        self._count += 1
+        if self._count % EPOCH == 0:
+            self._earlier_slots = 0
+        self._hits += proven == self._slots < sample.in_flight
         self._conclude()
 
     def _conclude(self) -> None:
-        samples = self._samples
-        slots, probable = max(it.proven for it in samples), max(it.probable for it in samples)
-        if slots != self._slots:
-            self._slots, self._hits = slots, 0
-        self.is_tracking = sum(it.took_ns for it in samples) > TRACKED_NS * len(samples)
-        self.window = self.limit = UNLIMITED
+        samples, self.window = self._samples, UNLIMITED
+        took_ns = [it.took_ns for it in samples]
+        mean_ns = fmean(took_ns or [0])
+        self.is_tracking = mean_ns > TRACKED_NS
         if not self.is_tracking:
             samples.clear()
-        elif probable < SAMPLES_MAX:
-            contrary = sum(it.probable > slots for it in samples)
-            if slots > 1 and min(self._hits, HITS_SURE) >= HITS_MIN + contrary:
-                self.window, self.limit = slots, slots + 1
-            else:
-                self.window = max(WINDOW_MIN, round(WINDOW_TIMES * probable))
+            return
+        self._ran_ns = 0.9 * min(took_ns) ** 2 / mean_ns
+        slots = max(self._earlier_slots, *(it.probable(self._ran_ns) for it in samples))
+        if slots != self._slots:
+            self._slots, self._hits = slots, 0
+        if slots < SAMPLES_MAX:
+            self._compare_latencies(slots)
+            is_exact = self._hits >= HITS_MIN and self._count % TESTED_EVERY
+            self.window = max(WINDOW_MIN, ceil(slots * (WIDE if self._is_elastic else 1 if is_exact else NARROW)))
+
+    def _compare_latencies(self, slots: int) -> None:
+        """Find out whether the calls beyond so many slots were clearly faster than they would be behind a queue."""
+        beyond = [it for it in self._samples if it.in_flight > slots]
+        within_ns = [it.took_ns for it in self._samples if it.in_flight <= slots]
+        if min(len(beyond), len(within_ns)) < SAMPLES_MIN:
+            return
+        usual_ns, beyond_ns = fmean(within_ns), fmean([it.took_ns for it in beyond])
+        queued_ns = usual_ns * fmean([it.in_flight for it in beyond]) / slots
+        error_ns = sqrt(fmean([(it - usual_ns) ** 2 for it in within_ns]) * (1 / len(beyond) + 1 / len(within_ns)))
+        is_clear = self._is_elastic or beyond_ns < queued_ns - 2 * error_ns
+        self._is_elastic = is_clear and beyond_ns < (usual_ns + queued_ns) / 2

@@ -233,6 +233,8 @@ class Planner:
             choice.backend = self.local_backend(service, choice.local)
         else:
             choice.backend = self.breakers.backend(service, choice.key, choice.key, is_local=False)
+        if choice.backend.active:
+            choice.backend.limiter.on_silence(self._state.now_ns - choice.backend.progress_ns)
         is_far = choice.priority[0] == ABROAD or choice.is_uplink
         choice.backend.locality = choice.key if is_far else ""
 

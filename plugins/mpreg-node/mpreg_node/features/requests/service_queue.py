@@ -127,7 +127,7 @@ class ServiceQueue:
         if position > length and peers.count(waiter.lane):
             self._trim(waiter, length)
             return "full"
-        return "full" if self._shedding.would_be_late(waiter, rate, position) and not _lift_if_unsure(waiter) else None
+        return "full" if self._shedding.would_be_late(waiter, rate, position) else None
 
     def _trim(self, waiter: Waiter, length: float) -> None:
         """Refuse the oldest requests of a caller, from before the standing queue, unless they have more time."""
@@ -251,14 +251,10 @@ class ServiceQueue:
         left_ns = waiter.deadline_ns - self.state.now_ns
         if left_ns <= 0 or waiter.stay_ns or (left_ns > self.state.now_ns - waiter.since_ns and not self.is_shedding):
             return left_ns <= 0
-        return self._shedding.slack_ns(waiter, Throughput.of(waiter.wait.limiters)) <= 0 and not _lift_if_unsure(waiter)
+        return self._shedding.slack_ns(waiter, Throughput.of(waiter.wait.limiters)) <= 0
 
 
 def _count(waiter: Waiter) -> None:
     waiter.wait.limiters[0].waiting += 1
     for limiter in waiter.wait.limiters:
         limiter.on_wanted()
-
-
-def _lift_if_unsure(waiter: Waiter) -> bool:
-    return sum(it.lift_if_unsure() for it in waiter.wait.limiters) > 0
