@@ -69,6 +69,7 @@ PARTS = {
         for path in sorted(ROOT.glob("plugins/mpreg-*"))
         if path.name not in (*TOOLS, "mpreg-client", "mpreg-node")
     },
+    "plugins/mpreg-balancer-nearest": "tests/unit/features/requests",
 }
 SWARM = ROOT / "tests/swarm/test_fixed_seeds.py"  # its seeds run whole nodes and clients, so they count for every part
 SEEDS_MAX = 4  # the quickest that reach a block: all seeds would cost each survivor minutes

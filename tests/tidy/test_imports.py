@@ -76,6 +76,9 @@ LEVEL = {name: level for level, names in enumerate((*PURE_LAYERS, *IMPURE_LAYERS
 PACKAGES = ("mpreg_core", "mpreg_client", "mpreg_node")
 """Lowest first."""
 
+FALLS_BACK = node("features.requests plugins")
+"""These may import the default balancer, which replaces one that fails."""
+
 IMPURE = {"anyio", "asyncio", "logging", "os", "random", "secrets", "socket", "threading", "time", "uuid"}
 # Machines are handed their random generator; only the modules that hand it on may name its type.
 PURE_EXCEPT = {"random.Random": {"mpreg_core.contracts", "mpreg_node.kernel", "mpreg_node.features.locks"}}
@@ -164,6 +167,8 @@ def layer_complaints(source: str, module: str, *, is_package: bool = False) -> l
         if root in PACKAGES:
             if PACKAGES.index(root) > PACKAGES.index(part.split(".")[0]) or LEVEL[part_of(name)] > LEVEL[part]:
                 complaints.append(f"{where}: {part} may not import {name}, which is a layer above it")
+        elif root == "mpreg_balancer_nearest" and part in FALLS_BACK:
+            continue
         elif root == "mpreg" or root.startswith("mpreg_"):
             complaints.append(f"{where}: {part} never imports a plugin, got {name}")
         elif is_pure and root in IMPURE and not found.for_types and part not in PURE_EXCEPT.get(name, ()):
