@@ -3,7 +3,7 @@
 import re
 import threading
 from collections import Counter
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from importlib import import_module
 from pathlib import Path
 
@@ -64,6 +64,29 @@ async def test_all_requests_go_to_the_cheap_region(node):
         assert await served(us) == {"eu": 40}
         assert all("balancer" not in pool.strategies for pool in us.status().pools)  # older clients decode these
     assert not has_watchdog()
+
+
+@pytest.mark.parametrize("dear_at", ["us-hub", "us-node"])
+async def test_callers_of_every_tier_reach_the_cheap_region(node, dear_at):
+    runners, nodes = {}, {}
+    places = [("g", "global", "world", None)]
+    for it in ("us", "eu"):
+        places += [
+            (it, "regional", it, "g"),
+            (f"{it}-hub", "local", it, it),
+            (f"{it}-node", "cluster", it, f"{it}-hub"),
+        ]
+    async with AsyncExitStack() as stack:
+        for name, tier, region, parent in places:
+            runners[name] = node(name, tier, region, above=runners.get(parent), balancer=CHEAPEST)
+            nodes[name] = await stack.enter_async_context(runners[name])
+        await until(lambda: all(it.ready() for it in nodes.values()))
+        await nodes["eu-node"].serve("pay", echo)
+        await nodes["us-node"].request("pay", 0)
+        await nodes[dear_at].serve("pay", echo)
+        for name, caller in nodes.items():
+            if not name == dear_at == "us-node":  # a leaf prefers its own instances, as the manual says
+                assert await served(caller) == {"eu-node": 40}, name
 
 
 async def test_a_policy_moves_the_requests_and_its_removal_brings_them_back(node):

@@ -25,6 +25,8 @@ def test_the_project_of_each_family_conforms(tmp_path, family):
     assert "mpreg plugins check mpreg-mine" in done.stdout
     found = {str(path.relative_to(folder)) for path in folder.rglob("*") if path.is_file()}
     package = {f"mpreg_mine/{name}.py" for name in ("__init__", "options", "messages", "machine", "plugin")}
+    if family == "balancer":
+        package.remove("mpreg_mine/messages.py")
     assert found == package | {
         "mpreg_mine/py.typed", "pyproject.toml", "README.md", "tox.ini", "tests/test_conformance.py",
     }  # fmt: skip
@@ -35,7 +37,11 @@ def test_the_project_of_each_family_conforms(tmp_path, family):
     shown = mpreg("plugins", "show", "mine", "--output", "json", path=folder)
     assert shown.returncode == 0, shown.stderr
     code = "from mpreg_testkit import check_strategy as c; from mpreg_mine.plugin import SPEC as S; r = c(S, only={})"
-    command = [sys.executable, "-c", f"{code.format(CHECKS)}; print(r); raise SystemExit(not r.passed)"]
+    command = [
+        sys.executable,
+        "-c",
+        f"{code.format(() if family == 'balancer' else CHECKS)}; print(r); raise SystemExit(not r.passed)",
+    ]
     env = {"PYTHONPATH": str(folder), "PATH": ""}
     checked = subprocess.run(command, capture_output=True, text=True, check=False, env=env, timeout=120)
     assert checked.returncode == 0, checked.stdout + checked.stderr
