@@ -109,7 +109,10 @@ def test_who_watches_a_shadow_hears_that_another_swap_has_ended_it(ask, at_once)
         (("gossip",), "expected FAMILY=NAME"),
         (("gossip=plumtre",), "plumtree"),
         (("transport=nats",), "hub: nats needs security.gossip_keys"),
-        (("colour=blue",), "expected balancer, consensus, failure_detector, gossip, routing or transport, got 'colour'"),
+        (
+            ("colour=blue",),
+            "expected balancer, consensus, failure_detector, gossip, routing or transport, got 'colour'",
+        ),
         (("gossip=plumtree", "--shadow", "10"), "expected a duration such as 30s, 10m or 2h, got '10'"),
         (("consensus=raft", "--shadow", "10m"), "cannot run side by side"),
     ],
