@@ -543,3 +543,17 @@ async def test_the_dashboard_shows_a_team_its_own_things(node):
         text = await anyio.to_thread.run_sync(look)
     assert "Problems are hidden from your role" in text
     assert "zebra" not in text
+
+
+@pytest.mark.slow
+async def test_a_priority_above_0_needs_more_than_the_grant_to_call(node):
+    async def which(request):
+        return f"priority {request.priority}"
+
+    async with Door(node, {"plain": {"call": ["pay"]}}) as door:
+        await door.node.serve("pay", which)
+        for role, priority, expected in (("plain", 1, 403), ("plain", -1, 200), ("operator", 3, 200)):
+            for path in ("/api/traces", "/api/requests"):
+                status, text = await door.ask(role, "POST", path, {"service": "pay", "priority": priority})
+                assert status == expected
+            assert status == 403 or f"priority {priority}" in text

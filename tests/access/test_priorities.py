@@ -35,6 +35,7 @@ async def clients(node):
 
     made = node("hub", "global", "us", security=security(ROLES))
     async with made as hub, AsyncExitStack() as stack:
+        made.api = hub
         await hub.serve("pay", which)
         opened = {role: Client(port_of(made), token=token(made, role)) for role in ("plain", *ALLOWED)}
         yield {role: await stack.enter_async_context(it) for role, it in opened.items()}

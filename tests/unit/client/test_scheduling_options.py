@@ -135,8 +135,8 @@ async def test_each_kind_of_call_waits_and_counts_as_demand(node, door):
 @pytest.mark.slow
 async def test_a_waiting_request_and_the_load_follow_a_client_to_its_next_hub(node):
     one, two = node("one", "global", "us"), node("two", "global", "us")
-    async with one, two, Client(port_of(one), port_of(two)) as client:
-        first, second = (one.api, two.api) if client.hub == "one" else (two.api, one.api)
+    async with one as a, two as b, Client(port_of(one), port_of(two)) as client:
+        first, second = (a, b) if client.hub == "one" else (b, a)
         await client.serve("which", which)
         await client.report_load("which", {"queue": 2})
         async with anyio.create_task_group() as tasks:

@@ -27,7 +27,7 @@ def checked_load(given: object) -> Load:
         if not (isinstance(name, str) and re.match(_NAME, name)):
             expected = "a name of 1 to 64 ASCII letters, digits, `-`, `_` and `.`"
             raise InvalidInputError(f"load: expected {expected}, got {name!r:.80}")
-        if not (isinstance(value, Real) and value <= LOAD_VALUE_MAX and -value <= LOAD_VALUE_MAX):
+        if not (isinstance(value, Real) and value <= LOAD_VALUE_MAX and not value < -LOAD_VALUE_MAX):
             expected = f"a number from -{LOAD_VALUE_MAX:g} to {LOAD_VALUE_MAX:g}"
             raise InvalidInputError(f"load {name}: expected {expected}, got {value!r:.80}; leave out an unknown one")
     return tuple(sorted((str.__str__(name), float(value)) for name, value in given.items()))

@@ -86,6 +86,10 @@ class InstanceGroup(Struct, frozen=True, array_like=True, omit_defaults=True, gc
         """The number of instances, without the lost ones."""
         return self.live + self.unhealthy
 
+    def means(self) -> dict[str, float]:
+        """Return its load by name."""
+        return {name: mean for name, mean, _ in self.load}
+
 
 class Holder(Struct, frozen=True, array_like=True, gc=False):
     """The node that hands requests to an instance."""

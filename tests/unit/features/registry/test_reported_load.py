@@ -5,6 +5,7 @@ from msgspec import msgpack
 from services import Services
 
 from mpreg_core.limits import LOAD_NAMES_MAX, LOAD_VALUE_MAX
+from mpreg_node.features.requests.planner import Demand
 from mpreg_node.wire.directory_rows import InstanceGroup, decode_groups, down, encode_groups, outline, total
 
 
@@ -19,7 +20,7 @@ def report(pay, node, **load):
 
 def seen(pay, at):
     group = total(pay.core(at).directory.groups("pay"))
-    return {name: mean for name, mean, _ in group.load}, dict(group.tags)
+    return group.means(), dict(group.tags)
 
 
 def test_a_group_without_load_has_the_bytes_of_release_0_3():
@@ -44,7 +45,7 @@ def test_a_sum_at_the_bounds_can_be_decoded():
 @pytest.mark.slow
 def test_all_hubs_get_the_last_report_with_one_change_a_second_and_no_observer_hears_of_it(pay):
     pay.place("c-1", "c-2", tags={"gpu": "a"})
-    live, hubs, values = pay.core("c-1").directory.instances.load_of("pay", "."), ("l-us-1", "g", "l-eu-1"), set()
+    live, hubs, values = pay.core("c-1").directory.instances.load_of, ("l-us-1", "g", "l-eu-1"), set()
 
     def noise():
         nodes = map(pay.world.nodes.get, (*hubs, "c-1", "c-3"))
@@ -54,7 +55,7 @@ def test_all_hubs_get_the_last_report_with_one_change_a_second_and_no_observer_h
     for number in range(101):
         report(pay, "c-1", queue=float(number))
         report(pay, "c-2", queue=3.0 * number)
-        assert live == {"queue": number}
+        assert live("pay", ".") == {"queue": number}
         pay.world.run(0.04)
         values.add(seen(pay, "r-us")[0].get("queue"))
     pay.world.run(4)
@@ -74,3 +75,15 @@ def test_the_load_and_the_tags_of_an_application_travel_only_for_a_balancer_that
         pay.report(name, load=0.5)
         pay.world.run(3)
         assert (seen(pay, "l-us-1"), directory.instances.load_of("pay", name)) == (expected, {"load": 0.5})
+
+
+@pytest.mark.slow
+def test_the_candidates_of_a_balancer_have_the_load_and_the_tags(pay):
+    pay.place("l-eu-2")
+    pay.place("c-1", tags={"gpu": "a"})
+    report(pay, "c-1", queue=2.0)
+    pay.world.run(5)
+    for at in ("c-1", "l-us-1", "l-us-2", "g", "l-eu-1"):
+        plan = pay.core(at).requests.locator.planner.plan("pay", Demand("all", "us"))
+        candidate = plan.picks[0].view
+        assert (candidate.load, candidate.tags) == ({"queue": 2}, {"gpu": "a"}), at

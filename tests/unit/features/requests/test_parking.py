@@ -1,5 +1,7 @@
 """A request with `wait_for_ready` waits at its first node, at little cost, until an instance appears anywhere."""
 
+from collections import Counter
+
 import pytest
 from services import Services
 
@@ -60,6 +62,32 @@ def test_it_waits_for_an_instance_that_is_healthy_and_has_its_tags(pay, at):
     pay.report(wanted, status="healthy")
     pay.world.run(0.5)
     assert [it.instance for it in replies] == [wanted] * 20
+
+
+@pytest.mark.parametrize("at", ["c-1", "l-eu-1", "g"])
+@pytest.mark.parametrize("concurrency", [4, None])
+def test_the_wait_for_an_instance_is_no_sign_of_overload(pay, at, concurrency):
+    replies = wait(pay, at, 200, timeout_s=40)
+    pay.world.run(22)
+    pay.world.nodes["l-eu-1"].handling_s["http://app-0"] = 0.2
+    pay.place("l-eu-1", concurrency=concurrency)
+    pay.world.run(12)
+    assert Counter(it.message for it in replies) == {"": 200}
+
+
+@pytest.mark.parametrize("at", ["c-1", "l-eu-1", "g"])
+@pytest.mark.parametrize("hubs", [("l-eu-1",), ("l-eu-1", "l-ap-1")])
+def test_a_queued_request_goes_on_waiting_when_the_last_instance_leaves(pay, at, hubs):
+    names = pay.place(*hubs, concurrency=1)
+    for name in names:
+        pay.takes(name, 2)
+    replies = wait(pay, at, 10, timeout_s=60)
+    for name in names:
+        pay.world.command(pay.at[name], lambda core, name=name: core.registrations.deregister(name))
+    pay.world.run(10)
+    pay.place("l-us-2")
+    pay.world.run(2)
+    assert Counter(it.message for it in replies) == {"": 10}
 
 
 def test_the_highest_priority_starts_first(pay):

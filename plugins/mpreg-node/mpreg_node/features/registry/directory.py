@@ -26,6 +26,7 @@ from mpreg_core.contracts.members import Member
 from mpreg_core.deprecation import renamed
 from mpreg_core.ids import NodeId, PoolTier
 from mpreg_core.limits import BREAKDOWN_BYTES_MAX, REAP_AFTER_NS
+from mpreg_core.names import BODY
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.compat.peers import has_metadata, has_tables
 from mpreg_node.features.registry.dimensions import OwnDimensions
@@ -259,7 +260,7 @@ class Directory(Feature, Timer):
 
     def on_balancer(self, service: str | None) -> None:
         """Begin or cease to advertise load, because the balancer of a service has changed. None means all services."""
-        for name in sorted(self.instances.services()) if service is None else (service,):
+        for name in sorted(self.instances.services()) if service is None else (service, BODY + service):
             self._on_load(name)
 
     def _on_load(self, service: str) -> None:

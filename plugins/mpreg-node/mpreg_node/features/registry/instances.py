@@ -107,7 +107,6 @@ class Instances:
         self.on_change: Callable[[str, str], None] = lambda service, instance: None
         self.on_load: Callable[[str], None] = lambda service: None
         self.follows_shares: Callable[[str], bool] = lambda service: True
-        self._loads: dict[tuple[str, str], dict[str, float]] = {}  # those that `load_of` has returned
 
     def services(self) -> Collection[str]:
         """The services with an instance here, lost ones included."""
@@ -145,12 +144,9 @@ class Instances:
         return {**self._state.settings.tags, **local.tags} if local.kind == "node" else local.tags
 
     def load_of(self, service: str, key: str) -> Mapping[str, float]:
-        """The numbers that an instance reports. The mapping follows later reports, while the instance exists."""
-        if (load := self._loads.get((service, key))) is None:
-            if not self.has(service, key):
-                return {}
-            load = self._loads[service, key] = dict(self._by_service[service][key].named_load)
-        return load
+        """The numbers that an instance has last reported. One that is gone has none."""
+        local = self._by_service.get(service, {}).get(key)
+        return {} if local is None else dict(local.named_load)
 
     def labels(self, local: LocalInstance, dimensions: Dimensions) -> Labels:
         """An instance's values in some dimensions. A value that is too long for any request to name counts as none."""
@@ -203,9 +199,6 @@ class Instances:
         """Add an instance, or replace the one with its key. It stands in for the lost ones of its service."""
         entries = self._by_service.setdefault(service, {})
         before, entries[local.key] = entries.get(local.key), local
-        if (load := self._loads.get((service, local.key))) is not None:
-            load.clear()
-            load.update(local.named_load)
         if before is not None and _differs_only_in_load(before, local):  # the plans stay valid
             if before.reported != local.reported or (before.load != local.load and not self.follows_shares(service)):
                 self.on_load(service)
@@ -224,7 +217,6 @@ class Instances:
         local = self._by_service.get(service, {}).pop(key, None)
         if local is None:
             return
-        self._loads.pop((service, key), None)
         if not self._by_service[service]:
             del self._by_service[service]
         del self._services_of[local.id][service, key]

@@ -1,6 +1,7 @@
 """Builds the load balancer's plans from the service directory, and caches them."""
 
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from math import inf
 from typing import Literal, TypeAlias
 
@@ -267,6 +268,7 @@ class Planner:
                 ramp=self._ramp(service, local.key),
                 contenders=contenders((groups[local.key],)) if demand.is_sticky else (),
                 tags=self._directory.instances.tags_of(local),
+                load=partial(self._directory.instances.load_of, service, local.key),
             )
 
     def _remote(self, service: str, offer: Advertisement, demand: Demand) -> Iterator[BackendChoice]:
@@ -298,6 +300,8 @@ class Planner:
                 ramp=1 - withheld / sum(it.capacity for it in parts),
                 contenders=contenders(parts) if demand.is_sticky else (),
                 rtt_ns=self._rtt_ns(offer, region) if is_farthest else rtt_ns,
+                tags=dict(group.tags),
+                load=group.means,
             )
 
     def _rtt_ns(self, offer: Advertisement, region: Region) -> float:
