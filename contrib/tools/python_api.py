@@ -38,7 +38,8 @@ or `RequestTimeoutError` if no hub serves it, and `ForbiddenError` if the token'
 SECTIONS = {
     "The client": "Client Client.hub Client.members Client.fetch_members Client.events Federation tls_context "
     "until_stopped MemberSeen Happening",
-    "Requests and messages": "Client.request Client.serve Client.stop_serving Client.publish Client.subscribe Request "
+    "Requests and messages": "Client.request Client.serve Client.stop_serving Client.report_load "
+    "Client.publish Client.subscribe Request "
     "Principal Reply Response Message",
     "Streams and middleware": "Client.stream Stream Client.add_middleware Operation",
     "Large bodies": "request_body reply_body serving_body ReplyBody.*",

@@ -2,10 +2,11 @@
 
 from contextlib import AsyncExitStack, asynccontextmanager
 
+import anyio
 import pytest
 from gateway_sites import site
 from node_roles import security, token
-from real_nodes import node, plugins, port_of
+from real_nodes import node, plugins, port_of, until
 
 from mpreg_client import Client
 from mpreg_client.runtime.nesting import without_deadline
@@ -80,6 +81,24 @@ async def test_the_gateway_needs_the_grant_and_passes_on_only_the_checked_header
         for role, priority in (("plain", -1), *((role, 2) for role in ALLOWED)):
             assert await status(role, f"X_Mpreg_Priority: 9\r\nx-mpreg-priority: {priority}") == 200
             assert [int(value) for name, value in app.requests[-1].fields if b"priority" in name.lower()] == [priority]
+
+
+@pytest.mark.slow
+async def test_a_request_that_waits_at_the_gateway_counts_as_demand(site):
+    async def ask():
+        assert (await it.ask("pay", fields="X-Mpreg-Wait-For-Ready: true\r\n")).status == 200
+
+    def demand():
+        return hub.api.counters().get(("mpreg_service_demand", (("service", "pay"),)), 0)
+
+    async with site() as it:
+        hub = await it.node("g", "global", "eu", gateway={})
+        async with anyio.create_task_group() as tasks:
+            for _ in range(3):
+                tasks.start_soon(ask)
+            await until(lambda: demand() == 3)
+            await it.application("pay-1", hub, "pay")
+        await until(lambda: demand() == 0)
 
 
 def routed(fields, tunnel=None, line="GET /"):

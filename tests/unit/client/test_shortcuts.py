@@ -126,6 +126,17 @@ async def test_each_field_of_the_envelope_goes_from_the_arguments_of_request_to_
 
 
 @pytest.mark.slow
+async def test_a_raised_priority_is_inherited_at_the_hub_that_knows_the_served_call(node):
+    async def outer(request):
+        return (await made.client.request("pay", None)).path
+
+    async with region(node, "a") as made:
+        await made.client.serve("outer", outer)
+        await direct(made)
+        assert (await made.client.request("outer", None, priority=1)).payload == ["home", "a"]
+
+
+@pytest.mark.slow
 async def test_the_instances_at_its_own_hub_keep_their_share(node):
     async with region(node, "home", "a", "b") as made:
         await direct(made)
