@@ -98,7 +98,7 @@ def counters(driver: Driver, tls: Certificates | None) -> Mapping[CounterKey, fl
     numbers["mpreg_event_loop_lag_seconds", ()] = driver.lag_s
     numbers["mpreg_outbox_bytes", ()] = float(driver.outbox.waiting_bytes)
     numbers["mpreg_requests_pending", ()] = float(len(core.requests))
-    for service, calls in demand_by_service(core.requests.admission, core.picker.demand(), OTHER_SERVICES).items():
+    for service, calls in demand_by_service(core.requests.admission, core.searches.demand(), OTHER_SERVICES).items():
         numbers["mpreg_service_demand", (("service", service),)] = float(calls)
     numbers["mpreg_messages_in_custody", ()] = float(len(core.messages.custody))
     numbers["mpreg_state_keys", ()] = float(len(core.replication.store))
