@@ -20,8 +20,11 @@ __all__ = ["node", "plugins", "site"]
 
 pytestmark = pytest.mark.anyio
 
-ROLES = {"plain": {"call": ["#"], "serve": ["#"]}}
-ALLOWED = ("operator",)
+ROLES = {
+    "plain": {"call": ["#"], "serve": ["#"], "prioritize": ["blog"]},
+    "urgent": {"call": ["#"], "prioritize": ["pay"]},
+}
+ALLOWED = ("operator", "urgent")
 
 
 @pytest.fixture
@@ -48,7 +51,7 @@ async def test_a_client_needs_the_grant_only_above_the_default(node):
         for role in ALLOWED:
             assert await by[role].request("pay", None, priority=1, reply=int) == 1
         assert await by["plain"].request("pay", None, priority=-1, reply=int) == -1
-        with pytest.raises(ForbiddenError, match="a priority above 0 for 'pay' needs the"):
+        with pytest.raises(ForbiddenError, match="a priority above 0 for 'pay' needs the grant prioritize"):
             await by["plain"].request("pay", None, priority=1)
         with pytest.raises(ForbiddenError):
             await anext(by["plain"].stream("pay", None, priority=1))

@@ -6,7 +6,7 @@ A role is a mapping from verbs to lists, as in the configuration. The model shar
 import itertools
 import re
 
-PATTERN_VERBS = ("call", "serve", "publish", "subscribe")
+PATTERN_VERBS = ("call", "serve", "publish", "subscribe", "prioritize")
 PREFIX_VERBS = ("read", "write", "lock", "count", "enqueue", "dequeue")
 VERBS = PATTERN_VERBS + PREFIX_VERBS
 EITHER = {"discover": ("call", "serve"), "inspect": ("enqueue", "dequeue"), "read_counter": ("read", "count")}
@@ -33,7 +33,7 @@ def draw_name(rng, action):
     """A name for an action. Some are invalid at a door: it may refuse those as such."""
     if action in ("subscribe", "join"):
         return draw_pattern(rng)
-    if action in ("call", "serve", "discover", "publish"):
+    if action in ("call", "serve", "discover", "publish", "prioritize"):
         words = rng.choices((*WORDS, *WORDS, "*", "#", ""), k=rng.randint(1, 3))
         return rng.choice(("",) * 12 + ("body.", "body-parts.0f.", "mpreg.")) + ".".join(words)
     name = "".join(rng.choices((*PIECES, "*", "#"), k=rng.randint(1, 3)))
@@ -64,7 +64,7 @@ def allows(role, action, name):
         grants, enough = role.get("subscribe", ()), any if action == "subscribe" else all
         topics = topics_of(name, grants) if "*" in name or "#" in name else [name]
         return any(enough(matches(grant, topic) for topic in topics) for grant in grants)
-    if action in ("call", "serve") and re.match(r"body\.|body-parts\.|mpreg\.", name):
+    if action in ("call", "serve", "prioritize") and re.match(r"body\.|body-parts\.|mpreg\.", name):
         return _allows_service(role, action, name)
     if action in PATTERN_VERBS:
         return any(matches(grant, name) for grant in role.get(action, ()))

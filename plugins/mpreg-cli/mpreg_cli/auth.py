@@ -19,7 +19,9 @@ app = group(
     "mpreg auth check --role blog call pay.refund --config hub.yaml",
 )
 
-Verb = Literal["call", "serve", "publish", "subscribe", "read", "write", "lock", "count", "enqueue", "dequeue"]
+Verb = Literal[
+    "call", "serve", "publish", "subscribe", "read", "write", "lock", "count", "enqueue", "dequeue", "prioritize"
+]
 
 
 @app.callback()

@@ -22,7 +22,7 @@ from mpreg_node.access.reserved import (
     service_of,
 )
 
-Action = Literal[Verb, "discover", "inspect", "join", "read_counter", "prioritize"]
+Action = Literal[Verb, "discover", "inspect", "join", "read_counter"]
 """A verb, or one of these: see a service, see a queue, subscribe in a queue group, read a counter."""
 
 RULES: Mapping[Action, tuple[Role, tuple[Verb, ...]]] = {
@@ -33,7 +33,6 @@ RULES: Mapping[Action, tuple[Role, tuple[Verb, ...]]] = {
     "inspect": ("viewer", ("enqueue", "dequeue")),
     "join": ("operator", ("subscribe",)),
     "read_counter": ("viewer", ("count", "read")),
-    "prioritize": ("operator", ()),
 }
 """Action -> the weakest built-in role that may do it, and the verbs of which another role needs one."""
 
@@ -84,7 +83,9 @@ class Authorization:
         alias, grants = (self.aliases or {}).get(name), self.roles.get(name)
         if grants is None:
             return name, alias
-        return name, alias, grants.is_enforced, [each.all for each in grants.by_verb.values()]
+        # A role without `prioritize` has the same digest as at a node of 0.3.
+        granted = [each.all for verb, each in grants.by_verb.items() if each.all or verb != "prioritize"]
+        return name, alias, grants.is_enforced, granted
 
     def changed_roles(self, before: "Authorization") -> set[str]:
         """Return the role names that stand for something else than `before`.

@@ -5,11 +5,13 @@ from typing import Literal, get_args
 
 from mpreg_client.trie import TopicTrie
 
-Verb = Literal["call", "serve", "publish", "subscribe", "read", "write", "lock", "count", "enqueue", "dequeue"]
+Verb = Literal[
+    "call", "serve", "publish", "subscribe", "read", "write", "lock", "count", "enqueue", "dequeue", "prioritize"
+]
 
 VERBS: tuple[Verb, ...] = get_args(Verb)
 
-PATTERN_VERBS: tuple[Verb, ...] = ("call", "serve", "publish", "subscribe")
+PATTERN_VERBS: tuple[Verb, ...] = ("call", "serve", "publish", "subscribe", "prioritize")
 """These take patterns in the syntax of topics. The others take prefixes."""
 
 

@@ -322,6 +322,7 @@ class RoleSection(Section, frozen=True, kw_only=True):
     - `lock`: prefixes of the names of locks, leader elections, semaphores and barriers.
     - `count`: prefixes of counters.
     - `enqueue`, `dequeue`: prefixes of queues.
+    - `prioritize`: patterns of services whose requests may have a priority above 0.
     - `enforce`: replaces `security.authorization.enforce` for this role.
     """
 
@@ -335,6 +336,7 @@ class RoleSection(Section, frozen=True, kw_only=True):
     count: tuple[str, ...] = ()
     enqueue: tuple[str, ...] = ()
     dequeue: tuple[str, ...] = ()
+    prioritize: tuple[str, ...] = ()
     enforce: bool | None = None
 
 

@@ -66,7 +66,7 @@ def _why_no_grant(verb: Verb, grant: str) -> str:
             return f"expected a prefix outside {INTERNAL}*, got {got}: grant `lock` for locks, and `serve` for policies"
     elif not is_pattern(grant) or "," in grant:
         return f'expected one pattern of words between dots, such as "pay.charge", "pay.*" or "pay.#", got {got}'
-    elif verb in ("call", "serve") and grant.startswith((INTERNAL, BODY, PARTS)):
+    elif verb in ("call", "serve", "prioritize") and grant.startswith((INTERNAL, BODY, PARTS)):
         return f"expected a name that is not reserved, got {got}: grant the service, key or queue itself"
     return ""
 

@@ -61,7 +61,7 @@ class Scaling(Workload):
                 tasks.start_soon(self._ask, host, rng)
 
     async def _ask(self, host: Host, rng: Random) -> None:
-        number, priority = next(self.numbers), rng.choice((-10, -1, 0, 0 if self.identity_of(host) else 3))
+        number, priority = next(self.numbers), rng.choice((-10, -1, 0, 3))
         outcome = self.asked[number] = Outcome()
         request = partial(host.api.request, SCALED, [number, priority], priority=priority, wait_for_ready=True)
         await self.attempt(rng, request, outcome)
