@@ -7,6 +7,7 @@ from itertools import cycle, pairwise, repeat
 from pathlib import Path
 
 from mpreg_core import InvalidInputError
+from mpreg_core.limits import PRIORITY_MAX
 from mpreg_core.text_files import read_text_file
 from mpreg_node.config.quantities import parse_quantity
 from mpreg_testkit.sim.latency import region_of
@@ -28,8 +29,6 @@ EPOCH_S_MAX = 1e11
 
 SERIAL_DAYS = range(40_000, 55_000)
 """The years 2009 to 2050, as a spreadsheet saves a date that has lost its format."""
-
-PRIORITY_MAX = 10
 
 
 def read_trace(path: Path, setup: Setup) -> list[Request]:
