@@ -1,6 +1,6 @@
 """Replays slices of a trace between real processes: mpreg beside HAProxy, the ideal queue and `mpreg simulate`.
 
-    python contrib/benchmarks/trace_replay.py TRACE.csv                                 # all cases, about 4 minutes
+    python contrib/benchmarks/trace_replay.py TRACE.csv                                 # all cases, about 8 minutes
     python contrib/benchmarks/trace_replay.py TRACE.csv --layout one --load 0.6 --no-limit    # one case
 
 It needs `haproxy`. The default columns are those of AzureLLMInferenceTrace_conv.csv in Azure/AzurePublicDataset
@@ -53,6 +53,7 @@ AZURE = Columns(
     arrival="TIMESTAMP", cost="0.2ms * ContextTokens + 8ms * GeneratedTokens", first_item="0.2ms * ContextTokens + 8ms"
 )
 ALL_WAYS = (*WAYS, "simulated")
+LAG_S_MAX = 0.1
 
 Slice = tuple[Case, int]
 """A case, and the number of rows before its slice."""
@@ -61,22 +62,24 @@ Slice = tuple[Case, int]
 def run_job(job: Job, ways: Sequence[str]) -> dict[str, Measured]:
     """Run in a worker process."""
     found = asyncio.run(replay(job, ways))
-    print(f"{job.name} is done", file=sys.stderr)
+    lag_s = max(quantile(each, 0.99) or 0.0 for it in found.values() for each in (it.lags_s, it.pings_s))
+    doubt = f", but the machine lagged by {lag_s:.2f} s: lower --jobs" if lag_s > LAG_S_MAX else ""
+    print(f"{job.name} is done{doubt}", file=sys.stderr)
     return found
 
 
 async def measure(
     slices: Mapping[Slice, Sequence[Request]], ways: Sequence[str], jobs: int
 ) -> dict[Slice, dict[str, Measured]]:
-    """Replay `jobs` slices at a time, each in a process. Those of one layout share a federation."""
+    """Replay `jobs` slices at a time, each in a process. Those of one case share a federation."""
     async with AsyncExitStack() as stack:
-        layouts = {case.layout: case for case, _ in slices}
-        federations = {name: await stack.enter_async_context(Federation(case)) for name, case in layouts.items()}
+        cases = dict.fromkeys(case for case, _ in slices)
+        federations = {case: await stack.enter_async_context(Federation(case)) for case in cases}
         pool = ProcessPoolExecutor(jobs, get_context("spawn"))
         stack.callback(pool.shutdown, cancel_futures=True)
         running = []
         for number, ((case, _), requests) in enumerate(slices.items(), 1):
-            entries = federations[case.layout].entries
+            entries = federations[case].entries
             job = Job(f"slice-{number}-of-{len(slices)}", case, requests, entries, free_ports(1)[0])
             running.append(asyncio.wrap_future(pool.submit(run_job, job, ways)))
         return dict(zip(slices, await asyncio.gather(*running), strict=True))
@@ -123,7 +126,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--slices", type=int, nargs="+", default=(3000, 8000, 13000), help="rows before each slice")
     parser.add_argument("--seconds", type=float, default=50.0, help="of each slice")
     parser.add_argument("--ways", nargs="+", choices=ALL_WAYS, default=ALL_WAYS)
-    parser.add_argument("--jobs", type=int, default=len(CASES), help="slices that run at the same time")
+    parser.add_argument("--jobs", type=int, default=3, help="slices that run at the same time")
     one = parser.add_argument_group("a case of your own, instead of all")
     one.add_argument("--layout", nargs="+", choices=LAYOUTS, help="default: one")
     one.add_argument("--load", type=float, help="share of the capacity; default: 0.85")
