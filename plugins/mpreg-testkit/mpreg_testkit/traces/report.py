@@ -80,7 +80,8 @@ def page(
     parts = [
         "<h1>Replay of a trace</h1><p>",
         "<br>".join(f'<span class="dim">{escape(label)}:</span> {escape(text)}' for label, text in about.items()),
-        f"</p><table>{_html_row(cells[0], 'th')}{''.join(_html_row(row, 'td') for row in cells[1:])}</table>",
+        '</p><table style="table-layout: auto">',
+        f"{_html_row(cells[0], 'th')}{''.join(_html_row(row, 'td') for row in cells[1:])}</table>",
         "<h2>Latency distribution</h2>" + names + shares([_latencies_ms(it) for it in runs.values()], "ms"),
         "<h2>Arrivals</h2>" + lines([_curve(windows[0], len, 1 / width_s)], "s", "requests/s"),
         "<h2>Successes</h2>" + over_time("success_share", "%", 100),

@@ -65,6 +65,11 @@ def test_keys_tags_and_the_policy_reach_the_nodes():
     assert results[0].instance.tags == {"v": "2"}
 
 
+@pytest.mark.slow
+def test_a_higher_priority_leaves_the_queue_first():
+    assert ends(replayed([request(0, 1), request(0.2, 1), request(0.5, 1, priority=1)], ONE_SLOT)) == [1, 2.8, 1.5]
+
+
 @pytest.fixture
 def simulate(tmp_path, monkeypatch):
     """Runs the command beside a trace, and the setup file of the manual."""
@@ -91,6 +96,13 @@ def test_a_comparison_has_one_table_and_a_report_that_can_be_reproduced(simulate
     assert 0 < figures["runs"][0]["left_region_share"] < 1
     assert "<polyline" in Path("r/report.html").read_text()
     assert json.loads(simulate(figures["again"].removeprefix("mpreg simulate ")).stdout)["runs"] == figures["runs"]
+
+
+@pytest.mark.slow
+def test_a_missing_balancer_is_not_replaced_in_silence(simulate):
+    Path("s.yaml").write_text("policy: {balancer: absent}")
+    done = simulate("--trace t.csv --setup s.yaml")
+    assert (bool(done.exit_code), done.stdout, "absent" in done.stderr) == (True, "", True)
 
 
 @pytest.mark.parametrize(
