@@ -11,12 +11,6 @@ LONG_NS = 250 * NS_PER_MS
 STALLED_NS, STALLED_TIMES = 100 * NS_PER_MS, 3
 """So does one without a reply for this multiple of another's latency, plus this margin."""
 
-SLOWER, NOTABLE_NS = 1.25, 20 * NS_PER_MS
-"""A latency is clearly longer than another if it is so by this factor and this margin."""
-
-KEPT_MIN = 0.2
-"""A slower candidate keeps this fraction of its turns, so that its latency stays known."""
-
 
 def is_busier(now_ns: int, it: BalancerCandidate, other: BalancerCandidate) -> bool:
     """True if a candidate has far more calls in flight than another, or answers none of them while the other does.
@@ -27,7 +21,7 @@ def is_busier(now_ns: int, it: BalancerCandidate, other: BalancerCandidate) -> b
     calls = it.unanswered if margin > BUSIER else it.in_flight  # else older streams would end the other's slow start
     if margin < BUSIER:
         margin *= (other_ns / it.latency_ns if 0 < other_ns < it.latency_ns else 1) / BUSIER
-    elif margin == BUSIER and it.latency_ns > LONG_NS and it.limit is None:
+    elif other_ns > LONG_NS and margin == BUSIER and it.latency_ns > LONG_NS and it.limit is None:
         margin = (other.in_flight + 0.5) / (other.in_flight + 1)
     if calls > 1 and calls / it.weight > margin * (other.in_flight + 1) / other.weight:
         return True
@@ -37,13 +31,7 @@ def is_busier(now_ns: int, it: BalancerCandidate, other: BalancerCandidate) -> b
     return not other.unanswered or other.progress_ns >= stalled_ns
 
 
-def is_slower(it: BalancerCandidate, other: BalancerCandidate, draw: float) -> bool:
-    """True if a candidate loses this turn to a faster one. `draw` is uniform in [0, 1).
-
-    It loses none to one with a lower weight. Without a limit, the faster one may have no slot, so it must be no busier.
-    """
-    if not 0 < SLOWER * other.latency_ns < it.latency_ns - NOTABLE_NS or other.weight * other.ramp < it.weight:
-        return False
-    if other.limit is None and other.in_flight / other.weight > it.in_flight / it.weight:
-        return False
-    return draw > max(KEPT_MIN, (SLOWER * other.latency_ns / it.latency_ns) ** 3)
+def is_as_silent(now_ns: int, it: BalancerCandidate, other: BalancerCandidate) -> bool:
+    """True if a candidate is no better than a fast peer that is congested, because both have stopped answering."""
+    is_alike = it.level == other.level and other.latency_ns < LONG_NS and it.unanswered >= other.unanswered
+    return is_alike and now_ns - it.progress_ns > LONG_NS and other.state == "congested"

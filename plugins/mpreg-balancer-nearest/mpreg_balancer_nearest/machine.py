@@ -15,7 +15,8 @@ from itertools import accumulate, groupby
 from math import inf
 from operator import attrgetter
 
-from mpreg_balancer_nearest.comparison import LONG_NS, NOTABLE_NS, STALLED_NS, is_busier, is_slower
+from mpreg_balancer_nearest.comparison import LONG_NS, STALLED_NS, is_as_silent, is_busier
+from mpreg_balancer_nearest.speeds import NOTABLE_NS, Speeds
 from mpreg_balancer_nearest.sticky import by_key
 from mpreg_core import NS_PER_MS, BalancerCandidate, BalancerContext, BalancerRequest
 
@@ -24,6 +25,9 @@ MIXING = 1009
 """Multiplier that derives a second, uncorrelated draw from a turn."""
 
 OTHERS_COMPARED = 3
+
+DETOUR_NS_MIN = 50 * NS_PER_MS
+"""A detour counts as at least this long, or half a call. Without any queue, near slots would often be idle."""
 
 UNKNOWN_RTT_NS = 100 * NS_PER_MS
 """Stands for the round trip to another region, unless its replies are faster."""
@@ -51,6 +55,7 @@ class NearestBalancer:
 
     def __init__(self, context: BalancerContext) -> None:
         self._turn = context.rng.random()
+        self._speeds = Speeds()
         self._tables: list[Turns] = []  # the last one used is the first
 
     def rank(self, now_ns: int, request: BalancerRequest) -> float:
@@ -90,7 +95,8 @@ class NearestBalancer:
             if (
                 other is not choice
                 and (
-                    is_busier(now_ns, choice, other) or (is_timed and is_slower(choice, other, self._turn * MIXING % 1))
+                    is_busier(now_ns, choice, other)
+                    or (is_timed and self._speeds.is_slower(choice, other, self._turn * MIXING % 1))
                 )
                 and other.state == "free"
                 and (choice.has_erred or not other.has_erred)
@@ -117,7 +123,7 @@ class NearestBalancer:
                     break
             elif detour_ns > waited_ns and detour_ns > waited_ns + request.expected_wait_ns:
                 break
-            if free := [it for it in peers if it.state == "free"]:
+            if free := [it for it in peers if it.state == "free" and not is_as_silent(now_ns, it, choice)]:
                 weights = list(accumulate(it.weight * it.ramp for it in free))
                 return self._among_peers(now_ns, free[bisect_right(weights, self._turn * 1e6 % 1 * weights[-1])], free)
             congested += peers
@@ -130,8 +136,10 @@ def _relative_load(near: BalancerCandidate, it: BalancerCandidate) -> float:
 
 
 def _detour_ns(near: BalancerCandidate, far: BalancerCandidate) -> float:
-    """Return the time that a request loses by leaving the region of `near`."""
-    return 0.0 if far.region == near.region and far.rtt_ns < inf else _rtt_ns(far) - _rtt_ns(near)
+    """Return the time that a request loses by leaving the level of `near`."""
+    if far.level <= near.level:
+        return 0.0
+    return max(_rtt_ns(far) - _rtt_ns(near), min(DETOUR_NS_MIN, near.latency_ns / 2))
 
 
 def _rtt_ns(candidate: BalancerCandidate) -> float:

@@ -198,7 +198,15 @@ class BalancerPlan:
         choice = self.choice_of.get(self.balancer.choose(now_ns, RequestView(request), self._views))
         if choice is None or choice.backend is None or not (health.failing or choice.backend.skips):
             return choice
-        return self.overrule(choice, request, now_ns)
+        other = self.overrule(choice, request, now_ns)
+        if (
+            other is not choice
+            and other.backend is not None
+            and other.backend.active < other.backend.room
+            and (other.view is None or other.view.share)
+        ):
+            choice.backend.on_skipped()  # else `placement.py` decides anew
+        return other
 
     def pick_among(self, ranked: Sequence[BackendChoice], request: Routed, now_ns: int) -> BackendChoice:
         """As `pick`, for a request with a key, among the choices of one level in that key's order."""
@@ -213,7 +221,6 @@ class BalancerPlan:
         assert backend is not None
         health = backend.service
         if backend.skips and (substitute := self._substitute(choice, backend, now_ns)) is not None:
-            backend.skips -= 1
             return substitute
         if health.failing and health.turn < health.canary_share(backend, _caller_of(request)):
             return self._canary(backend) or choice
@@ -224,7 +231,7 @@ class BalancerPlan:
         for choice in self._probes:
             assert choice.backend is not None
             if choice.backend.is_skipped(now_ns):
-                choice.backend.skips -= 1
+                choice.backend.on_skipped()
             elif not choice.backend.is_probed and not health.fails_elsewhere(caller):
                 return choice
         return None

@@ -195,6 +195,9 @@ class Backend:
     def is_skipped(self, now_ns: int) -> bool:
         return self.skips > 0 and now_ns < self.skipped_until_ns
 
+    def on_skipped(self) -> None:
+        self.skips = max(0, self.skips - 1)
+
     def window(self, now_ns: int) -> TrafficWindow:
         """Return the current traffic window of a local instance."""
         assert self.windows is not None

@@ -21,6 +21,9 @@ Shed: TypeAlias = Literal["", "busy", "full"]
 GROWTH_NS, GROWTH_SHARE, KNOWN_NS = 100 * NS_PER_MS, 0.125, 2 * NS_PER_S
 """A known capacity grows by this share, at least 1, in each `GROWTH_NS`. It is forgotten after `KNOWN_NS`."""
 
+WANTED_NS = 250 * NS_PER_MS
+"""Waiting requests name their limiters again within this time."""
+
 SAMPLES_MIN, SAMPLES_MAX = 4, 64
 """Samples in the mean service time."""
 
@@ -95,7 +98,7 @@ class Limiter:
         self._adaptive: AdaptiveLimit | None = None
         self._is_limited = False  # by its owner, so that no queue hides inside it
         self._capacity, self._growth, self._refused_ns = UNLIMITED, 1.0, 0
-        self._wanted_ns = -GROWTH_NS
+        self._wanted_ns = -WANTED_NS
         self._update()
 
     def configure(self, concurrency: int, *, is_adaptive: bool, streams: int = 0) -> None:
@@ -131,7 +134,7 @@ class Limiter:
     @property
     def is_wanted(self) -> bool:
         """True if requests wait for the backend, among others."""
-        return self.queue.length > 0 and self.state.now_ns - self._wanted_ns < GROWTH_NS
+        return self.queue.length > 0 and self.state.now_ns - self._wanted_ns < WANTED_NS
 
     @property
     def is_saturated(self) -> bool:
@@ -273,7 +276,8 @@ class Limiter:
         self.samples, slots = min(SAMPLES_MIN if is_biased else SAMPLES_MAX, self.samples + 1), self.slots or 1
         gap_ns = took_ns / (slots if self.limit == UNLIMITED else max(in_flight, slots))
         self.gap_ns += (gap_ns - self.gap_ns) / self.samples
-        self.spread_ns += (abs(gap_ns - self.gap_ns) * slots - self.spread_ns) / self.samples
+        if self._adaptive is None or self._streams:  # else the times differ by a queue inside the instance
+            self.spread_ns += (abs(gap_ns - self.gap_ns) * slots - self.spread_ns) / self.samples
         self.streamed_ns += (streamed_ns - self.streamed_ns) / self.samples
 
     @property

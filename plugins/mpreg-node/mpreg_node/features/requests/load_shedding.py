@@ -31,7 +31,10 @@ USABLE_SHARE = 0.9
 """The part of a budget that estimates may plan with."""
 
 SPREAD_TIMES = 4
-"""If calls differ in cost, a request needs so many mean deviations more than the mean, up to half of its time."""
+"""If calls differ in cost, a request needs so many mean deviations more than the mean, up to half of its time.
+
+That spares a burst: it holds once requests are refused, or have kept a queue for longer than their own timeout.
+"""
 
 SHEDS_MIN, SHED_CALLERS_MAX = 8, 1_024
 """Refusals after which a caller counts as a cause of the overload, and the callers that are tracked."""
@@ -79,10 +82,13 @@ class LoadShedding:
         self._state = state
         self.callers: dict[Hashable, tuple[int, int]] = {}
         self._standing: set[Limiter] = set()  # those with a standing queue
-        self._from_ns = self._last_ns = self._count = 0
+        self._from_ns = self._last_ns = self._count = self._formed_ns = self._arrived_ns = 0
 
     def review(self, rate: Throughput, length: int) -> None:
-        """Forget the refusals after a calm time."""
+        """Note an arrival, and forget the refusals after a calm time."""
+        self._arrived_ns = self._state.now_ns
+        if not length:
+            self._formed_ns = self._arrived_ns
         if self._state.now_ns - self._last_ns > max(STANDING_NS, rate.service_ns) + (PAUSE_NS if length else 0):
             self.callers.clear()
             self._standing.clear()
@@ -118,7 +124,8 @@ class LoadShedding:
     def slack_ns(self, waiter: Waiter, rate: Throughput) -> float:
         """Return how much longer a request may wait. It may be cheaper than the others."""
         budget_ns, answer_ns = waiter.deadline_ns - waiter.since_ns, max(0.0, rate.service_ns - rate.streamed_ns)
-        needed_ns = min(answer_ns + SPREAD_TIMES * rate.spread_ns, budget_ns / 2)
+        is_lasting = self.callers or self._arrived_ns - self._formed_ns > budget_ns
+        needed_ns = min(answer_ns + (SPREAD_TIMES * rate.spread_ns if is_lasting else 0), budget_ns / 2)
         if self._is_standing(waiter):
             needed_ns = max(needed_ns, min(answer_ns, budget_ns * USABLE_SHARE))
         return waiter.deadline_ns - self._state.now_ns - needed_ns

@@ -185,10 +185,16 @@ class Placement:
         if is_crowded:
             for limiter in _limiters(full):
                 limiter.on_needed()
-        assert chosen.plan is not None
-        assert chosen.choice is not None
-        if pending.flow.key or (other := chosen.plan.overrule(chosen.choice, pending, now_ns)) is chosen.choice:
+        return chosen if pending.flow.key else self._overruled(pending, chosen, offered)
+
+    def _overruled(
+        self, pending: PendingRequest, chosen: Candidate, offered: dict[CandidateView, Candidate]
+    ) -> Candidate:
+        """As in `BalancerPlan.overrule`, if the other candidate has room."""
+        plan, choice, backend = chosen.plan, chosen.choice, chosen.backend
+        if not (plan and choice and backend) or (other := plan.overrule(choice, pending, self._state.now_ns)) is choice:
             return chosen
+        backend.on_skipped()
         return next((it for view, it in offered.items() if it.choice is other and view.state != "full"), chosen)
 
     def _offer(

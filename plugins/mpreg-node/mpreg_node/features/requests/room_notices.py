@@ -6,14 +6,17 @@ A notice is only a hint. Without it, the other node finds the room when its know
 from collections.abc import Sequence
 
 from mpreg_core.ids import NodeId
+from mpreg_core.units import NS_PER_MS
 from mpreg_node.compat.peers import BALANCERS_PROTOCOL
 from mpreg_node.features.requests.breakers import CircuitBreakers
 from mpreg_node.features.requests.frames import RoomFrame
 from mpreg_node.features.requests.limiter import KNOWN_NS, Limiter
-from mpreg_node.features.requests.service_queue import REVIEW_NS
 from mpreg_node.kernel.state import NodeState, has_protocol
 from mpreg_node.kernel.timers import TimerQueue
 from mpreg_node.wire.channels import REQUEST_CHANNEL
+
+REVIEW_NS = 50 * NS_PER_MS
+"""A slot that another request takes meanwhile causes no notice."""
 
 SLOTS_MAX = 64
 """Bound on the slots in a notice, for a backend whose limit was lifted."""

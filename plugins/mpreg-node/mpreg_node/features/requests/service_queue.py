@@ -9,8 +9,8 @@ from mpreg_node.features.requests.waiters import Refusal, Wait, Waiter, Waiters
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import TimerQueue
 
-REVIEW_NS = 25 * NS_PER_MS
-"""Interval at which waiters search although no slot has freed: instances come and go, and balancers lose patience."""
+REVIEW_NS, REVIEW_FULL_NS = 25 * NS_PER_MS, 75 * NS_PER_MS
+"""Interval at which waiters search without a freed slot: while they pass up a free one, and while all are full."""
 
 PASSED_MAX = 64
 """After so many waiters have passed up a slot, those behind them are not asked."""
@@ -109,8 +109,9 @@ class ServiceQueue:
         left_ns = waiter.deadline_ns - now_ns
         patience_ns = min(waiter.stay_ns, left_ns // 3) if waiter.stay_ns else left_ns - min(REPLY_NS, left_ns // 10)
         self._timers.set((self, waiter), now_ns + patience_ns)
-        if not self.length:
-            self._review_ns = now_ns + REVIEW_NS
+        review_ns = now_ns + (REVIEW_FULL_NS if waiter.wait.is_common else REVIEW_NS)
+        if not self.length or review_ns < self._review_ns:
+            self._review_ns = review_ns
             self._timers.set((self, None), now_ns if self.freed else self._review_ns)
         waiter.queued_ns, self.length = now_ns, self.length + 1
         self.waiters.add(waiter)
@@ -169,7 +170,7 @@ class ServiceQueue:
         """Offer the freed slots, and now and then all others."""
         self.drain()
         if self.length and self.state.now_ns >= self._review_ns:
-            self._review_ns = self.state.now_ns + REVIEW_NS
+            self._review_ns = self.state.now_ns + REVIEW_FULL_NS
             for limiter in self.waiters.heads()[0].wait.limiters:
                 limiter.review()
             self._offer(None)
@@ -208,6 +209,8 @@ class ServiceQueue:
                 passed.add(waiter)
                 if waiter.wait.is_common:
                     blocked.add(waiter.kind)
+                else:
+                    self._review_ns = min(self._review_ns, self.state.now_ns + REVIEW_NS)
                 if len(passed) >= PASSED_MAX or len(blocked) >= len(self.waiters.kinds):
                     return
             else:
