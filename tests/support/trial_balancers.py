@@ -1,4 +1,4 @@
-"""The balancer `last`, which takes the last candidate or has a chosen fault, and a plugin that provides it."""
+"""A plugin with two balancers: `last` takes the last candidate or has a chosen fault, and `erratic` draws lots."""
 
 import time
 from copy import copy
@@ -44,9 +44,24 @@ class Last:
         return {"nan": nan, "tuple": (1, 2)}.get(self.fault, 7)
 
 
+class Erratic:
+    """Waits, chooses and ranks at random. The header `region` names the only one that a request may go to."""
+
+    def __init__(self, context, options):
+        self.rng = context.rng
+
+    def choose(self, now_ns, request, candidates):
+        allowed = [it for it in candidates if request.headers.get("region", it.region) == it.region]
+        return self.rng.choice([None, *allowed * 4])
+
+    def rank(self, now_ns, request):
+        return self.rng.random()
+
+
+ERRATIC = BalancerSpec(name="erratic", summary="Chooses at random.", options=Options, create=Erratic)
 SPEC = BalancerSpec(name="last", summary="Takes the last candidate.", options=Options, create=Last)
 
 
 @hookimpl
 def mpreg_balancers():
-    return [SPEC]
+    return [SPEC, ERRATIC]

@@ -29,9 +29,3 @@ def is_busier(now_ns: int, it: BalancerCandidate, other: BalancerCandidate) -> b
     if it.progress_ns >= stalled_ns or not (it.unanswered and other_ns):
         return False
     return not other.unanswered or other.progress_ns >= stalled_ns
-
-
-def is_as_silent(now_ns: int, it: BalancerCandidate, other: BalancerCandidate) -> bool:
-    """True if a candidate is no better than a fast peer that is congested, because both have stopped answering."""
-    is_alike = it.level == other.level and other.latency_ns < LONG_NS and it.unanswered >= other.unanswered
-    return is_alike and now_ns - it.progress_ns > LONG_NS and other.state == "congested"

@@ -15,7 +15,7 @@ from itertools import accumulate, groupby
 from math import inf
 from operator import attrgetter
 
-from mpreg_balancer_nearest.comparison import LONG_NS, STALLED_NS, is_as_silent, is_busier
+from mpreg_balancer_nearest.comparison import LONG_NS, STALLED_NS, is_busier
 from mpreg_balancer_nearest.speeds import NOTABLE_NS, Speeds
 from mpreg_balancer_nearest.sticky import by_key
 from mpreg_core import NS_PER_MS, BalancerCandidate, BalancerContext, BalancerRequest
@@ -123,7 +123,7 @@ class NearestBalancer:
                     break
             elif detour_ns > waited_ns and detour_ns > waited_ns + request.expected_wait_ns:
                 break
-            if free := [it for it in peers if it.state == "free" and not is_as_silent(now_ns, it, choice)]:
+            if free := [it for it in peers if it.state == "free"]:
                 weights = list(accumulate(it.weight * it.ramp for it in free))
                 return self._among_peers(now_ns, free[bisect_right(weights, self._turn * 1e6 % 1 * weights[-1])], free)
             congested += peers

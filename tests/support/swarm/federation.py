@@ -4,7 +4,7 @@ import shutil
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
-from functools import cache
+from functools import cache, partial
 from logging import LogRecord
 from math import ceil
 from pathlib import Path
@@ -13,6 +13,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
 import anyio
+import trial_balancers
 from grant_model import EVERYTHING
 from msgspec import structs
 
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
 Program = Callable[["Host"], Awaitable[None]]
 
 CLEANUP_S = 10
-plugins = cache(load_plugins)
+plugins = cache(partial(load_plugins, extra=[("trial", trial_balancers)]))
 
 LISTENERS = {"dns": {"port": 8600, "allow": ["198.18.0.0/15"]}, "gateway": {"port": 8090}}
 """The options of the listener that the workload of the same name needs."""

@@ -52,6 +52,11 @@ def check(federation: Federation, hosts: Sequence[Host], rng: Random) -> None:
                 tasks.start_soon(ask, api, number)
                 await anyio.sleep(1 / rate)
 
+    if rng.random() < 0.5:  # the node keeps the limits and the goodput whatever a balancer does
+        policy = {"balancer": "erratic"}
+        federation.call(
+            federation.hubs[0], lambda api: api.state.put("mpreg.policy/overloaded", policy, scope="federation")
+        )
     for host, kind in servers.items():
         federation.call(host, partial(serve, kind))
     federation.world.run(3)

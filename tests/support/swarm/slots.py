@@ -30,5 +30,20 @@ def miscounts(node: Any) -> list[str]:
         for name, it in backends + remote
         if it.active + it.streaming != held[it] or min(it.active, it.streaming, getattr(it, "quiet", 0)) < 0
     ]
+    holders = (
+        *core.requests.admission,
+        *core.picker._claims.values(),
+        *(it.request for it in core.searches._searches.values()),
+    )
+    waiting = {it.waiter for it in holders}
+    for name, queue in core.requests.locator.planner.breakers.queues.services.items():
+        queued = list(queue.waiters.in_order())
+        counts = Counter(it.wait.limiters[0] for it in queued)
+        if queue.length != len(queued) or not waiting.issuperset(queued):
+            found.append(
+                f"the queue of {name} counts {queue.length} requests, and has {len(waiting & {*queued})} open ones"
+            )
+        if any(it.limiter.waiting != counts[it.limiter] for service, it in backends + remote if service == name):
+            found.append(f"a backend of {name} miscounts its waiting requests")
     local = sum(held[it] + it.reported for name, it in backends if it.windows and not name.startswith(PARTS))
     return found if gauge(node) == local else [*found, f"the gauge is {gauge(node)} with {local} open calls"]

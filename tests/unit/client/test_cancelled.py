@@ -72,6 +72,7 @@ async def subscriptions(client, other):
 async def services(client, other):
     await client.serve("echo", echo)
     try:
+        await client.report_load("echo", {"queue": 1})
         await client.request("echo", 1)
     finally:
         await client.stop_serving("echo")

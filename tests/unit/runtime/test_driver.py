@@ -45,7 +45,7 @@ class Core:
 
     def __init__(self):
         self.itself, self.state = self, SimpleNamespace(phase="ready", id="a", system_offset_ns=0, lag_ns=0)
-        self.state.core_errors = CoreErrors(self.state)
+        self.state.core_errors, self.balancers = CoreErrors(self.state), SimpleNamespace()
         self.deadline = clock.now_ns() + 3600 * NS_PER_S
         self.woken, self.puts = anyio.Event(), SimpleNamespace(disk_failure="")
 

@@ -115,10 +115,6 @@ class Dispatcher:
             reason = failure.reason
         if found is not None:
             return found if isinstance(found, ReplyFrame) else None
-        if pending.search.spillover is not None and pending.state != "sent":
-            return pending.search.end_spillover(may_spill=pending.may_spill) or self._place(
-                pending, unreachable, reason
-            )
         self._set_timer(pending)
         return pending.refusal(self._state.id, outcomes.NO_WAY, self._locator.why_not(pending.flow, reason))
 

@@ -230,10 +230,10 @@ class Limiter:
             is_baseline = in_flight < SAMPLES_MIN < self._load.active
             self.sample_ns = now_ns + max(NS_PER_MS, 0 if is_baseline else round(SAMPLE_SHARE * budget_ns))
 
-    def on_silence(self, silent_ns: int) -> None:
+    def on_silence(self) -> None:
         """As in `Parallelism`."""
         if not self._is_limited:
-            self.parallelism.on_silence(silent_ns)
+            self.parallelism.on_silence()
         self._update()
 
     def on_streaming(self, sent_ns: int, in_flight: int, *, is_sample: bool) -> None:

@@ -94,7 +94,7 @@ class ListenerSearches:
                 return
 
     def _resume(self, it: ListenerSearch, answer: Callable[[object], None], found: Placed) -> None:
-        if (outcome := self._take(it, found)) is None:
+        if found is None or (outcome := self._take(it, found)) is None:
             self._place(it, answer)
         else:
             answer(outcome)
@@ -118,10 +118,8 @@ class ListenerSearches:
         it.reason = pick
         return None
 
-    def _on_exhausted(self, it: ListenerSearch) -> ReplyFrame | str | None:
+    def _on_exhausted(self, it: ListenerSearch) -> str:
         request = it.request
-        if request.search.spillover is not None:
-            return request.search.end_spillover(may_spill=request.may_spill)
         reason = self._picker.picks.why_not(request, it.reason)
         request.search, it.within, it.is_new = Search(), Constraints(leads_to_http), True  # a route may appear
         return reason

@@ -32,8 +32,8 @@ A backend that runs `SAMPLES_MAX` calls at once has no window.
 NARROW, WIDE, WINDOW_MIN = 1.25, 3, 4
 """The window is a multiple of the number of calls, so that it can grow. It is wide if more calls took no longer."""
 
-FIRST_WINDOW, SILENT_NS = 16, 500 * NS_PER_MS
-"""The window until the first call has ended. One that ends no call for this long has the smallest window."""
+FIRST_WINDOW = 16
+"""The window until the first call has ended."""
 
 HITS_MIN, TESTED_EVERY = 2, 4
 """If so many calls have reached that number although more were in flight, it is the window, except for a test."""
@@ -78,9 +78,9 @@ class Parallelism:
             self._conclude()
         self._ends.append((now_ns, sent_ns, in_flight))
 
-    def on_silence(self, silent_ns: int) -> None:
-        """Note for how long the backend has had calls, and answered none. Streams may be waiting for an event."""
-        if silent_ns > SILENT_NS and not (self._samples or self._streams):
+    def on_silence(self) -> None:
+        """Note that the backend has answered none of its calls for a while. Streams may be waiting for an event."""
+        if not (self._samples or self._streams):
             self.window, self.is_tracking = max(WINDOW_MIN, ceil(NARROW * self._slots)), True
 
     def on_open(self, sent_ns: int) -> None:

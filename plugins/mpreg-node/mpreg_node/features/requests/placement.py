@@ -62,6 +62,8 @@ class Placement:
     ) -> Placed | Literal["queued"]:
         """Return where a request starts. If it is queued, `resume` gets that later."""
         found = self.search(pending, within)
+        if found is None and pending.search.spillover is not None and not pending.attempts:
+            return self._on_exhausted(pending, pending.search.spillover.refusal) or self.place(pending, within, resume)
         if not isinstance(found, Wait):
             return found
         if pending.attempts:  # a hedged request would only add to the load
@@ -83,6 +85,15 @@ class Placement:
             return self._refuse(pending, found, refusal)
         pending.state, pending.waiter, spillover.has_waited = TRANSITIONS[pending.state]["queue"], waiter, True
         return "queued"
+
+    def _on_exhausted(self, pending: PendingRequest, refusal: ReplyFrame | None) -> ReplyFrame | None:
+        """Return the refusal of the last backend. None if the request starts anew, because the full ones are gone."""
+        if refusal is None or not (pending.may_spill or refusal.shed == "full"):
+            pending.search.spillover, pending.search.moved = None, ""
+            return None
+        if refusal.shed == "busy" and pending.previous is not None:
+            self.notices.on_busy(pending.flow.service, pending.previous, ())
+        return refusal
 
     def _rank(self, pending: PendingRequest) -> float:
         return self._balancers.of(pending.flow.service).rank(self._state.now_ns, RequestView(pending))

@@ -29,6 +29,8 @@ from mpreg_node.wire.directory_rows import Dimensions, InstanceGroup, total
 PLAN_NS = 250 * NS_PER_MS
 """Lifetime of a cached plan. Round-trip times and slow-start weights change without an event."""
 
+SILENT_NS = 500 * NS_PER_MS
+
 PLANS_MAX = 16_384
 """Bound on services with cached plans, and on plans of one service. Reaching it clears the cache."""
 
@@ -115,6 +117,7 @@ class Planner:
         plan = self._make(service, demand, is_used=True)
         if plan.health is not None:
             balancer, here = self.balancers.of(service), self._state.settings.region
+            _note_silence(plan.health.backends.values(), now_ns)
             plan.use(balancer, here, now_ns, follows_shares=self.balancers.follows_shares(service))
         if len(self._plans) >= PLANS_MAX or (plans is not None and len(plans) >= PLANS_MAX):
             self._drop(*self._plans)
@@ -234,8 +237,6 @@ class Planner:
             choice.backend = self.local_backend(service, choice.local)
         else:
             choice.backend = self.breakers.backend(service, choice.key, choice.key, is_local=False)
-        if choice.backend.active:
-            choice.backend.limiter.on_silence(self._state.now_ns - choice.backend.progress_ns)
         is_far = choice.priority[0] == ABROAD or choice.is_uplink
         choice.backend.locality = choice.key if is_far else ""
 
@@ -341,6 +342,14 @@ class Planner:
                 assert hub.services is not None
                 if hub.services.may_have(service) and (not demand.is_confined or hub.region == demand.region):
                     yield BackendChoice(name, (SEEN, inf, inf), hub.region, target=Target(hub=name, region=hub.region))
+
+
+def _note_silence(backends: Iterable[Backend], now_ns: int) -> None:
+    """Tell the limiters of backends that answer none of their calls. Those that stopped together learn it together."""
+    silent = [it for it in backends if it.active and now_ns - it.progress_ns > SILENT_NS / 2]
+    if any(now_ns - it.progress_ns > SILENT_NS for it in silent):
+        for backend in silent:
+            backend.limiter.on_silence()
 
 
 def _target(offer: Advertisement) -> Target:

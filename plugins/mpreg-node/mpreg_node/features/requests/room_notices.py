@@ -31,24 +31,32 @@ class RoomNotices:
         self.timers: TimerQueue[tuple[str, NodeId]] = TimerQueue(self._review)
 
     def on_busy(self, service: str, node: NodeId, limiters: Sequence[Limiter]) -> None:
-        """Note that a node's request has found no slot of these limiters."""
+        """Note that a node's request has found no slot of these limiters. Without any, this node has only one next hop."""
         if (service, node) not in self._refused:
             self.timers.set((service, node), self._state.now_ns + REVIEW_NS)
         self._refused[service, node] = [it for it in limiters if not it.free_slots], self._state.now_ns
 
     def on_notice(self, source: NodeId, notice: RoomFrame) -> None:
+        """Use a notice, or pass it on if this node has no choice."""
         if (backend := self._breakers.find(notice.service, source)) is not None:
             backend.limiter.on_room(min(notice.slots, SLOTS_MAX))
+            return
+        for service, node in [key for key in self._refused if key[0] == notice.service]:
+            self._notify(service, node, notice.slots)
 
     def _review(self) -> None:
-        state = self._state
-        for key in self.timers.pop_due(state.now_ns):
-            (service, node), (limiters, refused_ns) = key, self._refused[key]
-            slots, member = sum(it.free_slots for it in limiters), state.member(node)
-            if member is None or not has_protocol(member, BALANCERS_PROTOCOL) or state.now_ns - refused_ns >= KNOWN_NS:
+        now_ns = self._state.now_ns
+        for key in self.timers.pop_due(now_ns):
+            limiters, refused_ns = self._refused[key]
+            if now_ns - refused_ns >= KNOWN_NS:
                 del self._refused[key]
-            elif slots:
-                del self._refused[key]
-                state.send((member.address,), REQUEST_CHANNEL, "routing", RoomFrame(service, min(slots, SLOTS_MAX)))
+            elif slots := sum(it.free_slots for it in limiters):
+                self._notify(*key, slots)
             else:
-                self.timers.set(key, state.now_ns + REVIEW_NS)
+                self.timers.set(key, now_ns + REVIEW_NS)
+
+    def _notify(self, service: str, node: NodeId, slots: int) -> None:
+        del self._refused[service, node]
+        self.timers.cancel((service, node))
+        if (member := self._state.member(node)) is not None and has_protocol(member, BALANCERS_PROTOCOL):
+            self._state.send((member.address,), REQUEST_CHANNEL, "routing", RoomFrame(service, min(slots, SLOTS_MAX)))

@@ -86,14 +86,6 @@ class Search(Struct):
         if it.refusal is None or it.refusal.shed == "busy" or refusal.retry_after_ms < it.refusal.retry_after_ms:
             it.refusal = refusal
 
-    def end_spillover(self, *, may_spill: bool) -> ReplyFrame | None:
-        """Return the refusal of a request without candidates. None if it starts anew, because they are gone."""
-        refusal = None if self.spillover is None else self.spillover.refusal
-        if refusal is not None and (may_spill or refusal.shed == "full"):
-            return refusal
-        self.spillover, self.moved = None, ""
-        return None
-
     def untry(self, keys: tuple[str, ...]) -> None:
         self.tried = tuple(key for key in self.tried if key not in keys)
 

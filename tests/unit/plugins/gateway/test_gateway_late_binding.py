@@ -1,0 +1,94 @@
+"""The gateway waits for any instance, shares a limit of streams with other gateways, and obeys the balancer."""
+
+import anyio
+import pytest
+import trial_balancers
+from http_peers import response
+from real_nodes import until
+
+from mpreg_gateway.leases import Leases
+from mpreg_node.plugins.discovery import load_plugins
+
+pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+
+
+@pytest.fixture
+def plugins():
+    return load_plugins(extra=[("trial", trial_balancers)])
+
+
+async def blocked(it, name, **limit):
+    app = await it.application(name, it.hub, "slow", **limit)
+    app.release = anyio.Event()
+
+    async def handle(peer, request):
+        await app.release.wait()
+        await peer.send(response())
+
+    app.handle = handle
+    return app
+
+
+async def send(it, target="/", fields=""):
+    client = await it.client()
+    await client.send(f"GET {target} HTTP/1.1\r\nHost: slow.service.mpreg\r\n{fields}\r\n".encode())
+    return client
+
+
+def waiting(it):
+    planners = (node.api._driver.core.itself.requests.locator.planner for node in it.nodes.values())
+    return sum(queue.length for each in planners for queue in each.breakers.queues.services.values())
+
+
+@pytest.mark.parametrize("path", ["own", "direct"])
+@pytest.mark.parametrize("limit", ["concurrency", "streams"])
+async def test_the_first_slot_that_frees_takes_the_highest_priority(site, path, limit):
+    async with site(path) as it:
+        stuck, freed = [await blocked(it, name, **{limit: 1}) for name in "ab"]
+        await send(it), await send(it)
+        await until(lambda: stuck.requests and freed.requests)
+        clients = [await send(it, f"/{each}", f"X-Mpreg-Priority: {each}\r\n") for each in (0, -1, 2, 1)]
+        await until(lambda: waiting(it) == 4)
+        freed.release.set()
+        assert [(await each.read()).status for each in clients] == [200] * 4
+        assert [each.head.target for each in freed.requests[1:]] == [b"/2", b"/1", b"/0", b"/-1"]
+
+
+@pytest.mark.parametrize("end", ["client leaves", "gateway is silent"])
+async def test_gateways_share_a_limit_of_streams(site, end, monkeypatch):
+    async with site("direct") as it:
+        app, first = await blocked(it, "a", streams=1), await send(it)
+        await until(lambda: app.requests)
+        await it.node("ap", "regional", "ap", above=it.hub, gateway={})
+        await send(it)
+        await until(lambda: waiting(it) == 1)
+        assert len(app.requests) == 1
+        if end == "client leaves":
+            await first.stream.aclose()
+        else:
+            monkeypatch.setattr(Leases, "sweep", lambda self, now: None)
+        await until(lambda: len(app.requests) == 2)
+
+
+@pytest.mark.parametrize("is_at_leaf", [False, True])
+async def test_the_balancer_sees_the_headers_of_each_request(site, is_at_leaf):
+    async with site() as it:
+        balancer = {"strategy": "erratic"}
+        top = await it.node("g", "global", "eu", balancer=balancer)
+        us = await it.node("us", "regional", "us", above=top, gateway={}, balancer=balancer)
+        hub = await it.node("hub", "local", "us", above=us, gateway={}, balancer=balancer)
+        if is_at_leaf:
+            await it.node("leaf", "cluster", "us", above=hub, gateway={})
+        await it.application("in-eu", top), await it.application("in-us", hub)
+        for region in ("eu", "us", "us", "eu") * 3:
+            assert (await it.ask(fields=f"X-Mpreg-Header-Region: {region}\r\n")).body == f"in-{region}".encode()
+
+
+async def test_a_request_waits_for_a_first_instance_and_counts_as_demand(site):
+    async with site("direct") as it:
+        client = await send(it, fields="X-Mpreg-Wait-For-Ready: true\r\n")
+        demand = "mpreg_service_demand", (("service", "slow"),)
+        await until(lambda: it.gateway.api.counters().get(demand) == 1)
+        await it.application("a", it.hub, "slow")
+        assert (await client.read()).status == 200
+        await until(lambda: not it.gateway.api.counters().get(demand))
