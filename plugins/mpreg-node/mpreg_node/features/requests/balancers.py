@@ -5,6 +5,7 @@ it has swapped to, else the configured one. mpreg's own services always have the
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from random import Random
 from typing import Any, TypeAlias
 
 from msgspec import Struct, ValidationError, convert
@@ -54,6 +55,7 @@ class Balancers(Feature):
         policy_of: Callable[[str], ServicePolicy | None] = lambda service: None,
     ) -> None:
         self._state = state
+        self._rng = state.stream("balancer")  # for the default, which thousands of services may have
         self._keys = keys
         self._policy_of = policy_of
         self._default = self._of_node = SelectedBalancer(DEFAULT)
@@ -94,19 +96,19 @@ class Balancers(Feature):
         return self._of_policies.get(service.removeprefix(BODY), self._of_node)
 
     def _create(self, service: str) -> BalancerRunner:
-        selected, context = self._selected(service), self.context(service)
-        if selected.is_default or selected.has_failed(context.service):
-            return default_balancer(context)
-        return BalancerGuard(self._state, self.calls, selected, context)
+        selected = self._selected(service)
+        if selected.is_default or selected.has_failed(service.removeprefix(BODY)):
+            return default_balancer(self.context(service, self._rng))
+        return BalancerGuard(self._state, self.calls, selected, self.context(service))
 
-    def context(self, service: str) -> BalancerContext:
+    def context(self, service: str, rng: Random | None = None) -> BalancerContext:
         """Return the context for a new machine."""
         state = self._state
         return BalancerContext(
             service=service.removeprefix(BODY),
             node=state.id,
             region=state.settings.region,
-            rng=state.stream("balancer", service, str(state.now_ns)),
+            rng=rng or state.stream("balancer", service, str(state.now_ns)),
             now_ns=state.now_ns,
         )
 

@@ -331,7 +331,7 @@ class CircuitBreakers:
         self._on_unused = on_unused
         self._state = state
         self._on_change = on_change
-        self._rng = state.stream("balancer")
+        self._rng = state.stream("canaries")
         self.services: dict[str, ServiceHealth] = {}
         self._tripped: dict[Backend, None] = {}
         self._failed: dict[ServiceHealth, None] = {}  # all with evidence of failures, and some that had it

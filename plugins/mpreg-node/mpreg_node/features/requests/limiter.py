@@ -96,6 +96,7 @@ class Limiter:
         """True while no limit holds, because its program is about to stop."""
         self.parallelism = Parallelism()
         self._adaptive: AdaptiveLimit | None = None
+        self._settings = 0, False, 0
         self._is_limited = False  # by its owner, so that no queue hides inside it
         self._capacity, self._growth, self._refused_ns = UNLIMITED, 1.0, 0
         self._wanted_ns = -WANTED_NS
@@ -103,6 +104,9 @@ class Limiter:
 
     def configure(self, concurrency: int, *, is_adaptive: bool, streams: int = 0) -> None:
         """Set the most active calls, and the most calls in all; 0 is any number. An adaptive limit may be lower."""
+        if self._settings == (concurrency, is_adaptive, streams) and self._load.room == self._ceiling:
+            return  # each plan calls this for each instance
+        self._settings = concurrency, is_adaptive, streams
         self._streams_max = min(streams or UNLIMITED, UNLIMITED)
         self._ceiling = min(concurrency or UNLIMITED, self._streams_max)
         self._adaptive = (self._adaptive or AdaptiveLimit()) if is_adaptive else None

@@ -254,6 +254,7 @@ class Planner:
         healthy = [local for local in found if local.status == "healthy"]
         biased = {local.key: local.weight * (1 - LOAD_BIAS * min(local.load, 1.0)) for local in healthy}
         scale = sum(local.weight for local in healthy) / (sum(biased.values()) or 1.0)
+        start = self._starts.get(self._state.now_ns, service)
         for local in found:
             is_own = self._state.upper == "local" or (demand.scope == "own" and local.key == HANDLER)
             yield BackendChoice(
@@ -266,7 +267,7 @@ class Planner:
                 local=local,
                 is_degraded=local.status == "degraded",
                 is_live=local.status != "unhealthy",
-                ramp=self._ramp(service, local.key),
+                ramp=1.0 if start is None else start.share(local.key, self._state.now_ns),
                 contenders=contenders((groups[local.key],)) if demand.is_sticky else (),
                 tags=self._directory.instances.tags_of(local),
                 load=partial(self._directory.instances.load_of, service, local.key),

@@ -31,7 +31,7 @@ class RoomNotices:
         self.timers: TimerQueue[tuple[str, NodeId]] = TimerQueue(self._review)
 
     def on_busy(self, service: str, node: NodeId, limiters: Sequence[Limiter]) -> None:
-        """Note that a node's request has found no slot of these limiters. Without any, this node has only one next hop."""
+        """Note that a node's request has found no slot of these limiters. There are none if this node only relays."""
         if (service, node) not in self._refused:
             self.timers.set((service, node), self._state.now_ns + REVIEW_NS)
         self._refused[service, node] = [it for it in limiters if not it.free_slots], self._state.now_ns

@@ -56,5 +56,7 @@ class SlowStart:
 
     def share(self, source: Source, now_ns: int) -> float:
         """Return the fraction of its weight that a source has now."""
-        withheld = sum(capacity * (1 - ramp(now_ns - at_ns)) for at_ns, capacity in self._added.get(source, ()))
+        if source not in self._added:
+            return 1.0
+        withheld = sum(capacity * (1 - ramp(now_ns - at_ns)) for at_ns, capacity in self._added[source])
         return max(SLOW_START_SHARE, 1 - withheld / self._sizes[source].capacity) if withheld else 1.0
