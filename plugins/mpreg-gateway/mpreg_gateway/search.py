@@ -103,6 +103,8 @@ class Search:
             raise RefusalError("unavailable", error.message) from None
         if isinstance(local, NoRoom):
             raise self._overloaded(local.message, local.retry_after_ms / MS_PER_S)
+        if not (self.at_node.has_deferred or local.pick.endpoint):
+            self._deferred = self._full = ()
         if pending.client.stream.is_ended and not pending.request.is_connect:
             local.end(None)
             raise ClientGoneError

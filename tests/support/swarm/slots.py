@@ -19,12 +19,19 @@ def miscounts(node: Any) -> list[str]:
     """Describe each count that differs."""
     core, held = node._driver.core.itself, Counter()
     for pending in core.requests.admission:
-        held.update(attempt.backend for attempt in pending.attempts)
+        held.update(it for attempt in pending.attempts for it in (attempt.backend, attempt.subset))
     for claim in core.picker._claims.values():
-        held.update({claim.attempt.in_flight and claim.attempt.backend, claim.in_flight and claim.instance})
+        held.update(
+            {
+                claim.attempt.in_flight and claim.attempt.backend,
+                claim.in_flight and claim.instance,
+                claim.attempt.subset,
+            }
+        )
     services = core.requests.locator.planner.breakers.services
     backends = [(name, it) for name, health in services.items() for it in health.backends.values()]
     remote = [(name, it) for name, instances in core.picker._remote._services.items() for it in instances.values()]
+    remote += [(name, subset) for name, it in backends for subset in it.subsets.values()]
     found = [
         f"{name} counts {it.active} active and {it.streaming} streaming calls, and has {held[it]}"
         for name, it in backends + remote

@@ -29,10 +29,12 @@ class InstanceSearch:
 
     Most requests need only `try_claim`. The others call `open` once, `next` for each attempt, and `close`. After
     `next`, `route` describes the request for the next hub, and `instance` names a deferred one whose slot it has got.
+    `has_deferred` turns false when the deferred instances are too old, and the hubs are to be asked again.
     """
 
     route: RouteState | None = None
     instance = ""
+    has_deferred = False
     _number = 0
     _flow: FlowKey | None = None
 
@@ -92,7 +94,7 @@ class InstanceSearch:
             raise NoRouteError(found)
         if isinstance(found, ReplyFrame):
             return NoRoom(found.message, found.retry_after_ms, found.shed == "busy")
-        self.route, self.instance = found.route, found.instance
+        self.route, self.instance, self.has_deferred = found.route, found.instance, found.has_deferred
         return Attempt(self._balancer, found.number, found.pick, not avoid, bool(found.pick.endpoint or found.instance))
 
     def defer(self, attempt: Attempt, key: str) -> None:

@@ -156,3 +156,48 @@ def test_slow_calls_stay_at_an_instance_that_can_run_them_all(models, spread):
         models.ask(0.5 * rng.lognormvariate(0, spread), then=rng.expovariate(20))
     assert models.finish() == {"ok": 500}
     assert models.share(near, since=200) > 0.95
+
+
+@pytest.mark.slow
+def test_a_hub_that_is_full_for_one_tag_still_gets_another(models):
+    for version, slots in (("1", 1), ("2", 50)):
+        models.add("l-us-2", "l-us-3", slots=slots, tags={"version": version})
+    old, new = (selector_of({"version": it}, None, None) for it in "12")
+    for _ in range(20):
+        models.ask(9, then=0.02, selector=old)
+    numbers = [models.ask(0.05, then=0.01, selector=new) for _ in range(100)]
+    assert max(models.began[it][0] for it in numbers) < 0.01
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("first", "second"), [("l-us-2", "l-us-3"), ("l-us-2", AT), ("l-eu-1", "l-eu-2"), ("l-eu-1", AT)]
+)
+def test_a_second_instance_gets_the_backlog_of_the_first(models, first, second):
+    models.add(first)
+    for _ in range(10):
+        models.ask(3, then=0.05)
+    models.add(second, slots=20)
+    models.world.run(0.6)
+    assert len(models.began) == 10
+    assert models.finish() == {"ok": 10}
+
+
+@pytest.mark.slow
+def test_a_higher_priority_takes_the_slots_of_callers_at_another_hub(models):
+    models.add("l-us-2", "r-us", slots=2)
+    high = []
+    for number in range(480):
+        is_high = number % 4 == 0
+        high += [models.ask(0.2, "l-us-3" if is_high else AT, 1 / 60, 2, priority=int(is_high))] * is_high
+    assert models.finish()["overloaded"] > 200
+    assert Counter(models.ends[it] for it in high) == {"ok": 120}
+
+
+@pytest.mark.slow
+def test_a_burst_keeps_many_instances_busy(models):
+    models.add(*[AT] * 40)
+    for _ in range(200):
+        models.ask(0.1)
+    models.world.run(0.52)
+    assert Counter(models.ends.values()) == {"ok": 200}

@@ -92,3 +92,14 @@ async def test_a_request_waits_for_a_first_instance_and_counts_as_demand(site):
         await it.application("a", it.hub, "slow")
         assert (await client.read()).status == 200
         await until(lambda: not it.gateway.api.counters().get(demand))
+
+
+async def test_waiting_requests_find_the_room_behind_a_hub_with_many_full_instances(site):
+    async with site("direct") as it:
+        for name in "abcde":
+            await blocked(it, name, concurrency=1)
+        for _ in range(9):
+            await send(it)
+        await until(lambda: waiting(it) == 4)
+        late = await blocked(it, "late", concurrency=50)
+        await until(lambda: len(late.requests) == 4)

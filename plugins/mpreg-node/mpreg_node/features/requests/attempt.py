@@ -14,8 +14,10 @@ from mpreg_core.ids import NodeId, PoolId
 from mpreg_core.names import Endpoint
 from mpreg_node.features.requests.breakers import Backend, Caller, CircuitBreakers, Result
 from mpreg_node.features.requests.frames import ReplyFrame
+from mpreg_node.features.requests.limiter import Limiter
 from mpreg_node.features.requests.open_attempts import OpenAttempt
 from mpreg_node.features.requests.shortcuts import HubFlow, HubUpstream
+from mpreg_node.features.requests.subset_loads import SubsetLoad
 
 HERE: NodeId = ""
 """Value of `Attempt.to` for a local instance."""
@@ -60,6 +62,12 @@ class Attempt(Struct):
     """True once the instance has sent a part."""
     opened: OpenAttempt | None = None
     """From then on, this keeps the accounts of the backend."""
+    subset: SubsetLoad | None = None
+
+    @property
+    def limiter(self) -> Limiter | None:
+        """The one that learns of a refusal."""
+        return None if self.backend is None else (self.subset or self.backend).limiter
 
     def begin(self) -> None:
         """Count the attempt as in flight."""
@@ -74,6 +82,8 @@ class Attempt(Struct):
             self.client.calls[self.id] = None
         elif self.shortcut is not None:
             self.shortcut[1].acquire(0)
+        elif self.subset is not None:
+            self.subset.active += 1
 
     def end(self, breakers: CircuitBreakers, sample: Caller | None, result: Result | None, message: str = "") -> None:
         """Undo `begin`, and record the `result`. None says nothing about the backend.
@@ -104,6 +114,8 @@ class Attempt(Struct):
             del self.client.calls[self.id]
         elif self.shortcut is not None:
             self.shortcut[1].release(self.is_accepted)
+        elif self.subset is not None:
+            self.subset.end(self.sent_ns, is_ok=result == "ok")
 
     def limit_probe(self, deadline_ns: int) -> None:
         """Give the probe of a half-open backend half of the time left, if another backend needs under a quarter."""

@@ -25,6 +25,7 @@ from mpreg_node.features.registry.instances import LocalInstance
 from mpreg_node.features.requests.balancer_views import CandidateView, RequestView, Routed
 from mpreg_node.features.requests.balancers import BalancerRunner
 from mpreg_node.features.requests.breakers import Backend, Caller, ServiceHealth
+from mpreg_node.features.requests.subset_loads import SubsetLoad
 
 STEP = sqrt(3) - 1
 """The step of a low-discrepancy sequence."""
@@ -81,6 +82,7 @@ class BackendChoice(Struct, eq=False):
     rtt_ns: float = 0.0
     tags: Mapping[str, str] = {}
     load: Callable[[], Mapping[str, float]] = dict
+    subset: SubsetLoad | None = None
     view: CandidateView | None = None
 
 
@@ -148,7 +150,7 @@ class BalancerPlan:
                 ramp = it.ramp if it.backend.state == "closed" else it.ramp * it.backend.share(now_ns)
                 it.view = CandidateView(
                     it.backend, it.region or here, it.zone, level, it.rtt_ns, it.tags, it.load, it.capacity, it.weight,
-                    ramp, shares.get(it, 0.0),
+                    ramp, shares.get(it, 0.0), it.subset or it.backend,
                 )  # fmt: skip
                 self.choice_of[it.view] = it
                 views.append(it.view)

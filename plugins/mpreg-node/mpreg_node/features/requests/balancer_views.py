@@ -17,6 +17,7 @@ from mpreg_core.units import NS_PER_MS
 from mpreg_node.features.requests.adaptive_limit import UNLIMITED
 from mpreg_node.features.requests.breakers import Backend
 from mpreg_node.features.requests.frames import FlowKey
+from mpreg_node.features.requests.subset_loads import SubsetLoad
 
 
 class Routed(Protocol):
@@ -66,7 +67,7 @@ class RequestView(Struct, frozen=True, eq=False):
 
 
 class CandidateView(Struct, frozen=True, eq=False):
-    """Implements `BalancerCandidate`. One that is withheld has no room for the request at hand."""
+    """Implements `BalancerCandidate`. One without `_slots` has no room for the request at hand."""
 
     _backend: Backend
     region: Region
@@ -79,7 +80,7 @@ class CandidateView(Struct, frozen=True, eq=False):
     weight: float
     ramp: float
     share: float
-    _is_withheld: bool = False
+    _slots: Backend | SubsetLoad | None
 
     id = property(attrgetter("_backend.name"))
     in_flight = property(attrgetter("_backend.load"))
@@ -93,11 +94,11 @@ class CandidateView(Struct, frozen=True, eq=False):
 
     @property
     def state(self) -> CandidateState:
-        if self._is_withheld:
-            return "full"
-        if (backend := self._backend).active < backend.room:
+        if (slots := self._slots) is (backend := self._backend) and backend.active < backend.room:
             return "free"
-        return "full" if not backend.limiter.has_room else "congested" if backend.limiter.is_congested else "free"
+        if slots is None or not slots.limiter.has_room:
+            return "full"
+        return "congested" if backend.limiter.is_congested else "free"
 
     @property
     def tags(self) -> Mapping[str, str]:

@@ -13,7 +13,7 @@ An ejected backend still gets requests if nothing else is left (Envoy's panic mo
 
 import dataclasses
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from math import floor, inf, log2
 from typing import Literal, TypeAlias
@@ -35,6 +35,7 @@ from mpreg_node.features.requests.outliers import (
 from mpreg_node.features.requests.overload_counts import WINDOW_NS, OverloadCounts
 from mpreg_node.features.requests.service_queue import ServiceQueues
 from mpreg_node.features.requests.slow_start import SLOW_START_NS, ramp
+from mpreg_node.features.requests.subset_loads import SubsetLoad
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import TimerQueue
 
@@ -135,6 +136,7 @@ class Backend:
     room: int = UNLIMITED
     """From so many attempts on, the next one must ask the `limiter`."""
     limiter: Limiter = dataclasses.field(init=False)
+    subsets: dict[Hashable, SubsetLoad] = dataclasses.field(default_factory=dict)
     progress_ns: int = 0
     """Time of the last reply, or of the first attempt after an idle period."""
     latency_ns: float = 0.0
@@ -545,6 +547,9 @@ class CircuitBreakers:
             health.waiting.expire(since_ns)
             health.rejecting.expire(since_ns)
             for backend in list(health.backends.values()):
+                backend.subsets = {
+                    key: it for key, it in backend.subsets.items() if it.active or it.limiter.is_saturated
+                }
                 if backend.used_ns <= since_ns and not backend.in_flight and backend.state == "closed":
                     self.forget(backend)
         self._failed = {health: None for health in self._failed if health.failing}

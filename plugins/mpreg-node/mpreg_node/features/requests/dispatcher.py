@@ -96,7 +96,7 @@ class Dispatcher:
                 return pending.refusal(self._state.id, outcomes.NO_WAY, Reason.RETURNED.value)
         elif pending.previous is not None and self._is_drained(pending, first):
             return self._draining(pending)
-        elif not first.needs_placement and ((backend := first.backend) is None or backend.active < backend.room):
+        elif not first.needs_placement and ((load := first.subset or first.backend) is None or load.active < load.room):
             failure = self._start(pending, first)
             return failure and self._place(pending, [first], failure.reason)
         return self._place(pending, [], "")
@@ -241,7 +241,9 @@ class Dispatcher:
         pending.search.tried += (member.id, candidate.key or member.id)
         to, hedge_ms = endpoint_of(member.address, "routing"), pending.hedge_ms if is_to_hub else 0
         self._send(pending, to, hop.flow, hedge_ms=hedge_ms, may_spill=pending.has_choice(candidate.backend))
-        return Attempt(pending.id, now_ns, candidate.backend, to=member.id, pool=hop.stack.pool)
+        return Attempt(
+            pending.id, now_ns, candidate.backend, to=member.id, pool=hop.stack.pool, subset=candidate.subset
+        )
 
     def _take_shortcut(self, pending: PendingRequest, candidate: Candidate, hop: NextHop) -> Attempt | None:
         """Send the first attempt at a request's first hub over the shortcut of its flow, if it has one.

@@ -110,7 +110,7 @@ class Limiter:
         self._streams_max = min(streams or UNLIMITED, UNLIMITED)
         self._ceiling = min(concurrency or UNLIMITED, self._streams_max)
         self._adaptive = (self._adaptive or AdaptiveLimit()) if is_adaptive else None
-        self._is_limited = self._ceiling != UNLIMITED and not is_adaptive
+        self._is_limited = bool(concurrency or streams) and not is_adaptive
         if self._is_limited:
             self.parallelism.window, self.parallelism.is_tracking = UNLIMITED, False
         self.review()

@@ -9,16 +9,22 @@ from msgspec import Struct, structs
 
 from mpreg_client.wire import outcomes
 from mpreg_core.units import NS_PER_MS
+from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.requests.breakers import Backend, CircuitBreakers
 from mpreg_node.features.requests.frames import ReplyFrame, RequestFrame
 from mpreg_node.features.requests.limiter import Limiter, Shed
+from mpreg_node.features.requests.locator import Candidate
 from mpreg_node.features.requests.picker import Picker
 from mpreg_node.features.requests.picks import Pick, leads_to_http
 from mpreg_node.features.requests.placement import Constraints, Placed, Placement
 from mpreg_node.features.requests.remote_limits import RemoteInstance
 from mpreg_node.features.requests.request_state import PendingRequest
 from mpreg_node.features.requests.search import Search
+from mpreg_node.features.requests.service_queue import REVIEW_NS
 from mpreg_node.kernel.state import NodeState
+
+FRESH_NS = 500 * NS_PER_MS
+"""After this time, a request that waits for deferred instances may ask their hubs again."""
 
 
 class Found(NamedTuple):
@@ -28,6 +34,7 @@ class Found(NamedTuple):
     pick: Pick
     route: RequestFrame | None = None
     instance: str = ""
+    has_deferred: bool = False
 
 
 class Deferred(NamedTuple):
@@ -36,7 +43,7 @@ class Deferred(NamedTuple):
     key: str
     instance: Backend | RemoteInstance
     pick: Pick
-    hub: Backend | None
+    hub: Candidate
 
 
 class ListenerSearch(Struct):
@@ -47,6 +54,9 @@ class ListenerSearch(Struct):
     within: Constraints
     is_new: bool
     deferred: dict[Limiter, Deferred] = {}
+    deferred_ns: int = 0
+    has_changed: bool = False
+    """True if the instances of the service have changed since the first one was deferred."""
     attempt: int = 0
     reason: str = ""
 
@@ -54,10 +64,14 @@ class ListenerSearch(Struct):
 class ListenerSearches:
     """The open searches by number. `InstanceSearch` in `api/instance_search.py` documents the methods."""
 
-    def __init__(self, state: NodeState, picker: Picker, placement: Placement, breakers: CircuitBreakers) -> None:
+    def __init__(
+        self, state: NodeState, picker: Picker, placement: Placement, breakers: CircuitBreakers, directory: Directory
+    ) -> None:
         self._state, self._picker, self._placement, self._breakers = state, picker, placement, breakers
         self._searches: dict[int, ListenerSearch] = {}
-        self._number = 0
+        self._deferring: dict[int, ListenerSearch] = {}
+        self._number = self._refresh_ns = 0
+        directory.observers.append(self._on_service)
 
     def demand(self) -> Counter[str]:
         """Count the requests of this node's listeners, running or waiting, by service."""
@@ -69,7 +83,8 @@ class ListenerSearches:
         if isinstance(request := self._picker.request_of(route, ()), str):
             return request
         self._number += 1
-        self._searches[self._number] = ListenerSearch(listener, request, Constraints(leads_to_http), is_new=True)
+        within = Constraints(leads_to_http, refresh=partial(self._refresh, self._number))
+        self._searches[self._number] = ListenerSearch(listener, request, within, is_new=True)
         return self._number
 
     def next(self, answer: Callable[[object], None], number: int, avoid: tuple[str, ...]) -> None:
@@ -113,7 +128,7 @@ class ListenerSearches:
             self._picker.start_at(begun.number, deferred.instance)
             return begun
         if not isinstance(pick := self._picker.picks.of(found, it.request, it.listener), str):
-            return self._begin(it, pick, found.backend)
+            return self._begin(it, pick, found)
         it.within.unreachable.append(found)
         it.reason = pick
         return None
@@ -121,12 +136,16 @@ class ListenerSearches:
     def _on_exhausted(self, it: ListenerSearch) -> str:
         request = it.request
         reason = self._picker.picks.why_not(request, it.reason)
-        request.search, it.within, it.is_new = Search(), Constraints(leads_to_http), True  # a route may appear
+        request.search, it.within, it.is_new = (
+            Search(),
+            Constraints(leads_to_http, refresh=it.within.refresh),
+            True,
+        )  # a route may appear
         return reason
 
-    def _begin(self, it: ListenerSearch, pick: Pick, backend: Backend | None, instance: str = "") -> Found:
+    def _begin(self, it: ListenerSearch, pick: Pick, candidate: Candidate, instance: str = "") -> Found:
         request, now_ns = it.request, self._state.now_ns
-        it.attempt = self._picker.add(it.listener, pick, backend, "", True)
+        it.attempt = self._picker.add(it.listener, pick, candidate, "", True)
         if request.search.spillover is not None:
             request.search.on_spilled(instance or pick.key, is_abroad=pick.is_abroad)
         if pick.route is None:
@@ -138,10 +157,10 @@ class ListenerSearches:
             request.path,
             budget_ms=max(1, (request.deadline_ns - now_ns) // NS_PER_MS),
             hops_left=request.hops_left,
-            may_spill=request.has_choice(backend),
+            may_spill=request.has_choice(candidate.backend),
             queued_ms=request.waited_ms(now_ns),
         )
-        return Found(it.attempt, pick, route, instance)
+        return Found(it.attempt, pick, route, instance, bool(it.deferred))
 
     def abandon(self, number: int) -> None:
         """Undo a `next` whose outcome nobody awaits."""
@@ -155,13 +174,26 @@ class ListenerSearches:
     def defer(self, number: int, attempt: int, pick: Pick, key: str) -> None:
         it, claim = self._searches[number], self._picker.claim_of(attempt)
         assert claim.instance is not None
-        it.deferred[claim.instance.limiter] = Deferred(key, claim.instance, pick, claim.attempt.backend)
+        it.deferred[claim.instance.limiter] = Deferred(key, claim.instance, pick, claim.candidate)
+        it.deferred_ns, self._deferring[number] = self._state.now_ns, it
         it.request.search.on_full(key, is_healthy=not pick.is_last_resort)
         claim.instance.limiter.on_needed()
         self._picker.end(it.listener, attempt, None, "", False)
 
+    def _on_service(self, service: str | None) -> None:
+        for it in self._deferring.values():
+            it.has_changed |= it.request.flow.service == service
+
+    def _refresh(self, number: int, has_slot: bool) -> None:
+        """Forget the deferred instances of a waiting request after a change. Else only a few requests do so in turn."""
+        it, now_ns = self._searches[number], self._state.now_ns
+        if now_ns - it.deferred_ns >= FRESH_NS and (it.has_changed or (now_ns >= self._refresh_ns and not has_slot)):
+            self._refresh_ns, it.has_changed = now_ns + REVIEW_NS, False
+            for known in (it.deferred, it.within.instances, it.within.exhausted):
+                known.clear()
+
     def on_refusal(self, number: int, attempt: int, pick: Pick, shed: Shed, message: str, retry_after_ms: int) -> None:
-        it, backend = self._searches[number], self._picker.claim_of(attempt).attempt.backend
+        it, hub = self._searches[number], self._picker.claim_of(attempt).candidate
         self._picker.end(it.listener, attempt, None, "", False)
         if not shed:
             it.within.exhausted.add(pick.key)
@@ -170,12 +202,17 @@ class ListenerSearches:
         search.tried += (pick.key,)
         reply = structs.replace(reply, shed=shed)
         search.on_refusal(
-            self._state.now_ns, reply, pick.key, is_healthy=not pick.is_last_resort, is_tracked=bool(backend)
+            self._state.now_ns,
+            reply,
+            pick.key,
+            is_healthy=not pick.is_last_resort,
+            may_return=it.request.may_return(hub.backend),
         )
-        if backend is not None:
-            backend.limiter.on_refusal(shed, is_decline=False)
+        if hub.limiter is not None:
+            hub.limiter.on_refusal(shed, is_decline=False)
 
     def close(self, number: int) -> None:
+        self._deferring.pop(number, None)
         request = self._searches.pop(number).request
         if request.search.moved and request.previous is None:
             self._breakers.overload.add(self._state.now_ns, request.flow.service, request.search.moved)

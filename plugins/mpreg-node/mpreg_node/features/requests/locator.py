@@ -33,9 +33,11 @@ from mpreg_node.features.requests.balancer_views import Routed
 from mpreg_node.features.requests.balancers import Balancers
 from mpreg_node.features.requests.breakers import Backend
 from mpreg_node.features.requests.frames import FlowKey
+from mpreg_node.features.requests.limiter import Limiter
 from mpreg_node.features.requests.planner import Demand, InstanceScope, Planner
 from mpreg_node.features.requests.rendezvous import by_key, uniform
 from mpreg_node.features.requests.splits import Splits
+from mpreg_node.features.requests.subset_loads import SubsetLoad
 from mpreg_node.features.requests.subsets import EVERY_INSTANCE, Selection
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.uplink import Uplink
@@ -61,6 +63,9 @@ class Candidate(Struct, frozen=True):
     """Empty if it is not known."""
     plan: BalancerPlan | None = None
     choice: BackendChoice | None = None
+    subset: SubsetLoad | None = None
+    limiter: Limiter | None = None
+    """That of the `subset`, or else of the backend."""
     needs_placement: bool = False
     """True if it is not the pick of a request just because it comes first."""
 
@@ -483,6 +488,8 @@ class Locator:
             is_last_resort=not choice.weight or backend is None or backend.is_ejected,
             plan=plan,
             choice=choice,
+            subset=choice.subset,
+            limiter=None if backend is None else (choice.subset or backend).limiter,
             needs_placement=choice.view is not None and not (plan.follows_shares and choice.view.share),
         )
 
@@ -505,7 +512,8 @@ def _as_text(labels: Labels) -> str:
 
 
 def _local_candidate(flow: FlowKey, local: LocalInstance, backend: Backend | None) -> Candidate:
+    limiter = None if backend is None else backend.limiter
     if local.node:
         sent = structs.replace(flow, node=local.node, instance=None)
-        return Candidate(sent, Target(node=local.node), local, key=local.key, backend=backend)
-    return Candidate(flow, None, local, key=local.key, backend=backend)
+        return Candidate(sent, Target(node=local.node), local, key=local.key, backend=backend, limiter=limiter)
+    return Candidate(flow, None, local, key=local.key, backend=backend, limiter=limiter)

@@ -20,7 +20,7 @@ from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.requests.attempt import Attempt
 from mpreg_node.features.requests.breakers import Backend, Result
 from mpreg_node.features.requests.frames import FlowKey, RequestFrame
-from mpreg_node.features.requests.locator import Locator
+from mpreg_node.features.requests.locator import Candidate, Locator
 from mpreg_node.features.requests.open_attempts import OpenAttempt, OpenAttempts
 from mpreg_node.features.requests.overload_counts import ShedOutcome
 from mpreg_node.features.requests.picks import Pick, Picks
@@ -49,6 +49,7 @@ class Claim(Struct):
     """An attempt of a listener, and its claim to a slot of `instance`. It was sent as one of `in_flight` there."""
 
     attempt: Attempt
+    candidate: Candidate
     instance: Backend | RemoteInstance | None = None
     demand: str = ""
     """The service for whose demand it counts, if it belongs to no search."""
@@ -106,23 +107,25 @@ class Picker(Feature):
         found = self.picks.best(request, client)
         if isinstance(found, str):
             return found
-        pick, backend = found
+        pick, backend = found[0], found[1].backend
         has_slot = bool(pick.endpoint) and (backend is None or backend.active < backend.room)
-        return self.add(client, pick, backend, pick.service, has_slot), pick, has_slot
+        return self.add(client, *found, pick.service, has_slot), pick, has_slot
 
     def try_claim(self, client: str, service: str, selector: Selector | None) -> tuple[int, Pick] | FlowKey:
         """As `claim`, if that takes no wait and nothing else of the request. Else return its flow, with its share."""
         request = self._own_request(client, service, selector)
         if self._state.draining or (found := self.picks.direct(request, client)) is None:
             return request.flow
-        pick, backend = found
-        return self.add(client, pick, backend, pick.service, True), pick
+        pick, candidate = found
+        return self.add(client, pick, candidate, pick.service, True), pick
 
-    def add(self, client: str, pick: Pick, backend: Backend | None, demand: str, has_slot: bool) -> int:
+    def add(self, client: str, pick: Pick, candidate: Candidate, demand: str, has_slot: bool) -> int:
         """Begin an attempt, and return its number. One at a hub gets its slot from `claim_remote`."""
         self._number += 1
-        attempt = Attempt(client, self._state.now_ns, backend)
-        claim = self._claims[self._number] = Claim(attempt, backend if pick.endpoint else None, demand)
+        attempt = Attempt(client, self._state.now_ns, candidate.backend, subset=candidate.subset)
+        claim = self._claims[self._number] = Claim(
+            attempt, candidate, candidate.backend if pick.endpoint else None, demand
+        )
         if not pick.endpoint:
             attempt.begin()
         elif has_slot:
@@ -285,6 +288,8 @@ class Picker(Feature):
         if claim.opened:
             for opened in claim.opened:
                 opened.end(result, message)
+            if claim.attempt.subset is not None:
+                claim.attempt.subset.end(claim.attempt.sent_ns, is_ok=result == "ok")
             return
         attempt, instance = claim.attempt, claim.instance
         is_due = instance is not None and state.now_ns >= instance.limiter.sample_ns
@@ -349,7 +354,7 @@ class Picker(Feature):
             found = request if isinstance(request, str) else self.picks.best(request, frame.client)
             if isinstance(found, str):
                 return found
-            pick, backend = found
+            pick, backend = found[0], found[1].backend
             if backend is not None and backend.state == "half_open":
                 backend.is_probed = True
                 self._probes.set(backend, self._state.now_ns + PROBE_NS)

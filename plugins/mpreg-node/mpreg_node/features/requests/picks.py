@@ -5,7 +5,6 @@ from typing import NamedTuple, TypeAlias
 from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_client.wire.outcomes import too_old
 from mpreg_node.compat.peers import has_metadata
-from mpreg_node.features.requests.breakers import Backend
 from mpreg_node.features.requests.frames import RequestFrame
 from mpreg_node.features.requests.locator import Candidate, Locator
 from mpreg_node.features.requests.next_hop import next_hop
@@ -45,19 +44,19 @@ class Picks:
     def __init__(self, state: NodeState, locator: Locator, placement: Placement) -> None:
         self._state, self._locator, self._placement = state, locator, placement
 
-    def direct(self, request: PendingRequest, listener: str) -> tuple[Pick, Backend | None] | None:
+    def direct(self, request: PendingRequest, listener: str) -> tuple[Pick, Candidate] | None:
         """Return the pick of a new request, if that is its first candidate, and has room."""
         if request.flow.service in self._locator.splits.services:  # a retry must not add to a canary
             request.flow = self._locator.splits.assign(request.flow, is_largest=bool(request.search.tried))
         first = self._locator.first(request.flow, request)
         if first is None or first.needs_placement or first.key in request.path or request.search.tried:
             return None
-        if (backend := first.backend) is not None and backend.active >= backend.room:
+        if (load := first.subset or first.backend) is not None and load.active >= load.room:
             return None
         pick = self.of(first, request, listener)
-        return None if isinstance(pick, str) else (pick, backend)
+        return None if isinstance(pick, str) else (pick, first)
 
-    def best(self, request: PendingRequest, listener: str) -> tuple[Pick, Backend | None] | str:
+    def best(self, request: PendingRequest, listener: str) -> tuple[Pick, Candidate] | str:
         """Return the pick of a new request that cannot wait, although it may have no room. Else say why not."""
         if (direct := self.direct(request, listener)) is not None:
             return direct
@@ -70,7 +69,7 @@ class Picks:
             ):
                 return self.why_not(request, reason)
             if not isinstance(pick := self.of(found, request, listener), str):
-                return pick, found.backend
+                return pick, found
             within.unreachable.append(found)
             reason = pick
 

@@ -10,7 +10,7 @@ trip, because going back would take as long. It stays longer if it must compete 
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from itertools import chain, groupby
+from itertools import chain, groupby, islice
 from operator import attrgetter
 from typing import Literal, TypeAlias
 
@@ -19,6 +19,7 @@ from msgspec import Struct, structs
 from mpreg_client.calls.states import TRANSITIONS
 from mpreg_client.wire import outcomes
 from mpreg_core.units import NS_PER_MS, NS_PER_S
+from mpreg_node.compat.peers import BALANCERS_PROTOCOL
 from mpreg_node.features.requests.balancer_views import CandidateView, RequestView
 from mpreg_node.features.requests.frames import ReplyFrame
 from mpreg_node.features.requests.limiter import Limiter
@@ -27,10 +28,13 @@ from mpreg_node.features.requests.locator import Candidate, Locator
 from mpreg_node.features.requests.request_state import PendingRequest
 from mpreg_node.features.requests.room_notices import RoomNotices
 from mpreg_node.features.requests.waiters import Refusal, Wait, Waiter
-from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.state import NodeState, has_protocol
 
 STAY_NS_MIN, COMPETING_NS, BOUND_NS = 5 * NS_PER_MS, 250 * NS_PER_MS, NS_PER_S
 """How long a request that may go back waits: at least, at most among others, and at most for one instance."""
+
+MANY = 32
+"""With so many candidates, waiters share their `Wait`, and a balancer that follows the shares sees few full ones."""
 
 Placed: TypeAlias = Candidate | Limiter | ReplyFrame | None
 """Where a request starts now: at a candidate or one of `Constraints.instances`. Else its refusal, or no candidate."""
@@ -47,6 +51,8 @@ class Constraints(Struct, frozen=True):
     unreachable: list[Candidate] = []
     instances: list[Limiter] = []
     exhausted: set[str] = set()
+    refresh: Callable[[bool], object] = bool
+    """May clear both while the request waits. It is told whether one of the instances has a slot."""
 
 
 class Placement:
@@ -55,13 +61,14 @@ class Placement:
     def __init__(self, state: NodeState, locator: Locator) -> None:
         self._state, self._locator = state, locator
         self._balancers, self._queues = locator.planner.balancers, locator.planner.breakers.queues
+        self.count_others: Callable[[str], int] = lambda service: 0
         self.notices = RoomNotices(state, locator.planner.breakers)
 
     def place(
         self, pending: PendingRequest, within: Constraints, resume: Callable[[Placed], None]
     ) -> Placed | Literal["queued"]:
         """Return where a request starts. If it is queued, `resume` gets that later."""
-        found = self.search(pending, within)
+        found = self._known_wait(pending) or self.search(pending, within)
         if found is None and pending.search.spillover is not None and not pending.attempts:
             return self._on_exhausted(pending, pending.search.spillover.refusal) or self.place(pending, within, resume)
         if not isinstance(found, Wait):
@@ -80,6 +87,7 @@ class Placement:
             rank=self._rank(pending),
             stay_ns=stay_ns,
             has_waited=pending.queued_ms * NS_PER_MS >= SHORT_NS if pending.may_spill else spillover.has_waited,
+            others=self.count_others(pending.flow.service) if self._may_recall(pending) else None,
         )
         if (refusal := self._queues.of(found.limiters).enqueue(waiter)) is not None:
             return self._refuse(pending, found, refusal)
@@ -88,12 +96,23 @@ class Placement:
 
     def _on_exhausted(self, pending: PendingRequest, refusal: ReplyFrame | None) -> ReplyFrame | None:
         """Return the refusal of the last backend. None if the request starts anew, because the full ones are gone."""
-        if refusal is None or not (pending.may_spill or refusal.shed == "full"):
+        if refusal is None or not (pending.may_spill or refusal.shed == "full" or self._may_recall(pending)):
+            if refusal is not None and pending.search.spillover is not None:  # it was recalled, and this node decides
+                pending.search.untry(pending.search.spillover.first)
             pending.search.spillover, pending.search.moved = None, ""
             return None
         if refusal.shed == "busy" and pending.previous is not None:
             self.notices.on_busy(pending.flow.service, pending.previous, ())
         return refusal
+
+    def _may_recall(self, pending: PendingRequest) -> bool:
+        """Return True if the sender has chosen this node for lack of another, and can take the request back."""
+        sender = None if pending.may_spill or pending.previous is None else self._state.member(pending.previous)
+        return (
+            sender is not None
+            and bool(pending.flow.hub or pending.flow.node)
+            and has_protocol(sender, BALANCERS_PROTOCOL)
+        )
 
     def _rank(self, pending: PendingRequest) -> float:
         return self._balancers.of(pending.flow.service).rank(self._state.now_ns, RequestView(pending))
@@ -106,7 +125,10 @@ class Placement:
         rtt_ns = min((it.rtt_ns for it in entries if it is not None and it.rtt_ns is not None), default=SHORT_NS)
         heads = self._queues.of(wait.limiters).waiters.heads()
         has_rivals = any(not it.stay_ns or it.kind != _lane(pending)[1] for it in heads)
-        return max(STAY_NS_MIN, rtt_ns, min(COMPETING_NS, pending.queued_ms * NS_PER_MS) if has_rivals else 0)
+        competing_ns = 0
+        if has_rivals or self.notices.has_others(pending.flow.service, pending.previous):
+            competing_ns = COMPETING_NS if pending.envelope.priority > 0 else pending.queued_ms * NS_PER_MS
+        return max(STAY_NS_MIN, rtt_ns, min(COMPETING_NS, competing_ns))
 
     def _resume(self, pending: PendingRequest, resume: Callable[[Placed], None], found: Placed | Refusal) -> None:
         assert pending.waiter is not None
@@ -125,6 +147,16 @@ class Placement:
         reply = pending.refusal(self._state.id, outcomes.FULL, f"{why}; retry later, or add instances", wait_ms)
         return structs.replace(reply, shed="busy" if refusal == "busy" else "full")
 
+    def _known_wait(self, pending: PendingRequest) -> Wait | None:
+        """Return the wait of the requests that a new one lines up behind, if they have many candidates."""
+        queue = self._queues.services.get(pending.flow.service)
+        if queue is None or not queue.length or pending.is_retry or pending.flow.key or not pending.search.is_new:
+            return None
+        wait = queue.waiters.waits.get(_lane(pending)[1])
+        if wait is None or not wait.is_common or len(wait.limiters) < MANY:
+            return None
+        return wait
+
     # one search
 
     def search(self, pending: PendingRequest, within: Constraints) -> Candidate | Limiter | Wait | None:
@@ -134,12 +166,19 @@ class Placement:
             if spillover.deferred and pending.waiter is not None and self._state.now_ns >= spillover.rest_ns:
                 pending.search.untry(spillover.deferred)
                 spillover.deferred = ()
+        if within.instances and pending.waiter is not None:
+            within.refresh(any(it.has_room for it in within.instances))
         if free := next((it for it in within.instances if self._has_room(pending, it)), None):
             return free
         eligible = self.eligible(pending, within)
         first = next(eligible, None)
         if first is None:
             return self._wait(pending, within, [])
+        if first.plan and first.plan.follows_shares and pending.waiter and len(pending.waiter.wait.limiters) >= MANY:
+            few = [first, *(it for it in eligible if it.limiter is not None and it.limiter.has_slot)]
+            if _view_of(first) and isinstance(found := self._ask_balancer(pending, within, iter(few)), Candidate):
+                return found
+            eligible = islice(self.eligible(pending, within), 1, None)
         find = self._first_with_room if _view_of(first) is None else self._ask_balancer
         return find(pending, within, chain((first,), eligible))
 
@@ -149,7 +188,7 @@ class Placement:
         for it in self._locator.candidates(pending.flow, "listing"):
             if it.key in avoid:  # a local hub may have passed the request on although it has healthy instances
                 is_surplus |= pending.flow.beyond_pool and it.key in pending.path and not it.is_last_resort
-            elif it.is_last_resort and not it.is_probe and (pending.search.needs_health or (is_surplus and it.backend)):
+            elif it.is_last_resort and not it.is_probe and _is_spared(pending, it, within, is_surplus=is_surplus):
                 continue
             elif (
                 within.accepts(it)
@@ -164,10 +203,10 @@ class Placement:
         """Choose among last resorts, or the routes to a target."""
         full: list[Candidate] = []
         for it in candidates:
-            if it.backend is None:
+            if it.limiter is None:
                 if not full:
                     return it
-            elif it.key not in within.exhausted and self._has_room(pending, it.backend.limiter):
+            elif it.key not in within.exhausted and self._has_room(pending, it.limiter):
                 return it
             else:
                 full.append(it)
@@ -219,13 +258,18 @@ class Placement:
                 break
             nearer = next(reversed(offered)).level + 1 if offered else 0
             for it in of_plan:
-                if it.backend is None:
+                if it.limiter is None:
                     continue
-                view, limiter = _view_of(it), it.backend.limiter
+                view, limiter = _view_of(it), it.limiter
                 is_withheld = it.key in within.exhausted or self._is_withheld(pending, limiter)
                 if view is not None and (nearer or is_withheld):
                     share = 0.0 if nearer else view.share
-                    view = structs.replace(view, level=nearer + view.level, share=share, _is_withheld=is_withheld)
+                    view = structs.replace(
+                        view,
+                        level=nearer + view.level,
+                        share=share,
+                        _slots=None if is_withheld else it.subset or it.backend,
+                    )
                 if view is not None:
                     offered[view] = it
                 elif it.is_probe and limiter.has_room and not is_withheld:
@@ -275,7 +319,7 @@ class Placement:
         ):
             pending.search.on_full(is_healthy=False).insists = True
             least = min(limiters, key=attrgetter("taken"))
-            return next((it for it in candidates if it.backend is not None and it.backend.limiter is least), least)
+            return next((it for it in candidates if it.limiter is least), least)
         if is_bound and not within.instances:
             return Wait(limiters, is_bound=True, is_common=not has_room and not pending.search.tried)
         counted = min(limiters, key=lambda it: (it.meter is None, it.waiting))
@@ -289,9 +333,16 @@ def _lane(pending: PendingRequest) -> tuple[object, object]:
     return (pending.path[0], pending.envelope.client), (pending.flow.kind, pending.path, not pending.id)
 
 
+def _is_spared(pending: PendingRequest, it: Candidate, within: Constraints, *, is_surplus: bool) -> bool:
+    """Return True if a last resort does not get a request. A listener may have seen only some instances of a hub."""
+    if it.backend is None:
+        return pending.search.needs_health and not within.instances
+    return pending.search.needs_health or is_surplus
+
+
 def _view_of(candidate: Candidate) -> CandidateView | None:
     return None if candidate.choice is None or candidate.is_last_resort else candidate.choice.view
 
 
 def _limiters(candidates: Sequence[Candidate]) -> list[Limiter]:
-    return list({it.backend.limiter: None for it in candidates if it.backend is not None})
+    return list({it.limiter: None for it in candidates if it.limiter is not None})

@@ -1,6 +1,6 @@
 """Builds the load balancer's plans from the service directory, and caches them."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Sequence
 from functools import partial
 from math import inf
 from typing import Literal, TypeAlias
@@ -19,6 +19,7 @@ from mpreg_node.features.requests.balancers import Balancers
 from mpreg_node.features.requests.breakers import FORGET_NS, Backend, CircuitBreakers
 from mpreg_node.features.requests.rendezvous import contenders
 from mpreg_node.features.requests.slow_start import Size, SlowStart, Source
+from mpreg_node.features.requests.subset_loads import SubsetLoad
 from mpreg_node.features.requests.subsets import Selection
 from mpreg_node.features.shared.bounded_cache import BoundedCache
 from mpreg_node.kernel.pool_stack import PoolStack
@@ -226,6 +227,8 @@ class Planner:
         if len(choices) > 1 or has_other_plans or any(choice.local is not None for choice in choices):
             for choice in choices:
                 self._attach_backend(service, choice, is_used=is_used)
+            if is_used and (selection.tags or selection.subset):
+                _attach_subsets(choices, (selection.tags, selection.subset))
         no_spill = is_leaf or demand.is_sticky or demand.scope in ("here", "below", "own")
         return BalancerPlan(choices, fallbacks, state.now_ns, no_spill=no_spill)
 
@@ -343,6 +346,14 @@ class Planner:
                 assert hub.services is not None
                 if hub.services.may_have(service) and (not demand.is_confined or hub.region == demand.region):
                     yield BackendChoice(name, (SEEN, inf, inf), hub.region, target=Target(hub=name, region=hub.region))
+
+
+def _attach_subsets(choices: Iterable[BackendChoice], subset: Hashable) -> None:
+    for it in choices:
+        if it.local is None and it.backend is not None:
+            it.subset = it.backend.subsets[subset] = it.backend.subsets.get(subset) or SubsetLoad(
+                it.backend.limiter.queue
+            )
 
 
 def _note_silence(backends: Iterable[Backend], now_ns: int) -> None:

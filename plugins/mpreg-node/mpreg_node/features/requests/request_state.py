@@ -134,6 +134,10 @@ class PendingRequest(Struct):
         has_others = backend is not None and len(backend.service.backends) > 1
         return has_others and self.flow.instance is None and not self.search.insists
 
+    def may_return(self, backend: Backend | None) -> bool:
+        """Return True if it may go to a `busy` backend again. A node without a choice passes the refusal on instead."""
+        return backend is not None or (self.previous is None and not self.may_spill)
+
     def waited_ms(self, now_ns: int) -> int:
         """Return `queued_ms` for the next hop."""
         return (

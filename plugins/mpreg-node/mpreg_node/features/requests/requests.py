@@ -517,9 +517,11 @@ class Requests(Feature):
         if error.shed or (backend is not None and pending.search.spillover is not None and attempt.to != HERE):
             keys = (attempt.to, backend.key) if backend is not None else (attempt.to,)
             is_healthy = backend is None or not backend.is_ejected
-            pending.search.on_refusal(self._state.now_ns, error, *keys, is_healthy=is_healthy, is_tracked=bool(backend))
-        if backend is not None and pending.search.spillover is not None:
-            backend.limiter.on_refusal(error.shed or "full", is_decline=bool(error.shed) and attempt.to == HERE)
+            pending.search.on_refusal(
+                self._state.now_ns, error, *keys, is_healthy=is_healthy, may_return=pending.may_return(backend)
+            )
+        if backend is not None and attempt.limiter is not None and pending.search.spillover is not None:
+            attempt.limiter.on_refusal(error.shed or "full", is_decline=bool(error.shed) and attempt.to == HERE)
             if error.shed and attempt.to == HERE and not backend.in_flight:
                 backend.on_failure(self._state.now_ns, f"it refuses although it is idle: {error.message}")
 

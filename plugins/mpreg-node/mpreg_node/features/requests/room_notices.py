@@ -36,10 +36,15 @@ class RoomNotices:
             self.timers.set((service, node), self._state.now_ns + REVIEW_NS)
         self._refused[service, node] = [it for it in limiters if not it.free_slots], self._state.now_ns
 
+    def has_others(self, service: str, node: NodeId | None) -> bool:
+        """Return True if requests for a service wait at another node than this one."""
+        return any(it == service and other != node for it, other in self._refused)
+
     def on_notice(self, source: NodeId, notice: RoomFrame) -> None:
         """Use a notice, or pass it on if this node has no choice."""
         if (backend := self._breakers.find(notice.service, source)) is not None:
-            backend.limiter.on_room(min(notice.slots, SLOTS_MAX))
+            for limiter in (backend.limiter, *(it.limiter for it in backend.subsets.values())):
+                limiter.on_room(min(notice.slots, SLOTS_MAX))
             return
         for service, node in [key for key in self._refused if key[0] == notice.service]:
             self._notify(service, node, notice.slots)

@@ -71,17 +71,17 @@ class Search(Struct):
         self.spillover = self.spillover or Spillover(keys, is_healthy)
         return self.spillover
 
-    def on_refusal(self, now_ns: int, refusal: ReplyFrame, *keys: str, is_healthy: bool, is_tracked: bool) -> None:
+    def on_refusal(self, now_ns: int, refusal: ReplyFrame, *keys: str, is_healthy: bool, may_return: bool) -> None:
         """Note the refusal of the backend with these keys. The caller should retry when the first one has room.
 
-        The request may return to a `busy` backend once its limiter, if it `is_tracked`, has room again.
+        If the request `may_return` to a `busy` backend, that one does not count as tried.
         """
         it = self.on_full(*keys, is_healthy=is_healthy)
         it.rest_ns = now_ns + REST_NS
         if not refusal.shed:
             it.deferred += keys
             return
-        if refusal.shed == "busy" and is_tracked and not it.insists:
+        if refusal.shed == "busy" and may_return:
             self.untry(keys)
         if it.refusal is None or it.refusal.shed == "busy" or refusal.retry_after_ms < it.refusal.retry_after_ms:
             it.refusal = refusal

@@ -63,6 +63,7 @@ class ServiceQueue:
         self.length = self.users = 0
         self._shedding = LoadShedding(self.state)
         self._waited_ns = self._review_ns = 0
+        self._rated: tuple[Wait | None, Throughput] = None, Throughput(0, 0)  # of the last arrival
         self._backlog = 0  # when the limits were last needed
 
     @property
@@ -93,15 +94,17 @@ class ServiceQueue:
     def enqueue(self, waiter: Waiter) -> Refusal | None:
         """Queue a request, or return why not."""
         now_ns, limiters = self.state.now_ns, waiter.wait.limiters
-        rate = Throughput.of(limiters)
+        is_shared = waiter.wait is self._rated[0] and self.length > 0
+        rate = self._rated[1] if is_shared else Throughput.of(limiters)
         if not self.length and now_ns - self._waited_ns > PAUSE_NS + rate.service_ns:
             for limiter in limiters:
                 limiter.samples = 0  # earlier requests may have been of another kind
             rate, self._backlog = Throughput.of(limiters), 0
-        self._waited_ns = now_ns
+        self._waited_ns, self._rated = now_ns, (waiter.wait, rate)
         self._shedding.review(rate, self.length)
         refusal = self._objection(waiter, rate)
-        self._note_demand(waiter, rate, refusal)
+        if not is_shared:
+            self._note_demand(waiter, rate, refusal)
         if refusal == "full":
             self._shedding.on_shed(waiter, rate, self.length)
         if refusal is not None:
@@ -115,7 +118,7 @@ class ServiceQueue:
             self._timers.set((self, None), now_ns if self.freed else self._review_ns)
         waiter.queued_ns, self.length = now_ns, self.length + 1
         self.waiters.add(waiter)
-        _count(waiter)
+        _count(waiter, () if is_shared else limiters)
         return None
 
     def _objection(self, waiter: Waiter, rate: Throughput) -> Refusal | None:
@@ -236,8 +239,8 @@ class ServiceQueue:
         counted.waiting -= 1  # a balancer sees the others
         found = waiter.search()
         if isinstance(found, Wait):
-            waiter.wait = found
-            _count(waiter)
+            waiter.wait = self.waiters.waits[waiter.kind] = found
+            _count(waiter, found.limiters)
             return False
         counted.waiting += 1
         if may_expire and self._is_late(waiter):
@@ -257,7 +260,7 @@ class ServiceQueue:
         return self._shedding.slack_ns(waiter, Throughput.of(waiter.wait.limiters)) <= 0
 
 
-def _count(waiter: Waiter) -> None:
+def _count(waiter: Waiter, wanted: Sequence[Limiter]) -> None:
     waiter.wait.limiters[0].waiting += 1
-    for limiter in waiter.wait.limiters:
+    for limiter in wanted:
         limiter.on_wanted()

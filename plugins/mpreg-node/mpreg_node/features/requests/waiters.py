@@ -44,6 +44,8 @@ class Waiter(Struct, eq=False):
     rank: float = 0
     stay_ns: int = 0
     has_waited: bool = False
+    others: int | None = None
+    """As in `recalls.py`, if its sender had no other choice."""
     queued_ns: int = 0
 
     @property
@@ -57,7 +59,7 @@ class Waiters:
 
     def __init__(self) -> None:
         self.kinds: Counter[Hashable] = Counter()
-        self._waits: dict[Hashable, Wait] = {}  # of the newest of each kind
+        self.waits: dict[Hashable, Wait] = {}  # the latest of each kind
         self._by_rank: dict[float, FairQueue[Waiter]] = {}
         self._ranks: list[float] = []  # one for each waiter, sorted
         self._served: Hashable = None  # the lane that had the last turn
@@ -77,10 +79,10 @@ class Waiters:
     def position(self, lane: Hashable, rank: float, limiters: Sequence[Limiter]) -> int:
         """Return the turn of a new waiter for these limiters. The next turn is 1."""
         position = bisect_left(self._ranks, rank) + self.of_rank(rank).position(lane)
-        if position == 1 or len(self.kinds) > SCANNED_MAX:
+        if position == 1 or (len(self.kinds) == 1 and self.of_rank(rank).count(lane)) or len(self.kinds) > SCANNED_MAX:
             return position
         own = set(limiters)
-        rivals = (count for kind, count in self.kinds.items() if not own.isdisjoint(self._waits[kind].limiters))
+        rivals = (count for kind, count in self.kinds.items() if not own.isdisjoint(self.waits[kind].limiters))
         return min(position, 1 + sum(rivals))
 
     def add(self, waiter: Waiter) -> None:
@@ -91,7 +93,7 @@ class Waiters:
             queue.set_turn(lane, is_next=True)
         insort(self._ranks, waiter.rank)
         self.kinds[waiter.kind] += 1
-        self._waits[waiter.kind] = waiter.wait
+        self.waits[waiter.kind] = waiter.wait
 
     def end_turn(self, waiter: Waiter) -> None:
         """Note that a waiter has had its turn."""
@@ -110,5 +112,5 @@ class Waiters:
         del self._ranks[bisect_left(self._ranks, waiter.rank)]
         self.kinds[waiter.kind] -= 1
         if not self.kinds[waiter.kind]:
-            del self.kinds[waiter.kind], self._waits[waiter.kind]
+            del self.kinds[waiter.kind], self.waits[waiter.kind]
         return True
