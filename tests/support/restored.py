@@ -44,6 +44,7 @@ class Frozen(Freezer):
         self._file, self._shared = io.BytesIO(), []
         super().__init__(self._file)
         self.dump(original)
+        self.clear_memo()  # it would keep the original alive
 
     def persistent_id(self, value):
         kind = type(value)

@@ -34,6 +34,11 @@ def slow_calls(calls):
         time.sleep(0.01)
 
 
+def calls_shorter_than_a_sample(calls):
+    for calls.running in range(1, 10_000):
+        time.sleep(0.001)
+
+
 def is_interrupted(work):
     calls, blocked = GuardedCalls(), []
     watchdog = BalancerWatchdog(calls, blocked.append)
@@ -47,7 +52,7 @@ def is_interrupted(work):
     return False
 
 
-@pytest.mark.parametrize("work", [loop, sleep, slow_calls])
+@pytest.mark.parametrize("work", [loop, sleep, slow_calls, calls_shorter_than_a_sample])
 def test_it_interrupts_the_main_thread_and_releases_the_signal(work):
     assert is_interrupted(work)
     assert signal.getsignal(signal.SIGURG) == signal.SIG_DFL

@@ -15,8 +15,8 @@ from mpreg_node.features.requests.balancer_guard import BalancerInterrupt, Guard
 
 SAMPLE_S = 0.1
 
-BLOCKED_SAMPLES = 10
-"""A balancer blocks if this many samples each find the same call as the sample before. Several slow calls add up."""
+BLOCKED_SAMPLES, SLOW_CALLS = 10, 20
+"""A balancer blocks if this many samples each find it in a call, and at most so many calls after the one before."""
 
 FORGIVEN = 0.1
 """Each other sample takes this much off the count, so that rare delays of the scheduler do not add up."""
@@ -62,10 +62,11 @@ class BalancerWatchdog:
         last, blocked = 0, 0.0
         while not self._stopped.wait(SAMPLE_S):
             call = self._calls.running
-            if call and call == last:
+            if call and call - last <= SLOW_CALLS:
                 blocked += CREATE_WEIGHT if self._calls.is_creating else 1
             else:
-                last, blocked = call, max(0.0, blocked - FORGIVEN)
+                blocked = max(0.0, blocked - FORGIVEN)
+            last = call or -SLOW_CALLS
             if blocked >= BLOCKED_SAMPLES:
                 blocked = 0.0
                 self._interrupt(call)

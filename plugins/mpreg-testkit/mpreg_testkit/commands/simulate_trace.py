@@ -7,15 +7,19 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from msgspec import structs
+
 from mpreg_cli.program.exits import fail, say
 from mpreg_cli.program.text import facts, table, to_json
 from mpreg_core import InvalidInputError
+from mpreg_node.plugins.discovery import load_plugins
+from mpreg_node.plugins.resolve import parse_selection
 from mpreg_testkit.commands.simulate_output import progress, write_report
 from mpreg_testkit.installed import installed_parts
 from mpreg_testkit.sim.comparison import side_by_side
 from mpreg_testkit.sim.latency import LatencyMatrix
 from mpreg_testkit.traces.formulas import terms_of
-from mpreg_testkit.traces.ideal import ideal_queue
+from mpreg_testkit.traces.ideal import WAIT_SHARE, ideal_queue
 from mpreg_testkit.traces.model import Request, Result, capacity_of, demand_of, spread_over
 from mpreg_testkit.traces.reader import DAY_S, read_trace
 from mpreg_testkit.traces.replay import Replay
@@ -98,15 +102,13 @@ class TraceCommand:
                 f"{late:,} of {len(requests):,} requests cost more than the timeout of {setup.timeout:g} s; "
                 "check `timeout`, and the unit of `columns.cost`"
             )
-        if setup.policy.get("balancer") and any(self.sides):
-            yield "the setup's `policy` names a balancer, which overrides any in --plugins and --compare"
 
     def _replays(self, setup: Setup, requests: Sequence[Request]) -> dict[str, list[Result]]:
         runs: dict[str, list[Result]] = {}
         for specs, parts in [(specs, installed_parts(*specs, config=self.config)) for specs in self.sides]:
             name = " ".join(specs) or "as configured"
             name += " again" if name in runs else ""
-            replay = Replay(requests, setup, parts, self.seed, self.latency)
+            replay = Replay(requests, _overridden(setup, specs), parts, self.seed, self.latency)
             with progress(name, has_lines=True) as on_progress:
                 runs[name] = replay.play(on_progress)
             for strategy, error in replay.failures.items():  # the figures would be those of its replacement
@@ -122,7 +124,7 @@ class TraceCommand:
             "instances": f"{len(instances):,} with {sum(it.slots for it in instances):,} slots in all",
             "load": f"{100 * load:,.1f} % of their capacity" if load else "-",
             "latency": f"until the {'first item' if setup.columns.first_item else 'reply'}",
-            "timeout": f"{setup.timeout:g} s",
+            "timeout": f"{setup.timeout:g} s; the ideal queue refuses after a wait of {WAIT_SHARE * setup.timeout:g} s",
         }
         if len(setup.regions) > 1:
             callers = Counter(it.region for it in requests).most_common()
@@ -138,6 +140,13 @@ class TraceCommand:
         pairs += [(flag, it) for flag, specs in zip(("plugins", "compare"), self.sides, strict=False) for it in specs]
         words = (word for flag, value in pairs if value is not None for word in (f"--{flag}", str(value)))
         return shlex.join(("mpreg", "simulate", *words, *self.latency_options))
+
+
+def _overridden(setup: Setup, specs: Sequence[str]) -> Setup:
+    """Return the setup without its policy's balancer if the flags name one. At a node, the policy would win."""
+    if all(family != "balancer" for _, family in parse_selection(specs, load_plugins())[0]):
+        return setup
+    return structs.replace(setup, policy={name: it for name, it in setup.policy.items() if name != "balancer"})
 
 
 def _share(text: str) -> float:

@@ -21,16 +21,16 @@ class Models(Services):
         self.began, self.ends, self.sent = {}, {}, []
 
     def add(self, *hubs, slots=1, speed=1, is_declared=True, **more):
-        names = self.place(*hubs, concurrency=slots if is_declared else None, **more)
-        for name in names:
+        for count, hub in enumerate(hubs, len(self.at)):
+            name = f"app-{count}"
 
             def begin(invoke, name=name):
                 number, cost = invoke.payload.split()
                 self.began[int(number)] = seconds(self.world.now_ns - self.sent[int(number)]), name
                 return float(cost) / speed
 
-            self.world.nodes[self.at[name]].applications[f"http://{name}"] = Application(slots, begin, self.world.later)
-        return names
+            self.world.nodes[hub].applications[f"http://{name}"] = Application(slots, begin, self.world.later)
+        return self.place(*hubs, concurrency=slots if is_declared else None, **more)
 
     def ask(self, cost, at=AT, then=0.0, timeout_s=20, **how):
         number = len(self.sent)

@@ -240,7 +240,15 @@ class Dispatcher:
             pending.hedge_ns = now_ns + pending.hedge_ms * NS_PER_MS * (HEDGE_HUBS if is_to_hub else 1)
         pending.search.tried += (member.id, candidate.key or member.id)
         to, hedge_ms = endpoint_of(member.address, "routing"), pending.hedge_ms if is_to_hub else 0
-        self._send(pending, to, hop.flow, hedge_ms=hedge_ms, may_spill=pending.has_choice(candidate.backend))
+        return_ms = self.placement.return_ns(pending) // NS_PER_MS if pending.may_spill and not candidate.backend else 0
+        self._send(
+            pending,
+            to,
+            hop.flow,
+            hedge_ms=hedge_ms,
+            return_ms=return_ms,
+            may_spill=pending.has_choice(candidate.backend),
+        )
         return Attempt(
             pending.id, now_ns, candidate.backend, to=member.id, pool=hop.stack.pool, subset=candidate.subset
         )
@@ -288,6 +296,7 @@ class Dispatcher:
         *,
         may_spill: bool,
         hedge_ms: int = 0,
+        return_ms: int = 0,
         route: tuple[Waypoint, ...] = (),
         is_shortcut: bool = False,
     ) -> None:
@@ -306,6 +315,7 @@ class Dispatcher:
             route=route,
             is_shortcut=pending.is_shortcut or is_shortcut,
             may_spill=may_spill,
+            return_ms=return_ms,
             failed_at=pending.failed_at,
             queued_ms=pending.queued_ms if pending.search.spillover is None else pending.waited_ms(self._state.now_ns),
         )

@@ -94,6 +94,7 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
     - `may_spill`: an earlier hop has another candidate, so the request is refused if it would wait long.
     - `failed_at`: the node whose handler failed it after a shortcut. The instances there do not get it again.
     - `queued_ms`: for how long earlier hops have found no room for it.
+    - `return_ms`: if the sender has no choice, its round trip to the node that has one.
     """
 
     id: Name
@@ -127,6 +128,7 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
     credit: int = 0
     priority: int = 0
     queued_ms: Natural = 0
+    return_ms: Natural = 0
 
     @staticmethod
     def of(
@@ -146,13 +148,14 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
         may_spill: bool = False,
         failed_at: str = "",
         queued_ms: int = 0,
+        return_ms: int = 0,
     ) -> "RequestFrame":
         """Return the frame that carries an envelope to the next hop, with the budget that is left."""
         return RequestFrame(
             id, flow.service, it.payload, path, hops_left, budget_ms, idempotent, flow.node, flow.instance, flow.hub,
             flow.region, flow.climb, flow.policy, hedge_ms, is_hedge, it.client, it.trace, flow.served_in, flow.zone,
             flow.beyond_pool, is_retry, route, is_shortcut, may_spill, failed_at, it.identity, it.headers,
-            flow.selection, it.credit, it.priority, queued_ms,
+            flow.selection, it.credit, it.priority, queued_ms, return_ms,
         )  # fmt: skip
 
     def envelope(self) -> RequestEnvelope:

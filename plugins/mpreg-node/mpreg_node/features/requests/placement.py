@@ -77,6 +77,7 @@ class Placement:
             return None
         spillover, view = pending.search.on_full(is_healthy=False), RequestView(pending)
         stay_ns = self._stay_ns(pending, found) if pending.may_spill else 0
+        is_narrowed = pending.flow.hub or pending.flow.node  # else it finds new instances from here
         waiter = Waiter(
             found,
             *_lane(pending),
@@ -87,7 +88,7 @@ class Placement:
             rank=self._rank(pending),
             stay_ns=stay_ns,
             has_waited=pending.queued_ms * NS_PER_MS >= SHORT_NS if pending.may_spill else spillover.has_waited,
-            others=self.count_others(pending.flow.service) if self._may_recall(pending) else None,
+            others=self.count_others(pending.flow.service) if is_narrowed and self._may_recall(pending) else None,
         )
         if (refusal := self._queues.of(found.limiters).enqueue(waiter)) is not None:
             return self._refuse(pending, found, refusal)
@@ -108,27 +109,28 @@ class Placement:
     def _may_recall(self, pending: PendingRequest) -> bool:
         """Return True if the sender has chosen this node for lack of another, and can take the request back."""
         sender = None if pending.may_spill or pending.previous is None else self._state.member(pending.previous)
-        return (
-            sender is not None
-            and bool(pending.flow.hub or pending.flow.node)
-            and has_protocol(sender, BALANCERS_PROTOCOL)
-        )
+        return sender is not None and has_protocol(sender, BALANCERS_PROTOCOL)
 
     def _rank(self, pending: PendingRequest) -> float:
         return self._balancers.of(pending.flow.service).rank(self._state.now_ns, RequestView(pending))
+
+    def return_ns(self, pending: PendingRequest) -> int:
+        """Return the round trip to the node at which a request would wait if this one refused it."""
+        for stack in self._state.stacks.values():
+            if (entry := stack.table.get(pending.previous or "")) is not None and entry.rtt_ns is not None:
+                return entry.rtt_ns + pending.return_ms * NS_PER_MS
+        return SHORT_NS
 
     def _stay_ns(self, pending: PendingRequest, wait: Wait) -> int:
         """Return how long a request waits here before it goes back to its sender."""
         if wait.is_bound:
             return BOUND_NS
-        entries = (stack.table.get(pending.previous or "") for stack in self._state.stacks.values())
-        rtt_ns = min((it.rtt_ns for it in entries if it is not None and it.rtt_ns is not None), default=SHORT_NS)
         heads = self._queues.of(wait.limiters).waiters.heads()
         has_rivals = any(not it.stay_ns or it.kind != _lane(pending)[1] for it in heads)
         competing_ns = 0
         if has_rivals or self.notices.has_others(pending.flow.service, pending.previous):
             competing_ns = COMPETING_NS if pending.envelope.priority > 0 else pending.queued_ms * NS_PER_MS
-        return max(STAY_NS_MIN, rtt_ns, min(COMPETING_NS, competing_ns))
+        return max(STAY_NS_MIN, self.return_ns(pending), min(COMPETING_NS, competing_ns))
 
     def _resume(self, pending: PendingRequest, resume: Callable[[Placed], None], found: Placed | Refusal) -> None:
         assert pending.waiter is not None
@@ -284,7 +286,16 @@ class Placement:
         is_behind = pending.waiter is None and limiter.is_wanted
         if is_behind and limiter in limiter.queue.freed:
             return True
-        return limiter.refusal != "" and not limiter.free_slots and (is_behind or self._is_resting(pending))
+        if not limiter.refusal:
+            return False
+        return self._is_too_far(pending, limiter) or (
+            not limiter.free_slots and (is_behind or self._is_resting(pending))
+        )
+
+    def _is_too_far(self, pending: PendingRequest, limiter: Limiter) -> bool:
+        """Return True if a request has spent half of its time, and a node may need longer than the rest."""
+        left_ns, waited_ns = pending.deadline_ns - self._state.now_ns, self._state.now_ns - pending.started_ns
+        return limiter.samples > 0 and left_ns < min(waited_ns, 2 * limiter.gap_ns * limiter.slots, BOUND_NS)
 
     def _is_resting(self, pending: PendingRequest) -> bool:
         return pending.search.spillover is not None and self._state.now_ns < pending.search.spillover.rest_ns
@@ -325,6 +336,7 @@ class Placement:
         counted = min(limiters, key=lambda it: (it.meter is None, it.waiting))
         limiters.remove(counted)
         is_special = pending.search.tried or pending.is_retry or within.instances or self._is_resting(pending)
+        is_special = is_special or any(it.refusal and self._is_too_far(pending, it) for it in (counted, *limiters))
         return Wait([counted, *limiters], is_common=not (has_room or is_special))
 
 

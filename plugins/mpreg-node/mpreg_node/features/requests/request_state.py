@@ -98,6 +98,7 @@ class PendingRequest(Struct):
     may_spill: bool = False
     failed_at: NodeId = ""
     queued_ms: int = 0
+    return_ms: int = 0
 
     state: CallState = "routing"
     sample: Caller | None = None

@@ -294,6 +294,7 @@ class Requests(Feature):
             route=frame.route,
             may_spill=frame.may_spill,
             queued_ms=frame.queued_ms,
+            return_ms=frame.return_ms,
         )
         if frame.is_retry:
             pending.is_retry, pending.failed_at = True, frame.failed_at
