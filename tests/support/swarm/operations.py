@@ -66,9 +66,14 @@ def _replaced(trouble: Trouble, step: "Step", rng: Random, hub: NodeHost, name: 
         return
     stack = hub.stack()
 
+    def is_needed() -> bool:
+        """The others may have left meanwhile. The guarantees then ask for this hub, or for `mpreg recover`."""
+        is_last = all(it.member.status == "left" for it in stack.table)
+        return [*stack.consensus.machine.voters()] == [hub.name] or (is_last and name != hub.name)
+
     def start() -> None:
         hub.kill()
-        if stack is None or [*stack.consensus.machine.voters()] != [hub.name]:  # the others may have left meanwhile
+        if stack is None or not is_needed():
             hub.wipe()
             hub.name = name
         hub.start()
