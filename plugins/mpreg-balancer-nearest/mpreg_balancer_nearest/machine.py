@@ -56,6 +56,7 @@ class NearestBalancer:
     def __init__(self, context: BalancerContext) -> None:
         self._turn = context.rng.random()
         self._speeds = Speeds()
+        self._last: Turns | None = None
         self._tables: list[Turns] = []  # the last one used is the first
 
     def rank(self, now_ns: int, request: BalancerRequest) -> float:
@@ -68,8 +69,8 @@ class NearestBalancer:
         """Return the candidate whose turn it is, or a better one."""
         if request.key:
             return by_key(now_ns, request, candidates)
-        if not self._tables or (turns := self._tables[0]).candidates is not candidates:
-            turns = self._turns_of(candidates)
+        if (turns := self._last) is None or turns.candidates is not candidates:
+            turns = self._last = self._turns_of(candidates)
         turn = self._turn = (self._turn + GOLDEN) % 1.0
         choice = candidates[bisect_right(turns.bounds, turn)]
         if choice.state != "free":

@@ -134,7 +134,8 @@ class BalancerPlan:
         accounts = (it.backend.service for level in self.levels for it in level if it.backend is not None)
         self.health: ServiceHealth | None = next(accounts, None)
         self.until_ns = 0
-        self.balancer: BalancerRunner | None = None
+        self._choose: Callable[..., object] | None = None  # of a balancer that follows the shares
+        self._is_used = False
         self.follows_shares = True
         self.choice_of: dict[object, BackendChoice] = {}
         self._views: tuple[CandidateView, ...] = ()
@@ -142,7 +143,8 @@ class BalancerPlan:
 
     def use(self, balancer: BalancerRunner, here: Region, now_ns: int, *, follows_shares: bool) -> None:
         """Give a plan with backends its balancer. `choice_of` then maps each view to its choice."""
-        self.balancer, self.follows_shares = balancer, follows_shares
+        self._choose = balancer.choose if follows_shares else None
+        self.follows_shares, self._is_used = follows_shares, True
         shares, views = dict(zip(self.picks, self.shares, strict=True)), []
         for level, choices in enumerate(self.levels[: self._available]):
             for it in choices:
@@ -177,7 +179,7 @@ class BalancerPlan:
         """Yield all choices, the nearest first. Last resorts take turns."""
         yield from chain(*self.levels[: self._available])
         for level in self.levels[self._available :]:
-            start = int(self.health.turn * 1e6) % len(level) if self.balancer and self.health else 0
+            start = int(self.health.turn * 1e6) % len(level) if self._is_used and self.health else 0
             yield from (*level[start:], *level[:start])
 
     def pick(self, request: Routed, now_ns: int) -> BackendChoice | None:
@@ -195,9 +197,9 @@ class BalancerPlan:
             health.turn = (health.turn + STEP) % 1.0
             if (probe := self._next_probe(health, _caller_of(request), now_ns)) is not None or not self._views:
                 return probe
-        if self.balancer is None or not self.follows_shares:
+        if self._choose is None:
             return None
-        choice = self.choice_of.get(self.balancer.choose(now_ns, RequestView(request), self._views))
+        choice = self.choice_of.get(self._choose(now_ns, RequestView(request), self._views))
         if choice is None or choice.backend is None or not (health.failing or choice.backend.skips):
             return choice
         other = self.overrule(choice, request, now_ns)
@@ -212,10 +214,10 @@ class BalancerPlan:
 
     def pick_among(self, ranked: Sequence[BackendChoice], request: Routed, now_ns: int) -> BackendChoice:
         """As `pick`, for a request with a key, among the choices of one level in that key's order."""
-        if len(ranked) == 1 or ranked[0].view is None or self.balancer is None or not self.follows_shares:
+        if len(ranked) == 1 or ranked[0].view is None or self._choose is None:
             return ranked[0]
         views = list(map(attrgetter("view"), ranked))
-        return self.choice_of.get(self.balancer.choose(now_ns, RequestView(request), views), ranked[0])
+        return self.choice_of.get(self._choose(now_ns, RequestView(request), views), ranked[0])
 
     def overrule(self, choice: BackendChoice, request: Routed, now_ns: int) -> BackendChoice:
         """Return the balancer's choice, or another one if that is silent, or keeps failing this caller."""

@@ -472,26 +472,23 @@ class Locator:
 
     def _candidate(self, flow: FlowKey, demand: Demand, plan: BalancerPlan, choice: BackendChoice) -> Candidate:
         """Return a choice of the plan for `demand` as a candidate."""
-        backend = choice.backend
-        if choice.local is not None:
-            found = _local_candidate(flow, choice.local, backend)
-        else:
-            sent = self._narrowed(flow, choice, demand)
-            if (
-                choice.is_uplink and choice.region and not plan.follows_shares
-            ):  # the hub above may have another balancer
-                sent = structs.replace(sent, served_in=choice.region)
-            found = Candidate(sent, choice.target, is_known=choice.is_known, key=choice.key, backend=backend)
-        return structs.replace(
-            found,
+        backend, local, target, view = choice.backend, choice.local, choice.target, choice.view
+        if local is None:
+            flow = self._narrowed(flow, choice, demand)
+            if choice.is_uplink and choice.region and not plan.follows_shares:
+                flow = structs.replace(flow, served_in=choice.region)  # the hub above may have another balancer
+        elif local.node:
+            flow, target = _at_its_node(flow, local)
+        return Candidate(
+            flow, target, local, choice.is_known, choice.key, backend,
+            is_last_resort=view is None and (not choice.weight or backend is None or backend.is_ejected),
             region=choice.region,
-            is_last_resort=not choice.weight or backend is None or backend.is_ejected,
             plan=plan,
             choice=choice,
             subset=choice.subset,
             limiter=None if backend is None else (choice.subset or backend).limiter,
-            needs_placement=choice.view is not None and not (plan.follows_shares and choice.view.share),
-        )
+            needs_placement=view is not None and not (plan.follows_shares and view.share),
+        )  # fmt: skip
 
     def _narrowed(self, flow: FlowKey, choice: BackendChoice, demand: Demand) -> FlowKey:
         """Return the key with this node's choice filled in for the next hop."""
@@ -512,8 +509,10 @@ def _as_text(labels: Labels) -> str:
 
 
 def _local_candidate(flow: FlowKey, local: LocalInstance, backend: Backend | None) -> Candidate:
-    limiter = None if backend is None else backend.limiter
-    if local.node:
-        sent = structs.replace(flow, node=local.node, instance=None)
-        return Candidate(sent, Target(node=local.node), local, key=local.key, backend=backend, limiter=limiter)
-    return Candidate(flow, None, local, key=local.key, backend=backend, limiter=limiter)
+    sent, target = _at_its_node(flow, local) if local.node else (flow, None)
+    return Candidate(sent, target, local, key=local.key, backend=backend, limiter=backend.limiter if backend else None)
+
+
+def _at_its_node(flow: FlowKey, local: LocalInstance) -> tuple[FlowKey, Target]:
+    """Return the key and the target for an application that a member serves."""
+    return structs.replace(flow, node=local.node, instance=None), Target(node=local.node)
