@@ -49,6 +49,8 @@ class Pending(Struct):
     timeout_ns: int
     answered_ns: int = 0
     code: str = ""
+    sent_ns: int = 0
+    """When its last attempt began, until the response is complete."""
 
     @property
     def waited_ns(self) -> int:

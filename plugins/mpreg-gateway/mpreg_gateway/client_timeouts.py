@@ -43,7 +43,7 @@ class ClientTimeouts:
         return it.timeout_ns if it and (caller in it.callers or len(it.callers) >= CALLERS_MIN) else NEVER_NS
 
     def on_disconnect(self, service: str, caller: str, waited_ns: int, now_ns: int) -> None:
-        """Note that a client has left before the response began."""
+        """Note that a client has given up."""
         if waited_ns >= TIMEOUT_NS_MIN:
             it = self._estimates.setdefault(service, Estimate())
             it.samples.append((caller, waited_ns))

@@ -120,11 +120,19 @@ class Proxy:
                 search.restart()
             else:
                 self._waiter.on_response(request.service, began_ns)
+                pending.sent_ns = 0
                 return
             finally:
-                if not client.status and client.stream.is_ended and request.timeout_ms is None:
-                    now_ns = time.monotonic_ns()
-                    self._client_timeouts.on_disconnect(request.service, client.peer[0], now_ns - began_ns, now_ns)
+                if client.stream.is_ended and request.timeout_ms is None:
+                    self._note_disconnect(pending)
+
+    def _note_disconnect(self, pending: Pending) -> None:
+        """Learn a client's timeout if it had no response, or leaves one for which it has mostly waited in the queue."""
+        client, now_ns = pending.client, time.monotonic_ns()
+        if not client.status or 2 * pending.sent_ns > pending.began_ns + now_ns:
+            self._client_timeouts.on_disconnect(
+                pending.request.service, client.peer[0], now_ns - pending.began_ns, now_ns
+            )
 
     async def _await_route(self, pending: Pending) -> bool:
         """Return True after a pause if a request without a route should pick again."""
@@ -171,7 +179,8 @@ class Proxy:
         while True:
             reserved = self._reserved.pop(pending.client, None)
             local, ticket = reserved or await search.next()
-            attempt = HttpAttempt(self._attempts, local, pending, was_retried, ticket, time.monotonic_ns())
+            pending.sent_ns = time.monotonic_ns()
+            attempt = HttpAttempt(self._attempts, local, pending, was_retried, ticket, pending.sent_ns)
             try:
                 if pending.client.permit is not None:
                     pending.client.permit.reach(ticket.service)

@@ -6,6 +6,7 @@ import trial_balancers
 from http_peers import response
 from real_nodes import until
 
+from mpreg_gateway.client_timeouts import ClientTimeouts
 from mpreg_gateway.leases import Leases
 from mpreg_node.plugins.discovery import load_plugins
 
@@ -103,3 +104,21 @@ async def test_waiting_requests_find_the_room_behind_a_hub_with_many_full_instan
         await until(lambda: waiting(it) == 4)
         late = await blocked(it, "late", concurrency=50)
         await until(lambda: len(late.requests) == 4)
+
+
+async def test_a_client_that_leaves_a_stream_just_after_its_wait_shows_its_timeout(site, monkeypatch):
+    async def head(peer, request):
+        await peer.send(b"HTTP/1.1 200 X\r\nTransfer-Encoding: chunked\r\n\r\n")
+
+    waits = []
+    monkeypatch.setattr(ClientTimeouts, "on_disconnect", lambda self, *given: waits.append(given))
+    async with site("own") as it:
+        (await blocked(it, "a", streams=1)).handle = head
+        await (running := await send(it)).head()
+        late = await send(it)
+        await it.ask("slow", fields="X-Mpreg-Timeout-Ms: 3000\r\n")
+        await running.stream.aclose()
+        await late.head()
+        await late.stream.aclose()
+        await until(lambda: not it.gateway.api.feature("gateway").in_flight)
+        assert len(waits) == 1

@@ -5,7 +5,6 @@ it has swapped to, else the configured one. mpreg's own services always have the
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from random import Random
 from typing import Any, TypeAlias
 
 from msgspec import Struct, ValidationError, convert
@@ -98,17 +97,17 @@ class Balancers(Feature):
     def _create(self, service: str) -> BalancerRunner:
         selected = self._selected(service)
         if selected.is_default or selected.has_failed(service.removeprefix(BODY)):
-            return default_balancer(self.context(service, self._rng))
+            return default_balancer(self.context(service, is_default=True))
         return BalancerGuard(self._state, self.calls, selected, self.context(service))
 
-    def context(self, service: str, rng: Random | None = None) -> BalancerContext:
+    def context(self, service: str, *, is_default: bool = False) -> BalancerContext:
         """Return the context for a new machine."""
         state = self._state
         return BalancerContext(
             service=service.removeprefix(BODY),
             node=state.id,
             region=state.settings.region,
-            rng=rng or state.stream("balancer", service, str(state.now_ns)),
+            rng=self._rng if is_default else state.stream("balancer", service, str(state.now_ns)),
             now_ns=state.now_ns,
         )
 
