@@ -29,7 +29,6 @@ from mpreg_node.features.requests.hold_policy import HoldPolicy
 from mpreg_node.features.requests.listener_searches import ListenerSearches
 from mpreg_node.features.requests.locator import Locator
 from mpreg_node.features.requests.picker import Picker
-from mpreg_node.features.requests.recalls import Recalls
 from mpreg_node.features.requests.requests import Requests
 from mpreg_node.features.requests.splits import Splits
 from mpreg_node.features.requests.suggestions import Suggestions
@@ -91,10 +90,8 @@ class NodeCore(Kernel):
         hold_policy = HoldPolicy(state, self.uplink, self.directory)
         self.requests = Requests(state, locator, hold_policy, Suggestions(state, self.directory), services.serving)
         placement = self.requests.dispatcher.placement
-        self.picker = Picker(state, self.directory, locator, self.requests.parts.attempts, placement)
+        self.picker = Picker(state, self.directory, locator, self.requests.parts.attempts, placement.chooser)
         self.searches = ListenerSearches(state, self.picker, placement, locator.planner.breakers, self.directory)
-        recalls = Recalls(state, self.directory, locator.planner.breakers.queues)
-        placement.count_others = recalls.count_others
         self.decisions = Decisions(state, self.replication)
         self.rollback = Rollback(state, self.replication, self.decisions)
         self.compaction = Compaction(state, self.replication, self.decisions, self.rollback)
@@ -116,7 +113,7 @@ class NodeCore(Kernel):
             self.registrations, self.directory, self.registry, self.takeover, self.owners, stranded,
             self.messages.fanout.propagation, self.messages, self.requests,
             self.clients, self.succession, self.round_trips, self.failback, self.id_conflicts,
-            self.handoff, self.tables, self.probes, self.picker, recalls, splits, self.balancers, self.puts,
+            self.handoff, self.tables, self.probes, self.picker, placement.recalls, splits, self.balancers, self.puts,
         ):  # fmt: skip
             self.add(feature)
         self.plugin_features: dict[str, Feature] = {}

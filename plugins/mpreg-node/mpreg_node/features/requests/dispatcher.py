@@ -17,10 +17,11 @@ from mpreg_node.compat.peers import has_metadata
 from mpreg_node.features.registry.instances import HANDLER
 from mpreg_node.features.requests.admission import AdmissionControl
 from mpreg_node.features.requests.attempt import HERE, Attempt, ConnectedClient
+from mpreg_node.features.requests.chooser import Constraints
 from mpreg_node.features.requests.frames import CancelFrame, FlowKey, ReplyFrame, RequestFrame, Waypoint
 from mpreg_node.features.requests.locator import Candidate, Locator
 from mpreg_node.features.requests.next_hop import NextHop, next_hop
-from mpreg_node.features.requests.placement import Constraints, Placed, Placement
+from mpreg_node.features.requests.placement import Placed, Placement
 from mpreg_node.features.requests.request_state import PendingRequest
 from mpreg_node.features.requests.shortcuts import Shortcuts
 from mpreg_node.kernel.actions import Abandon, Invoke

@@ -11,12 +11,13 @@ from mpreg_client.wire import outcomes
 from mpreg_core.units import NS_PER_MS
 from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.requests.breakers import Backend, CircuitBreakers
+from mpreg_node.features.requests.chooser import Constraints
 from mpreg_node.features.requests.frames import ReplyFrame, RequestFrame
 from mpreg_node.features.requests.limiter import Limiter, Shed
 from mpreg_node.features.requests.locator import Candidate
 from mpreg_node.features.requests.picker import Picker
 from mpreg_node.features.requests.picks import Pick, leads_to_http
-from mpreg_node.features.requests.placement import Constraints, Placed, Placement
+from mpreg_node.features.requests.placement import Placed, Placement
 from mpreg_node.features.requests.remote_limits import RemoteInstance
 from mpreg_node.features.requests.request_state import PendingRequest
 from mpreg_node.features.requests.search import Search

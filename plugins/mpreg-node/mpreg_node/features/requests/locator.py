@@ -124,7 +124,7 @@ class Locator:
         self._policy = lru_cache(POLICIES_MAX)(lambda kind, service, moment: policy_of(kind, service))
         self._uplink = uplink
         self.splits = splits
-        self._directory = directory
+        self.directory = directory
         self.planner = Planner(state, directory, balancers)
         self._routes: dict[FlowKey, CachedRoute] = {}
         self._routes_until_ns = 0
@@ -188,7 +188,7 @@ class Locator:
 
     def lacks_breakdowns(self, flow: FlowKey) -> bool:
         """Ask the other hubs for what a request's tags and key need. Return True if it should wait for that."""
-        state, directory, selection = self._state, self._directory, flow.selection
+        state, directory, selection = self._state, self.directory, flow.selection
         if selection is None:
             return False
         wanted = flow.service, selection.tags, selection.key != 0
@@ -250,7 +250,7 @@ class Locator:
 
     def why_not(self, flow: FlowKey, reason: str = "") -> str:
         """Explain why a request has no candidate, or no route to one. `reason` is that of the last router."""
-        if flow.is_open and (why := unavailable(self._directory.groups(flow.service))):
+        if flow.is_open and (why := unavailable(self.directory.groups(flow.service))):
             return f"{flow.service!r} cannot be served: {why}"
         if flow.selection is not None and flow.selection.tags and (why := self._unmatched(flow, flow.selection)):
             return why
@@ -268,7 +268,7 @@ class Locator:
                 return (
                     f"{where}, and its failover policy ({FAILOVER.prefix}{flow.service}) allows no live cluster there"
                 )
-            if not any(group.capacity for group in self._directory.groups(flow.service) if group.live):
+            if not any(group.capacity for group in self.directory.groups(flow.service) if group.live):
                 return f"{flow.service!r} is registered without an endpoint, so it takes no requests"
             return f"{where}, but no remaining instance can take the request"
         return f"no known instance of {flow.service!r}"
@@ -276,7 +276,7 @@ class Locator:
     def _unmatched(self, flow: FlowKey, selection: Selection) -> str:
         """Say if a service has instances, but none that is live and has the request's tags."""
         wanted = Selection(selection.tags)
-        groups = self._directory.groups(flow.service, wanted.dimensions)
+        groups = self.directory.groups(flow.service, wanted.dimensions)
         if not groups or any(len(it.labels) < len(wanted.tags) for it in groups if it.live):
             return ""
         if matching := [it for it in groups if wanted.has(it.labels)]:
@@ -287,7 +287,7 @@ class Locator:
 
     def regions(self, service: str) -> list[Region]:
         """Return the regions with live instances. An instance counts in its own region, whichever hub it is below."""
-        return sorted({group.region for group in self._directory.groups(service) if group.live})
+        return sorted({group.region for group in self.directory.groups(service) if group.live})
 
     def failover(self, flow: FlowKey) -> Failover | None:
         """Return the service's failover policy, unless the request is already narrowed to an instance or hub.
@@ -314,7 +314,7 @@ class Locator:
         elif flow.node == me:
             yield from self._here(flow, purpose)
         elif flow.node is not None:
-            if not flow.service.startswith(INTERNAL) and self._directory.is_instance(flow.node):
+            if not flow.service.startswith(INTERNAL) and self.directory.is_instance(flow.node):
                 yield from self._to_instance(structs.replace(flow, node=None, instance=flow.node), purpose)
             else:
                 yield from self._to_node(flow, flow.node)
@@ -329,7 +329,7 @@ class Locator:
 
     def _here(self, flow: FlowKey, purpose: Purpose) -> Iterator[Candidate]:
         """Yield the local candidates of a request that names this node. The driver reports a missing handler."""
-        if flow.service.startswith(INTERNAL) or not self._directory.instances.of(flow.service):
+        if flow.service.startswith(INTERNAL) or not self.directory.instances.of(flow.service):
             yield Candidate(flow, key=HANDLER)
         else:
             region, kind = self._state.settings.region, flow.selection and flow.selection.kind
@@ -353,17 +353,17 @@ class Locator:
         """
         takes_any = not self._state.settings.authorization.roles
         state, name = self._state, flow.instance or ""
-        for service, local in self._directory.instances.named(name):
+        for service, local in self.directory.instances.named(name):
             is_asked = service == flow.service or (takes_any and local.kind == "application")
             if is_asked and local.takes_requests and not flow.service.startswith(INTERNAL):
                 is_counted = purpose is not None and service == flow.service
                 backend = self.planner.local_backend(service, local) if is_counted else None
                 yield _local_candidate(flow, local, backend)
         is_narrowed = flow.hub == state.id
-        if not (takes_any or is_narrowed) and self._directory.is_node(name):
+        if not (takes_any or is_narrowed) and self.directory.is_node(name):
             # The hub below knew only an instance of this name. Any team can choose one, so the node comes first.
             yield from self._to_node(structs.replace(flow, node=name, instance=None), name)
-        for stack, member, _ in self._directory.holders(name):
+        for stack, member, _ in self.directory.holders(name):
             if is_narrowed and stack.tier != state.lower:
                 continue
             if member.id == name:
@@ -389,7 +389,7 @@ class Locator:
             scope = "below"
         elif flow.beyond_pool:
             scope = "beyond"
-        elif flow.is_own and not flow.key and self._directory.instances.has(flow.service, HANDLER):
+        elif flow.is_own and not flow.key and self.directory.instances.has(flow.service, HANDLER):
             scope = "own"
         is_zone_final = scope == "below" or (scope == "beyond" and flow.key)
         zone = flow.zone or ("" if is_zone_final else state.settings.tags.get(ZONE, ""))
@@ -410,7 +410,7 @@ class Locator:
         return not usable or (failover is not None and usable.isdisjoint(failover.regions(here)))
 
     def _groups(self, service: str, demand: Demand) -> list[InstanceGroup]:
-        return demand.selected(self._directory.groups(service, demand.dimensions))
+        return demand.selected(self.directory.groups(service, demand.dimensions))
 
     def _with_policy(self, flow: FlowKey, purpose: Purpose, demand: Demand, policy: Failover) -> Iterator[Candidate]:
         """Yield candidates under a failover policy. The first hub picks the region, and the hubs above keep it."""

@@ -19,12 +19,13 @@ from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.requests.attempt import Attempt
 from mpreg_node.features.requests.breakers import Backend, Result
+from mpreg_node.features.requests.chooser import Chooser
 from mpreg_node.features.requests.frames import FlowKey, RequestFrame
 from mpreg_node.features.requests.locator import Candidate, Locator
 from mpreg_node.features.requests.open_attempts import OpenAttempt, OpenAttempts
 from mpreg_node.features.requests.overload_counts import ShedOutcome
 from mpreg_node.features.requests.picks import Pick, Picks
-from mpreg_node.features.requests.placement import BOUND_NS, Placement
+from mpreg_node.features.requests.placement import BOUND_NS
 from mpreg_node.features.requests.remote_limits import RemoteInstance, RemoteLimits
 from mpreg_node.features.requests.replies import count_call
 from mpreg_node.features.requests.reported_streams import LEASE_NS, ReportedStreams
@@ -67,9 +68,9 @@ class Picker(Feature):
     """
 
     def __init__(
-        self, state: NodeState, directory: Directory, locator: Locator, attempts: OpenAttempts, placement: Placement
+        self, state: NodeState, directory: Directory, locator: Locator, attempts: OpenAttempts, chooser: Chooser
     ) -> None:
-        self.picks = Picks(state, locator, placement)
+        self.picks = Picks(state, locator, chooser)
         self._leases: dict[tuple[NodeId, str], int] = {}  # the numbers of their claims, by holder and id
         self._expiries: TimerQueue[tuple[NodeId, str]] = TimerQueue(self._expire_leases)
         self._attempts = attempts

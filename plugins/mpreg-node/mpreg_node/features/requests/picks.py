@@ -5,10 +5,10 @@ from typing import NamedTuple, TypeAlias
 from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_client.wire.outcomes import too_old
 from mpreg_node.compat.peers import has_metadata
+from mpreg_node.features.requests.chooser import Chooser, Constraints
 from mpreg_node.features.requests.frames import RequestFrame
 from mpreg_node.features.requests.locator import Candidate, Locator
 from mpreg_node.features.requests.next_hop import next_hop
-from mpreg_node.features.requests.placement import Constraints, Placement
 from mpreg_node.features.requests.request_state import PendingRequest
 from mpreg_node.kernel.state import NodeState
 
@@ -41,8 +41,8 @@ class Pick(NamedTuple):
 class Picks:
     """The picks of one node."""
 
-    def __init__(self, state: NodeState, locator: Locator, placement: Placement) -> None:
-        self._state, self._locator, self._placement = state, locator, placement
+    def __init__(self, state: NodeState, locator: Locator, chooser: Chooser) -> None:
+        self._state, self._locator, self._chooser = state, locator, chooser
 
     def direct(self, request: PendingRequest, listener: str) -> tuple[Pick, Candidate] | None:
         """Return the pick of a new request, if that is its first candidate, and has room."""
@@ -62,11 +62,9 @@ class Picks:
             return direct
         within, reason = Constraints(leads_to_http), ""
         while True:
-            found = self._placement.search(request, within)
+            found = self._chooser.search(request, within)
             request.search.spillover = None
-            if not isinstance(found, Candidate) and not (
-                found := next(self._placement.eligible(request, within), None)
-            ):
+            if not isinstance(found, Candidate) and not (found := next(self._chooser.eligible(request, within), None)):
                 return self.why_not(request, reason)
             if not isinstance(pick := self.of(found, request, listener), str):
                 return pick, found
@@ -101,7 +99,7 @@ class Picks:
 
     def why_not(self, request: PendingRequest, reason: str) -> str:
         """Explain why a request has no pick. `reason` is that of the last candidate without a route."""
-        if any(not leads_to_http(it) for it in self._placement.eligible(request, Constraints(bool))):
+        if any(not leads_to_http(it) for it in self._chooser.eligible(request, Constraints(bool))):
             return f"no healthy instance of {request.flow.service!r} has an HTTP endpoint"
         return self._locator.why_not(request.flow, reason)
 
