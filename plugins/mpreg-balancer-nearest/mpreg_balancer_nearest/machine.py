@@ -84,6 +84,7 @@ class NearestBalancer:
     def _turns_of(self, candidates: Sequence[BalancerCandidate]) -> Turns:
         found = next((it for it in self._tables if it.candidates is candidates), None) or Turns(candidates)
         self._tables = [found, *(it for it in self._tables if it is not found)][:TABLES_MAX]
+        self._speeds.keep([it.candidates for it in self._tables])
         return found
 
     def _among_peers(

@@ -1,7 +1,10 @@
 """Tells faster candidates from those that have only had cheaper requests."""
 
+from collections.abc import Sequence
+
 from msgspec import Struct
 
+from mpreg_balancer_nearest.comparison import LONG_NS
 from mpreg_core import NS_PER_MS, BalancerCandidate
 
 SLOWER, NOTABLE_NS = 1.25, 20 * NS_PER_MS
@@ -10,7 +13,7 @@ SLOWER, NOTABLE_NS = 1.25, 20 * NS_PER_MS
 KEPT_MIN = 0.1
 """A slower candidate keeps this fraction of its turns, so that its latency stays known."""
 
-SAMPLES_MAX, CANDIDATES_MAX = 32, 4_096
+SAMPLES_MAX = 32
 
 
 class Mean(Struct):
@@ -36,13 +39,19 @@ class Speeds:
         own_ns, other_ns = self._mean_ns(it), self._mean_ns(other)
         if not 0 < SLOWER * other_ns < own_ns - NOTABLE_NS or other.weight * other.ramp < it.weight:
             return False
+        if it.rtt_ns and other_ns < LONG_NS:  # a hub that lost turns for a few costly calls would look like an outlier
+            return False
         if other.limit is None and other.in_flight / other.weight > it.in_flight / it.weight:
             return False
         return other.latency_ns < it.latency_ns and draw > max(KEPT_MIN, (SLOWER * other_ns / own_ns) ** 4)
 
+    def keep(self, known: Sequence[Sequence[BalancerCandidate]]) -> None:
+        """Forget the candidates that are gone, once they are the majority."""
+        if len(self._means) > 2 * sum(map(len, known)):
+            ids = {it.id for candidates in known for it in candidates}
+            self._means = {name: it for name, it in self._means.items() if name in ids}
+
     def _mean_ns(self, it: BalancerCandidate) -> float:
-        if len(self._means) > CANDIDATES_MAX:
-            self._means.clear()
         mean = self._means.get(it.id) or self._means.setdefault(it.id, Mean())
         if (latency_ns := it.latency_ns) != mean.last_ns:
             mean.last_ns, mean.samples = latency_ns, min(SAMPLES_MAX, mean.samples + 0.5)

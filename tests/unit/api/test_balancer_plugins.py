@@ -1,6 +1,7 @@
 """Balancers of plugins in running nodes: requests obey them, and are served if they fail."""
 
 import re
+import sys
 import threading
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -29,7 +30,9 @@ CHEAPEST = {"strategy": "cheapest", **OPTIONS}
 def plugins(monkeypatch):
     monkeypatch.syspath_prepend(ROOT / "contrib/mpreg-balancer-cheapest")
     extra = [("last", trial_balancers), ("cheapest", import_module("mpreg_balancer_cheapest.plugin"))]
-    return load_plugins(extra=extra, block=["mpreg-balancer-cheapest"])
+    yield load_plugins(extra=extra, block=["mpreg-balancer-cheapest"])
+    for name in [it for it in sys.modules if it.startswith("mpreg_balancer_cheapest")]:
+        del sys.modules[name]  # recordings of later tests would list it
 
 
 async def echo(request):

@@ -307,7 +307,7 @@ PUT = {"policy": "lww", "if_version": "v1", "if_absent": True, "ttl": 60.0, "eph
          "request",
          ("s", b"\0",
           {"target": None, "timeout": 5.0, "idempotent": True, "hedge": 0.2, "trace": "", "identity": None,
-           "headers": None, "tags": None, "key": None})),
+           "headers": None, "tags": None, "key": None, "priority": 0, "wait_for_ready": False})),
         ("POST", "/api/messages", {"topic": "t", "at_least_once": True}, "publish",
          ("t", None, {"at_least_once": True, "allow_no_receivers": False, "headers": None, "identity": None})),
         ("POST", "/api/messages", {"topic": "t", "allow_no_receivers": True}, "publish",

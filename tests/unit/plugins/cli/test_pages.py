@@ -15,6 +15,8 @@ import yaml
 from command_line import reference
 from typer.core import TyperGroup
 
+from mpreg_testkit.traces.setup import read_setup
+
 ROOT = Path(__file__).resolve().parents[4]
 PAGES = {
     str(path.relative_to(ROOT)): path.read_text(encoding="utf-8")
@@ -81,7 +83,10 @@ def test_a_page_works_as_printed(name, ask, tmp_path, monkeypatch):
     monkeypatch.setenv("NATS_PASSWORD", "secret")
     assert ask("clusters", "register", "till", "--service", "pay").exit_code == 0  # pages ask where it is
     for kind, variable, text in steps(PAGES[name]):
-        if kind == "configuration" and "strategy: heartbeat" not in text:
+        if kind == "configuration" and text.startswith("columns:"):
+            Path("setup.yaml").write_text(text)
+            assert read_setup(Path("setup.yaml")).instances
+        elif kind == "configuration" and not re.search("strategy: (heartbeat|cheapest)", text):  # not installed
             file = Path(named[1] if (named := re.match(r"# (\S+\.yaml)\n", text)) else "part.yaml")
             here = {"id": "page", "region": "us-east", "hub_tier": "global"}
             config = yaml.safe_load(text)

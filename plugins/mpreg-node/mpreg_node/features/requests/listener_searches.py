@@ -92,6 +92,7 @@ class ListenerSearches:
         """`answer` gets a `Found`, a refusal as a `ReplyFrame`, or why there is no backend."""
         it = self._searches[number]
         request, is_new, it.is_new = it.request, it.is_new, False
+        request.search.moved = ""
         request.search.tried = tuple(dict.fromkeys(request.search.tried + avoid))
         it.within.instances[:] = (limiter for limiter, each in it.deferred.items() if each.key not in avoid)
         if is_new and self._state.draining and request.previous is None and not avoid:

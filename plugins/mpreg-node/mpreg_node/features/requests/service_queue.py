@@ -64,6 +64,7 @@ class ServiceQueue:
         self._shedding = LoadShedding(self.state)
         self._waited_ns = self._review_ns = 0
         self._rated: tuple[Wait | None, Throughput] = None, Throughput(0, 0)  # of the last arrival
+        self._passed: set[Waiter] | None = None  # during an offer: those that it skips
         self._backlog = 0  # when the limits were last needed
 
     @property
@@ -118,6 +119,8 @@ class ServiceQueue:
             self._timers.set((self, None), now_ns if self.freed else self._review_ns)
         waiter.queued_ns, self.length = now_ns, self.length + 1
         self.waiters.add(waiter)
+        if self._passed is not None:  # its backend had no route, and this offer would give it the same one for ever
+            self._passed.add(waiter)
         _count(waiter, () if is_shared else limiters)
         return None
 
@@ -200,7 +203,13 @@ class ServiceQueue:
 
     def _offer(self, freed: Limiter | None) -> None:
         """Let the waiters search in their order, until none can start, or the `freed` limiter is full."""
-        passed: set[Waiter] = set()
+        passed = self._passed = set()
+        try:
+            self._offer_to_others(freed, passed)
+        finally:
+            self._passed = None
+
+    def _offer_to_others(self, freed: Limiter | None, passed: set[Waiter]) -> None:
         blocked: set[Hashable] = set()  # kinds
         while self.length and (freed is None or freed.has_room):
             self._waited_ns = self.state.now_ns
