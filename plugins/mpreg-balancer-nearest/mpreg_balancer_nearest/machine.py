@@ -129,7 +129,14 @@ class NearestBalancer:
                 weights = list(accumulate(it.weight * it.ramp for it in free))
                 return self._among_peers(now_ns, free[bisect_right(weights, self._turn * 1e6 % 1 * weights[-1])], free)
             congested += peers
-        return min(congested, key=partial(_relative_load, choice), default=None)
+        if all(it.latency_ns for it in congested):
+            return min(congested, key=partial(_backlog_ns, now_ns, choice), default=None)
+        return min(congested, key=partial(_relative_load, choice))
+
+
+def _backlog_ns(now_ns: int, near: BalancerCandidate, it: BalancerCandidate) -> float:
+    """The same number of calls is a longer wait at a slower candidate, or at one that has stopped answering."""
+    return _relative_load(near, it) * max(it.latency_ns, now_ns - it.progress_ns)
 
 
 def _relative_load(near: BalancerCandidate, it: BalancerCandidate) -> float:

@@ -4,15 +4,18 @@ If calls differ widely in cost, their latency hides a queue inside the instance 
 queue starts calls in order, so a call that ends before three earlier ones shows that four ran at once. It probably also
 ran beside those that ended less than the shortest latency before it, which covers calls of equal cost.
 
-Beyond a `window` around that number, the backend is congested, and a balancer may prefer another. That needs less
-evidence than a limit, because no request waits or is refused for it.
+That number of slots is a lower bound. It can only grow if the backend gets more calls, so its `window` is up to twice
+as large, and narrows with the evidence that those calls have queued.
+
+Beyond the window, the backend is congested, and a balancer may prefer another. That needs less evidence than a limit,
+because no request is refused for it.
 """
 
 from bisect import bisect_left, bisect_right, insort
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from itertools import takewhile
-from math import ceil, sqrt
+from math import ceil, log
 from statistics import fmean
 
 from msgspec import Struct
@@ -24,19 +27,28 @@ TRACKED_NS = 250 * NS_PER_MS
 """Calls are slow if their mean duration is longer. Others give `adaptive_limit.py` enough samples in time."""
 
 SAMPLES_MAX, SAMPLES_MIN, EPOCH = 64, 8, 4_096
-"""Samples that are kept, that a mean needs, and after which the highest number of calls is found anew.
+"""Samples that are kept, that evidence needs, and after which the highest number of calls is found anew.
 
 A backend that runs `SAMPLES_MAX` calls at once has no window.
 """
 
-NARROW, WIDE, WINDOW_MIN = 1.25, 3, 4
-"""The window is a multiple of the number of calls, so that it can grow. It is wide if more calls took no longer."""
+FIRST_WINDOW, WINDOW_MIN = 16, 4
+"""The window until the first call has ended, and the least one."""
 
-FIRST_WINDOW = 16
-"""The window until the first call has ended."""
+LIKELY, CLEAR = 2.0, 4.0
+"""The evidence from which a queue is likely, and clear."""
 
-HITS_MIN, TESTED_EVERY = 2, 4
-"""If so many calls have reached that number although more were in flight, it is the window, except for a test."""
+NARROW, TESTED_EVERY = 1.25, 8
+"""If a queue is likely, the window is this multiple of the slots. If it is clear, only after every so many calls."""
+
+POWER = 0.75
+"""Durations to this power count as normally distributed (Box and Cox 1964).
+
+With 1, a queue of exponential costs is found late. With 0.5, a mix of cheap and costly calls can look like one.
+"""
+
+JITTER = 0.01
+"""Relative differences below this are no evidence."""
 
 
 class Overlap(Struct, frozen=True):
@@ -55,6 +67,28 @@ class Overlap(Struct, frozen=True):
         """Return the calls that ran at once if this one ran for at least `ran_ns`."""
         return self.proven + bisect_left(self.gaps_ns, ran_ns)
 
+    def ran_ns(self, slots: int) -> int:
+        """Return for how long it ran if it had to wait for one of so many slots, which are at least `proven`."""
+        return self.gaps_ns[slots - self.proven] if self.in_flight > slots else self.took_ns
+
+
+def evidence_of_queue(samples: Collection[Overlap], slots: int) -> float:
+    """Return the log-likelihood ratio of a queue for so many slots against none.
+
+    Such a queue would fix when each call began. If it exists, the times from then on vary less than the latencies, and
+    otherwise more.
+    """
+    if len(samples) < SAMPLES_MIN or all(it.in_flight <= slots for it in samples):
+        return 0.0
+    return _log_likelihood([it.ran_ns(slots) for it in samples]) - _log_likelihood([it.took_ns for it in samples])
+
+
+def _log_likelihood(durations_ns: Sequence[int]) -> float:
+    values = [(it or 1) ** POWER for it in durations_ns]
+    mean = fmean(values)
+    variance = fmean([(it - mean) ** 2 for it in values]) + (JITTER * mean) ** 2
+    return (1 - 1 / POWER) * sum(map(log, values)) - len(values) / 2 * log(variance)
+
 
 class Parallelism:
     """The `window` of one backend, or `UNLIMITED`. While it `is_tracking`, it needs each call's end."""
@@ -64,10 +98,10 @@ class Parallelism:
         self._streams: list[int] = []  # when the open ones were sent, sorted
         self._ends: deque[tuple[int, int, int]] = deque(maxlen=4 * SAMPLES_MAX)  # ended, sent, in flight
         self._samples: deque[Overlap] = deque(maxlen=SAMPLES_MAX)
-        self._slots = self._hits = self._count = 0
+        self._slots = self._count = 0
         self._earlier_slots = 0  # of the samples of this epoch that are gone
         self._ran_ns = 0.0  # for which each call probably runs; the more latencies differ, the less the shortest says
-        self._is_elastic = False
+        self._evidence = self._earlier_evidence = 0.0  # of a queue: in the samples, and fading from earlier ones
 
     def on_call(self, now_ns: int, sent_ns: int, in_flight: int, *, is_ok: bool) -> None:
         """Note the end of a call that began as one of `in_flight`. One that has failed may never have run."""
@@ -116,13 +150,13 @@ class Parallelism:
         if len(samples) == SAMPLES_MAX:
             oldest = samples[0]  # a long queue would have raised the shortest latency
             self._earlier_slots = max(
-                self._earlier_slots, oldest.probable(self._ran_ns) if self._is_elastic else oldest.proven
+                self._earlier_slots, oldest.probable(self._ran_ns) if self._evidence < -LIKELY else oldest.proven
             )
         samples.append(sample)
         self._count += 1
         if self._count % EPOCH == 0:
             self._earlier_slots = 0
-        self._hits += proven == self._slots < sample.in_flight
+        self._earlier_evidence += (min(CLEAR, max(0.0, self._evidence)) - self._earlier_evidence / 2) / SAMPLES_MAX
         self._conclude()
 
     def _conclude(self) -> None:
@@ -136,20 +170,15 @@ class Parallelism:
         self._ran_ns = 0.9 * min(took_ns) ** 2 / mean_ns
         slots = max(self._earlier_slots, *(it.probable(self._ran_ns) for it in samples))
         if slots != self._slots:
-            self._slots, self._hits = slots, 0
+            self._slots, self._earlier_evidence = slots, 0.0
         if slots < SAMPLES_MAX:
-            self._compare_latencies(slots)
-            is_exact = self._hits >= HITS_MIN and self._count % TESTED_EVERY
-            self.window = max(WINDOW_MIN, ceil(slots * (WIDE if self._is_elastic else 1 if is_exact else NARROW)))
+            self._evidence = evidence_of_queue(samples, slots)
+            self.window = max(WINDOW_MIN, self._window_for(slots, self._evidence + self._earlier_evidence))
 
-    def _compare_latencies(self, slots: int) -> None:
-        """Find out whether the calls beyond so many slots were clearly faster than they would be behind a queue."""
-        beyond = [it for it in self._samples if it.in_flight > slots]
-        within_ns = [it.took_ns for it in self._samples if it.in_flight <= slots]
-        if min(len(beyond), len(within_ns)) < SAMPLES_MIN:
-            return
-        usual_ns, beyond_ns = fmean(within_ns), fmean([it.took_ns for it in beyond])
-        queued_ns = usual_ns * fmean([it.in_flight for it in beyond]) / slots
-        error_ns = sqrt(fmean([(it - usual_ns) ** 2 for it in within_ns]) * (1 / len(beyond) + 1 / len(within_ns)))
-        is_clear = self._is_elastic or beyond_ns < queued_ns - 2 * error_ns
-        self._is_elastic = is_clear and beyond_ns < (usual_ns + queued_ns) / 2
+    def _window_for(self, slots: int, evidence: float) -> int:
+        """A call waits longer for one of few slots, so these get less headroom. Evidence against a queue adds some."""
+        if evidence > CLEAR and self._count % TESTED_EVERY:
+            return slots
+        if evidence > LIKELY:
+            return ceil(NARROW * slots)
+        return slots + 1 + max(0, slots - WINDOW_MIN) + min(slots, max(0, round(-evidence)))
