@@ -201,3 +201,26 @@ def test_a_burst_keeps_many_instances_busy(models):
         models.ask(0.1)
     models.world.run(0.52)
     assert Counter(models.ends.values()) == {"ok": 200}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("hub", ["l-us-2", "l-eu-1"])
+def test_a_full_hub_that_hangs_does_not_get_the_waiting_requests(models, hub):
+    models.add(AT, slots=2)
+    models.add(hub, slots=2, speed=0.01)
+    for _ in range(30):
+        models.ask(0.4, then=0.02, timeout_s=10)
+    models.world.run(0.3)
+    models.world.pause(hub)
+    assert models.finish()["ok"] >= 24
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("hub", ["l-us-2", "l-eu-1"])
+def test_a_hub_with_new_slots_gets_the_waiting_requests_before_any_reply(models, hub):
+    models.add(AT, hub)
+    for _ in range(30):
+        models.ask(9, then=0.02)
+    models.add(hub, slots=30)
+    models.world.run(2.5)
+    assert len(models.began) == 30

@@ -15,6 +15,7 @@ from mpreg_core.units import NS_PER_S
 from mpreg_node.features.requests.balancer_views import CandidateView, RequestView
 from mpreg_node.features.requests.limiter import Limiter
 from mpreg_node.features.requests.locator import Candidate, Locator
+from mpreg_node.features.requests.planner import SEEN
 from mpreg_node.features.requests.request_state import PendingRequest
 from mpreg_node.features.requests.waiters import Wait
 from mpreg_node.kernel.state import NodeState
@@ -77,7 +78,10 @@ class Chooser:
     def eligible(self, pending: PendingRequest, within: Constraints) -> Iterator[Candidate]:
         """Yield the candidates that a request may go to. The surplus of healthy backends spares the last resorts."""
         avoid, is_surplus = pending.path + pending.search.tried, False
-        for it in self._locator.candidates(pending.flow, "listing"):
+        candidates = self._locator.candidates(pending.flow, "listing")
+        if pending.flow.beyond_pool and pending.may_spill and pending.queued_ms:
+            candidates = _beyond_pool(candidates, pending.path)
+        for it in candidates:
             if it.key in avoid:  # a local hub may have passed the request on although it has healthy instances
                 is_surplus |= pending.flow.beyond_pool and it.key in pending.path and not it.is_last_resort
             elif it.is_last_resort and not it.is_probe and _is_spared(pending, it, within, is_surplus=is_surplus):
@@ -233,6 +237,19 @@ class Chooser:
 def lane_of(pending: PendingRequest) -> tuple[object, object]:
     """Return the caller and the kind of a request. That of a listener has no id."""
     return (pending.path[0], pending.envelope.client), (pending.flow.kind, pending.path, not pending.id)
+
+
+def _beyond_pool(candidates: Iterator[Candidate], path: Sequence[str]) -> Iterator[Candidate]:
+    """Skip the peers of the local hub at which a request has waited, unless no other candidate is healthy.
+
+    That hub offers them its waiting requests itself. From here, this one would compete with its own queue.
+    """
+    has_others = False
+    for it in candidates:
+        is_peer = it.choice is not None and it.choice.priority[0] == SEEN
+        has_others |= not (is_peer or it.is_last_resort)
+        if not (is_peer and has_others) or it.key in path:
+            yield it
 
 
 def _is_spared(pending: PendingRequest, it: Candidate, within: Constraints, *, is_surplus: bool) -> bool:

@@ -260,7 +260,7 @@ class PartFrame(Struct, frozen=True, array_like=True, tag=6, gc=False):
 
 
 class RoomFrame(Struct, frozen=True, array_like=True, tag=7):
-    """Tells a node whose request was refused as `busy` that the service has free slots again."""
+    """Tells a node whose request was refused as `busy` of free slots. 0 only shows that the sender is alive."""
 
     service: Name
     slots: Natural

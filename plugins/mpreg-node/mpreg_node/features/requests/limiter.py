@@ -4,13 +4,14 @@ There are two limits. One counts the calls that wait for their reply or first it
 and counts streams until they end. The one with less room is in force.
 
 A backend may also refuse requests itself: it is another hub, or its handler declines. The number of calls that it had
-in flight then is its known capacity, which grows again with time.
+in flight then is its known capacity, which grows again with time. A node that hangs refuses nothing either,
+so that time stops while its notices (`room_notices.py`) and replies stay away.
 """
 
 from typing import Literal, Protocol, TypeAlias
 
 from mpreg_core.api.catalog import Concurrency
-from mpreg_core.units import NS_PER_MS, NS_PER_S
+from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.features.requests.adaptive_limit import UNLIMITED, AdaptiveLimit, Sample
 from mpreg_node.features.requests.parallelism import TRACKED_NS, Parallelism
 from mpreg_node.kernel.state import NodeState
@@ -20,6 +21,9 @@ Shed: TypeAlias = Literal["", "busy", "full"]
 
 GROWTH_NS, GROWTH_SHARE, KNOWN_NS = 100 * NS_PER_MS, 0.125, 2 * NS_PER_S
 """A known capacity grows by this share, at least 1, in each `GROWTH_NS`. It is forgotten after `KNOWN_NS`."""
+
+SILENT_NS, STOPPED_NS_MAX = 250 * NS_PER_MS, 30 * NS_PER_S
+"""The known capacity of a node stops growing so long after its last notice or reply, and at most for so long."""
 
 WANTED_NS = 250 * NS_PER_MS
 """Waiting requests name their limiters again within this time."""
@@ -99,7 +103,7 @@ class Limiter:
         self._settings = 0, False, 0
         self._is_limited = False  # by its owner, so that no queue hides inside it
         self._capacity, self._growth, self._refused_ns = UNLIMITED, 1.0, 0
-        self._wanted_ns = -WANTED_NS
+        self._wanted_ns, self._silent_ns = -WANTED_NS, NEVER_NS
         self._update()
 
     def configure(self, concurrency: int, *, is_adaptive: bool, streams: int = 0) -> None:
@@ -167,32 +171,44 @@ class Limiter:
 
     # refusals of the backend itself
 
-    def on_refusal(self, shed: Shed = "full", *, is_decline: bool = True) -> None:
+    def on_refusal(self, shed: Shed = "full", *, is_decline: bool = True, has_notices: bool = False) -> None:
         """Note that the backend has refused a request as overloaded. That attempt must have ended.
 
-        It `is_decline` if the handler or application itself said so.
+        It `is_decline` if the handler or application itself said so. If it `has_notices`, `on_room` will follow.
         """
         if is_decline and self.meter is not None:
             self.meter.on_decline(self.state.now_ns)
         self.refusal, self._capacity, self._refused_ns = shed, self._calls, self.state.now_ns
         self._growth = max(1, GROWTH_SHARE * self._load.active)
+        self._silent_ns = self.state.now_ns + SILENT_NS if has_notices else NEVER_NS
         self._update()
 
     def on_room(self, slots: int) -> None:
         """Note that another node, which has refused a request, now has so many free slots."""
         if self.has_refused:
-            self._capacity = max(self._capacity, self._calls + slots)
-            self._on_slot()
+            self._on_heard()
+            if slots:
+                self._capacity = max(self._capacity, self._calls + slots)
+                self._on_slot()
+
+    def _on_heard(self) -> None:
+        self._silent_ns = max(self._silent_ns, self.state.now_ns + SILENT_NS)
+
+    @property
+    def _grown_ns(self) -> int:
+        """The time for which the known capacity has grown."""
+        now_ns = self.state.now_ns
+        return (self._silent_ns if 0 < now_ns - self._silent_ns < STOPPED_NS_MAX else now_ns) - self._refused_ns
 
     @property
     def has_refused(self) -> bool:
         """True if the backend has refused a request a moment ago."""
-        return self.refusal != "" and self.state.now_ns - self._refused_ns < KNOWN_NS
+        return self.refusal != "" and self._grown_ns < KNOWN_NS
 
     @property
     def would_refuse(self) -> bool:
         """True if the backend is at its known capacity."""
-        growth = (self.state.now_ns - self._refused_ns) // GROWTH_NS * self._growth
+        growth = self._grown_ns // GROWTH_NS * self._growth
         return self.has_refused and self._calls >= self._capacity + growth
 
     # waiting requests
@@ -216,6 +232,8 @@ class Limiter:
         took_ns = now_ns - sent_ns or 1
         if sent_ns > self.answered_sent_ns:
             self.answered_sent_ns = sent_ns
+        if self.refusal and is_ok:
+            self._on_heard()
         if is_tracked := (took_ns > TRACKED_NS or self.parallelism.is_tracking) and not self._is_limited:
             self.parallelism.on_call(now_ns, sent_ns, in_flight, is_ok=is_ok)
         if is_sample:
@@ -243,6 +261,7 @@ class Limiter:
     def on_streaming(self, sent_ns: int, in_flight: int, *, is_sample: bool) -> None:
         """Note that an active call is now streaming."""
         self.parallelism.on_running(self._load.streaming)
+        self._on_heard()
         self._update()
         if is_sample and self.limit != UNLIMITED and not self._streams:
             self._time_slot(self.state.now_ns - sent_ns or 1, in_flight)

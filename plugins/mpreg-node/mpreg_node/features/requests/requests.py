@@ -522,8 +522,9 @@ class Requests(Feature):
                 self._state.now_ns, error, *keys, is_healthy=is_healthy, may_return=pending.may_return(backend)
             )
         if backend is not None and attempt.limiter is not None and pending.search.spillover is not None:
-            attempt.limiter.on_refusal(error.shed or "full", is_decline=bool(error.shed) and attempt.to == HERE)
-            if error.shed and attempt.to == HERE and not backend.in_flight:
+            is_decline = bool(error.shed) and attempt.to == HERE
+            attempt.limiter.on_refusal(error.shed or "full", is_decline=is_decline, has_notices=error.shed == "busy")
+            if is_decline and not backend.in_flight:
                 backend.on_failure(self._state.now_ns, f"it refuses although it is idle: {error.message}")
 
     # timers
