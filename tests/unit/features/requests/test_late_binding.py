@@ -224,3 +224,12 @@ def test_a_hub_with_new_slots_gets_the_waiting_requests_before_any_reply(models,
     models.add(hub, slots=30)
     models.world.run(2.5)
     assert len(models.began) == 30
+
+
+@pytest.mark.slow
+def test_the_last_instance_without_an_adaptive_limit_does_not_get_all_surplus(models):
+    models.add(AT, AT, AT, slots=4, is_declared=False)
+    models.add(AT, slots=4, speed=0.25, is_declared=False)
+    for _ in range(400):
+        models.ask(1, then=0.04)
+    assert models.finish()["timeout"] < 5

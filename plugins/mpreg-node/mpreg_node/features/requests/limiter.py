@@ -36,6 +36,9 @@ FAST_SHARE, SAMPLE_SHARE = 0.02, 0.002
 
 LATE_TIMES = 4
 
+ADAPTED_NS, WINDOWS_MAX = NS_PER_S, 2
+"""For this long after a peer had an adaptive limit, a backend takes so many times its congestion window."""
+
 RETRY_AFTER_MS_MIN, RETRY_AFTER_MS_MAX = 50, 5_000
 
 
@@ -65,6 +68,7 @@ class Queue(Protocol):
 
     state: NodeState
     length: int
+    adapted_until_ns: int
     freed: dict["Limiter", None]
 
     @property
@@ -313,9 +317,19 @@ class Limiter:
             self._adaptive.review(self.state.now_ns, self._load.active)
         self._update()
 
+    def _limit_among_peers(self, adaptive: AdaptiveLimit) -> int:
+        """Bound slow calls while a peer has an adaptive limit. The last instance without one would get all surplus."""
+        if adaptive.limit != UNLIMITED:
+            self.queue.adapted_until_ns = self.state.now_ns + ADAPTED_NS
+        elif self.state.now_ns < self.queue.adapted_until_ns:
+            return WINDOWS_MAX * self.parallelism.window
+        return UNLIMITED
+
     def _update(self) -> None:
         load, self._streams = self._load, 0
         room = self.limit = self._ceiling if self._adaptive is None else min(self._ceiling, self._adaptive.limit)
+        if self.parallelism.is_tracking and self._adaptive is not None:
+            room = self.limit = min(room, self._limit_among_peers(self._adaptive))
         if load.streaming and self._streams_max != UNLIMITED and self._streams_max - load.streaming <= room:
             room, self.limit, self._streams = self._streams_max - load.streaming, self._streams_max, load.streaming
         if self.parallelism.is_tracking:

@@ -60,7 +60,7 @@ class ServiceQueue:
         self.state, self._timers, self._services, self._service = queues.state, queues.timers, queues.services, service
         self.waiters = Waiters()
         self.freed: dict[Limiter, None] = {}
-        self.length = self.users = 0
+        self.length = self.users = self.adapted_until_ns = 0
         self._shedding = LoadShedding(self.state)
         self._waited_ns = self._review_ns = 0
         self._rated: tuple[Wait | None, Throughput] = None, Throughput(0, 0)  # of the last arrival
