@@ -51,6 +51,8 @@ class Pending(Struct):
     code: str = ""
     sent_ns: int = 0
     """When its last attempt began, until the response is complete."""
+    held_ns: int = 0
+    """When it first found no route."""
 
     @property
     def waited_ns(self) -> int:

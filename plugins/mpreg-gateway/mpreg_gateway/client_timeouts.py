@@ -20,6 +20,9 @@ TIMEOUT_NS_MIN = 50 * NS_PER_MS
 FORGET_NS = 5 * NS_PER_S
 """An estimate ends after this time without a disconnect or a refusal."""
 
+KEPT_TIMES = 10
+"""An estimate causes refusals itself. So they keep it only for this multiple of it after the last disconnect."""
+
 
 class Estimate:
     """The latest disconnects from one service, each with its caller and its wait."""
@@ -28,7 +31,7 @@ class Estimate:
         self.samples: deque[tuple[str, int]] = deque(maxlen=SAMPLES_MAX)
         self.callers: set[str] = set()
         self.timeout_ns = NEVER_NS
-        self.used_ns = 0
+        self.used_ns = self.disconnected_ns = 0
 
 
 class ClientTimeouts:
@@ -47,13 +50,14 @@ class ClientTimeouts:
         if waited_ns >= TIMEOUT_NS_MIN:
             it = self._estimates.setdefault(service, Estimate())
             it.samples.append((caller, waited_ns))
-            it.callers, it.used_ns = {each for each, _ in it.samples}, now_ns
+            it.callers = {each for each, _ in it.samples}
+            it.used_ns = it.disconnected_ns = now_ns
             if len(it.samples) >= SAMPLES_MIN:
                 it.timeout_ns = median_high(each_ns for _, each_ns in it.samples)
 
     def on_refusal(self, service: str, now_ns: int) -> None:
         """Keep the estimate of a service that is still overloaded."""
-        if it := self._estimates.get(service):
+        if (it := self._estimates.get(service)) and now_ns - it.disconnected_ns < KEPT_TIMES * it.timeout_ns:
             it.used_ns = now_ns
 
     def sweep(self, now_ns: int) -> None:

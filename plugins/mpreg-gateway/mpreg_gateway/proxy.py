@@ -115,7 +115,8 @@ class Proxy:
                     self._client_timeouts.on_refusal(request.service, time.monotonic_ns())
                 if refusal.code == "no_route" and self.api.access.node.status().node.state == "draining":
                     raise RefusalError("unavailable", "this node is draining: use the gateway of another") from None
-                if not (refusal.code == "no_route" and await self._await_route(pending)):
+                is_early = refusal.code == "bad_gateway" and request.wait_for_ready and not search.is_delivered
+                if not ((is_early or refusal.code == "no_route") and await self._await_route(pending)):
                     raise
                 search.restart()
             else:
@@ -123,7 +124,7 @@ class Proxy:
                 pending.sent_ns = 0
                 return
             finally:
-                if client.stream.is_ended and request.timeout_ms is None:
+                if client.stream.is_ended and request.timeout_ms is None and not pending.held_ns:
                     self._note_disconnect(pending)
 
     def _note_disconnect(self, pending: Pending) -> None:
@@ -136,10 +137,12 @@ class Proxy:
 
     async def _await_route(self, pending: Pending) -> bool:
         """Return True after a pause if a request without a route should pick again."""
+        pending.held_ns = pending.held_ns or time.monotonic_ns()
         if pending.request.wait_for_ready and pending.waited_ns + READY_POLL_NS < pending.timeout_ns:
             await anyio.sleep(seconds(READY_POLL_NS))
             return not pending.client.stream.is_ended
-        return await self._waiter.wait(pending.request.service, pending.began_ns)
+        has_time = pending.waited_ns < pending.timeout_ns
+        return has_time and await self._waiter.wait(pending.request.service, pending.held_ns)
 
     def release(self, client: Client) -> None:
         """Free the slot that a client's `CONNECT` has reserved, unless a request has taken it."""
@@ -148,8 +151,8 @@ class Proxy:
             reserved[0].end(None)
 
     def budget_ns(self, pending: Pending) -> int:
-        """Return how long the client of a request is expected to wait in all."""
-        if pending.request.timeout_ms is not None:
+        """Return how long the client of a request is expected to wait in all. Only the queue has an estimate."""
+        if pending.request.timeout_ms is not None or pending.held_ns:
             return pending.timeout_ns
         return min(
             pending.timeout_ns, self._client_timeouts.timeout_ns(pending.request.service, pending.client.peer[0])

@@ -39,9 +39,9 @@ class Search:
 
     failed: tuple[str, ...] = ()
     failure: RefusalError | None = None
+    is_delivered = False
     _full: tuple[str, ...] = ()  # the instances that hubs are to avoid
     _deferred: tuple[Ticket, ...] = ()
-    _is_delivered = False
     _budget_ns = 0
 
     def __init__(self, sources: Sources, pending: Pending) -> None:
@@ -51,7 +51,7 @@ class Search:
 
     def fail(self, key: str, failure: RefusalError, *, is_delivered: bool) -> None:
         """Avoid a backend."""
-        self.failure, self._is_delivered = failure, self._is_delivered or is_delivered
+        self.failure, self.is_delivered = failure, self.is_delivered or is_delivered
         self.failed += (key,)
 
     def restart(self) -> None:
@@ -60,9 +60,9 @@ class Search:
 
     async def next(self) -> tuple[Attempt, Ticket]:
         """Raises `RefusalError`. `no_route` and `overloaded` mean that no instance has received the request."""
-        leased = self._sources.attempts.leases.services
+        leases = self._sources.attempts.leases
         while len(self.failed) < ATTEMPTS_MAX:
-            is_plain = not (self._budget_ns or self.failed or self._pending.request.service in leased)
+            is_plain = not (self._budget_ns or self.failed or self._pending.request.service in leases.services)
             local = (self.at_node.try_claim() if is_plain else None) or await self._wait()
             pick = local.pick
             if pick.endpoint:
@@ -114,7 +114,7 @@ class Search:
         return local
 
     def _overloaded(self, why: str, retry_after_s: float) -> RefusalError:
-        if self._is_delivered and self.failure is not None:
+        if self.is_delivered and self.failure is not None:
             return self.failure
         return RefusalError("overloaded", why, retry_after_s=retry_after_s)
 
@@ -141,6 +141,7 @@ class Search:
         if ticket.needs_lease:
             leases.on_needed(service)
             if not wants_lease:
+                self._open()
                 return None
         if not (ticket.leases or self._deferred):
             local.claim_remote(ticket.service, ticket.key, ticket.concurrency, ticket.streams)

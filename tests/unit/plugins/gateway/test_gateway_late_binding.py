@@ -8,6 +8,7 @@ from real_nodes import until
 
 from mpreg_gateway.client_timeouts import ClientTimeouts
 from mpreg_gateway.leases import Leases
+from mpreg_gateway.upstreams import Upstreams
 from mpreg_node.plugins.discovery import load_plugins
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
@@ -122,3 +123,43 @@ async def test_a_client_that_leaves_a_stream_just_after_its_wait_shows_its_timeo
         await late.stream.aclose()
         await until(lambda: not it.gateway.api.feature("gateway").in_flight)
         assert len(waits) == 1
+
+
+async def test_a_sweep_during_the_first_ticket_does_not_hide_the_need_for_a_lease(site, monkeypatch):
+    def after_a_sweep(self, service, on_needed=Leases.on_needed):
+        self.sweep(self._renew_at)
+        on_needed(self, service)
+
+    monkeypatch.setattr(Leases, "on_needed", after_a_sweep)
+    async with site("direct") as it:
+        await it.application("a", it.hub, "slow", streams=1)
+        with anyio.fail_after(10):
+            assert (await it.ask("slow")).status == 200
+
+
+async def test_clients_that_leave_during_a_cold_start_do_not_end_the_wait_of_others(site):
+    async with site("own") as it:
+        *leaving, patient = [await send(it, fields="X-Mpreg-Wait-For-Ready: true\r\n") for _ in range(5)]
+        demand = "mpreg_service_demand", (("service", "slow"),)
+        await until(lambda: it.gateway.api.counters().get(demand) == 5)
+        await it.ask("slow", fields="X-Mpreg-Wait-For-Ready: true\r\nX-Mpreg-Timeout-Ms: 600\r\n")
+        for client in leaving:
+            await client.stream.aclose()
+        await until(lambda: it.gateway.api.counters().get(demand, 0) <= 1)
+        await it.application("a", it.hub, "slow")
+        assert (await patient.read()).status == 200
+
+
+@pytest.mark.parametrize("path", ["own", "direct"])
+async def test_a_request_waits_until_a_registered_application_listens(site, path, monkeypatch):
+    refusals = [ConnectionRefusedError("connection refused")] * 4
+
+    async def late(self, ticket, connect=Upstreams.connect):
+        if refusals:
+            raise refusals.pop()
+        return await connect(self, ticket)
+
+    async with site(path) as it:
+        await it.application("a", it.hub, "slow")
+        monkeypatch.setattr(Upstreams, "connect", late)
+        assert (await it.ask("slow", fields="X-Mpreg-Wait-For-Ready: true\r\n")).status == 200

@@ -140,6 +140,16 @@ def test_an_estimate_spares_other_callers_and_ends():
     assert timeouts.timeout_ns("web", "a") == NEVER_NS
 
 
+def test_its_own_refusals_do_not_keep_an_estimate_for_ever():
+    timeouts = ClientTimeouts()
+    for _ in range(3):
+        timeouts.on_disconnect("web", "a", NS_PER_S, 0)
+    for second in range(20):
+        timeouts.on_refusal("web", second * NS_PER_S)
+        timeouts.sweep(second * NS_PER_S)
+        assert timeouts.timeout_ns("web", "a") == (NS_PER_S if second < 14 else NEVER_NS)
+
+
 @pytest.mark.slow
 async def test_a_hung_service_leaves_connections_for_others(site, monkeypatch):
     monkeypatch.setattr(server, "connections_max", lambda at_most: 18)
