@@ -233,3 +233,24 @@ def test_the_last_instance_without_an_adaptive_limit_does_not_get_all_surplus(mo
     for _ in range(400):
         models.ask(1, then=0.04)
     assert models.finish()["timeout"] < 5
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("at", [AT, "c-1"])
+@pytest.mark.parametrize("hub", [AT, "l-us-2", "l-eu-1"])
+def test_waiting_requests_leave_a_canary_that_is_rolled_back(models, hub, at):
+    (stable,), _ = models.add(hub, slots=20), models.add(hub, tags={"version": "2"})
+    models.split(({"version": "2"}, 100))
+    for _ in range(10):
+        models.ask(5, at, then=0.05)
+    models.split(({"version": "2"}, 0))
+    assert (models.finish(), models.share(stable)) == ({"ok": 10}, 0.9)
+
+
+@pytest.mark.slow
+def test_waiting_requests_do_not_start_in_a_region_that_a_new_policy_excludes(models):
+    models.add("l-eu-1")
+    for _ in range(4):
+        models.ask(3, then=0.05)
+    models.put("mpreg.failover/pay", {"groups": [{"local": 1}]})
+    assert models.finish() == {"ok": 1, "no_route": 3}

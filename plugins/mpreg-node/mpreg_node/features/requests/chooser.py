@@ -55,7 +55,7 @@ class Chooser:
     def search(self, pending: PendingRequest, within: Constraints) -> Candidate | Limiter | Wait | None:
         """Return where a request may start now, what it has to wait for, or None if it has no candidate."""
         if (spillover := pending.search.spillover) is not None:
-            spillover.insists = False
+            spillover.insists, pending.flow = False, self._locator.splits.renew(pending.flow)
             if spillover.deferred and pending.waiter is not None and self._state.now_ns >= spillover.rest_ns:
                 pending.search.untry(spillover.deferred)
                 spillover.deferred = ()

@@ -137,7 +137,9 @@ class PendingRequest(Struct):
 
     def may_return(self, backend: Backend | None) -> bool:
         """Return True if it may go to a `busy` backend again. A node without a choice passes the refusal on instead."""
-        return backend is not None or (self.previous is None and not self.may_spill)
+        if backend is None:
+            return self.previous is None and not self.may_spill
+        return self.flow.hub is None or self.has_choice(backend)
 
     def waited_ms(self, now_ns: int) -> int:
         """Return `queued_ms` for the next hop."""

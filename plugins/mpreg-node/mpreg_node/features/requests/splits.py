@@ -81,6 +81,15 @@ class Splits(Feature):
         subset = split.fallbacks[0] if is_largest else split.draw(it.key)
         return structs.replace(flow, selection=structs.replace(it, subset=subset))
 
+    def renew(self, flow: FlowKey) -> FlowKey:
+        """Return the flow of a waiting request with a new share, if the policy no longer gives its own any requests."""
+        it, split = flow.selection, self.services.get(flow.service)
+        if flow.hub or not flow.is_open or (split is not None and it is not None and it.subset in split.fallbacks):
+            return flow
+        if it is not None and it.subset is not None:
+            flow = structs.replace(flow, selection=structs.replace(it, subset=None))
+        return self.assign(flow)
+
     def preferences(self, service: str, subset: Subset) -> Iterable[Subset]:
         """Return a share and those that stand in for it, best first."""
         split = self.services.get(service)
