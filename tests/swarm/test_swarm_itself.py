@@ -24,6 +24,8 @@ from mpreg_node.api.commands import Commands
 from mpreg_node.api.key_access import PrefixView
 from mpreg_node.api.service_access import ServiceAccess
 from mpreg_node.features.operations.findings import Findings
+from mpreg_node.features.requests.parking import ParkedRequests
+from mpreg_node.features.requests.service_queue import ServiceQueue
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_queues import broker, deduplication
 
@@ -78,6 +80,11 @@ def forgets_who_passed(self, through, came):
     return []
 
 
+def stays_counted(self, waiter, remove=ServiceQueue.remove):
+    remove(self, waiter)
+    waiter.wait.limiters[0].waiting += 1
+
+
 LOST_GRANTS = "lost_grants", (("lost_grants",),)
 
 PLANTED = {
@@ -102,6 +109,8 @@ PLANTED = {
     "renewal without a grant": (ServiceAccess, "_change", lambda *given: given[-1].unfiltered(), *LOST_GRANTS),
     "job without a grant": (ServiceAccess, "_queues", lambda _, it: it.unfiltered(), *LOST_GRANTS),
     "stale watch": (PrefixView, "of", lambda *_: PrefixView(), *LOST_GRANTS),
+    "uncounted departure": (ServiceQueue, "remove", stays_counted, "scaling", (("scaling",),)),
+    "no parking": (ParkedRequests, "park", lambda *_: None, "scaling", (("scaling",),)),
     "silent doctor": (Findings, "known", lambda self: [], "doctor", ((), "crash")),
 }
 

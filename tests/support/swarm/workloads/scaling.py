@@ -48,6 +48,7 @@ class Scaling(Workload):
             with suppress(MpregError):
                 await host.api.request(STEADY, priority)
 
+        self.check_slots()
         if host.name in self.reported:
             await self._report(host)
         if rng.random() < 0.3:
