@@ -127,7 +127,7 @@ ADVICE: dict[str, tuple[str, str]] = {
     ),
     "quorum_at_risk": (
         "If one more voter is lost, the pool loses its quorum.",
-        "Restart the other voters, each with its old `node.data_dir`.",
+        "Restart the other voters, each with its old `node.data_dir`. If one is lost, start a new hub with its id.",
     ),
     "dead_letters": (
         "These jobs were not done. They are deleted after the `max_age` of queues.",
