@@ -148,6 +148,33 @@ async def test_a_waiting_request_and_the_load_follow_a_client_to_its_next_hub(no
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("is_remote", [False, True])
+async def test_the_queue_of_an_instance_that_stops_waits_for_its_replacement(node, is_remote):
+    started, replaced = [], anyio.Event()
+
+    async def old(request):
+        started.append("old")
+        await replaced.wait()
+
+    async def new(request):
+        started.append("new")
+        replaced.set()
+
+    one = node("one", "global", "us")
+    async with one as a, node("two", "regional", "us", above=one) as b, Client(port_of(one)) as client:
+        await client.serve("s", old, concurrency=1)
+        queues = a._driver.core.itself.requests.locator.planner.breakers.queues.services
+        async with anyio.create_task_group() as tasks:
+            for _ in range(4):
+                tasks.start_soon(partial((b if is_remote else a).request, "s", None, wait_for_ready=True, timeout=15))
+            await until(lambda: started and queues["s"].length == 3)
+            tasks.start_soon(client.stop_serving, "s")
+            await until(lambda: "s" not in queues)
+            await b.serve("s", new)
+    assert started == ["old", "new", "new", "new"]
+
+
+@pytest.mark.slow
 @DOORS
 async def test_the_last_of_many_reports_is_in_the_catalog(node, door):
     async with opened(node, door) as (hub, it):

@@ -318,6 +318,7 @@ class Dispatcher:
             may_spill=may_spill,
             return_ms=return_ms,
             failed_at=pending.failed_at,
+            wait_for_ready=pending.wait_for_ready,
             queued_ms=pending.queued_ms if pending.search.spillover is None else pending.waited_ms(self._state.now_ns),
         )
         self._state.send_to((to,), REQUEST_CHANNEL, "routing", frame)

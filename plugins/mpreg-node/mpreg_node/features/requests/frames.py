@@ -95,6 +95,7 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
     - `failed_at`: the node whose handler failed it after a shortcut. The instances there do not get it again.
     - `queued_ms`: for how long earlier hops have found no room for it.
     - `return_ms`: if the sender has no choice, its round trip to the node that has one.
+    - `wait_for_ready`: its first node parks it if no instance is left.
     """
 
     id: Name
@@ -129,6 +130,7 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
     priority: int = 0
     queued_ms: Natural = 0
     return_ms: Natural = 0
+    wait_for_ready: bool = False
 
     @staticmethod
     def of(
@@ -149,13 +151,14 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
         failed_at: str = "",
         queued_ms: int = 0,
         return_ms: int = 0,
+        wait_for_ready: bool = False,
     ) -> "RequestFrame":
         """Return the frame that carries an envelope to the next hop, with the budget that is left."""
         return RequestFrame(
             id, flow.service, it.payload, path, hops_left, budget_ms, idempotent, flow.node, flow.instance, flow.hub,
             flow.region, flow.climb, flow.policy, hedge_ms, is_hedge, it.client, it.trace, flow.served_in, flow.zone,
             flow.beyond_pool, is_retry, route, is_shortcut, may_spill, failed_at, it.identity, it.headers,
-            flow.selection, it.credit, it.priority, queued_ms, return_ms,
+            flow.selection, it.credit, it.priority, queued_ms, return_ms, wait_for_ready,
         )  # fmt: skip
 
     def envelope(self) -> RequestEnvelope:

@@ -66,6 +66,7 @@ class Placement:
             resume=partial(self._resume, pending, resume),
             rank=self.chooser.rank(pending),
             stay_ns=stay_ns,
+            wait_for_ready=pending.wait_for_ready,
             has_waited=pending.queued_ms * NS_PER_MS >= SHORT_NS if pending.may_spill else spillover.has_waited,
             others=self.recalls.count_others(pending.flow.service)
             if is_narrowed and self._may_recall(pending)

@@ -295,6 +295,7 @@ class Requests(Feature):
             may_spill=frame.may_spill,
             queued_ms=frame.queued_ms,
             return_ms=frame.return_ms,
+            wait_for_ready=frame.wait_for_ready,
         )
         if frame.is_retry:
             pending.is_retry, pending.failed_at = True, frame.failed_at
@@ -584,7 +585,7 @@ class Requests(Feature):
             or pending.errors.of_handler is not None
             or bool(pending.failed_at)
         )
-        hold = self._parked.park if pending.wait_for_ready else self._hold_policy.wait_ns
+        hold = self._parked.park if pending.wait_for_ready and pending.previous is None else self._hold_policy.wait_ns
         wait_ns = None if is_final or pending.errors.old_peer else hold(pending)
         if wait_ns is None:
             return False

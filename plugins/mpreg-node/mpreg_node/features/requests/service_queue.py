@@ -192,12 +192,11 @@ class ServiceQueue:
             self._offer(limiter)
 
     def flush(self, limiter: Limiter) -> None:
-        """Start the waiters that have no other backend at this one, whatever its limit."""
+        """Start the waiters that would fail without this backend, whatever its limit."""
         limiter.is_flushing = True
         for waiter in list(self.waiters.in_order()):
-            if waiter.deadline_ns > self.state.now_ns and all(
-                it is limiter or not it.slots for it in waiter.wait.limiters
-            ):
+            is_last = all(it is limiter or not it.slots for it in waiter.wait.limiters)
+            if is_last and waiter.deadline_ns > self.state.now_ns and not waiter.wait_for_ready:
                 self._search(waiter, may_expire=False)
         limiter.is_flushing = False
 

@@ -44,6 +44,7 @@ class Waiter(Struct, eq=False):
     rank: float = 0
     stay_ns: int = 0
     has_waited: bool = False
+    wait_for_ready: bool = False
     others: int | None = None
     """As in `recalls.py`, if its sender had no other choice."""
     queued_ns: int = 0
