@@ -248,9 +248,10 @@ def test_waiting_requests_leave_a_canary_that_is_rolled_back(models, hub, at):
 
 
 @pytest.mark.slow
-def test_waiting_requests_do_not_start_in_a_region_that_a_new_policy_excludes(models):
+@pytest.mark.parametrize("at", [AT, "r-us"])
+def test_waiting_requests_do_not_start_in_a_region_that_a_new_policy_excludes(models, at):
     models.add("l-eu-1")
     for _ in range(4):
-        models.ask(3, then=0.05)
+        models.ask(3, at, then=0.05)
     models.put("mpreg.failover/pay", {"groups": [{"local": 1}]})
     assert models.finish() == {"ok": 1, "no_route": 3}

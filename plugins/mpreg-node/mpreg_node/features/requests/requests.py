@@ -504,8 +504,10 @@ class Requests(Feature):
             is_full and health is not None and error.shed != "busy"
         )
         if retry is not Retry.GIVE_UP and (retry is not Retry.SPILL or self._breakers.may_retry(health)):
-            may_hold = not is_full  # waiting for an overloaded backend adds to its load
-            if (refusal := self.dispatcher.dispatch(pending)) is None or (may_hold and self._hold(pending, error)):
+            refusal = self.dispatcher.dispatch(pending)
+            if refusal is not None and error.shed == "busy" and pending.search.spillover is None:
+                error, is_full = refusal, False  # the full backend is no longer a candidate
+            if refusal is None or (not is_full and self._hold(pending, error)):  # a hold would add to an overload
                 return True
             error = refusal if refusal.shed else error
         self._finish(pending, pending.errors.of_handler or error)
