@@ -41,13 +41,19 @@ class Fleet:
     """Nodes of one federation. `regions` says where each is; ids tell the place: `us-east-3-c2` is a cluster node.
 
     Each serves `mpreg.echo`; `handled` counts the payloads that its handlers got. With `latency`, the regions are the
-    sites of that matrix, and the network has its round trips.
+    sites of that matrix, and the network has its round trips. `without` names installed features that no node runs.
     """
 
     def __init__(
-        self, parts: PartsOf, seed: int = 1, faults: Faults | None = None, *, latency: LatencyMatrix | None = None
+        self,
+        parts: PartsOf,
+        seed: int = 1,
+        faults: Faults | None = None,
+        *,
+        latency: LatencyMatrix | None = None,
+        without: tuple[str, ...] = (),
     ) -> None:
-        self.world = World(seed, faults, core_with(installed_features()))
+        self.world = World(seed, faults, core_with([it for it in installed_features() if it.name not in without]))
         self.parts = parts
         self.regions: dict[NodeId, str] = {}
         self.handled: Counter[bytes] = Counter()

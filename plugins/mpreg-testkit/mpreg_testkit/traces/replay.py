@@ -23,6 +23,9 @@ from mpreg_testkit.traces.setup import Setup
 
 SERVICE = "traced"
 
+UNUSED_FEATURES = ("operations",)
+"""Findings and their gossip only inform operators. The other built-in features cost little while they are idle."""
+
 STEP_S = 1.0
 """Progress is reported at least this often in simulated time."""
 
@@ -64,7 +67,7 @@ class Replay:
         self.failures: dict[str, str] = {}
         self._requests = requests
         self._setup = setup
-        self._fleet = Fleet(parts, seed, latency=latency or setup.latency())
+        self._fleet = Fleet(parts, seed, latency=latency or setup.latency(), without=UNUSED_FEATURES)
         self._world = self._fleet.world
         self._served_by: dict[int, Instance] = {}
         self._results: dict[int, Result] = {}

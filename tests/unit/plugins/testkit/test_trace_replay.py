@@ -11,9 +11,10 @@ from typer.testing import CliRunner
 
 from mpreg_testkit import installed_parts
 from mpreg_testkit.commands.simulate import command
+from mpreg_testkit.installed import installed_features
 from mpreg_testkit.traces.ideal import ideal_queue
 from mpreg_testkit.traces.model import Request
-from mpreg_testkit.traces.replay import Replay
+from mpreg_testkit.traces.replay import UNUSED_FEATURES, Replay
 from mpreg_testkit.traces.setup import InstanceGroup, Setup
 
 MANUAL = Path(__file__).parents[4] / "docs" / "simulation.md"
@@ -68,6 +69,15 @@ def test_keys_tags_and_the_policy_reach_the_nodes():
 @pytest.mark.slow
 def test_a_higher_priority_leaves_the_queue_first():
     assert ends(replayed([request(0, 1), request(0.2, 1), request(0.5, 1, priority=1)], ONE_SLOT)) == [1, 2.8, 1.5]
+
+
+@pytest.mark.slow
+def test_the_unused_features_exist_and_change_no_result(monkeypatch):
+    assert set(UNUSED_FEATURES) <= {it.name for it in installed_features()}
+    inputs = [request(0, 3), request(1, 1), request(1.5, 1)], ONE_SLOT, InstanceGroup(region="eu", slots=1)
+    without = ends(replayed(*inputs))
+    monkeypatch.setattr("mpreg_testkit.traces.replay.UNUSED_FEATURES", ())
+    assert ends(replayed(*inputs)) == pytest.approx(without, abs=0.011)
 
 
 @pytest.fixture
