@@ -126,9 +126,9 @@ class BalancerPlan:
                 total = sum(ramped)
                 self.shares += (share * weight / total for weight in ramped)
         self._available = len(self.levels)
-        last_resort = [choice for choice in last_resort if choice.is_live]
-        for is_degraded in (True, False):
-            self.levels += _levels(choice for choice in last_resort if choice.is_degraded is is_degraded)
+        if last_resort := [choice for choice in last_resort if choice.is_live]:
+            for is_degraded in (True, False):
+                self.levels += _levels(choice for choice in last_resort if choice.is_degraded is is_degraded)
         self.levels += ([choice] for choice in fallbacks)
         self.shares = [share / (1 - left) for share in self.shares] if 0 < left < 1 else self.shares
         accounts = (it.backend.service for level in self.levels for it in level if it.backend is not None)
@@ -266,7 +266,7 @@ def _caller_of(request: Routed) -> Caller:
 
 def _levels(choices: Iterable[BackendChoice]) -> Iterator[list[BackendChoice]]:
     """Group choices into priority levels, the nearest first."""
-    ordered = sorted(choices, key=lambda choice: choice.priority)
+    ordered = sorted(choices, key=attrgetter("priority"))
     while ordered:
         rank, rtt_ns, _ = ordered[0].priority
         count = sum(

@@ -1,7 +1,7 @@
 """Builds the load balancer's plans from the service directory, and caches them."""
 
 from collections.abc import Hashable, Iterable, Iterator, Sequence
-from functools import partial
+from functools import lru_cache, partial
 from math import inf
 from typing import Literal, TypeAlias
 
@@ -51,6 +51,9 @@ InstanceScope: TypeAlias = Literal["own", "all", "beyond", "below", "here"]
 - `beyond`: any, but a local hub has given the members of its pool their share already.
 - `below`: those at and below this hub, which another node has chosen. `here`: those at this node.
 """
+
+_cached_total = lru_cache(maxsize=256)(total)
+"""Plans expire far more often than the members' rows change. A breakdown by dimensions is too large to keep."""
 
 
 class Demand(Struct, frozen=True, gc=False):
@@ -287,7 +290,8 @@ class Planner:
         is_farthest = offer.is_uplink or member.id in self._state.paths.faulty
         rtt_ns, km = (inf, inf) if is_farthest else self._distance(stack, member)
         for (region, zone), parts in by_locality.items():
-            group, priority = total(parts), _priority(demand, region, zone, rtt_ns, km)
+            group = total(parts) if demand.dimensions else _cached_total(tuple(parts))
+            priority = _priority(demand, region, zone, rtt_ns, km)
             if demand.scope == "beyond" and stack.tier == self._state.lower:
                 priority = (SEEN, *priority[1:])
             withheld = sum(it.capacity * (1 - self._ramp(service, (member.id, region, it.zone))) for it in parts)
