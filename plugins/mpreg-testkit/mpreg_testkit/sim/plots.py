@@ -4,38 +4,48 @@ from collections.abc import Iterable, Sequence
 from html import escape
 from itertools import cycle
 from math import ceil, floor, log10
-from statistics import median
+from statistics import median_high
 
 WIDTH, HEIGHT, MARGIN = 640, 200, 34
 COLOURS = ("#2f6fde", "#d9822b", "#2a8a3e", "#a04fc0")
+DASHES = ("none", "8 6", "2 4", "12 18")
+"""Each curve has its own pattern, so that equal curves do not hide each other."""
+
 NOTHING = '<p class="dim">nothing was measured</p>'
 DOTS_MAX = 20
+GRID_LINES_MAX = 5
 
 Point = tuple[float, float]
 
 
-def lines(series: Sequence[Sequence[Point]], x_unit: str, y_unit: str, *, by_decades: bool = False) -> str:
-    """Curves over one another, from 0 up; `by_decades` makes the x axis logarithmic, and marks the points if few."""
+def lines(
+    series: Sequence[Sequence[Point]], x_unit: str, y_unit: str, *, by_decades: bool = False, x_end: float = 0.0
+) -> str:
+    """Curves over one another, from 0 up; `by_decades` makes the x axis logarithmic, and marks the points if few.
+
+    With `x_end`, a linear x axis runs from 0 to there. Otherwise it spans the points.
+    """
     points = [point for line in series for point in line]
     if not points:
         return NOTHING
-    first, last = min(x for x, _ in points), max(x for x, _ in points)
+    first, last = (0.0, x_end) if x_end else (min(x for x, _ in points), max(x for x, _ in points))
     if by_decades:
         series = [[(log10(x), y) for x, y in line] for line in series]
     x_min, x_max = (log10(first), log10(last)) if by_decades else (first, last)
     y_max = max(y for _, y in points) or 1.0
     drawn = ""
-    for line, colour in zip(series, COLOURS, strict=False):
+    for line, colour, dashes in zip(series, COLOURS, DASHES, strict=False):
         path = " ".join(f"{_x(x, x_min, x_max):.1f},{_y(y, y_max):.1f}" for x, y in _thinned(line))
-        dash = ' stroke-dasharray="6 5"' if drawn else ""
-        drawn += f'<polyline points="{path}" fill="none" stroke="{colour}" stroke-width="2"{dash}/>'
-        if by_decades and len(line) <= DOTS_MAX:
+        drawn += (
+            f'<polyline points="{path}" fill="none" stroke="{colour}" stroke-width="2" stroke-dasharray="{dashes}"/>'
+        )
+        if len(line) <= (DOTS_MAX if by_decades else 1):
             dots = ((_x(x, x_min, x_max), _y(y, y_max)) for x, y in line)
             drawn += "".join(f'<circle cx="{x:.1f}" cy="{y:.1f}" r="4" fill="{colour}"/>' for x, y in dots)
     if by_decades:
         drawn = "".join(_decade(power, x_min, x_max) for power in range(ceil(x_min), floor(x_max) + 1)) + drawn
-    left, right = (_short(first), _short(last)) if by_decades else ("0", f"{last - first:.0f}")
-    return _frame(drawn, f"{left} {x_unit}", f"{right} {x_unit}", f"{y_max:.3g} {y_unit}")
+    left, right = (_short(first), _short(last)) if by_decades else ("0", _short(last - first))
+    return _frame(_y_grid(y_max) + drawn, f"{left} {x_unit}", f"{right} {x_unit}", f"{_short(y_max)} {y_unit}")
 
 
 def shares(series: Sequence[Sequence[float]], unit: str) -> str:
@@ -46,7 +56,11 @@ def shares(series: Sequence[Sequence[float]], unit: str) -> str:
     points = [
         [(max(value, least), 100 * place / len(each)) for place, value in enumerate(sorted(each), 1)] for each in series
     ]
-    note = "; ".join(f"median {_short(median(each))} {unit} of {len(each)}" for each in series if each)
+    note = "; ".join(
+        f'<span style="color:{colour}">median {_short(median_high(each))} {unit} of {len(each):,}</span>'
+        for each, colour in zip(series, cycle(COLOURS))
+        if each
+    )
     return lines(points, unit, "%", by_decades=True) + f'<p class="dim">{note}</p>'
 
 
@@ -71,6 +85,18 @@ def legend(names: Sequence[str]) -> str:
         f'<span style="color:{colour}">&#9632; {escape(name)}</span>' for name, colour in zip(names, cycle(COLOURS))
     )
     return f"<p>{' '.join(spans)}</p>"
+
+
+def _y_grid(top: float) -> str:
+    """Horizontal lines at a few round values below the top, with their numbers."""
+    power = 10.0 ** floor(log10(top / GRID_LINES_MAX))
+    step = next(it * power for it in (1, 2, 5, 10, 20) if it * power * GRID_LINES_MAX >= top)
+    drawn = ""
+    for value in (step * number for number in range(ceil(top / step))):
+        y, label = _y(value, top), f"{value / 1000:g}k" if value >= 1000 else f"{value:g}"
+        drawn += f'<line class="axis" x1="{MARGIN}" y1="{y:.1f}" x2="{WIDTH - MARGIN}" y2="{y:.1f}"/>'
+        drawn += f'<text x="{MARGIN - 3}" y="{y + 4:.1f}" text-anchor="end">{label}</text>'
+    return drawn
 
 
 def _decade(power: int, low: float, high: float) -> str:

@@ -71,22 +71,23 @@ def page(
 ) -> str:
     """Return the page: the inputs, the table with these `cells`, and the plots."""
     windows = [_windows(results) for results in runs.values()]
-    names = legend(list(runs))
+    names, width_s = legend(list(runs)), _window_s(next(iter(runs.values())))
+    end_s = width_s * len(windows[0])
 
     def over_time(key: str, unit: str, factor: float = 1.0) -> str:
-        return names + lines([_curve(it, lambda part: _measured(part)[key], factor) for it in windows], "s", unit)
+        curves = [_curve(it, lambda part: _measured(part)[key], factor) for it in windows]
+        return names + lines(curves, "s", unit, x_end=end_s)
 
-    width_s = _window_s(next(iter(runs.values())))
     parts = [
         "<h1>Replay of a trace</h1><p>",
         "<br>".join(f'<span class="dim">{escape(label)}:</span> {escape(text)}' for label, text in about.items()),
         '</p><table style="table-layout: auto">',
         f"{_html_row(cells[0], 'th')}{''.join(_html_row(row, 'td') for row in cells[1:])}</table>",
         "<h2>Latency distribution</h2>" + names + shares([_latencies_ms(it) for it in runs.values()], "ms"),
-        "<h2>Arrivals</h2>" + lines([_curve(windows[0], len, 1 / width_s)], "s", "requests/s"),
+        "<h2>Arrivals</h2>" + lines([_curve(windows[0], len, 1 / width_s)], "s", "requests/s", x_end=end_s),
         "<h2>Successes</h2>" + over_time("success_share", "%", 100),
-        "<h2>Latency, p50</h2>" + over_time("request_ms_p50", "s", 0.001),
-        "<h2>Latency, p99</h2>" + over_time("request_ms_p99", "s", 0.001),
+        "<h2>Latency, p50</h2>" + over_time("request_ms_p50", "ms"),
+        "<h2>Latency, p99</h2>" + over_time("request_ms_p99", "ms"),
         "<h2>Requests that left their region</h2>" + over_time("left_region_share", "%", 100),
         *(f"<h2>Busiest instances: {escape(name)}</h2>{_busiest(results)}" for name, results in runs.items()),
         f"<h2>Reproduce</h2><p><code>{escape(command)}</code></p>",
@@ -107,12 +108,12 @@ def _window_s(results: Sequence[Result]) -> float:
 
 
 def _windows(results: Sequence[Result]) -> dict[float, list[Result]]:
-    """Group the results by their arrival: the start of a window -> its results."""
+    """Group the results by their arrival: the middle of a window -> its results."""
     count, width_s = _window_count(results), _window_s(results)
-    windows: dict[float, list[Result]] = {number * width_s: [] for number in range(count)}
+    windows: list[list[Result]] = [[] for _ in range(count)]
     for it in results:
-        windows[min(count - 1, int(it.request.arrival_s / width_s)) * width_s].append(it)
-    return windows
+        windows[min(count - 1, int(it.request.arrival_s / width_s))].append(it)
+    return {(number + 0.5) * width_s: window for number, window in enumerate(windows)}
 
 
 def _curve(
