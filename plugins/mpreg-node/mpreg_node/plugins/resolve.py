@@ -232,8 +232,8 @@ class _Resolver:
         return problem_at(path, message, self.config.origins)
 
 
-def parse_selection(specs: Sequence[str], plugins: Plugins) -> tuple[Selected, list[Problem]]:
-    """Read `--plugins` flags. A name without family is looked up in all families and has to be in one only."""
+def parse_selection(specs: Sequence[str], plugins: Plugins, flag: str = FLAG) -> tuple[Selected, list[Problem]]:
+    """Read the values of `flag`. A name without family is looked up in all families and has to be in one only."""
     names: dict[tuple[PoolTier | None, Family], str] = {}
     problems: list[Problem] = []
     for item in (part.strip() for spec in specs for part in spec.split(",")):
@@ -244,7 +244,7 @@ def parse_selection(specs: Sequence[str], plugins: Plugins) -> tuple[Selected, l
             if names.setdefault(key, name) != name:
                 raise ValueError(f"expected one {key[1]} strategy for a tier, got {names[key]} and {name}")
         except (ValueError, PluginError) as error:
-            problems.append(Problem(f"{FLAG} {item}", 0, "", str(error)))
+            problems.append(Problem(f"{flag} {item}", 0, "", str(error)))
     return names, problems
 
 

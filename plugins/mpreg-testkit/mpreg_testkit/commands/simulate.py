@@ -97,6 +97,9 @@ def command(
     """
     from mpreg_testkit.sim.faults_file import FaultsFile, is_faults_file, read_faults_file
 
+    if compare:
+        with _exits():
+            _check_compared(compare)
     sides = [tuple(plugins or ()), *([tuple(compare)] if compare else [])]
     if trace is not None:
         from mpreg_testkit.commands.simulate_trace import TraceCommand
@@ -145,6 +148,16 @@ def command(
     for run, (name, outcome) in zip(runs, outcomes, strict=True):
         _explain(name, outcome, run, config)
     raise SystemExit(DONE if all(outcome.held for _, outcome in outcomes) else NO)
+
+
+def _check_compared(specs: Sequence[str]) -> None:
+    """Raise `ConfigError` for wrong specs of `--compare`. A run would report them as those of `--plugins`."""
+    from mpreg_node.config.problems import ConfigProblems
+    from mpreg_node.plugins.discovery import load_plugins
+    from mpreg_node.plugins.resolve import parse_selection
+
+    if problems := parse_selection(specs, load_plugins(), "--compare")[1]:
+        raise ConfigProblems(problems)
 
 
 def _refuse(flags: Mapping[str, object], why: str) -> None:

@@ -128,3 +128,10 @@ def test_a_missing_balancer_is_not_replaced_in_silence(simulate):
 def test_wrong_use_is_explained(simulate, words, message):
     done = simulate(words)
     assert (done.exit_code, message in done.stderr) == (2, True)
+
+
+@pytest.mark.parametrize("trace", ["", "--trace t.csv"])
+@pytest.mark.parametrize("flag", ["--plugins", "--compare"])
+def test_a_misspelt_strategy_is_reported_with_its_flag(simulate, trace, flag):
+    done = simulate(f"{trace} {flag} balancer=neerest")
+    assert (done.exit_code, f"{flag} balancer=neerest: unknown balancer" in done.stderr) == (78, True)
