@@ -59,7 +59,7 @@ def draw(answer: Answer) -> "Table":
         is_direct = not answer.get("no_shortcut")
         rows["shortcuts" if is_direct else "with standbys"] = "; ".join(
             f"{each['share']:.0%} {' -> '.join(each['path'])}"
-            + (f", instead of {' -> '.join(each['tree'])}" if is_direct else "")
+            + (f", instead of {' -> '.join(each['tree'])}" if is_direct and each["tree"] != each["path"] else "")
             for each in shortcuts
         )
     if answer.get("no_shortcut"):

@@ -469,3 +469,9 @@ def test_a_hostile_answer_of_a_node_cannot_steer_either():
 def test_the_reasons_of_a_failing_check_come_first():
     found = {"global": {"needed": 2, "reachable": 1}, "reasons": ["no quorum", "reads fail"]}
     assert health.details(found) == "no quorum; reads fail; global: needed 2, reachable 1"
+
+
+def test_a_shortcut_that_equals_the_tree_is_not_compared_with_it():
+    shortcuts = [{"share": 0.5, "path": ["us", tree[-1]], "tree": tree} for tree in (["us", "eu"], ["us", "eu", "e1"])]
+    answer = {"to": "pay", "path": ["us", "eu"], "alternatives": [], "shortcuts": shortcuts}
+    assert "50% us -> eu; 50% us -> e1, instead of us -> eu -> e1" in "".join(drawn(routes.draw(answer)))
