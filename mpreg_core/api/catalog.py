@@ -27,8 +27,10 @@ class Concurrency(Struct, frozen=True):
 
     - `kind`: `set` by the instance, `adaptive`, or `none`. Instances of different kinds are `mixed`.
     - `limit`: the most requests at once. None if there is no limit, or an adaptive one has not been needed.
-    - `in_flight`, `waiting`: the requests that run now, and those in the queue.
-    - `queue_ms`: the mean time that requests waited before they started.
+    - `in_flight`, `waiting`: the requests that run now, and those in the queue. A service also counts those that
+      wait at other nodes, for a slot or an instance.
+    - `queue_ms`: the mean time that requests waited before they started. For a service, it is at least the mean wait
+      so far of those that still wait.
     - `declined_rate`: requests per second that the handler or application itself refused as overloaded.
     """
 

@@ -172,6 +172,8 @@ def draw_instances(answer: Answer) -> "RenderableType":
     if answer.get("traffic", {}).get("overload"):
         refused, moved, left = _overload(answer["traffic"])
         head.append(f"\nOverload: {refused}/s refused, {moved}/s moved on, {left} of all requests left their region")
+    if (total := answer.get("traffic", {}).get("concurrency")) and total["waiting"]:
+        head.append(f"\nWaiting at all nodes: {total['waiting']}, queue time {millis(total['queue_ms'])}")
     limited = [
         (it[first], *_limits(it["traffic"]), f"{it['traffic']['concurrency']['declined_rate']:.1f}")
         for it in instances

@@ -193,7 +193,7 @@ function instanceRow(instance) {
 
 const word = (status) => el("td", { class: `word ${LOOKS[status] ?? ""}` }, status);
 
-const ms = (value) => `${value.toFixed(value < 10 ? 1 : 0)} ms`;
+const ms = (value) => (value >= 10_000 ? `${(value / 1000).toFixed(1)} s` : `${value.toFixed(value < 10 ? 1 : 0)} ms`);
 
 /** The concurrency limit and its use, without the figures that are 0. */
 function limits({ concurrency, overload }) {

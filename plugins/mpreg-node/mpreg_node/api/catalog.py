@@ -5,7 +5,16 @@ from collections.abc import Collection, Sequence
 from msgspec import structs
 
 from mpreg_client.wire.catalog import CatalogCall
-from mpreg_core.api.catalog import INSTANCE_STATUSES, Catalog, Instance, InstanceStatus, Overload, Service, sum_traffic
+from mpreg_core.api.catalog import (
+    INSTANCE_STATUSES,
+    Catalog,
+    Concurrency,
+    Instance,
+    InstanceStatus,
+    Overload,
+    Service,
+    sum_traffic,
+)
 from mpreg_core.errors import InvalidInputError, NotFoundError, UnavailableError, did_you_mean
 from mpreg_core.ids import Region
 from mpreg_core.limits import NAME_CHARACTERS_MAX
@@ -48,10 +57,16 @@ def catalog_of(
         if (instance.service, instance.region) not in served:
             by_service.setdefault(instance.service, []).append(instance)
     unreachable = tuple(sorted(set(found.unreachable)))
+    reported: dict[str, list[ServiceReport]] = {}
+    for report in reports:
+        if call.name in ("", report.service):
+            reported.setdefault(report.service, []).append(report)
     if call.name and not by_service:
         if unreachable:
             raise UnavailableError(f"{call.name!r} is not known here, and {', '.join(unreachable)} did not answer")
-        raise NotFoundError(f"there is no service or instance {call.name!r}{found.hint}")
+        waiting = sum(it.waiting for it in reported.get(call.name, ()))
+        backlog = f" ({waiting} {'request waits' if waiting == 1 else 'requests wait'} for it)" if waiting else ""
+        raise NotFoundError(f"there is no service or instance {call.name!r}{backlog}{found.hint}")
     instances = [instance for each in by_service.values() for instance in each]
     if call.region:
         _check_known("region", call.region, {*regions, *(instance.region for instance in instances)})
@@ -59,11 +74,7 @@ def catalog_of(
         for tag in call.tags:
             _check_known("tag", tag.partition("=")[0], {name for instance in instances for name in instance.tags})
     services = (_service(name, caller.rank(each), call) for name, each in sorted(by_service.items()))
-    shed: dict[str, list[ServiceReport]] = {}
-    for report in reports:
-        if call.name in ("", report.service) and (report.refused or report.moved or report.cross_region):
-            shed.setdefault(report.service, []).append(report)
-    services = (_with_overload(it, shed[it.name]) if it.name in shed else it for it in services)
+    services = (_with_reports(it, reported[it.name]) if it.name in reported else it for it in services)
     is_kept = bool(call.name)  # a named service is listed with its status, also if no instance passes the filters
     return Catalog(tuple(it for it in services if it.instances or is_kept), found.next, unreachable)
 
@@ -103,12 +114,28 @@ def _service(name: str, instances: Sequence[Instance], call: CatalogCall) -> Ser
     return Service(name, status, available, len(instances), traffic, tuple(it for it in instances if _passes(it, call)))
 
 
-def _with_overload(service: Service, reports: Sequence[ServiceReport]) -> Service:
+def _with_reports(service: Service, reports: Sequence[ServiceReport]) -> Service:
+    traffic = service.traffic
+    concurrency, overload = _with_backlog(traffic.concurrency, reports), _overload(traffic.rate, reports)
+    return structs.replace(service, traffic=structs.replace(traffic, concurrency=concurrency, overload=overload))
+
+
+def _with_backlog(concurrency: Concurrency | None, reports: Sequence[ServiceReport]) -> Concurrency | None:
+    """The reports include the instances' queues, but are older and may be incomplete. So the larger figure counts."""
+    if not (waiting := sum(it.waiting for it in reports)):
+        return concurrency
+    known = concurrency or Concurrency("none", None)
+    waited_ms = round(sum(it.waiting * it.waited_ms for it in reports) / waiting, 3)
+    return structs.replace(known, waiting=max(known.waiting, waiting), queue_ms=max(known.queue_ms, waited_ms))
+
+
+def _overload(rate: float, reports: Sequence[ServiceReport]) -> Overload | None:
     refused, left = sum(it.refused for it in reports), sum(it.cross_region for it in reports)
     moved = left + sum(it.moved for it in reports)
-    share = left / (refused + max(moved, service.traffic.rate))
-    overload = Overload(round(refused, 3), round(moved, 3), round(share, 3))
-    return structs.replace(service, traffic=structs.replace(service.traffic, overload=overload))
+    if not (refused or moved):
+        return None
+    share = left / (refused + max(moved, rate))
+    return Overload(round(refused, 3), round(moved, 3), round(share, 3))
 
 
 def _passes(instance: Instance, call: CatalogCall) -> bool:

@@ -132,7 +132,7 @@ class NodeCore(Kernel):
         context = FeatureContext(
             self.state, self.requests, self.registrations, self.replication, self.decisions,
             StrategyMigration(self.state, self.pools), find, self.directory, self.takeover, self.tables, self.messages,
-            self.probes, self._future_writes, self.plugin_features, self.balancers,
+            self.probes, self._future_writes, self.plugin_features, self.balancers, self.searches,
         )  # fmt: skip
         for spec in specs:
             try:

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from mpreg_node.features.registry.registrations import RegistrationStore
     from mpreg_node.features.registry.takeover import Takeover
     from mpreg_node.features.requests.balancers import Balancers
+    from mpreg_node.features.requests.listener_searches import ListenerSearches
     from mpreg_node.features.requests.requests import Requests
     from mpreg_node.features.shared.tables import Tables
     from mpreg_node.features.state.decisions import Decisions
@@ -71,6 +72,7 @@ class FeatureContext:
     - `future_writes`: repairs keys that were written under a clock far ahead.
     - `plugin_features`: the inner parts of all plugins' features, by name, once the node runs.
     - `balancers`: selects the balancer of each service.
+    - `searches`: the requests of listeners that look for a slot.
     """
 
     state: NodeState
@@ -88,6 +90,7 @@ class FeatureContext:
     future_writes: FutureWrites = _NOT_GIVEN
     plugin_features: Mapping[str, Feature] = field(default_factory=dict)
     balancers: Balancers = _NOT_GIVEN
+    searches: ListenerSearches = _NOT_GIVEN
 
 
 @dataclass(frozen=True, slots=True)

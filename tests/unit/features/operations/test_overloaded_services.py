@@ -6,7 +6,7 @@ import pytest
 from services import Services
 
 from mpreg_client.wire.catalog import CatalogCall
-from mpreg_core import Concurrency
+from mpreg_core import Concurrency, NotFoundError
 from mpreg_node.api.catalog import catalog_of
 from mpreg_node.api.discovery import caller_of, instances_here
 from mpreg_node.api.instance_fetch import Gathered
@@ -77,6 +77,31 @@ def test_a_service_that_fails_its_few_requests_is_degraded_everywhere(pay):
     assert not any(it.steady().output for it in listed(pay).instances)
     pay.stream("l-us-1", 2, rate=10)
     assert pay.world.run_until(lambda: not (kinds(pay) or operations(pay, "g").gauges()[degraded]), 8) < 8
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("at", ["l-us-2", "l-us-1", "r-us", "c-1"])
+def test_a_waiting_request_counts_once_wherever_it_waits(pay, at):
+    for name in ("app-0", "app-1"):
+        pay.takes(name, 20)
+    pay.start(at, 0.5, rate=60, timeout_s=100)
+    pay.world.run(10)
+    found = listed(pay).traffic.concurrency
+    assert (found.in_flight, found.waiting) == (8, pytest.approx(22, abs=2)), "some are between two nodes"
+    assert 3_000 < found.queue_ms < 10_000
+
+
+@pytest.mark.slow
+def test_the_error_for_a_service_without_instances_counts_its_parked_requests(federation):
+    pay = Services(federation)
+    for at in ("l-us-2", "g"):
+        pay.start(at, 0.5, rate=60, timeout_s=9, wait_for_ready=True)
+    pay.world.run(8)
+    reports = operations(pay).findings.reports
+    with pytest.raises(NotFoundError, match=r"there is no service or instance 'pay' \(60 requests wait for it\)"):
+        catalog_of(CatalogCall("pay"), Gathered(), caller_of(pay.core("l-ap-1")), (), reports())
+    assert not kinds(pay)
+    assert pay.world.run_until(lambda: not reports(), 10) < 10
 
 
 def test_the_services_with_counts_are_bounded_and_one_burst_is_no_finding():

@@ -96,6 +96,7 @@ def test_the_tables_fit_80_columns_and_say_what_is_wrong(elsewhere):
     lines = drawn(services.draw_services({"services": [answer]}))
     assert "cat.pay 6 adaptive 4 30 ms 1.0 2.0 25.0 %" in map(" ".join, lines)
     assert " ".join(drawn(services.draw_instances(answer))[1]).startswith("Overload: 1.0/s refused, 2.0/s moved on")
+    assert "Waiting at all nodes: 4, queue time 30 ms" in map(" ".join, drawn(services.draw_instances(answer)))
 
 
 def test_all_pages_are_read_and_silent_nodes_are_named(cli, canned):

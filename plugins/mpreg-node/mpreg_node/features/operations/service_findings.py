@@ -18,6 +18,7 @@ from mpreg_node.features.operations.overloaded_services import overload_findings
 from mpreg_node.features.operations.service_index import ServiceIndex, counts_of
 from mpreg_node.features.operations.service_reports import ServiceReport, merged
 from mpreg_node.features.requests.breakers import Backend
+from mpreg_node.features.requests.demand import Backlog, backlogs
 from mpreg_node.features.requests.overload_counts import SHED_OUTCOMES
 from mpreg_node.features.spec import FeatureContext
 from mpreg_node.kernel.context import CounterKey
@@ -58,6 +59,7 @@ class ServiceFindings:
     def __init__(self, context: FeatureContext) -> None:
         self._state = context.state
         self._tables = context.tables
+        self._admission, self._searches = context.requests.admission, context.searches
         self._breakers = context.requests.locator.planner.breakers
         self.index = ServiceIndex(context.state, context.directory, self._on_service)
         self._failing = FailingServices(context)
@@ -108,10 +110,12 @@ class ServiceFindings:
 
     def _reports(self) -> Iterator[ServiceReport]:
         state, shed, failing = self._state, self._breakers.overload.services, self._failing.instances
-        for name in (*shed, *failing):
+        waiting = backlogs(state.now_ns, self._breakers.queues, self._admission, self._searches.polling())
+        for name in (*shed, *failing, *waiting):
             refused, moved, left = (shed[name].rate(state.now_ns, it) if name in shed else 0.0 for it in SHED_OUTCOMES)
-            if refused or moved or left or name in failing:
-                yield ServiceReport(state.id, name, refused, moved, left, failing.get(name, 0))
+            if refused or moved or left or name in failing or name in waiting:
+                backlog = waiting.get(name, Backlog())
+                yield ServiceReport(state.id, name, refused, moved, left, failing.get(name, 0), *backlog)
 
     def _ejected(self) -> list[Backend]:
         return [it for it in self._breakers.tripped() if it.is_ejected and not it.service.name.startswith(PARTS)]

@@ -1,4 +1,4 @@
-"""What a node reports about a service that is overloaded or failing. The reports travel with the findings.
+"""What a node reports about a service that is overloaded, failing or awaited. The reports travel with the findings.
 
 Only the first node of a request knows whether it was refused in the end, and a query of the catalog does not reach
 nodes without instances.
@@ -18,7 +18,10 @@ Rate: TypeAlias = Annotated[float, Meta(ge=0, le=1e9)]
 
 
 class ServiceReport(Struct, frozen=True, array_like=True):
-    """The rate of each `ShedOutcome` among the requests from `node`, and its instances that fail all their requests."""
+    """The rate of each `ShedOutcome` among the requests from `node`, and its instances that fail all their requests.
+
+    `waiting` and `waited_ms` are the node's `Backlog`. A node of 0.3.0 ignores them, and does not pass them on.
+    """
 
     node: Name
     service: Name
@@ -26,9 +29,15 @@ class ServiceReport(Struct, frozen=True, array_like=True):
     moved: Rate = 0.0
     cross_region: Rate = 0.0
     failing: Natural = 0
+    waiting: Natural = 0
+    waited_ms: Natural = 0
 
 
 def merged(reports: Iterable[ServiceReport]) -> tuple[ServiceReport, ...]:
-    """Return the last report of each node and service, up to `REPORTS_MAX` with the highest rates."""
+    """Return the last report of each node and service, up to the `REPORTS_MAX` worst."""
     each = {(it.node, it.service): it for it in reports}.values()
-    return tuple(sorted(each, key=lambda it: (-it.refused - it.cross_region, it.service, it.node))[:REPORTS_MAX])
+    return tuple(sorted(each, key=_worst_first)[:REPORTS_MAX])
+
+
+def _worst_first(it: ServiceReport) -> tuple[float, int, int, str, str]:
+    return -it.refused - it.cross_region, -it.failing, -it.waiting, it.service, it.node

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from msgspec import Struct, structs
 
 from mpreg_client.wire import outcomes
-from mpreg_core.units import NS_PER_MS
+from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.requests.breakers import Backend, CircuitBreakers
 from mpreg_node.features.requests.chooser import Constraints
@@ -26,6 +26,9 @@ from mpreg_node.kernel.state import NodeState
 
 FRESH_NS = 500 * NS_PER_MS
 """After this time, a request that waits for deferred instances may ask their hubs again."""
+
+UNROUTED_NS = NS_PER_S
+"""A hub says within this time that it has no route. If it takes longer, the request is in its queue."""
 
 
 class Found(NamedTuple):
@@ -78,6 +81,20 @@ class ListenerSearches:
         """Count the requests of this node's listeners, running or waiting, by service."""
         own = (it.request.flow.service for it in self._searches.values() if it.request.previous is None)
         return self._picker.demand() + Counter(own)
+
+    def polling(self) -> list[PendingRequest]:
+        """Return the requests that wait for a route in this node's listeners."""
+        return [it.request for it in self._searches.values() if self._is_polling(it)]
+
+    def _is_polling(self, it: ListenerSearch) -> bool:
+        """Return True if it has found no route, and since then neither a slot nor a full backend."""
+        request = it.request
+        if not request.errors.no_route or request.previous is not None or request.search.spillover is not None:
+            return False
+        if not self._picker.is_open(it.attempt):
+            return True
+        claim = self._picker.claim_of(it.attempt)
+        return claim.state == "routing" and self._state.now_ns - claim.attempt.sent_ns < UNROUTED_NS
 
     def open(self, listener: str, route: RequestFrame) -> int | str:
         """Return the number of a new search, or why there is none."""
@@ -137,7 +154,7 @@ class ListenerSearches:
 
     def _on_exhausted(self, it: ListenerSearch) -> str:
         request = it.request
-        reason = self._picker.picks.why_not(request, it.reason)
+        reason = request.errors.no_route = self._picker.picks.why_not(request, it.reason)
         request.search, it.within, it.is_new = (
             Search(),
             Constraints(leads_to_http, refresh=it.within.refresh),
