@@ -36,7 +36,10 @@ most `CHANCE_MAX`. A comparison restarts after `COMPARED_MAX` outcomes.
 CHANCE_OF_SUSPECT = 1e-3
 
 ROUNDS_MIN = 3
-"""Routine bad outcomes must include so many that do not overlap in time: one costly request delays all behind it."""
+"""Routine bad outcomes must include so many that do not overlap in time: one costly request delays all behind it.
+
+And if a backend gets no requests for a moment, only its costly ones end.
+"""
 
 SHARED_SCORE_MAX = 3.0
 """One caller adds no more to the score of `EVERYBODY`."""
@@ -77,15 +80,17 @@ class Tally(NamedTuple):
         if not self.is_worse(other):
             return False
         scale = max(1.0, other.total / COMPARED_MAX)  # more witnesses would cost time, and add little
-        return self.chance(Tally(int(other.good / scale), ceil(other.bad / scale))) <= chance_max
+        own_scale = max(1.0, self.total / COMPARED_MAX)
+        own = Tally(ceil(self.good / own_scale), int(self.bad / own_scale))
+        return own.chance(Tally(int(other.good / scale), ceil(other.bad / scale))) <= chance_max
 
 
 class Evidence(Struct):
     """Outcomes of one backend for one caller since that caller's first bad outcome.
 
     `run` counts consecutive successes. `score` has been above 0 since `since_ns`. `before` has each backend's tally at
-    the start of the comparison, because only later outcomes are comparable. `rounds` counts the bad outcomes since
-    `since_ns` that did not overlap. The last of these ended at `round_ns`.
+    the start of the comparison, because only later outcomes are comparable. `rounds` counts the bad outcomes of
+    the comparison that did not overlap. The last of these ended at `round_ns`.
     """
 
     score: float = 0.0
@@ -176,11 +181,12 @@ class OutlierDetector(dict[Hashable, CallerFailures]):
             del self[next(iter(self))]
         own = failing.evidence.setdefault(backend, Evidence())
         if not own.score:
-            own.since_ns, own.rounds = sent_ns, 0
+            own.since_ns = sent_ns
+        is_judged = own.rounds >= ROUNDS_MIN or not self._is_routine
+        if not own.score or (is_judged and own.since(own.before.get(backend)).total >= COMPARED_MAX):
+            own.before, own.rounds = {other: Tally(it.good, it.bad) for other, it in failing.evidence.items()}, 0
         if sent_ns >= own.round_ns:
             own.rounds, own.round_ns = own.rounds + 1, now_ns
-        if not own.score or own.since(own.before.get(backend)).total >= COMPARED_MAX:
-            own.before = {other: Tally(it.good, it.bad) for other, it in failing.evidence.items()}
         own.score, own.run, own.bad = min(SCORE_MAX, own.score + score), 0, own.bad + 1
         return own
 
