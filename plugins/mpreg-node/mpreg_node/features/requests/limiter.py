@@ -104,6 +104,7 @@ class Limiter:
         """True while no limit holds, because its program is about to stop."""
         self.parallelism = Parallelism()
         self._adaptive: AdaptiveLimit | None = None
+        self._adapted_until_ns = 0  # as in the queue, for its own limit
         self._settings = 0, False, 0
         self._is_limited = False  # by its owner, so that no queue hides inside it
         self._capacity, self._growth, self._refused_ns = UNLIMITED, 1.0, 0
@@ -320,8 +321,8 @@ class Limiter:
     def _limit_among_peers(self, adaptive: AdaptiveLimit) -> int:
         """Bound slow calls while a peer has an adaptive limit. The last instance without one would get all surplus."""
         if adaptive.limit != UNLIMITED:
-            self.queue.adapted_until_ns = self.state.now_ns + ADAPTED_NS
-        elif self.state.now_ns < self.queue.adapted_until_ns:
+            self.queue.adapted_until_ns = self._adapted_until_ns = self.state.now_ns + ADAPTED_NS
+        elif max(self.state.now_ns, self._adapted_until_ns) < self.queue.adapted_until_ns:
             return WINDOWS_MAX * self.parallelism.window
         return UNLIMITED
 
