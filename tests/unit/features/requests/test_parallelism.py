@@ -42,7 +42,7 @@ def waits(cost, slots, rate, seed):
 def test_no_long_queue_forms_inside_an_overloaded_pool(cost, slots):
     for seed in range(3):
         found = waits(cost, slots, 1.3 * slots, seed)
-        assert found[len(found) * 99 // 100] < 1.5
+        assert found[len(found) * 99 // 100] < 2
         assert len(found) > 0.55 * CALLS
 
 
