@@ -205,6 +205,23 @@ def test_streams_that_queue_inside_their_instance_spill_without_a_set_limit(fede
     assert 0.2 < sum(it.items == [far.name] for it in readers) / 180 < 0.5
 
 
+@pytest.mark.parametrize("layout", ["planet:2"])
+@pytest.mark.parametrize("first_item_s", [0.4, 1.5])
+def test_slow_streams_stay_at_an_instance_that_can_run_them_all(federation, first_item_s):
+    rng, (near, far) = Random(0), (it for it in federation.hubs if it.tier == "regional")
+
+    async def rows(name, request):
+        await anyio.sleep(first_item_s * rng.uniform(0.5, 1.5))
+        yield name
+        await anyio.sleep(rng.uniform(0.5, 2))
+
+    for hub in (far, near):
+        client = serve(client_at(federation, hub), partial(rows, hub.name))
+    readers = [Reader(client, after_s=it) for it in sorted(rng.uniform(0, 22) for _ in range(330))]
+    assert ends(federation, readers) == {"ok": 330}
+    assert sum(it.items == [far.name] for it in readers[130:]) / 200 < 0.1
+
+
 def test_an_instance_that_exceeds_its_credit_is_stopped_with_an_error(federation, monkeypatch):
     async def rows(request):
         for number in range(2_000):

@@ -10,7 +10,6 @@ frees (Ousterhout et al. 2013, "Sparrow"). It leaves its region if it would wait
 
 from bisect import bisect_right
 from collections.abc import Sequence
-from functools import partial
 from itertools import accumulate, groupby
 from math import inf
 from operator import attrgetter
@@ -118,7 +117,8 @@ class NearestBalancer:
             detour_ns, waited_ns = _detour_ns(choice, peers[0]), now_ns - request.since_ns
             if congested and peers[0].level > choice.level:
                 near = congested[0]
-                delay_ns = max(near.latency_ns, now_ns - near.progress_ns)
+                ahead = near.unanswered if near.latency_ns > NOTABLE_NS and near.in_flight > near.unanswered else 1
+                delay_ns = max(ahead * near.latency_ns, now_ns - near.progress_ns)
                 if not near.latency_ns and delay_ns < min(FIRST_REPLY_NS, (request.deadline_ns - now_ns) / 10):
                     return None
                 if delay_ns < max(LONG_NS, detour_ns):
@@ -129,19 +129,23 @@ class NearestBalancer:
                 weights = list(accumulate(it.weight * it.ramp for it in free))
                 return self._among_peers(now_ns, free[bisect_right(weights, self._turn * 1e6 % 1 * weights[-1])], free)
             congested += peers
-        if all(it.latency_ns for it in congested):
-            return min(congested, key=partial(_backlog_ns, now_ns, choice), default=None)
-        return min(congested, key=partial(_relative_load, choice))
+        return _least_congested(now_ns, choice, congested) if congested else None
 
 
-def _backlog_ns(now_ns: int, near: BalancerCandidate, it: BalancerCandidate) -> float:
-    """The same number of calls is a longer wait at a slower candidate, or at one that has stopped answering."""
-    return _relative_load(near, it) * max(it.latency_ns, now_ns - it.progress_ns)
+def _least_congested(now_ns: int, near: BalancerCandidate, congested: Sequence[BalancerCandidate]) -> BalancerCandidate:
+    """Return the candidate with the least work ahead of a new request.
 
+    The same number of calls is more work for a slower one. Streams that run already are not ahead.
+    """
+    is_timed = all(it.latency_ns for it in congested)
 
-def _relative_load(near: BalancerCandidate, it: BalancerCandidate) -> float:
-    """A local hub does not know the size of another region, so that weighs at least as much as a near candidate."""
-    return (it.in_flight + 1) / (it.weight * it.ramp if it.region == near.region else max(it.weight, near.weight))
+    def work(it: BalancerCandidate) -> float:
+        each = max(it.latency_ns, now_ns - it.progress_ns) if is_timed else 1
+        # A local hub does not know the size of another region, so that weighs at least as much as a near candidate.
+        weight = it.weight * it.ramp if it.region == near.region else max(it.weight, near.weight)
+        return (it.unanswered + 1) * each / weight
+
+    return min(congested, key=work)
 
 
 def _detour_ns(near: BalancerCandidate, far: BalancerCandidate) -> float:

@@ -263,6 +263,12 @@ class Limiter:
             self.parallelism.on_silence()
         self._update()
 
+    def on_slow_peer(self) -> None:
+        """As in `Parallelism`."""
+        if not self._is_limited:
+            self.parallelism.on_slow_peer(self._load.streaming)
+        self._update()
+
     def on_streaming(self, sent_ns: int, in_flight: int, *, is_sample: bool) -> None:
         """Note that an active call is now streaming."""
         self.parallelism.on_running(self._load.streaming)

@@ -140,6 +140,17 @@ class Parallelism:
             self._earlier_slots = streams
             self._conclude()
 
+    @property
+    def is_slow(self) -> bool:
+        """True if the last calls that have ended were slow."""
+        return bool(self._samples)
+
+    def on_slow_peer(self, streams: int) -> None:
+        """Note that so many streams run. If none has ended, this would be the last backend that seems to have room."""
+        if not self._count:
+            self._earlier_slots = max(self._earlier_slots, streams)
+            self._conclude()
+
     def _earlier_ends(self, sent_ns: int, in_flight: int) -> list[int]:
         """Return when those calls have ended that were in flight when this one was sent."""
         since = takewhile(lambda it: it[0] > sent_ns, reversed(self._ends))
@@ -161,6 +172,9 @@ class Parallelism:
 
     def _conclude(self) -> None:
         samples, self.window = self._samples, UNLIMITED
+        if not self._count and 0 < self._earlier_slots < SAMPLES_MAX:
+            self.window, self.is_tracking = max(WINDOW_MIN, ceil(NARROW * self._earlier_slots)), True
+            return
         took_ns = [it.took_ns for it in samples]
         mean_ns = fmean(took_ns or [0])
         self.is_tracking = mean_ns > TRACKED_NS
@@ -176,9 +190,13 @@ class Parallelism:
             self.window = max(WINDOW_MIN, self._window_for(slots, self._evidence + self._earlier_evidence))
 
     def _window_for(self, slots: int, evidence: float) -> int:
-        """A call waits longer for one of few slots, so these get less headroom. Evidence against a queue adds some."""
-        if evidence > CLEAR and self._count % TESTED_EVERY:
+        """A call waits longer for one of few slots, so these get less headroom. Evidence against a queue adds some.
+
+        Streams need less evidence. Each shows that it runs, and a backend without an unanswered one gets another.
+        """
+        likely, clear = (-LIKELY / 2, 0.0) if self._streams else (LIKELY, CLEAR)
+        if evidence > clear and self._count % TESTED_EVERY:
             return slots
-        if evidence > LIKELY:
+        if evidence > likely:
             return ceil(NARROW * slots)
         return slots + 1 + max(0, slots - WINDOW_MIN) + min(slots, max(0, round(-evidence)))

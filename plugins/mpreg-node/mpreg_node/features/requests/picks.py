@@ -22,7 +22,7 @@ class Pick(NamedTuple):
     `is_tracked`: the backend has a circuit breaker at this node. `concurrency` and `streams` are the limits that the
     endpoint has registered, or 0. A backend that `is_last_resort` is degraded or ejected. One that `is_abroad` is in
     another region. If it `needs_lease`, other nodes must not fetch picks in advance: the endpoint has a limit of
-    `streams`, or the balancer chooses for each request.
+    `streams`, the balancer chooses for each request, or a slow call has found no room nearby.
     """
 
     service: str
@@ -95,7 +95,9 @@ class Picks:
             listener, hop.flow, RequestEnvelope(b"", 0, listener), request.path, hops_left=request.hops_left
         )
         is_abroad = candidate.region not in ("", self._state.settings.region)
-        return Pick(flow.service, candidate.key or to, is_tracked, "", to, route, 0, is_last, is_abroad, 0, is_custom)
+        is_slow_surplus = request.search.spillover is not None and backend and backend.limiter.parallelism.is_slow
+        needs_lease = is_custom or bool(is_slow_surplus)
+        return Pick(flow.service, candidate.key or to, is_tracked, "", to, route, 0, is_last, is_abroad, 0, needs_lease)
 
     def why_not(self, request: PendingRequest, reason: str) -> str:
         """Explain why a request has no pick. `reason` is that of the last candidate without a route."""

@@ -121,7 +121,9 @@ class Planner:
         plan = self._make(service, demand, is_used=True)
         if plan.health is not None:
             balancer, here = self.balancers.of(service), self._state.settings.region
-            _note_silence(plan.health.backends.values(), now_ns)
+            busy = [it for it in plan.health.backends.values() if it.active or it.streaming]
+            _note_silence(busy, now_ns)
+            _note_slow_streams([it for it in busy if it.streaming])
             plan.use(balancer, here, now_ns, follows_shares=self.balancers.follows_shares(service))
         if len(self._plans) >= PLANS_MAX or (plans is not None and len(plans) >= PLANS_MAX):
             self._drop(*self._plans)
@@ -366,6 +368,13 @@ def _note_silence(backends: Iterable[Backend], now_ns: int) -> None:
     if any(now_ns - it.progress_ns > SILENT_NS for it in silent):
         for backend in silent:
             backend.limiter.on_silence()
+
+
+def _note_slow_streams(backends: Sequence[Backend]) -> None:
+    """Tell the limiters of backends with streams if those of one have turned out to be slow."""
+    if any(it.limiter.parallelism.is_slow for it in backends):
+        for backend in backends:
+            backend.limiter.on_slow_peer()
 
 
 def _target(offer: Advertisement) -> Target:
