@@ -39,6 +39,11 @@ async def echo(request):
     return request.payload
 
 
+def knows_of_eu(hub):
+    """`serve` returns before other hubs have learnt of the service."""
+    return "eu" in hub._driver.core.requests.locator.regions("pay")
+
+
 @asynccontextmanager
 async def two_regions(node, **sections):
     """Yield the hub of `us`. Both regions serve `pay`."""
@@ -49,6 +54,7 @@ async def two_regions(node, **sections):
     ):
         await until(lambda: us.ready() and eu.ready())
         await eu.serve("pay", echo)
+        await until(lambda: knows_of_eu(us))
         await us.request("pay", 0)
         await us.serve("pay", echo)
         yield us
@@ -85,6 +91,7 @@ async def test_callers_of_every_tier_reach_the_cheap_region(node, dear_at):
             nodes[name] = await stack.enter_async_context(runners[name])
         await until(lambda: all(it.ready() for it in nodes.values()))
         await nodes["eu-node"].serve("pay", echo)
+        await until(lambda: knows_of_eu(nodes["g"]) and knows_of_eu(nodes["us"]))
         await nodes["us-node"].request("pay", 0)
         await nodes[dear_at].serve("pay", echo)
         for name, caller in nodes.items():
