@@ -141,6 +141,7 @@ def test_a_second_way_after_the_end_of_a_request_is_not_waited_for():
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("monkeypatch")  # with it, `restored` keeps nothing of this federation for later tests
 def test_a_request_in_flight_does_not_keep_a_dropped_node_alive(federation):
     desk = Desk(federation)
     desk.tell = lambda outcome, core=desk.core: None
