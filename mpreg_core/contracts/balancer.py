@@ -141,6 +141,10 @@ class BalancerCandidate(Protocol):
         """The moving average of the time to a reply or first item, with the round trip. 0 before the first one."""
 
     @property
+    def latencies_ns(self) -> Sequence[int]:
+        """Those times for its last successes, at most 64, the oldest first."""
+
+    @property
     def progress_ns(self) -> int:
         """When it last answered, or got a call while it had none."""
 

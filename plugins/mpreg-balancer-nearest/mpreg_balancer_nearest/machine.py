@@ -14,8 +14,7 @@ from itertools import accumulate, groupby
 from math import inf
 from operator import attrgetter
 
-from mpreg_balancer_nearest.comparison import LONG_NS, STALLED_NS, is_busier
-from mpreg_balancer_nearest.speeds import NOTABLE_NS, Speeds
+from mpreg_balancer_nearest.comparison import LONG_NS, NOTABLE_NS, STALLED_NS, is_busier, is_slower
 from mpreg_balancer_nearest.sticky import by_key
 from mpreg_core import NS_PER_MS, BalancerCandidate, BalancerContext, BalancerRequest
 
@@ -54,7 +53,6 @@ class NearestBalancer:
 
     def __init__(self, context: BalancerContext) -> None:
         self._turn = context.rng.random()
-        self._speeds = Speeds()
         self._last: Turns | None = None
         self._tables: list[Turns] = []  # the last one used is the first
 
@@ -83,7 +81,6 @@ class NearestBalancer:
     def _turns_of(self, candidates: Sequence[BalancerCandidate]) -> Turns:
         found = next((it for it in self._tables if it.candidates is candidates), None) or Turns(candidates)
         self._tables = [found, *(it for it in self._tables if it is not found)][:TABLES_MAX]
-        self._speeds.keep([it.candidates for it in self._tables])
         return found
 
     def _among_peers(
@@ -96,8 +93,7 @@ class NearestBalancer:
             if (
                 other is not choice
                 and (
-                    is_busier(now_ns, choice, other)
-                    or (is_timed and self._speeds.is_slower(choice, other, self._turn * MIXING % 1))
+                    is_busier(now_ns, choice, other) or (is_timed and is_slower(choice, other, self._turn * MIXING % 1))
                 )
                 and other.state == "free"
                 and (choice.has_erred or not other.has_erred)

@@ -136,6 +136,7 @@ def digest_of_choices(subject: Subject, seed: int) -> str:
 
 def _make_idle(rng: Random, now_ns: int, candidate: FakeCandidate) -> None:
     candidate.latency_ns = rng.choice((0.0, 1e5, 5e7, 2e10))
+    candidate.latencies_ns = (round(candidate.latency_ns),) * rng.choice((1, 3, 64)) if candidate.latency_ns else ()
     candidate.progress_ns = rng.choice((0, now_ns))
     candidate.has_erred = rng.random() < 0.1
 

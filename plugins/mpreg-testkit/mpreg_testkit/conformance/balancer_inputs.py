@@ -1,6 +1,6 @@
 """Plain inputs for the tests of a balancer. Each field has a default, so a test names only what matters to it."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from random import Random
 
@@ -28,6 +28,7 @@ class FakeCandidate:
     unanswered: int = 0
     waiting: int = 0
     latency_ns: float = 0.0
+    latencies_ns: Sequence[int] = ()
     progress_ns: int = 0
     has_erred: bool = False
 

@@ -125,6 +125,31 @@ def test_an_instance_with_many_requests_in_flight_gets_fewer(pay):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("warm_s", [0, 3], ids=["a cold start", "a pause"])
+@pytest.mark.parametrize(("usual_s", "rate"), [(0.002, 100), (0.025, 100), (0.025, 10)])
+def test_one_slow_call_costs_an_instance_no_turns(pay, warm_s, usual_s, rate):
+    names = pay.place(*["l-us-1"] * 3)
+    for name in names:
+        pay.takes(name, usual_s)
+    pay.stream("l-us-1", warm_s, rate=rate)
+    pay.takes(names[0], 2)
+    assert any(pay.stream("l-us-1", 0.01, timeout_s=5)[names[0]] for _ in range(10))
+    pay.takes(names[0], usual_s)
+    assert pay.stream("l-us-1", 150 / rate, rate=rate) == pytest.approx(dict.fromkeys(names, 1 / 3), abs=0.02)
+
+
+@pytest.mark.slow
+def test_an_instance_that_is_no_longer_slow_soon_gets_its_turns_back(pay):
+    names = pay.place(*["l-us-1"] * 3)
+    for name, seconds in zip(names, (0.08, 0.03, 0.03), strict=True):
+        pay.takes(name, seconds)
+    assert pay.stream("l-us-1", 15, rate=20)[names[0]] < 0.1
+    pay.takes(names[0], 0.03)
+    pay.stream("l-us-1", 7.5, rate=20)
+    assert pay.stream("l-us-1", 5, rate=20) == pytest.approx(dict.fromkeys(names, 1 / 3), abs=0.02)
+
+
+@pytest.mark.slow
 def test_what_a_node_remembers_of_services_is_bounded_and_ends(pay, monkeypatch):
     monkeypatch.setattr(planner, "PLANS_MAX", 4)
     pay.place("l-us-1")

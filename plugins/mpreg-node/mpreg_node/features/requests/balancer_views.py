@@ -89,6 +89,11 @@ class CandidateView(Struct, frozen=True, eq=False):
     latency_ns = property(attrgetter("_backend.latency_ns"))
     progress_ns = property(attrgetter("_backend.progress_ns"))
 
+    @property
+    def latencies_ns(self) -> tuple[int, ...]:
+        """A copy, so that no balancer can change the backend's own."""
+        return tuple(self._backend.latencies_ns)
+
     def __repr__(self) -> str:
         return f"<candidate {self.id} in {self.region}: {self.state}, {self.in_flight} in flight>"
 

@@ -12,7 +12,7 @@ An ejected backend still gets requests if nothing else is left (Envoy's panic mo
 """
 
 import dataclasses
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from math import floor, inf, log2
@@ -89,6 +89,7 @@ QUIET_MAX = 8
 """So many quiet streams weigh in balancing. Thousands of subscribers would else send all calls to a new instance."""
 
 LATENCY_SMOOTHING = 0.125
+LATENCIES_MAX = 64
 REASON_CHARACTERS_MAX = 200
 
 
@@ -141,6 +142,8 @@ class Backend:
     """Time of the last reply, or of the first attempt after an idle period."""
     latency_ns: float = 0.0
     """Exponentially weighted moving average. 0 before the first reply."""
+    latencies_ns: deque[int] = dataclasses.field(default_factory=lambda: deque(maxlen=LATENCIES_MAX))
+    """Those of the last successes, the oldest first."""
     refusals: int = 0
     """Refused connections since the last reply or ejection."""
     failures: FailureRun | None = None
@@ -394,12 +397,13 @@ class CircuitBreakers:
             if result in _FAILED:
                 window.errors += 1
         peers_ns = 0.0
-        if len(health.backends) > 1 and took_ns > SLOW_MARGIN_NS and result in _TIMED:
+        if took_ns > SLOW_MARGIN_NS and len(health.backends) > 1 and result in _TIMED:
             baseline_ns = health.baseline_ns(backend, now_ns)
             peers_ns = baseline_ns if took_ns > SLOW_TIMES * baseline_ns + SLOW_MARGIN_NS else 0.0
         if result == "ok":
             mean_ns = backend.latency_ns or took_ns
             backend.latency_ns = mean_ns - (mean_ns - took_ns) * LATENCY_SMOOTHING
+            backend.latencies_ns.append(took_ns)
             backend.refusals, backend.progress_ns = 0, now_ns
             if not (peers_ns or health.failing or health.waiting or health.rejecting) and backend.state == "closed":
                 backend.failures = None
@@ -409,10 +413,10 @@ class CircuitBreakers:
         self._judge(backend, caller, sent_ns, result, message, took_ns, peers_ns)
 
     def record_untimed(self, backend: Backend, caller: Caller | None, sent_ns: int, accepted_ns: int) -> None:
-        """Record a success that has no latency. It leaves the backend's mean as it is."""
-        mean_ns = backend.latency_ns
+        """Record a success that has no latency. It leaves the backend's latencies as they are."""
+        mean_ns, latencies_ns = backend.latency_ns, backend.latencies_ns.copy()
         self.record(backend, caller, sent_ns, "ok", "", round(min(mean_ns or inf, accepted_ns - sent_ns)) or 1)
-        backend.latency_ns = mean_ns
+        backend.latency_ns, backend.latencies_ns = mean_ns, latencies_ns
 
     def record_break(self, backend: Backend, caller: Caller | None, sent_ns: int, result: Result, message: str) -> None:
         """Record the failure of a stream that has counted as a success. Those that break together are one fault."""
