@@ -479,7 +479,9 @@ class CircuitBreakers:
             health.failing.good(backend, caller)
             health.rejecting.good(backend, caller)
             if is_slow:
-                self._eject_if_spare(backend, health.waiting.bad(backend, caller, now_ns, sent_ns, score), reason)
+                censored = sum(it.active for it in health.peers(backend) if not it.is_ejected)
+                since_ns = health.waiting.bad(backend, caller, now_ns, sent_ns, score, censored)
+                self._eject_if_spare(backend, since_ns, reason)
             else:
                 health.waiting.good(backend, caller)
 

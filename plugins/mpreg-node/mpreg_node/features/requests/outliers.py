@@ -129,9 +129,10 @@ class CallerFailures(Struct):
                     good, bad = good + tally.good, bad + tally.bad
         return own.since(own.before.get(backend)), Tally(good, bad), faultless
 
-    def is_outlier(self, backend: Ejectable) -> bool:
+    def is_outlier(self, backend: Ejectable, censored: int) -> bool:
         own, others, faultless = self.compared(backend)
         if self.is_routine:
+            others = Tally(others.good, others.bad + min(censored, own.bad))  # else a hung peer would hide any outlier
             return self.evidence[backend].rounds >= ROUNDS_MIN and own.stands_out(others)
         return faultless >= WITNESSED or own.stands_out(others)
 
@@ -164,13 +165,18 @@ class OutlierDetector(dict[Hashable, CallerFailures]):
                 evidence.run += 1
                 evidence.good += 1
 
-    def bad(self, backend: Ejectable, caller: Hashable, now_ns: int, sent_ns: int, score: float) -> int | None:
-        """Record a bad outcome. If the backend is now an outlier, return the time when it began to fail."""
+    def bad(
+        self, backend: Ejectable, caller: Hashable, now_ns: int, sent_ns: int, score: float, censored: int = 0
+    ) -> int | None:
+        """Record a bad outcome. If the backend is now an outlier, return the time when it began to fail.
+
+        `censored` calls of other backends have not ended, and count as bad: slow calls are the last to end.
+        """
         own = self._note(backend, caller, now_ns, sent_ns, score)
         self._note(backend, EVERYBODY, now_ns, sent_ns, score if own.score <= SHARED_SCORE_MAX else 0.0)
         for failing in (self[caller], self[EVERYBODY]):
             evidence = failing.evidence[backend]
-            if evidence.score >= SCORE_TO_EJECT and failing.is_outlier(backend):
+            if evidence.score >= SCORE_TO_EJECT and failing.is_outlier(backend, censored):
                 return evidence.since_ns
         return None
 
