@@ -27,7 +27,7 @@ from attackers import ON_ONE_CONNECTION, PORTS, Process, flood, open_half, pour
 from three_nodes.load import run
 
 from mpreg_client import Client
-from mpreg_client.tls import tls_context
+from mpreg_client.connection.tls import tls_context
 from mpreg_core import Request
 from mpreg_core.frames.codec import encode_frame
 from mpreg_node import Node, load_config

@@ -32,7 +32,7 @@ NEED_MORE = (
     "mpreg_node.security.key_sets",
     "mpreg_node.security.token_files",
     "mpreg_admin_http.trio_server",
-    "mpreg_client.spans",
+    "mpreg_client.middleware.spans",
     "mpreg_node.observe.traces",
     "mpreg_recorder.command",
     "mpreg_recorder.picture",

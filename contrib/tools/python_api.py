@@ -18,7 +18,7 @@ from msgspec import Struct
 import mpreg_client
 import mpreg_core
 from mpreg_client import sync
-from mpreg_client.hub_keys import HubKeys
+from mpreg_client.keys.hub_keys import HubKeys
 from mpreg_core.api.node import OperationsApi
 from mpreg_core.api.state import KeysApi
 from mpreg_node import ConfigProblems, Node

@@ -261,7 +261,7 @@ def test_under_gevent_a_client_serves_gives_up_at_a_timeout_and_ends(hub, tmp_pa
 FIRST_HUB = """
 from gevent import monkey; monkey.patch_all()
 import gevent.hub
-from mpreg_client.runtime.green import start_thread, unpatched
+from mpreg_client.sync.green import start_thread, unpatched
 thread_id, makers, init = unpatched("_thread", "get_ident"), [], gevent.hub.Hub.__init__
 gevent.hub.Hub.__init__ = lambda *args, **how: (makers.append(thread_id()), init(*args, **how))[1]
 is_done = unpatched("_thread", "allocate_lock")()

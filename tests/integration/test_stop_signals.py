@@ -42,7 +42,7 @@ import os, signal, sys, threading, time
 from functools import partial
 import anyio
 from mpreg_client import sync, until_stopped
-from mpreg_client.subscriptions import Subscriptions
+from mpreg_client.messages.subscriptions import Subscriptions
 
 def stop():
     while signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:

@@ -14,7 +14,7 @@ import pytest
 from bad_days import Connection, Day
 from seeds import seeds
 
-from mpreg_client.watch_progress import HOLD_S
+from mpreg_client.keys.watch_progress import HOLD_S
 from mpreg_core.errors import MpregError
 from mpreg_node.api.watch_catchup import CatchUp
 from mpreg_node.crdt.clock import stamp_ms

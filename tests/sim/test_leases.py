@@ -10,8 +10,8 @@ import pytest
 from programs_in_time import Keepers, Loop, SimKeys
 from seeds import seeds
 
-from mpreg_client import barriers, leases
 from mpreg_client.federation import Federation
+from mpreg_client.locks import barriers, leases
 from mpreg_core.errors import MpregError
 from mpreg_core.units import NEVER_NS
 from mpreg_node.features.locks.leases import LockLeases
@@ -268,7 +268,7 @@ def test_hubs_that_keep_the_lock_of_a_program_that_is_gone_are_found(fleet, monk
     async def is_cut_off(release):
         return True
 
-    monkeypatch.setattr("mpreg_client.releases.Release.attempt", is_cut_off)
+    monkeypatch.setattr("mpreg_client.locks.releases.Release.attempt", is_cut_off)
     monkeypatch.setattr(LockLeases, "_left_ns", lambda *_: NEVER_NS)
     with pytest.raises(AssertionError, match=r"taken again and again|and still is"):
         check(*play(fleet(2, loss=0.01), 2))

@@ -221,7 +221,7 @@ def test_a_write_that_gets_a_new_stamp_is_shown_once(day):
 @pytest.mark.parametrize("returns", [True, False], ids=["the writer returns", "the writer is gone"])
 @pytest.mark.parametrize("has_older", [True, False], ids=["an older value", "no value"])
 def test_a_stamp_from_the_future_holds_a_watch_back_for_a_limited_time(day, returns, has_older, monkeypatch):
-    monkeypatch.setattr("mpreg_client.watch_progress.HOLD_S", 20)
+    monkeypatch.setattr("mpreg_client.keys.watch_progress.HOLD_S", 20)
     if has_older:
         done(day, at(day, FIRST).put("k/1", 1, scope=SCOPE))
         day.run(1)

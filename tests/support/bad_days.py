@@ -14,7 +14,7 @@ import anyio
 import msgspec
 from programs_in_time import Loop, SimDriver, parts_of
 
-from mpreg_client.state import KeyValueBase
+from mpreg_client.keys.base import KeyValueBase
 from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_client.wire.services import WatchAnswer, WatchCall, to_json
 from mpreg_core.contracts.events import StateChanged

@@ -9,7 +9,7 @@ from typing import Any
 import anyio
 import msgspec
 
-from mpreg_client.state import KeyValueBase
+from mpreg_client.keys.base import KeyValueBase
 from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_client.wire.services import WatchAnswer, to_json
 from mpreg_core.api.state import StateChange

@@ -14,7 +14,7 @@ from swarm import command
 from swarm.plan import LIMITS, SETTINGS, Step, draw
 from swarm.run import Run
 
-from mpreg_client import barriers, leases
+from mpreg_client.locks import barriers, leases
 from mpreg_client.wire.jobs import Kept
 from mpreg_core import limits
 from mpreg_dns.responder import Responder

@@ -41,7 +41,7 @@ PURE_LAYERS = (
     below("mpreg_core", "backoff errors ids names units limits __version__"),
     below("mpreg_core", "api compat contracts frames hookspecs"),
     ("mpreg_core", "mpreg_core.toolbox"),
-    below("mpreg_client", "arguments calls instance_checks shortcuts.flow shortcuts.keepalive trie wire"),
+    below("mpreg_client", "calls.states messages.trie shortcuts wire __version__"),
     below("mpreg_client.flow_control", "byte_window fair_queue"),
     node("access wire __version__"),
     node("kernel"),
@@ -61,7 +61,15 @@ PURE_LAYERS = (
 )
 IMPURE_LAYERS = (
     below("mpreg_core", "sockets durable_files"),
-    ("mpreg_client",),
+    below("mpreg_client", "catalog compat flow_control values"),
+    below("mpreg_client", "keys runtime"),
+    below("mpreg_client", "locks messages middleware"),
+    below("mpreg_client", "connection parts queues"),
+    below("mpreg_client", "bodies streams"),
+    below("mpreg_client", "calls"),
+    below("mpreg_client", "federation"),
+    below("mpreg_client", "client"),
+    ("mpreg_client", *below("mpreg_client", "aliases sync")),
     node("config storage"),
     node("plugins observe"),
     node("security"),
@@ -157,7 +165,7 @@ def part_of(name: str) -> str:
 def layer_complaints(source: str, module: str, *, is_package: bool = False) -> list[str]:
     """What a module of the core, the client or the node imports against the rules."""
     part = part_of(module)
-    if part in ("mpreg_node", "mpreg_node.features") and part != module:
+    if part in ("mpreg_client", "mpreg_node", "mpreg_node.features") and part != module:
         return [f"{module} has no layer; give it one"]
     is_pure = LEVEL[part] < len(PURE_LAYERS)
     complaints = []
@@ -227,7 +235,7 @@ def plugin_complaints(source: str, module: str, *, is_package: bool = False, is_
         ("mpreg_node.kernel.join", "from mpreg_node.crdt.clock import HybridLogicalClock", "a layer above"),
         ("mpreg_node.runtime.driver", "if TYPE_CHECKING:\n    import mpreg_node.assembly", "a layer above"),
         ("mpreg_node.features.node_core", "from mpreg_core.sockets import dial", "a layer above"),
-        ("mpreg_node.features.node_core", "from mpreg_client.link import Link", "a layer above"),
+        ("mpreg_node.features.node_core", "from mpreg_client.connection.link import Link", "a layer above"),
         ("mpreg_node.api", "from mpreg_cli.program import main", "never imports a plugin"),
         ("mpreg_node.runtime.driver", "import mpreg_testkit", "never imports a plugin"),
         ("mpreg_node.plan", "from mpreg.production import ProductionNode", "never imports a plugin"),

@@ -14,8 +14,8 @@ from mpreg_admin_http.federation_events import FederationEvents
 from mpreg_admin_http.scrape_targets import ScrapeTargets
 from mpreg_admin_http.sse import Streams
 from mpreg_admin_http.traffic import Traffic
-from mpreg_client.queues import QueueChannel
-from mpreg_client.state import KeyValueBase
+from mpreg_client.keys.base import KeyValueBase
+from mpreg_client.queues.queue import QueueChannel
 from mpreg_core import ANYBODY, MpregError, NodeApi, ServiceContext
 from mpreg_node import Access, Authentication
 

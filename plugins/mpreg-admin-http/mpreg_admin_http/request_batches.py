@@ -7,7 +7,7 @@ from typing import NamedTuple, cast
 
 import anyio
 
-from mpreg_client.feeds import Feed
+from mpreg_client.messages.feeds import Feed
 from mpreg_core import NodeApi, Occurrence, RequestDone
 
 BATCH_S = 0.05

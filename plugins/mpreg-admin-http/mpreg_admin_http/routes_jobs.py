@@ -17,8 +17,8 @@ from mpreg_admin_http.messages import Input, Name, Nothing, Wait
 from mpreg_admin_http.payloads import IdentityAnswer, headers_in, identity_response, payload_in
 from mpreg_admin_http.route import AnyRoute, Route
 from mpreg_admin_http.rules import Rule, needs
-from mpreg_client.arguments import check_texts
-from mpreg_client.queues import TIME_S_MAX, check_kept, new_job
+from mpreg_client.queues.queue import TIME_S_MAX, check_kept, new_job
+from mpreg_client.wire.arguments import check_texts
 from mpreg_client.wire.jobs import (
     DEAD_LETTER_SUFFIX,
     FOREVER,

@@ -1,6 +1,6 @@
 """Locks and leader election for callers without the client library, who renew their leases themselves.
 
-They are the same keys and wait queues as those of `mpreg_client.leases`. A node keeps nothing about a holder, so each
+They are the same keys and wait queues as those of `mpreg_client.locks`. A node keeps nothing about a holder, so each
 call may go to another node of the lock's scope.
 """
 
@@ -17,8 +17,8 @@ from mpreg_admin_http.messages import Input, Name, Nothing, Wait
 from mpreg_admin_http.route import AnyRoute, Route
 from mpreg_admin_http.rules import Rule, needs
 from mpreg_client.federation import LEADERS, LOCKS
-from mpreg_client.leases import RETRY_S, SLOW, TRY_S_MAX, WAIT, next_wait_s
-from mpreg_client.releases import GRANT_S, Release
+from mpreg_client.locks.leases import RETRY_S, SLOW, TRY_S_MAX, WAIT, next_wait_s
+from mpreg_client.locks.releases import GRANT_S, Release
 from mpreg_client.wire.lease_times import DECISION_S_MAX, MARGIN
 from mpreg_core import (
     LEASE_S_MAX,

@@ -10,7 +10,7 @@ from mpreg_admin_http.messages import Input, Name, Nothing
 from mpreg_admin_http.route import AnyRoute, Route
 from mpreg_admin_http.rules import SHOWS_SERVICES
 from mpreg_admin_http.sse import EventStream, Sink, frame
-from mpreg_client.service_watch import ServiceWatch
+from mpreg_client.catalog.service_watch import ServiceWatch
 from mpreg_core import (
     NO_TRAFFIC,
     Catalog,

@@ -133,7 +133,7 @@ def command(
     import anyio
 
     from mpreg_client import Client
-    from mpreg_client.environment import default_hubs
+    from mpreg_client.connection.environment import default_hubs
 
     of_server = {"host": host, "check": check, "capacity": capacity, "concurrency": concurrency, "streams": streams}
     if port is None and (given := [option for option, value in of_server.items() if value]):

@@ -1,22 +1,22 @@
 """The public API: `from mpreg_client import NAME`. Everything else may move at any time."""
 
-from mpreg_client.barriers import Barrier as Barrier
 from mpreg_client.bodies.caller import reply_body as reply_body
 from mpreg_client.bodies.caller import request_body as request_body
 from mpreg_client.bodies.replies import ReplyBody as ReplyBody
 from mpreg_client.bodies.server import serving_body as serving_body
 from mpreg_client.client import Client as Client
+from mpreg_client.connection.tls import tls_context as tls_context
 from mpreg_client.federation import Counter as Counter
 from mpreg_client.federation import Federation as Federation
-from mpreg_client.leases import Lease as Lease
-from mpreg_client.operation import Middleware as Middleware
-from mpreg_client.operation import Operation as Operation
-from mpreg_client.queues import Job as Job
-from mpreg_client.queues import Queue as Queue
-from mpreg_client.signals import until_stopped as until_stopped
+from mpreg_client.keys.watch import Watch as Watch
+from mpreg_client.locks.barriers import Barrier as Barrier
+from mpreg_client.locks.leases import Lease as Lease
+from mpreg_client.middleware.operation import Middleware as Middleware
+from mpreg_client.middleware.operation import Operation as Operation
+from mpreg_client.queues.queue import Job as Job
+from mpreg_client.queues.queue import Queue as Queue
+from mpreg_client.runtime.signals import until_stopped as until_stopped
 from mpreg_client.streams.caller import Stream as Stream
-from mpreg_client.tls import tls_context as tls_context
-from mpreg_client.watch import Watch as Watch
 from mpreg_client.wire.jobs import JobFailure as JobFailure
 from mpreg_core.api.catalog import Catalog as Catalog
 from mpreg_core.api.catalog import Concurrency as Concurrency

@@ -20,7 +20,33 @@ import anyio
 import msgspec
 from msgspec import structs
 
-from mpreg_client.arguments import (
+from mpreg_client.calls.handlers import adapt
+from mpreg_client.catalog.registrations import ClientRegistrations
+from mpreg_client.compat.hubs import lacks_service, return_unread_jobs
+from mpreg_client.connection.compat import must_poll, poll_until_ready
+from mpreg_client.connection.environment import default_hubs, default_name, default_tls, default_token
+from mpreg_client.connection.hub_connection import HubConnection
+from mpreg_client.connection.hub_selection import HubSelector
+from mpreg_client.connection.link import Link
+from mpreg_client.connection.service_table import ServiceTable
+from mpreg_client.connection.shortcut_links import ClientFlow, ClientUpstream
+from mpreg_client.federation import Federation
+from mpreg_client.flow_control.outgoing_writes import ClientWrites
+from mpreg_client.keys.hub_keys import ANSWER_S, HubKeys
+from mpreg_client.keys.watch import WAIT_S, Events
+from mpreg_client.keys.write_order import IN_DOUBT_MS, WriteOrder, raise_if_late
+from mpreg_client.messages.slow_consumer import report_drops
+from mpreg_client.messages.subscriptions import GroupReader, Subscriptions
+from mpreg_client.middleware.consumers import receiving
+from mpreg_client.runtime.background import run_shielded, spawn_detached
+from mpreg_client.runtime.call_path import CallPath, Opening
+from mpreg_client.runtime.nesting import parent_of, priority_of, running_call
+from mpreg_client.runtime.teardown import Teardown
+from mpreg_client.runtime.traces import current_trace
+from mpreg_client.streams.producer import Producer
+from mpreg_client.values.typed import read_reply
+from mpreg_client.wire import services as calls
+from mpreg_client.wire.arguments import (
     check_choice,
     check_concurrency,
     check_pattern,
@@ -30,32 +56,6 @@ from mpreg_client.arguments import (
     explains_wrong_calls,
     request_payload,
 )
-from mpreg_client.compat.hubs import lacks_service, return_unread_jobs
-from mpreg_client.compat.readiness import must_poll, poll_until_ready
-from mpreg_client.consumers import receiving
-from mpreg_client.environment import default_hubs, default_name, default_tls, default_token
-from mpreg_client.federation import Federation
-from mpreg_client.flow_control.outgoing_writes import ClientWrites
-from mpreg_client.handlers import adapt
-from mpreg_client.hub_connection import HubConnection
-from mpreg_client.hub_keys import ANSWER_S, HubKeys
-from mpreg_client.hub_selection import HubSelector
-from mpreg_client.instance_checks import check_instance, place
-from mpreg_client.link import Link
-from mpreg_client.registrations import ClientRegistrations
-from mpreg_client.runtime.background import run_shielded, spawn_detached
-from mpreg_client.runtime.call_path import CallPath, Opening
-from mpreg_client.runtime.nesting import parent_of, priority_of, running_call
-from mpreg_client.runtime.teardown import Teardown
-from mpreg_client.services import ServiceTable
-from mpreg_client.shortcuts.links import ClientFlow, ClientUpstream
-from mpreg_client.slow_consumer import report_drops
-from mpreg_client.streams.producer import Producer
-from mpreg_client.subscriptions import GroupReader, Subscriptions
-from mpreg_client.traces import current_trace
-from mpreg_client.typed import read_reply
-from mpreg_client.watch import WAIT_S, Events
-from mpreg_client.wire import services as calls
 from mpreg_client.wire.catalog import SERVICES_LISTED, CatalogCall, fetch
 from mpreg_client.wire.frames import (
     Answer,
@@ -67,6 +67,7 @@ from mpreg_client.wire.frames import (
     RequestEnvelope,
     Subscribe,
 )
+from mpreg_client.wire.instance_checks import check_instance, place
 from mpreg_client.wire.load import Load
 from mpreg_client.wire.outcomes import (
     NO_ANSWER,
@@ -83,7 +84,6 @@ from mpreg_client.wire.reasons import Reason, reason_of
 from mpreg_client.wire.retries import Failure, Retry, decide_retry
 from mpreg_client.wire.selectors import selector_of, tags_of
 from mpreg_client.wire.services import WORK
-from mpreg_client.write_order import IN_DOUBT_MS, WriteOrder, raise_if_late
 from mpreg_core.api.catalog import Catalog, InstanceStatus
 from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
 from mpreg_core.api.headers import NO_HEADERS, decode_headers, encode_headers
@@ -749,7 +749,7 @@ class Client(Federation):
         await self._change_registration(instance_id, calls.ClustersCall("deregister", id=instance_id), type(None))
 
     async def _change_registration(self, instance_id: str, call: calls.ClustersCall, kind: type[T]) -> T:
-        """Register or deregister, in order with this client's other calls for the id (`write_order.py`)."""
+        """Register or deregister, in order with this client's other calls for the id (`keys/write_order.py`)."""
         key, attached = f"{calls.CLUSTERS}/{instance_id}", self._attached
 
         async def send(window: calls.Window | None, left_s: float) -> T:

@@ -10,16 +10,16 @@ from typing import TYPE_CHECKING
 
 import anyio
 
-from mpreg_client.arguments import check_texts, explains_wrong_calls
-from mpreg_client.handlers import HandlerFactory
-from mpreg_client.leases import Lease, held
-from mpreg_client.loops import Loops
-from mpreg_client.middleware import MiddlewareChain
-from mpreg_client.operation import Middleware
-from mpreg_client.releases import Releases
-from mpreg_client.semaphores import SEMAPHORES, place
-from mpreg_client.service_watch import ServiceWatch
-from mpreg_client.state import KeyValueBase
+from mpreg_client.calls.handlers import HandlerFactory
+from mpreg_client.catalog.service_watch import ServiceWatch
+from mpreg_client.keys.base import KeyValueBase
+from mpreg_client.locks.leases import Lease, held
+from mpreg_client.locks.releases import Releases
+from mpreg_client.locks.semaphores import SEMAPHORES, place
+from mpreg_client.middleware.chain import MiddlewareChain
+from mpreg_client.middleware.operation import Middleware
+from mpreg_client.runtime.loops import Loops
+from mpreg_client.wire.arguments import check_texts, explains_wrong_calls
 from mpreg_client.wire.catalog import SERVICES_LISTED
 from mpreg_client.wire.key_prefixes import LEADERS as LEADERS
 from mpreg_client.wire.key_prefixes import LOCKS as LOCKS
@@ -33,8 +33,8 @@ from mpreg_core.errors import InvalidInputError, MpregError, NotFoundError, did_
 from mpreg_core.names import BODY
 
 if TYPE_CHECKING:
-    from mpreg_client.barriers import Barrier
-    from mpreg_client.queues import Queue, QueueChannel
+    from mpreg_client.locks.barriers import Barrier
+    from mpreg_client.queues.queue import Queue, QueueChannel
     from mpreg_client.streams.caller import Stream
 
 
@@ -487,7 +487,7 @@ class Federation(MessagesApi, ABC):
 
             start = client.barrier("start", 5)
         """
-        from mpreg_client.barriers import Barrier
+        from mpreg_client.locks.barriers import Barrier
 
         _check_number("parties", parties)
         return Barrier(self.state, name, parties, scope, self._leases(name, 15.0, scope))
@@ -555,13 +555,13 @@ class Federation(MessagesApi, ABC):
 
             await client.queue("thumbnails", str).put("cat.png")
         """
-        from mpreg_client.queues import Queue  # most programs need none
+        from mpreg_client.queues.queue import Queue  # most programs need none
 
         return Queue(self._queue_channel, name, scope, kind)
 
     @cached_property
     def _queue_channel(self) -> "QueueChannel":
-        from mpreg_client.queues import QueueChannel
+        from mpreg_client.queues.queue import QueueChannel
 
         return QueueChannel(self.request, self._loops, self._middleware)
 

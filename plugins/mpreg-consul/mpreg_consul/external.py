@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import anyio
 from msgspec import structs
 
-from mpreg_client.instance_checks import check_instance
+from mpreg_client.wire.instance_checks import check_instance
 from mpreg_consul import registration
 from mpreg_consul.access import authorize, require
 from mpreg_consul.agent import refresh

@@ -8,7 +8,7 @@ import pytest
 from certificates import files
 from real_nodes import until
 
-from mpreg_client.tls import tls_context
+from mpreg_client.connection.tls import tls_context
 from mpreg_core.api.identity import node_uri
 from mpreg_node.runtime import clock
 

@@ -7,7 +7,7 @@ import pytest
 from real_nodes import port_of, until
 
 from mpreg_client import Client
-from mpreg_client import link as link_module
+from mpreg_client.connection import link as link_module
 from mpreg_core.errors import HandlerError, UnavailableError
 
 pytestmark = pytest.mark.anyio

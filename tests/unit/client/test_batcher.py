@@ -5,8 +5,8 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from mpreg_client.batcher import BATCH_ITEMS_MAX, Batcher
-from mpreg_client.queues import REPORT_BURST, REPORT_S, Queue, QueueChannel
+from mpreg_client.queues.batcher import BATCH_ITEMS_MAX, Batcher
+from mpreg_client.queues.queue import REPORT_BURST, REPORT_S, Queue, QueueChannel
 from mpreg_client.wire.jobs import JOBS_MAX, Given, GivenJob, JobId, Kept, Take, calls, encode
 from mpreg_client.wire.payload import encode_payload
 
@@ -64,7 +64,7 @@ async def test_a_batch_has_no_more_items_than_a_hub_accepts():
 )
 async def test_batches_keep_their_order_if_tasks_are_cancelled(cancelled, sent, monkeypatch):
     hub, scopes = Hub(), [anyio.CancelScope() for _ in range(4)]
-    monkeypatch.setattr("mpreg_client.batcher.BATCH_ITEMS_MAX", 2)
+    monkeypatch.setattr("mpreg_client.queues.batcher.BATCH_ITEMS_MAX", 2)
     async with anyio.create_task_group() as tasks:
         for number, scope in enumerate(scopes):
             tasks.start_soon(lambda number=number, scope=scope: hub.add(number, scope=scope))

@@ -9,13 +9,14 @@ import anyio
 import pytest
 from real_nodes import until
 
-from mpreg_client import Client, ReplyBody, link, reply_body, request_body, serving_body
+from mpreg_client import Client, ReplyBody, reply_body, request_body, serving_body
 from mpreg_client.bodies import server as body_server
+from mpreg_client.bodies.compat import replies as reply_bodies
+from mpreg_client.bodies.compat import server as polled_server
+from mpreg_client.bodies.compat.messages import AHEAD, Part, Stay
 from mpreg_client.bodies.parts import PART_BYTES
-from mpreg_client.compat.polling import body_replies as reply_bodies
-from mpreg_client.compat.polling import body_server as polled_server
-from mpreg_client.compat.polling import requests as asking
-from mpreg_client.compat.polling.body_messages import AHEAD, Part, Stay
+from mpreg_client.compat import polling as asking
+from mpreg_client.connection import link
 from mpreg_core.api.messages import Reply
 from mpreg_core.errors import (
     HandlerError,

@@ -8,7 +8,7 @@ from real_nodes import port_of, until
 
 from mpreg_client import Client, reply_body, serving_body
 from mpreg_client.bodies.caller import Exchange
-from mpreg_client.link import Link
+from mpreg_client.connection.link import Link
 
 pytestmark = pytest.mark.anyio
 

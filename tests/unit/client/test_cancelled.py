@@ -10,7 +10,7 @@ from real_nodes import port_of, until
 
 from mpreg_client import Client, Cluster, RequestTimeoutError, reply_body, request_body, serving_body
 from mpreg_client import federation as recipes
-from mpreg_client.hub_keys import HubKeys
+from mpreg_client.keys.hub_keys import HubKeys
 
 pytestmark = [
     pytest.mark.anyio,

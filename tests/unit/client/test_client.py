@@ -13,7 +13,7 @@ from msgspec import structs
 from real_nodes import lasting_ports, port_of, until
 
 from mpreg_client import Client, until_stopped
-from mpreg_client.link import Link
+from mpreg_client.connection.link import Link
 from mpreg_client.wire.frames import Publish
 from mpreg_core.errors import (
     ConfigError,

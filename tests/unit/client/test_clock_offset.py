@@ -2,7 +2,7 @@
 
 import pytest
 
-from mpreg_client.clock_offset import ClockOffset
+from mpreg_client.connection.clock_offset import ClockOffset
 
 
 @pytest.mark.parametrize("rate", [0.9995, 1.0, 1.0005])

@@ -9,7 +9,7 @@ from each_kind import each_kind
 from real_nodes import port_of, until
 
 from mpreg_client import Client, ConfigError, HandlerError, InvalidInputError, RequestTimeoutError, sync
-from mpreg_client.environment import default_name, default_token
+from mpreg_client.connection.environment import default_name, default_token
 from mpreg_core.names import is_id
 
 

@@ -3,7 +3,7 @@
 import anyio
 import pytest
 
-from mpreg_client.feeds import Feed
+from mpreg_client.messages.feeds import Feed
 from mpreg_core.limits import EVENT_QUEUE_MAX
 from mpreg_core.names import is_pattern, matches
 

@@ -9,10 +9,10 @@ import msgspec
 import pytest
 
 from mpreg_client import Client, reply_body, request_body, serving_body
+from mpreg_client.bodies.compat import server as body_server
+from mpreg_client.bodies.compat.messages import AHEAD, Ended, Fetch, Opened, Part
 from mpreg_client.bodies.parts import PART_BYTES, Open
 from mpreg_client.bodies.server import BodyServer
-from mpreg_client.compat.polling import body_server
-from mpreg_client.compat.polling.body_messages import AHEAD, Ended, Fetch, Opened, Part
 from mpreg_core.api.messages import Request
 from mpreg_core.errors import HandlerError, InvalidInputError, NotFoundError
 

@@ -9,7 +9,7 @@ import pytest
 from real_nodes import lasting_ports, port_of, until
 
 from mpreg_client import Client
-from mpreg_client import registrations as registered
+from mpreg_client.catalog import registrations as registered
 from mpreg_client.wire import services
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.errors import (

@@ -9,8 +9,9 @@ import anyio
 import pytest
 from real_nodes import port_of, until
 
-from mpreg_client import Client, leases
-from mpreg_client.hub_keys import HubKeys
+from mpreg_client import Client
+from mpreg_client.keys.hub_keys import HubKeys
+from mpreg_client.locks import leases
 from mpreg_core.errors import (
     ExistsError,
     InvalidInputError,
@@ -323,7 +324,7 @@ async def test_a_renewal_that_wakes_up_after_the_lock_was_given_back_does_not_ca
 
 @pytest.mark.slow
 async def test_a_lock_is_given_back_by_a_second_try_if_the_first_one_gets_no_answer(node, monkeypatch):
-    monkeypatch.setattr("mpreg_client.leases.GIVE_BACK_TRY_S", 0.5)
+    monkeypatch.setattr("mpreg_client.locks.leases.GIVE_BACK_TRY_S", 0.5)
     async with (hub := node("hub", "local", "us")), Client(port_of(hub)) as client:
         async with client.lock("l", scope="pool", ttl=60) as lease:
             tries = [lease._keys.delete, lambda *_, **__: anyio.sleep_forever()]

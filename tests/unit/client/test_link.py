@@ -11,9 +11,10 @@ from forgetful_firewall import forget_connections
 from namespaces import inside
 from network_hosts import network_of
 
-from mpreg_client import Client, hub_connection
-from mpreg_client import link as link_module
-from mpreg_client.link import BURST, BrokenLinkError, Link
+from mpreg_client import Client
+from mpreg_client.connection import hub_connection
+from mpreg_client.connection import link as link_module
+from mpreg_client.connection.link import BURST, BrokenLinkError, Link
 from mpreg_client.wire.frames import (
     FROM_CLIENT,
     Answer,

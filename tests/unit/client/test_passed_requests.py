@@ -4,7 +4,7 @@ import pytest
 from real_nodes import port_of
 
 from mpreg_client import Client
-from mpreg_client.traces import new_trace
+from mpreg_client.runtime.traces import new_trace
 from mpreg_core.contracts.events import RequestPassed
 
 pytestmark = pytest.mark.anyio

@@ -6,10 +6,10 @@ import anyio
 import anyio.lowlevel
 import pytest
 
-from mpreg_client import hub_connection
-from mpreg_client.hub_connection import HubConnection
-from mpreg_client.hub_selection import HubSelector
-from mpreg_client.link import MAYBE_TLS, BrokenLinkError, Link
+from mpreg_client.connection import hub_connection
+from mpreg_client.connection.hub_connection import HubConnection
+from mpreg_client.connection.hub_selection import HubSelector
+from mpreg_client.connection.link import MAYBE_TLS, BrokenLinkError, Link
 from mpreg_core.errors import ForbiddenError
 
 pytestmark = pytest.mark.anyio

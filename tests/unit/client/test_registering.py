@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from mpreg_client.instance_checks import check_instance
+from mpreg_client.wire.instance_checks import check_instance
 from mpreg_core.api.clusters import Cluster, Coordinates
 from mpreg_core.errors import InvalidInputError
 

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from mpreg_client import registrations
+from mpreg_client.catalog import registrations
 from mpreg_core.api.clusters import Cluster
 
 pytestmark = pytest.mark.anyio

@@ -6,9 +6,10 @@ import anyio
 import pytest
 from real_nodes import port_of, until
 
-from mpreg_client import Client, semaphores
-from mpreg_client.barriers import BARRIERS, GATE, Barrier
-from mpreg_client.hub_keys import HubKeys
+from mpreg_client import Client
+from mpreg_client.keys.hub_keys import HubKeys
+from mpreg_client.locks import semaphores
+from mpreg_client.locks.barriers import BARRIERS, GATE, Barrier
 from mpreg_core.errors import (
     ConflictError,
     ExistsError,

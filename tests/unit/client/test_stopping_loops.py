@@ -9,8 +9,9 @@ import anyio
 import pytest
 from real_nodes import port_of, until
 
-from mpreg_client import Client, NoRouteError, loops
-from mpreg_client.loops import POLL_S, stop_loops
+from mpreg_client import Client, NoRouteError
+from mpreg_client.runtime import loops
+from mpreg_client.runtime.loops import POLL_S, stop_loops
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 

@@ -23,8 +23,8 @@ from mpreg_client import (
     RequestTimeoutError,
     sync,
 )
-from mpreg_client.compat.polling.stream_buffer import ItemBuffer
-from mpreg_client.compat.polling.stream_messages import AHEAD_BYTES, AHEAD_ITEMS
+from mpreg_client.streams.compat.buffer import ItemBuffer
+from mpreg_client.streams.compat.messages import AHEAD_BYTES, AHEAD_ITEMS
 from mpreg_client.streams.protocol import STREAM
 from mpreg_core.limits import STREAM_ITEM_BYTES_MAX
 
@@ -237,7 +237,7 @@ async def test_a_repeated_poll_gets_the_same_batch():
 @pytest.mark.anyio
 @pytest.mark.parametrize(("waits_for", "concurrency"), [("a message", 1), ("something else", None)])
 async def test_a_caller_that_leaves_frees_the_slot_of_a_waiting_thread(node, monkeypatch, waits_for, concurrency):
-    monkeypatch.setattr("mpreg_client.runtime.thread.SERVICE_THREADS", 1)
+    monkeypatch.setattr("mpreg_client.sync.thread.SERVICE_THREADS", 1)
     never = threading.Event()
 
     def program():

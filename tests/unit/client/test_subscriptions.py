@@ -5,8 +5,8 @@ import pytest
 from real_nodes import port_of, until
 
 from mpreg_client import Client, NoReceiversError
-from mpreg_client.link import Link
-from mpreg_client.subscriptions import Subscriptions
+from mpreg_client.connection.link import Link
+from mpreg_client.messages.subscriptions import Subscriptions
 from mpreg_client.wire.frames import Delivery
 from mpreg_core.contracts.events import Occurrence, Published
 
@@ -54,7 +54,7 @@ async def test_a_subscription_that_was_left_receives_nothing_any_more(node, queu
 
 
 async def test_a_message_that_two_hubs_send_comes_once_and_only_the_last_ones_are_remembered(monkeypatch):
-    monkeypatch.setattr("mpreg_client.subscriptions.CLIENT_SEEN_MAX", 2)
+    monkeypatch.setattr("mpreg_client.messages.subscriptions.CLIENT_SEEN_MAX", 2)
     subscriptions = Subscriptions()
     feed = subscriptions.add("a.*")
     for id in ("1", "1", "2", "1", "3", "2", "1"):

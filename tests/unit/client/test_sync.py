@@ -14,9 +14,9 @@ from real_nodes import port_of
 
 from mpreg.sync import Client
 from mpreg_client import Client as AsyncClient
-from mpreg_client.hub_keys import HubKeys
-from mpreg_client.runtime.portal import Task
+from mpreg_client.keys.hub_keys import HubKeys
 from mpreg_client.sync import Keys
+from mpreg_client.sync.portal import Task
 from mpreg_core.errors import ConfigError, InvalidInputError, LeaseLostError, NotFoundError, UnavailableError
 
 pytestmark = pytest.mark.anyio

@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 from certificates import files
 
-from mpreg_client.tls import context_of, tls_context
+from mpreg_client.connection.tls import context_of, tls_context
 from mpreg_core.sockets import WOULD_BLOCK, receive
 from mpreg_core.sockets.secure import RECORD_BYTES_MAX
 

@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mpreg_client import trie
-from mpreg_client.trie import TopicTrie
+from mpreg_client.messages import trie
+from mpreg_client.messages.trie import TopicTrie
 from mpreg_core.names import matches
 
 patterns = st.tuples(st.lists(st.sampled_from("ab*"), max_size=4), st.sampled_from("ab*#")).map(

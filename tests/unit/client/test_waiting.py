@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from mpreg_client import pending_calls as waiting
+from mpreg_client.connection import pending_calls as waiting
 from mpreg_client.wire.frames import ClientRequest, Done, Offer, Publish
 
 

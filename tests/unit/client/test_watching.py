@@ -7,7 +7,7 @@ import pytest
 from real_nodes import port_of, until
 
 from mpreg_client import Client
-from mpreg_client.watch import Watch
+from mpreg_client.keys.watch import Watch
 from mpreg_client.wire.services import WatchAnswer, WatchCall
 from mpreg_core.api.state import StateEntry
 from mpreg_core.errors import ConflictError, InvalidInputError, OverloadedError, UnavailableError

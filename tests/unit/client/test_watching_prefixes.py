@@ -5,7 +5,7 @@ import pytest
 from real_nodes import port_of, until
 
 from mpreg_client import Client
-from mpreg_client.prefix_watch import PrefixWatch
+from mpreg_client.keys.prefix_watch import PrefixWatch
 from mpreg_client.wire.services import WatchAnswer
 from mpreg_core.api.state import StateChange, StateEntry
 from mpreg_core.errors import InvalidInputError

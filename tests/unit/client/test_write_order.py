@@ -9,8 +9,8 @@ import pytest
 from real_nodes import port_of, until
 
 from mpreg_client import Client
+from mpreg_client.keys.write_order import STAMPS_PER_MS, WriteOrder
 from mpreg_client.wire.services import CLUSTERS, Late
-from mpreg_client.write_order import STAMPS_PER_MS, WriteOrder
 from mpreg_core import Cluster, InvalidInputError, NotFoundError, RequestTimeoutError
 from mpreg_node.api.linearizable import LinearizableAccess
 

@@ -8,7 +8,7 @@ from anyio.to_thread import run_sync
 from real_nodes import port_of
 
 from mpreg_client import Client, InvalidInputError, sync
-from mpreg_client.arguments import explains_wrong_calls
+from mpreg_client.wire.arguments import explains_wrong_calls
 
 pytestmark = pytest.mark.anyio
 

@@ -10,7 +10,7 @@ import pytest
 
 import mpreg_client
 from mpreg_client import Client, ConfigError, InvalidInputError, UnavailableError, WrongFederationError
-from mpreg_client.arguments import check_hedge, check_texts
+from mpreg_client.wire.arguments import check_hedge, check_texts
 from mpreg_core.limits import NAME_CHARACTERS_MAX
 
 pytestmark = pytest.mark.anyio

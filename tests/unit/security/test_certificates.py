@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from mpreg_client.tls import tls_context
+from mpreg_client.connection.tls import tls_context
 from mpreg_core.api.identity import node_uri
 from mpreg_core.errors import ConfigError
 from mpreg_node.config.load import read_config

@@ -7,14 +7,14 @@ from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextman
 import anyio
 import msgspec
 
-from mpreg_client.arguments import check_timeout
+from mpreg_client.bodies.compat.caller import polled_exchange
 from mpreg_client.bodies.parts import BODY_FOLLOWS, WINDOW_BYTES, Open, check_body, opening, pieces
 from mpreg_client.bodies.replies import PushedBody, ReplyBody
-from mpreg_client.compat.polling.body_caller import polled_exchange
-from mpreg_client.middleware import OpenOperation, middleware_of
+from mpreg_client.middleware.chain import OpenOperation, middleware_of
 from mpreg_client.parts.caller import OutgoingCall
 from mpreg_client.parts.messages import End
 from mpreg_client.runtime.call_path import Opening
+from mpreg_client.wire.arguments import check_timeout
 from mpreg_client.wire.payload import carry, decode_payload
 from mpreg_core.api.messages import Body, Json, MessagesApi, Reply
 from mpreg_core.errors import (

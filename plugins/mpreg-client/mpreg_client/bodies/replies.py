@@ -5,8 +5,8 @@ from typing import TypeAlias
 
 from anyio.abc import TaskGroup
 
-from mpreg_client.compat.polling.body_messages import Part
-from mpreg_client.compat.polling.body_replies import Fetcher
+from mpreg_client.bodies.compat.messages import Part
+from mpreg_client.bodies.compat.replies import Fetcher
 from mpreg_core.api.messages import Reply
 from mpreg_core.errors import MpregError
 

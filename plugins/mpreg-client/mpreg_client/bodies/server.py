@@ -9,13 +9,13 @@ import anyio
 import msgspec
 from anyio.abc import TaskGroup
 
-from mpreg_client.arguments import check_concurrency
+from mpreg_client.bodies.compat.server import PolledBodies
 from mpreg_client.bodies.parts import BODY_FOLLOWS, WINDOW_BYTES, BodyHandler, Open, opening, pieces
-from mpreg_client.compat.polling.body_server import PolledBodies
-from mpreg_client.middleware import bypass, middleware_of
+from mpreg_client.middleware.chain import bypass, middleware_of
 from mpreg_client.parts.messages import STOP_S
 from mpreg_client.parts.server import CallServer, IncomingCall, served_path
 from mpreg_client.runtime.background import run_shielded, unwrapped
+from mpreg_client.wire.arguments import check_concurrency
 from mpreg_client.wire.parts import IDLE_S
 from mpreg_client.wire.payload import encode_payload
 from mpreg_core.api.messages import Body, MessagesApi, Payload, Request

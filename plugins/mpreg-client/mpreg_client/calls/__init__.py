@@ -1,1 +1,1 @@
-"""What all carriers of a call share: its states, and its search for room. These modules are pure."""
+"""Calls of services: their states, and the handlers that a program's functions become."""

@@ -11,15 +11,15 @@ import anyio
 from anyio.abc import TaskGroup
 from msgspec import structs
 
-from mpreg_client.loops import call_in, current_event_loop
-from mpreg_client.middleware import bypass
+from mpreg_client.middleware.chain import bypass
 from mpreg_client.parts.channel import Channel
 from mpreg_client.parts.duplex import Duplex
 from mpreg_client.parts.messages import LAST_SEGMENT, STOP_S, Address, End, Resume, segment_of
 from mpreg_client.runtime.background import spawn_detached
 from mpreg_client.runtime.call_path import CallPath, Opening, is_interruption
+from mpreg_client.runtime.loops import call_in, current_event_loop
 from mpreg_client.runtime.nesting import parent_of, priority_of
-from mpreg_client.traces import current_trace
+from mpreg_client.runtime.traces import current_trace
 from mpreg_client.wire.outcomes import explain_timeout
 from mpreg_client.wire.parts import GO_AWAY, INTERRUPTED, KEEPALIVE_S
 from mpreg_client.wire.payload import encode_payload

@@ -10,7 +10,7 @@ import anyio
 import msgspec
 from msgspec import msgpack, structs
 
-from mpreg_client.middleware import MiddlewareChain, handling
+from mpreg_client.middleware.chain import MiddlewareChain, handling
 from mpreg_client.parts.channel import Channel
 from mpreg_client.parts.duplex import Duplex
 from mpreg_client.parts.messages import LAST_SEGMENT, STOP_S, Address, End, Resume, parts_of, segment_of

@@ -15,8 +15,8 @@ from mpreg_client.runtime.awaiters import current_task
 from mpreg_client.runtime.call_path import ServedPath
 from mpreg_client.runtime.calls import EXPIRED, Ran
 from mpreg_client.runtime.nesting import ExpiredError, RunningCall, running_call, running_calls
-from mpreg_client.traces import trace_id_of
-from mpreg_client.typed import RefusedPayloadError, taking_requests
+from mpreg_client.runtime.traces import trace_id_of
+from mpreg_client.values.typed import RefusedPayloadError, taking_requests
 from mpreg_client.wire.error_details import RETRY_AFTER_MS_MAX, ErrorDetails
 from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_client.wire.outcomes import TOO_OLD, too_old

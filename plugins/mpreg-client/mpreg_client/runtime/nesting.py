@@ -11,9 +11,9 @@ from math import inf
 import anyio
 from msgspec import Struct
 
-from mpreg_client.arguments import check_priority
 from mpreg_client.runtime.awaiters import is_awaited_by
 from mpreg_client.runtime.call_path import ServedPath
+from mpreg_client.wire.arguments import check_priority
 from mpreg_core.errors import MpregError, OverloadedError, RequestError
 from mpreg_core.names import INTERNAL, PARTS
 

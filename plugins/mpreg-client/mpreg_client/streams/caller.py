@@ -8,13 +8,13 @@ from typing import Any, Generic, Self
 import anyio
 from msgspec import Struct
 
-from mpreg_client.compat.polling.stream_caller import PolledStream
-from mpreg_client.middleware import MiddlewareChain, OpenOperation
+from mpreg_client.middleware.chain import MiddlewareChain, OpenOperation
 from mpreg_client.parts.caller import NoItemError, OutgoingCall
 from mpreg_client.parts.messages import End
 from mpreg_client.runtime.call_path import Opening
+from mpreg_client.streams.compat.caller import PolledStream
 from mpreg_client.streams.protocol import STREAM, WINDOW_BYTES
-from mpreg_client.typed import read_reply
+from mpreg_client.values.typed import read_reply
 from mpreg_client.wire.outcomes import error_of
 from mpreg_client.wire.payload import decode_payload
 from mpreg_core.api.headers import check_headers

@@ -5,13 +5,13 @@ from contextlib import suppress
 import anyio
 from msgspec import structs
 
-from mpreg_client.compat.polling.stream_server import PolledStreams
-from mpreg_client.middleware import MiddlewareChain
+from mpreg_client.middleware.chain import MiddlewareChain
 from mpreg_client.parts.messages import STOP_S
 from mpreg_client.parts.server import CallServer, IncomingCall, served_path
+from mpreg_client.streams.compat.server import PolledStreams
 from mpreg_client.streams.producer import Producer
 from mpreg_client.streams.protocol import STREAM, encode_item
-from mpreg_client.typed import RefusedPayloadError, taking_requests
+from mpreg_client.values.typed import RefusedPayloadError, taking_requests
 from mpreg_core.api.headers import Headers
 from mpreg_core.api.messages import MessagesApi, Payload, Request, Response
 from mpreg_core.errors import MpregError

@@ -7,8 +7,8 @@ from typing import Annotated, Any, TypeAlias, cast
 
 import msgspec
 
-from mpreg_client.arguments import check_texts
-from mpreg_client.instance_checks import check_reason
+from mpreg_client.wire.arguments import check_texts
+from mpreg_client.wire.instance_checks import check_reason
 from mpreg_client.wire.payload import check_plain, model_json
 from mpreg_core.api.clusters import Cluster, Coordinates
 from mpreg_core.api.members import Happening
@@ -102,7 +102,7 @@ class DiscoverCall(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Window(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The place of a write among those of its key, in stamps of the hybrid clock: see `write_order.py`.
+    """The place of a write among those of its key, in stamps of the hybrid clock: see `keys/write_order.py`.
 
     The write comes after all with a stamp up to `after`. It is refused if the key or the time is beyond `until`.
     """

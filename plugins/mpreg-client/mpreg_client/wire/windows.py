@@ -1,4 +1,4 @@
-"""The hub's side of a write's `Window`. `write_order.py` has the writer's side, and the reasons."""
+"""The hub's side of a write's `Window`. `keys/write_order.py` has the writer's side, and the reasons."""
 
 from mpreg_client.wire.services import Window
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping
 from typing import Literal, get_args
 
-from mpreg_client.trie import TopicTrie
+from mpreg_client.messages.trie import TopicTrie
 
 Verb = Literal[
     "call", "serve", "publish", "subscribe", "read", "write", "lock", "count", "enqueue", "dequeue", "prioritize"

@@ -8,9 +8,9 @@ import anyio
 import msgspec
 from msgspec import Struct
 
-from mpreg_client.arguments import request_payload
 from mpreg_client.flow_control.outgoing_writes import OutgoingWrites
 from mpreg_client.runtime.call_path import CallPath
+from mpreg_client.wire.arguments import request_payload
 from mpreg_client.wire.outcomes import error_in
 from mpreg_client.wire.payload import decode_payload
 from mpreg_client.wire.selectors import Selector

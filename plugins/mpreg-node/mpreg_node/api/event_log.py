@@ -4,7 +4,7 @@ from collections.abc import Callable
 from logging import DEBUG, ERROR, INFO, WARNING, getLogger
 from typing import Any
 
-from mpreg_client.traces import trace_id_of
+from mpreg_client.runtime.traces import trace_id_of
 from mpreg_core.api.node import Health, HealthReport
 from mpreg_core.contracts.events import (
     AccessRefused,

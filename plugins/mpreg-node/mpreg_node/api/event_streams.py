@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from itertools import compress
 
-from mpreg_client.feeds import Drops, Feed
+from mpreg_client.messages.feeds import Drops, Feed
 from mpreg_core.contracts.events import Event, Occurrence
 
 

@@ -17,9 +17,9 @@ import msgspec
 from msgspec import structs
 
 from mpreg_client.compat.hubs import lacks_field
+from mpreg_client.keys.write_order import raise_if_late
 from mpreg_client.wire.services import Late, Window, to_json
 from mpreg_client.wire.windows import STAMPS_PER_MS, LateWriteError, place_in
-from mpreg_client.write_order import raise_if_late
 from mpreg_core.api.state import Scope
 from mpreg_core.errors import (
     ConflictError,

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import anyio
 from anyio.abc import TaskStatus
 
-from mpreg_client.middleware import bypass
+from mpreg_client.middleware.chain import bypass
 from mpreg_client.runtime.teardown import Teardown, only
 from mpreg_core.api.node import Check, Reloaded
 from mpreg_core.contracts.events import Occurrence, RequestDone

@@ -7,7 +7,7 @@ up where they happen, and reported in a step now and then.
 from collections import Counter
 from collections.abc import Sequence
 
-from mpreg_client.feeds import Drops
+from mpreg_client.messages.feeds import Drops
 from mpreg_node.runtime.driver import Driver
 
 OF_OUTBOX = {"outbox_full": "OUTBOX_BYTES_MAX", "outbox_peers": "OUTBOX_PEERS_MAX"}

@@ -8,8 +8,8 @@ from typing import TypeVar
 import anyio
 from msgspec import UNSET, Struct, structs
 
-from mpreg_client.instance_checks import check_instance, place, polled
 from mpreg_client.runtime.background import spawn_detached
+from mpreg_client.wire.instance_checks import check_instance, place, polled
 from mpreg_client.wire.services import CLUSTERS, ClustersCall, Window
 from mpreg_client.wire.windows import LEAD_MS_MAX, STAMPS_PER_MS, LateWriteError
 from mpreg_core.api.clusters import Cluster

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from mpreg_client.instance_checks import check_instance
+from mpreg_client.wire.instance_checks import check_instance
 from mpreg_client.wire.services import ClustersCall
 from mpreg_core.api.catalog import Instance
 from mpreg_core.api.clusters import NODE_SERVICE, Cluster

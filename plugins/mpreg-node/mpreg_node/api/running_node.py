@@ -9,22 +9,22 @@ from typing import TYPE_CHECKING, Any, Protocol
 import anyio
 import msgspec
 
-from mpreg_client.arguments import (
+from mpreg_client.calls.handlers import adapt
+from mpreg_client.federation import Federation
+from mpreg_client.messages.subscriptions import Subscriptions
+from mpreg_client.middleware.consumers import receiving
+from mpreg_client.runtime.call_path import CallPath, Opening
+from mpreg_client.runtime.nesting import parent_of, priority_of
+from mpreg_client.runtime.traces import current_trace
+from mpreg_client.streams.producer import Producer
+from mpreg_client.values.typed import read_reply, taking_requests
+from mpreg_client.wire.arguments import (
     check_concurrency,
     check_texts,
     check_timeout,
     check_wait_for_ready,
     explains_wrong_calls,
 )
-from mpreg_client.consumers import receiving
-from mpreg_client.federation import Federation
-from mpreg_client.handlers import adapt
-from mpreg_client.runtime.call_path import CallPath, Opening
-from mpreg_client.runtime.nesting import parent_of, priority_of
-from mpreg_client.streams.producer import Producer
-from mpreg_client.subscriptions import Subscriptions
-from mpreg_client.traces import current_trace
-from mpreg_client.typed import read_reply, taking_requests
 from mpreg_client.wire.catalog import SERVICES_LISTED, CatalogCall
 from mpreg_client.wire.frames import Delivery
 from mpreg_client.wire.load import Load

@@ -11,9 +11,10 @@ from typing import Any, get_args
 import anyio
 import msgspec
 
-from mpreg_client.arguments import check_choice, check_timeout, explains_wrong_calls
-from mpreg_client.state import KeyValueBase
-from mpreg_client.typed import typed_entry
+from mpreg_client.keys.base import KeyValueBase
+from mpreg_client.keys.write_order import WriteOrder
+from mpreg_client.values.typed import typed_entry
+from mpreg_client.wire.arguments import check_choice, check_timeout, explains_wrong_calls
 from mpreg_client.wire.services import (
     DeleteCall,
     Late,
@@ -26,7 +27,6 @@ from mpreg_client.wire.services import (
     to_json,
 )
 from mpreg_client.wire.windows import LateWriteError
-from mpreg_client.write_order import WriteOrder
 from mpreg_core.api.messages import Json, T, TypeForm, Value
 from mpreg_core.api.state import (
     ANYTHING,

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from mpreg_client.environment import CLIENT_VARIABLES
+from mpreg_client.connection.environment import CLIENT_VARIABLES
 from mpreg_core.errors import did_you_mean
 from mpreg_node.config.decode import Text, field_types, is_struct
 from mpreg_node.config.model import SECTION_OF, SECTIONS, NodeConfig

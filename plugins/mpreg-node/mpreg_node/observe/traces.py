@@ -19,7 +19,7 @@ from opentelemetry.context import Context
 from opentelemetry.trace import SpanKind, Status, StatusCode, TracerProvider
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-from mpreg_client.spans import rpc_attributes, set_error
+from mpreg_client.middleware.spans import rpc_attributes, set_error
 from mpreg_core import __version__
 from mpreg_core.api.messages import Handler, Payload, Request
 from mpreg_core.contracts.events import RequestPassed

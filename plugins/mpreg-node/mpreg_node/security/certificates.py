@@ -2,7 +2,7 @@
 
 import logging
 
-from mpreg_client.files import Version, version_of
+from mpreg_client.connection.files import Version, version_of
 from mpreg_core.errors import ConfigError
 from mpreg_core.units import MS_PER_S
 from mpreg_node.config.model import NodeConfig

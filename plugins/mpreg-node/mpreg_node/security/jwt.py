@@ -19,7 +19,7 @@ from joserfc.errors import BadSignatureError, ExpiredTokenError, InvalidKeyIdErr
 from joserfc.jwk import GuestProtocol, Key, KeySet, OctKey
 from joserfc.jws import JWSRegistry
 
-from mpreg_client.files import version_of
+from mpreg_client.connection.files import version_of
 from mpreg_core.api.identity import ROLES, Identity, Role
 from mpreg_core.errors import ConfigError, ForbiddenError, UnauthenticatedError, UnavailableError
 from mpreg_node.access.authorization import built_in_role

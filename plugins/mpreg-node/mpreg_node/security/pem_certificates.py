@@ -3,8 +3,8 @@
 import ssl
 from collections.abc import Mapping
 
-from mpreg_client.files import Version
-from mpreg_client.tls import context_of, reason_of
+from mpreg_client.connection.files import Version
+from mpreg_client.connection.tls import context_of, reason_of
 from mpreg_core.api.identity import Identity, identify
 from mpreg_core.errors import ConfigError, ForbiddenError
 from mpreg_core.names import Plane, Tier

@@ -11,7 +11,7 @@ from functools import lru_cache
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 
-from mpreg_client.tls import reason_of
+from mpreg_client.connection.tls import reason_of
 from mpreg_core.errors import ConfigError
 from mpreg_core.text_files import PEM_BYTES_MAX, decode_text, read_file_bytes, read_text_file
 

@@ -11,7 +11,7 @@ from zlib import crc32
 from msgspec import Meta, Struct, msgpack
 from msgspec.structs import replace
 
-from mpreg_client.instance_checks import check_instance
+from mpreg_client.wire.instance_checks import check_instance
 from mpreg_core.api.clusters import Cluster, ClusterStatus, HealthCheck
 from mpreg_core.errors import InvalidInputError
 from mpreg_core.limits import TAG_BYTES_MAX, TAGS_MAX

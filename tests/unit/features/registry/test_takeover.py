@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 from services import Services
 
-from mpreg_client.instance_checks import is_reachable
+from mpreg_client.wire.instance_checks import is_reachable
 from mpreg_core.api.clusters import Cluster
 
 HOME = "l-us-1"

@@ -20,7 +20,7 @@ from mpreg_admin_http.options import AdminHttpOptions
 from mpreg_admin_http.plugin import SPEC
 from mpreg_admin_http.routes import ROUTES
 from mpreg_client import Federation
-from mpreg_client.feeds import Feed
+from mpreg_client.messages.feeds import Feed
 from mpreg_client.wire.catalog import CatalogCall
 from mpreg_client.wire.jobs import QueueSeen
 from mpreg_core import (

@@ -20,7 +20,7 @@ def instance(service, id, **more):
 def catalog(node, monkeypatch):
     """Ten services, of which the node gives three at a time."""
     monkeypatch.setattr(routes_services, "PAGE", 3)
-    monkeypatch.setattr("mpreg_client.service_watch.POLL_S", 0.01)
+    monkeypatch.setattr("mpreg_client.catalog.service_watch.POLL_S", 0.01)
     node.instances = [instance(f"s{number}", f"i{number}", tags={"v": str(number % 2)}) for number in range(10)]
     node.instances.append(instance("s8", "far", region="us", status="unhealthy", tags={"v": "0", "gpu": "a"}))
 

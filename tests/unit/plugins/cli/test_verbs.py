@@ -8,9 +8,9 @@ import pytest
 
 from mpreg_cli.http import Refused
 from mpreg_cli.members import having
-from mpreg_client.barriers import BARRIERS
 from mpreg_client.federation import LEADERS, LOCKS
-from mpreg_client.semaphores import SEMAPHORES
+from mpreg_client.locks.barriers import BARRIERS
+from mpreg_client.locks.semaphores import SEMAPHORES
 from mpreg_node.features.locks.views import KINDS
 
 JSON = ("--output", "json")

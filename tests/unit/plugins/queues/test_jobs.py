@@ -142,7 +142,7 @@ async def test_wrong_use_is_an_error_that_says_what_to_do(node):
 
 
 async def test_a_queue_of_letters_gives_letters_and_other_jobs_go_to_the_dead_letters(node, monkeypatch, caplog):
-    monkeypatch.setattr("mpreg_client.queues.UNFIT_MS", 10)
+    monkeypatch.setattr("mpreg_client.queues.queue.UNFIT_MS", 10)
     async with node("hub", "local", "us") as hub, Client(hub.status().node.routing) as client:
         for who in (hub, client):
             letters, anything = who.queue("mail", Letter, scope="pool"), who.queue("mail", scope="pool")

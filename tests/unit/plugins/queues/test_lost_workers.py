@@ -10,7 +10,7 @@ pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
 KILLED = """
 import os, signal, sys
-from mpreg_client import queues
+from mpreg_client.queues import queue as queues
 from mpreg_client.sync import Client
 queues.REPORT_WAIT_S = 30  # the machine may be busy
 for job in Client(sys.argv[1]).queue("mail", scope="pool").work(ahead=10, within=4.0):

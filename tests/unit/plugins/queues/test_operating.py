@@ -12,7 +12,7 @@ from each_kind import each_kind
 from real_nodes import until
 
 from mpreg_client import Client
-from mpreg_client.loops import stop_loops
+from mpreg_client.runtime.loops import stop_loops
 from mpreg_client.wire.jobs import CopiedJob, JobFailure, NewJob, Put, Remove, Removed, Show, Take
 from mpreg_core.errors import InvalidInputError, OverloadedError, WrongVersionError
 from mpreg_queues.records import REJECTED, TIMED_OUT, TOO_OLD

@@ -13,7 +13,7 @@ import anyio
 import pytest
 from certificates import files, others
 
-from mpreg_client.tls import tls_context
+from mpreg_client.connection.tls import tls_context
 from mpreg_core import PLANES, Endpoint, Plane, TransportContext, TransportError
 from mpreg_core.frames.framing import stream_batches
 from mpreg_core.limits import FRAME_BYTES_MAX

@@ -11,7 +11,7 @@ from typing import Any, get_args
 import anyio
 from msgspec import MsgspecError
 
-from mpreg_client.semaphores import LINE, SEMAPHORES, size_of
+from mpreg_client.locks.semaphores import LINE, SEMAPHORES, size_of
 from mpreg_client.wire.services import LEASE_AGES
 from mpreg_core import (
     ConflictError,

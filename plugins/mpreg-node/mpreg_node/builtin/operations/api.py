@@ -6,7 +6,7 @@ from typing import Any
 
 import anyio
 
-from mpreg_client.traces import new_trace
+from mpreg_client.runtime.traces import new_trace
 from mpreg_client.wire.services import DROPPED, LAYOUT, DroppedCall
 from mpreg_core import (
     Body,

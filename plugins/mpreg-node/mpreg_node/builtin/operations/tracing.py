@@ -11,7 +11,7 @@ from typing import Any
 import anyio
 from msgspec import Struct, structs
 
-from mpreg_client.traces import trace_id_of
+from mpreg_client.runtime.traces import trace_id_of
 from mpreg_core import HopView, MpregError, TraceView, seconds
 from mpreg_core.names import Name
 from mpreg_core.units import MS_PER_S

@@ -6,7 +6,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from mpreg_client.arguments import check_pattern, check_priority
+from mpreg_client.wire.arguments import check_pattern, check_priority
 from mpreg_client.wire.frames import (
     CancelRequest,
     ClientHello,

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from functools import lru_cache
 
-from mpreg_client.trie import TopicTrie
+from mpreg_client.messages.trie import TopicTrie
 from mpreg_client.wire.frames import Delivery, Done, Publish, QueueDelivery, Subscribe, Took
 from mpreg_core.api.headers import needs_support
 from mpreg_core.contracts.events import Published

@@ -13,7 +13,7 @@ from itertools import islice
 import msgspec
 from msgspec.structs import replace
 
-from mpreg_client.instance_checks import is_reachable
+from mpreg_client.wire.instance_checks import is_reachable
 from mpreg_client.wire.services import CLUSTERS, ClustersCall
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.contracts.events import NodeStateChanged

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import TypeAlias
 
-from mpreg_client.trie import TopicTrie
+from mpreg_client.messages.trie import TopicTrie
 from mpreg_core.ids import NodeId
 from mpreg_node.features.messages.interests import FILTER_KEY, Filter, read_key
 

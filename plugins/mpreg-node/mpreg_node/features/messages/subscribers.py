@@ -4,8 +4,8 @@ from collections import OrderedDict
 from itertools import count
 from typing import NamedTuple, TypeAlias
 
-from mpreg_client.arguments import check_pattern
-from mpreg_client.trie import TopicTrie
+from mpreg_client.messages.trie import TopicTrie
+from mpreg_client.wire.arguments import check_pattern
 from mpreg_core.errors import InvalidInputError, OverloadedError
 from mpreg_core.limits import SUBSCRIPTIONS_MAX
 from mpreg_node.features.messages.interests import Interest

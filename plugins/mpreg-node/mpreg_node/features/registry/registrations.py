@@ -11,7 +11,7 @@ from typing import Literal, NamedTuple, TypeAlias
 from msgspec import MsgspecError, Struct, msgpack
 from msgspec.structs import replace
 
-from mpreg_client.instance_checks import check_instance, check_reason, place, polled
+from mpreg_client.wire.instance_checks import check_instance, check_reason, place, polled
 from mpreg_core.api.clusters import NODE_SERVICE, Cluster
 from mpreg_core.contracts.events import ClusterChanged, ClusterMisplaced
 from mpreg_core.contracts.members import great_circle_km

@@ -7,8 +7,8 @@ from collections.abc import Iterable
 
 from msgspec import Struct, msgpack, structs
 
-from mpreg_client.arguments import check_concurrency
-from mpreg_client.instance_checks import wrong_numbers
+from mpreg_client.wire.arguments import check_concurrency
+from mpreg_client.wire.instance_checks import wrong_numbers
 from mpreg_client.wire.load import Load
 from mpreg_client.wire.selectors import Tags
 from mpreg_core.api.clusters import Cluster

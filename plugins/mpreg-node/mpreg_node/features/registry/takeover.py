@@ -23,7 +23,7 @@ from hashlib import blake2b
 
 from msgspec import Struct, msgpack, structs
 
-from mpreg_client.instance_checks import is_reachable, place
+from mpreg_client.wire.instance_checks import is_reachable, place
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.contracts.events import ClusterTakenOver, MemberChanged, PoolLeft
 from mpreg_core.contracts.members import Member

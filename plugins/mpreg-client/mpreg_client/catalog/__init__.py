@@ -1,0 +1,1 @@
+"""The service catalog: a client's registrations, and watches."""

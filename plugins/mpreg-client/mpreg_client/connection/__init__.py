@@ -1,0 +1,1 @@
+"""A client's connections: to its hub, with failover, and to the hubs of its shortcuts."""

@@ -1,0 +1,63 @@
+"""The defaults of a client that come from its process: the `MPREG_*` variables, the host and the process id."""
+
+import os
+import re
+import socket
+from collections.abc import Callable
+from pathlib import Path
+from secrets import token_hex
+from ssl import SSLContext
+
+from mpreg_client.connection.tls import tls_context
+from mpreg_core.errors import ConfigError
+from mpreg_core.text_files import read_text_file
+
+TLS_VARIABLES = ("MPREG_CA_FILE", "MPREG_CERT_FILE", "MPREG_KEY_FILE", "MPREG_CRL_FILE")
+"""The arguments of `tls_context`, in their order."""
+
+CLIENT_VARIABLES = ("MPREG_HUBS", "MPREG_TOKEN", "MPREG_TOKEN_FILE", *TLS_VARIABLES)
+
+TOKEN_FILE_BYTES_MAX = 64 * 1024
+
+HOST_CHARACTERS_MAX = 47
+"""What a name of 63 characters leaves for the host."""
+
+
+def default_name() -> str:
+    """Return `HOST-PID-RANDOM`. A process may have several clients, and containers may share a host name and a pid."""
+    host = re.sub(r"[^A-Za-z0-9_-]", "-", socket.gethostname().partition(".")[0])
+    host = host[-HOST_CHARACTERS_MAX:].strip("-_")  # the names of pods differ at the end
+    return f"{host or 'client'}-{os.getpid()}-{token_hex(3)}"
+
+
+def default_hubs() -> tuple[str, ...]:
+    """Return the addresses in `MPREG_HUBS`, which commas or spaces separate."""
+    return tuple(_read("MPREG_HUBS").replace(",", " ").split())
+
+
+def default_token() -> str | Callable[[], str]:
+    """Return `MPREG_TOKEN`, or a function that reads `MPREG_TOKEN_FILE`. Raises `ConfigError`."""
+    token, file = _read("MPREG_TOKEN"), _read("MPREG_TOKEN_FILE")
+    if token and file:
+        raise ConfigError("expected MPREG_TOKEN or MPREG_TOKEN_FILE, got both: unset one")
+    path = Path(file).absolute()
+    return (lambda: read_text_file(path, TOKEN_FILE_BYTES_MAX).strip()) if file else token
+
+
+def default_tls() -> SSLContext | None:
+    """Return the context for the files in `TLS_VARIABLES`, or None without any. Raises `ConfigError`."""
+    given = ", ".join(filter(_read, TLS_VARIABLES))
+    if not given:
+        return None
+    if not _read("MPREG_CA_FILE"):
+        raise ConfigError(f"expected the federation's CA in MPREG_CA_FILE, got only {given}: set it too")
+    if _read("MPREG_KEY_FILE") and not _read("MPREG_CERT_FILE"):
+        raise ConfigError(f"expected the key's certificate in MPREG_CERT_FILE, got only {given}: set it too")
+    try:
+        return tls_context(*map(_read, TLS_VARIABLES))
+    except ConfigError as error:
+        raise ConfigError(error.message, where=given) from None
+
+
+def _read(name: str) -> str:
+    return os.environ.get(name, "").strip()

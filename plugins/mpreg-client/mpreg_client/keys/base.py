@@ -1,0 +1,64 @@
+"""The part of the key-value API that clients and nodes implement alike: typed reads and watches."""
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Protocol
+
+from mpreg_client.keys.prefix_watch import PrefixWatch
+from mpreg_client.keys.watch import Watch
+from mpreg_client.values.typed import typed_entry
+from mpreg_client.wire.services import WatchAnswer, WatchCall
+from mpreg_core.api.messages import T, TypeForm
+from mpreg_core.api.state import ANYTHING, DEFAULT_SCOPE, NOTHING, Consistency, KeysApi, Scope, StateEntry
+
+if TYPE_CHECKING:
+    from mpreg_core.api.state import D
+
+
+class KeyValueBase(KeysApi, Protocol):
+    """Implements `get` on top of `find`, and the watches on top of `look`. `KeysApi` documents each method."""
+
+    async def get(
+        self,
+        key: str,
+        kind: TypeForm[T] = ANYTHING,
+        *,
+        scope: Scope = DEFAULT_SCOPE,
+        consistency: Consistency = "eventual",
+        timeout: float = 5.0,
+    ) -> StateEntry[T]:
+        return typed_entry(await self.find(key, scope, consistency, timeout), kind)
+
+    async def scan(
+        self, prefix: str = "", kind: TypeForm[T] = ANYTHING, *, scope: Scope | None = None
+    ) -> Sequence[StateEntry[T]]:
+        """List the entries whose keys start with a prefix, from the node's local replica.
+
+        :param prefix: the prefix of the keys. The default lists all.
+        :param kind: the type of the value: a dataclass, a msgspec Struct, a pydantic model, or a JSON type such as
+            `list[int]`.
+        :param scope: only keys of this scope. The default lists all scopes.
+        :returns: each `StateEntry`, sorted by key and scope.
+        :raises InvalidInputError: a value is not of the type `kind`.
+
+        Example::
+
+            await client.state.put("quotas/ada", 10)
+            assert {entry.key: entry.value for entry in await client.state.scan("quotas/")} == {"quotas/ada": 10}
+        """
+        raise NotImplementedError
+
+    def watch(
+        self, key: str, kind: TypeForm[T] = ANYTHING, *, default: "D" = NOTHING, scope: Scope = DEFAULT_SCOPE
+    ) -> "Watch[T | D]":
+        return Watch(self.look, key, kind, default, scope)
+
+    def watch_prefix(
+        self, prefix: str, kind: TypeForm[T] = ANYTHING, *, scope: Scope = DEFAULT_SCOPE
+    ) -> "PrefixWatch[T]":
+        return PrefixWatch(self.look, prefix, kind, scope)
+
+    async def look(self, call: WatchCall) -> WatchAnswer:
+        """Long-poll for the next change of a key or a prefix.
+
+        :meta private:
+        """

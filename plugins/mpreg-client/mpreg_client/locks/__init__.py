@@ -1,0 +1,1 @@
+"""Locks, leader election, semaphores and barriers. All are leases on linearizable keys."""

@@ -1,0 +1,1 @@
+"""The subscriber's side of publish and subscribe."""
