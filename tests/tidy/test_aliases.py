@@ -13,7 +13,7 @@ from mpreg_node.plugins.discovery import load_plugins
 
 ROOT = Path(__file__).resolve().parents[2]
 NAMES = [(old, new) for old, new in aliases().items() if ":" in old]
-MODULES = {old: new for old, new in aliases().items() if ":" not in old}
+MODULES = {old: new for old, new in aliases().items() if ":" not in old and old != "mpreg_client.keys"}
 
 
 def python(program, *flags):
@@ -66,6 +66,10 @@ def test_the_warning_points_at_the_line_of_the_program(program, warning):
     done = python(f"\n{program}")
     assert done.returncode == 0, done.stderr
     assert f"<string>:2: DeprecationWarning: {warning}\n" in done.stderr
+
+
+def test_a_folder_with_the_name_of_an_old_module_has_its_names():
+    assert import_module("mpreg_client.keys").StateEntry is import_module("mpreg_core.api.state").StateEntry
 
 
 def test_a_name_that_never_was_is_an_ordinary_error():
