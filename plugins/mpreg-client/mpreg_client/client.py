@@ -21,6 +21,7 @@ import msgspec
 from msgspec import structs
 
 from mpreg_client.calls.handlers import adapt
+from mpreg_client.calls.requests import run_request
 from mpreg_client.catalog.registrations import ClientRegistrations
 from mpreg_client.compat.hubs import lacks_service, return_unread_jobs
 from mpreg_client.connection.compat import must_poll, poll_until_ready
@@ -40,11 +41,10 @@ from mpreg_client.messages.subscriptions import GroupReader, Subscriptions
 from mpreg_client.middleware.consumers import receiving
 from mpreg_client.runtime.background import run_shielded, spawn_detached
 from mpreg_client.runtime.call_path import CallPath, Opening
-from mpreg_client.runtime.nesting import parent_of, priority_of, running_call
+from mpreg_client.runtime.nesting import running_call
 from mpreg_client.runtime.teardown import Teardown
 from mpreg_client.runtime.traces import current_trace
 from mpreg_client.streams.producer import Producer
-from mpreg_client.values.typed import read_reply
 from mpreg_client.wire import services as calls
 from mpreg_client.wire.arguments import (
     check_choice,
@@ -77,7 +77,6 @@ from mpreg_client.wire.outcomes import (
     effective_code,
     error_at,
     error_in,
-    explain_timeout,
 )
 from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_client.wire.reasons import Reason, reason_of
@@ -345,84 +344,45 @@ class Client(Federation):
             assert await client.request("billing.total", {"items": [4]}, reply=int, idempotent=True) == 4
         """
         encoded = request_payload(service, payload, target, timeout, hedge, idempotent=idempotent)
-        with self._middleware.sending("request", service, payload, headers, trace) as operation:
-            if operation is not None:
-                headers, trace = operation.headers, operation.trace
-            block = b"" if headers is None else encode_headers(headers)
-            running = running_call.get()
-            parent = running and parent_of(service)
-            if parent is not None and inherit_deadline:
-                timeout = parent.timeout_for(timeout)
-            begun_ns, attached = time.monotonic_ns(), self._attached
-            if not trace:
-                trace = current_trace()
-            elif type(trace) is not str or len(trace) > NAME_CHARACTERS_MAX:
-                check_texts(trace=trace)
-            selector = None if tags is None and key is None else selector_of(tags, key, target)
-            is_open = target is None and hedge is None and selector is None
-            if running and running.priority > 0:  # only its own hub knows which calls a client serves
-                is_open = False
-            flow = attached.shortcuts.flows.get(service) if is_open else None
-            upstream = attached.shortcuts.pick(service, flow, begun_ns) if flow is not None else None
-            request = ClientRequest.of(
-                attached.pending.new_number(),
-                service,
-                RequestEnvelope(encoded, round(timeout * 1000) or 1, "", trace, None, block),
-                idempotent=idempotent,
-                target=target,
-                hedge_ms=round(hedge * 1000) if hedge else 0,
-                scope=upstream.scope if upstream is not None else None,
-                selector=selector,
-            )
-            if priority is not None or wait_for_ready is not False or (running and running.priority):
-                request = _scheduled(request, priority_of(service, priority), priority is None, wait_for_ready)
-            try:
-                if flow is not None and upstream is not None:
-                    answer = await self._by_shortcut(request, flow, upstream, begun_ns)
-                else:
-                    answer = await self._outcome(request, timeout + SPARE_S, again=idempotent)
-            except BaseException as error:
-                explain_timeout(error, service, timeout, (time.monotonic_ns() - begun_ns) / 1e9)
-                if parent is not None:
-                    parent.on_error(error)
-                raise
-            if flow is None and is_open and len(answer.path) > 1 and not service.startswith(INTERNAL):
-                attached.shortcuts.on_forwarded(service)
-            took_s = (time.monotonic_ns() - begun_ns) // 1000 / 1_000_000
-            headers = decode_headers(answer.headers) if answer.headers else NO_HEADERS
-            came = Reply(decode_payload(answer.payload), answer.where, answer.path, took_s, answer.instance, headers)
-            if operation is not None:
-                operation.result = came
-            return came if reply is None else read_reply(service, came.payload, reply, answer.where)
+        it = Opening(
+            service, payload, timeout, 0, target, idempotent, tags, key, headers, trace, priority, wait_for_ready, hedge
+        )
+        return await run_request(self._middleware, partial(self._send, encoded), it, reply, inherit_deadline)
 
     async def _open_call(self, it: Opening, path: CallPath) -> Reply:
-        """Send the request of a call with parts. `OutgoingCall` does what `request` does around that."""
+        """Send the request of a call with parts. `OutgoingCall` does what `run_request` does around that."""
         encoded = request_payload(it.service, it.payload, it.target, it.timeout_s, None, idempotent=it.idempotent)
-        begun_ns, shortcuts = time.monotonic_ns(), self._attached.shortcuts
-        selector = selector_of(it.tags, it.key, it.target)
-        is_open = it.target is None and selector is None and not it.service.startswith(PARTS)
-        is_open = is_open and priority_of(it.service, None) <= 0  # as in `request`
-        flow = shortcuts.flows.get(it.service) if is_open else None
-        upstream = shortcuts.pick(it.service, flow, begun_ns) if flow is not None else None
-        budget_ms, headers = round(it.timeout_s * 1000) or 1, encode_headers(it.headers)
+        return await self._send(encoded, it, path)
+
+    async def _send(self, encoded: bytes, it: Opening, path: CallPath | None = None) -> Reply:
+        """Send a request to the client's own hub, or over a shortcut."""
+        service, trace = it.service, it.trace
+        block = b"" if it.headers is None else encode_headers(it.headers)
+        begun_ns, attached = time.monotonic_ns(), self._attached
+        if not trace:
+            trace = current_trace() if path is None else ""
+        elif type(trace) is not str or len(trace) > NAME_CHARACTERS_MAX:
+            check_texts(trace=trace)
+        envelope = RequestEnvelope(encoded, round(it.timeout_s * 1000) or 1, "", trace, None, block, it.credit)
         request = ClientRequest.of(
-            self._attached.pending.new_number(),
-            it.service,
-            RequestEnvelope(encoded, budget_ms, trace=it.trace, headers=headers, credit=it.credit),
-            idempotent=it.idempotent,
-            target=it.target,
-            scope=upstream.scope if upstream is not None else None,
-            selector=selector,
+            attached.pending.new_number(), service, envelope, idempotent=it.idempotent, target=it.target
         )
-        request = _scheduled(request, it.priority or 0, it.is_inherited, it.wait_for_ready)
-        if flow is not None and upstream is not None:
+        if it.hedge_s or it.tags is not None or it.key is not None:
+            hedge_ms, selector = round((it.hedge_s or 0) * 1000), selector_of(it.tags, it.key, it.target)
+            request = structs.replace(request, hedge_ms=hedge_ms, selector=selector)
+        if it.priority is not None or it.wait_for_ready is not False:
+            request = _scheduled(request, it.priority or 0, it.is_inherited or it.priority is None, it.wait_for_ready)
+        flow = attached.shortcuts.flows.get(service)
+        if flow and _may_cut_short(request) and (upstream := attached.shortcuts.pick(service, flow, begun_ns)):
+            request = structs.replace(request, scope=upstream.scope)
             answer = await self._by_shortcut(request, flow, upstream, begun_ns, path)
         else:
             answer = await self._outcome(request, it.timeout_s + SPARE_S, again=it.idempotent, path=path)
-        if is_open and len(answer.path) > 1 and it.service not in shortcuts.flows:
-            shortcuts.on_forwarded(it.service)
-        took_s, payload = (time.monotonic_ns() - begun_ns) / 1e9, decode_payload(answer.payload)
-        return Reply(payload, answer.where, answer.path, took_s, answer.instance, decode_headers(answer.headers))
+        if len(answer.path) > 1 and service not in attached.shortcuts.flows and _may_cut_short(request):
+            attached.shortcuts.on_forwarded(service)
+        took_s = (time.monotonic_ns() - begun_ns) // 1000 / 1_000_000
+        headers = decode_headers(answer.headers) if answer.headers else NO_HEADERS
+        return Reply(decode_payload(answer.payload), answer.where, answer.path, took_s, answer.instance, headers)
 
     async def _by_shortcut(
         self,
@@ -861,10 +821,8 @@ class Client(Federation):
         if path is not None:
             pending.paths[number] = path
         try:
-            if link is None:
-                attached.send(waiting)
-            else:
-                waiting.send(link)
+            if via := link or attached.link or attached.draining_link(message):  # else it waits for the next hub
+                waiting.send(via)
             if waiting.ended.done():  # refused: yield, so that a retry loop cannot starve other tasks
                 await anyio.lowlevel.checkpoint()
             await waiting.ended
@@ -878,10 +836,13 @@ class Client(Federation):
             pending.leave(number)
             if path is not None:
                 del pending.paths[number]
-            if waiting.link is not None and not waiting.is_over and isinstance(waiting.message, ClientRequest):
+            if not waiting.is_over and waiting.link is not None and isinstance(waiting.message, ClientRequest):
                 waiting.link.put(CancelRequest(number))  # the caller was cancelled
+        answer = waiting.answer
+        if isinstance(answer, msgspec.Struct) and not answer.code:
+            return answer
         hub = waiting.link.hub if waiting.link is not None else self.hub  # the client may have left that hub since
-        if waiting.answer is None:
+        if answer is None:
             refusal = self._selector.refusal
             if waiting.is_definite and refusal is not None and not refusal.retryable:
                 raise refusal
@@ -890,16 +851,14 @@ class Client(Federation):
             raise error_at(
                 ending, hub or "no hub is connected", "" if is_explained else f"no answer in {timeout_s:g} s"
             )
-        if isinstance(waiting.answer, MpregError):
-            error = waiting.answer
-        elif waiting.answer.code:
-            error = error_in(waiting.answer, hub or "")
-            if errors is not None and isinstance(waiting.answer, Answer):
-                errors.append(waiting.answer)
+        if isinstance(answer, MpregError):
+            error = answer
+        else:
+            error = error_in(answer, hub or "")
+            if errors is not None and isinstance(answer, Answer):
+                errors.append(answer)
             if error.code == TIME_SPENT.code and waiting.link is not None:
                 waiting.link.check_clock()
-        else:
-            return waiting.answer
         error.definite = error.definite and not waiting.lost
         if link is None and isinstance(message, ClientRequest) and must_poll(message, waiting.link, error):
             return await poll_until_ready(partial(self._send_again, message, path), message, waiting.begun_s, error)
@@ -909,6 +868,15 @@ class Client(Federation):
         number, budget_ms = self._attached.pending.new_number(), round(left_s * 1000)
         request = structs.replace(request, number=number, budget_ms=budget_ms, wait_for_ready=False)
         return await self._outcome(request, left_s + SPARE_S, again=request.idempotent, path=path)
+
+
+def _may_cut_short(it: ClientRequest) -> bool:
+    """True if a request may take a shortcut. Only the client's own hub knows the priority of the calls it serves."""
+    if it.target is not None or it.hedge_ms or it.selector is not None:
+        return False
+    if it.service.startswith(PARTS if it.credit else INTERNAL):
+        return False
+    return (running := running_call.get()) is None or running.priority <= 0
 
 
 def _scheduled(request: ClientRequest, priority: int, is_inherited: bool, wait_for_ready: bool) -> ClientRequest:

@@ -11,7 +11,10 @@ from mpreg_client.wire.frames import ClientRequest, Done, Offer, Publish
 def test_the_first_answer_to_a_call_counts():
     told = []
     call = waiting.PendingCall(
-        SimpleNamespace(done=lambda: bool(told), set_result=told.append), Offer(1, "s"), again=True
+        SimpleNamespace(done=lambda: bool(told), set_result=told.append),
+        Offer(1, "s"),
+        again=True,
+        begun_s=waiting.time.monotonic(),
     )
     for answer in (Done(1, id="first"), None, Done(1, id="late")):
         call.end(answer)
@@ -40,7 +43,7 @@ def test_each_next_hub_has_the_time_that_is_left(monkeypatch, message, at_once, 
     clock = SimpleNamespace(now_s=100.0)
     monkeypatch.setattr(waiting, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
     sent = []
-    call = waiting.PendingCall(None, message, again=True)
+    call = waiting.PendingCall(None, message, again=True, begun_s=waiting.time.monotonic())
     for clock.now_s in (100.0, 103.0, 109.0):
         call.send(SimpleNamespace(put=sent.append, has_metadata=True, hub_time_ns=lambda *_: 0))
     assert sent == [at_once, after_3_s, after_9_s]

@@ -22,7 +22,7 @@ from msgspec import Struct, structs
 
 from mpreg_client.connection.hub_selection import HubSelector
 from mpreg_client.connection.link import BrokenLinkError, Link
-from mpreg_client.connection.pending_calls import PendingCall, PendingCalls
+from mpreg_client.connection.pending_calls import PendingCalls
 from mpreg_client.connection.service_table import ServiceTable
 from mpreg_client.connection.shortcut_links import ClientShortcuts
 from mpreg_client.keys.write_order import HubClock
@@ -110,16 +110,10 @@ class HubConnection:
         if self.link is not None:
             self.link.put(message)
 
-    def send(self, waiting: PendingCall) -> None:
-        """Send a call to the hub, or hold it for the next one.
-
-        What continues an open call goes to the draining hub if there is no other one.
-        """
-        link = self.link
-        if link is None and isinstance(waiting.message, ClientRequest) and waiting.message.service.startswith(PARTS):
-            link = next(reversed(self._calls), None)
-        if link is not None:
-            waiting.send(link)
+    def draining_link(self, message: Struct) -> Link | None:
+        """Return the link of a message while there is no `link`: what continues an open call may use a draining hub."""
+        is_part = isinstance(message, ClientRequest) and message.service.startswith(PARTS)
+        return next(reversed(self._calls), None) if is_part else None
 
     def report_load(self, service: str, load: Load) -> None:
         """Set the load in the offer of a service, and have the hub told soon."""

@@ -3,6 +3,7 @@
 import time
 from collections.abc import Callable
 from functools import partial
+from itertools import count
 
 from msgspec import Struct, structs
 
@@ -18,7 +19,7 @@ from mpreg_core.errors import MpregError, UnavailableError
 UNREAD_MAX = 1_000
 
 
-class PendingCall:
+class PendingCall(Struct, eq=False):
     """One call in flight.
 
     `again` is true if it may be retried at another hub. `answer` stays None after a timeout. `link` is the connection
@@ -26,17 +27,14 @@ class PendingCall:
     whatever comes now, the call may have taken effect.
     """
 
-    __slots__ = ("again", "answer", "begun_s", "ended", "is_over", "link", "lost", "message")
-
-    def __init__(self, ended: OneShot[None], message: Struct, *, again: bool) -> None:
-        self.begun_s = time.monotonic()
-        self.ended = ended
-        self.message = message
-        self.again = again
-        self.link: Link | None = None
-        self.lost = False
-        self.is_over = False  # `ended` is done as well if the caller was cancelled
-        self.answer: Answer | Done | MpregError | None = None
+    ended: OneShot[None]
+    message: Struct
+    again: bool
+    begun_s: float
+    link: Link | None = None
+    lost: bool = False
+    is_over: bool = False  # `ended` is done as well if the caller was cancelled
+    answer: Answer | Done | MpregError | None = None
 
     @property
     def is_definite(self) -> bool:
@@ -92,7 +90,7 @@ class PendingCalls:
         self._calls: dict[int, PendingCall] = {}
         self._deadlines = Deadlines[int](self._late, self._calls.__contains__)
         self._one_shot = one_shots()
-        self._last = 0
+        self.new_number = count(1).__next__
         self.paths: dict[int, CallPath] = {}  # of the requests that take parts
         self._unread: dict[int, Callable[[bytes], None]] = {}
         self.run = self._deadlines.run
@@ -102,14 +100,9 @@ class PendingCalls:
         """True if a callback waits for the response to a cancelled call."""
         return bool(self._unread)
 
-    def new_number(self) -> int:
-        """Return the next sequence number."""
-        self._last += 1
-        return self._last
-
     def enter(self, number: int, message: Struct, timeout_s: float, *, again: bool) -> PendingCall:
         """Add a call. `leave` must follow."""
-        waiting = self._calls[number] = PendingCall(self._one_shot(), message, again=again)
+        waiting = self._calls[number] = PendingCall(self._one_shot(), message, again, time.monotonic())
         self._deadlines.add(number, timeout_s)
         return waiting
 

@@ -1,7 +1,10 @@
 """The services that a client serves: handlers run concurrently, up to a limit, and their results go back to the hub."""
 
+from __future__ import annotations  # else `take` would evaluate those of its functions for each call
+
 import time
 from functools import partial
+from typing import Any
 from weakref import WeakValueDictionary
 
 from mpreg_client.connection.link import Link
@@ -52,8 +55,8 @@ class ServiceTable:
     def take(self, call: Call, calls: HandlerPool, link: Link) -> None:
         """Run a call that came on `link`, and send its result there as soon as the send buffer has room."""
 
-        def ended(id: str, code: str, payload: bytes, message: str, delivered: bool, headers: bytes = b"") -> None:
-            link.put(Handled(id, code, payload, message, delivered, headers))
+        def ended(*outcome: Any) -> None:
+            link.put(Handled(*outcome))
 
         if call.service not in self._served:
             message = f"the client no longer serves {call.service!r}"

@@ -13,7 +13,7 @@ from mpreg_core.errors import MpregError
 
 
 class Opening(Struct, frozen=True):
-    """The request that opens or resumes a call. `credit` is as in `RequestEnvelope`, and all else as in `request`."""
+    """A request, which may open or resume a call. `credit` is as in `RequestEnvelope`, all else as in `request`."""
 
     service: str
     payload: Payload
@@ -27,6 +27,7 @@ class Opening(Struct, frozen=True):
     trace: str = ""
     priority: int | None = None
     wait_for_ready: bool = False
+    hedge_s: float | None = None
     is_inherited: bool = False
     """As in `ClientRequest`."""
 

@@ -10,14 +10,14 @@ import anyio
 import msgspec
 
 from mpreg_client.calls.handlers import adapt
+from mpreg_client.calls.requests import run_request
 from mpreg_client.federation import Federation
 from mpreg_client.messages.subscriptions import Subscriptions
 from mpreg_client.middleware.consumers import receiving
 from mpreg_client.runtime.call_path import CallPath, Opening
-from mpreg_client.runtime.nesting import parent_of, priority_of
 from mpreg_client.runtime.traces import current_trace
 from mpreg_client.streams.producer import Producer
-from mpreg_client.values.typed import read_reply, taking_requests
+from mpreg_client.values.typed import taking_requests
 from mpreg_client.wire.arguments import (
     check_concurrency,
     check_texts,
@@ -28,7 +28,6 @@ from mpreg_client.wire.arguments import (
 from mpreg_client.wire.catalog import SERVICES_LISTED, CatalogCall
 from mpreg_client.wire.frames import Delivery
 from mpreg_client.wire.load import Load
-from mpreg_client.wire.outcomes import explain_timeout
 from mpreg_client.wire.payload import encode_payload
 from mpreg_client.wire.selectors import selector_of, tags_of
 from mpreg_client.wire.services import (
@@ -324,41 +323,20 @@ class RunningNode(Federation, NodeApi):
         identity: Principal | None = None,
         heard: Callable[[Outcome], None] | None = None,
     ) -> Any:
-        with self._middleware.sending("request", service, payload, headers, trace) as operation:
-            if operation is not None:
-                headers, trace = operation.headers, operation.trace
-            parent = parent_of(service)
-            if parent is not None and inherit_deadline:
-                check_timeout(timeout)
-                timeout = parent.timeout_for(timeout)
-            begun_s = time.monotonic()
-            try:
-                with self._span(service, trace) as told:
-                    came = await self.commands.request(
-                        service,
-                        payload,
-                        target=target,
-                        timeout_s=timeout,
-                        idempotent=idempotent,
-                        hedge_s=hedge,
-                        selector=None if tags is None and key is None else selector_of(tags, key, target),
-                        trace=told,
-                        identity=identity,
-                        headers=encode_headers(headers),
-                        heard=heard,
-                        priority=priority_of(service, priority),
-                        wait_for_ready=check_wait_for_ready(wait_for_ready),
-                    )
-            except BaseException as error:
-                explain_timeout(error, service, timeout, time.monotonic() - begun_s)
-                if parent is not None:
-                    parent.on_error(error)
-                raise
-            if operation is not None:
-                operation.result = came
-            return came if reply is None else read_reply(service, came.payload, reply, came.served_by)
+        it = Opening(
+            service, payload, timeout, 0, target, idempotent, tags, key, headers, trace, priority, wait_for_ready, hedge
+        )
+        send = partial(self._open_call, identity=identity, heard=heard)
+        return await run_request(self._middleware, send, it, reply, inherit_deadline)
 
-    async def _open_call(self, it: Opening, path: CallPath) -> Reply:
+    async def _open_call(
+        self,
+        it: Opening,
+        path: CallPath | None = None,
+        identity: Principal | None = None,
+        heard: Callable[[Outcome], None] | None = None,
+    ) -> Reply:
+        """Send a request. With a `path`, it opens or resumes a call with parts."""
         with self._span(it.service, it.trace) as told:
             return await self.commands.request(
                 it.service,
@@ -366,7 +344,10 @@ class RunningNode(Federation, NodeApi):
                 target=it.target,
                 timeout_s=it.timeout_s,
                 idempotent=it.idempotent,
-                selector=selector_of(it.tags, it.key, it.target),
+                hedge_s=it.hedge_s,
+                selector=None if it.tags is None and it.key is None else selector_of(it.tags, it.key, it.target),
+                identity=identity,
+                heard=heard,
                 path=path,
                 trace=told,
                 headers=encode_headers(it.headers),
