@@ -39,6 +39,7 @@ from mpreg_client.keys.write_order import IN_DOUBT_MS, WriteOrder, raise_if_late
 from mpreg_client.messages.slow_consumer import report_drops
 from mpreg_client.messages.subscriptions import GroupReader, Subscriptions
 from mpreg_client.middleware.consumers import receiving
+from mpreg_client.runtime.awaiters import self_test
 from mpreg_client.runtime.background import run_shielded, spawn_detached
 from mpreg_client.runtime.call_path import CallPath, Opening
 from mpreg_client.runtime.nesting import running_call
@@ -255,6 +256,7 @@ class Client(Federation):
         """The client's own tasks. They outlive a cancelled body, which needs the connection to free what it holds."""
         with connected:
             async with anyio.create_task_group() as tasks:
+                self_test(tasks)
                 tasks.start_soon(attached.pending.run)
                 tasks.start_soon(attached.run)
                 tasks.start_soon(attached.shortcuts.run)

@@ -2,17 +2,27 @@
 
 Trio has a public tree of tasks. asyncio has no call graph before Python 3.14, and anyio's task groups are not in it, so
 this follows the done callbacks of futures. A callback of an unknown form counts as no awaiter.
+
+Those callbacks are private, so `self_test` tries each form when the first client or node starts.
 """
 
 import asyncio
 import concurrent.futures
+import logging
 import sys
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, TypeAlias
 
+import anyio
 from anyio.abc import TaskGroup
+
+logger = logging.getLogger("mpreg.client")
+
+_Child: TypeAlias = Callable[[], Coroutine[Any, Any, None]]
+
+_tested: set[type] = set()  # kinds of event loops
 
 
 def current_task() -> Any:
@@ -70,3 +80,49 @@ def _bound_to(callback: object) -> Iterator[object]:
         for cell in getattr(callback, "__closure__", None) or ():
             with suppress(ValueError):  # an empty cell
                 yield cell.cell_contents
+
+
+def self_test(tasks: TaskGroup) -> None:
+    """Warn if `is_awaited_by` errs on this kind of event loop. It takes a few turns, once, with no timer and no I/O."""
+    loop = _loop_of(current_task())
+    if type(loop) in _tested:
+        return
+    _tested.add(type(loop))
+    tasks.start_soon(_probe, "anyio.create_task_group", _in_anyio_group)
+    if loop is not None:
+        tasks.start_soon(_probe, "asyncio.TaskGroup", _in_asyncio_group)
+        tasks.start_soon(_probe, "asyncio.create_task", lambda child: asyncio.create_task(child()))
+        tasks.start_soon(_probe, "asyncio.gather", lambda child: asyncio.gather(child()))
+        tasks.start_soon(_probe, "asyncio.wait", lambda child: asyncio.wait([asyncio.create_task(child())]))
+        tasks.start_soon(_probe, "asyncio.shield", lambda child: asyncio.shield(child()), False)
+
+
+async def _probe(form: str, run: Callable[[_Child], Awaitable[object]], is_awaited: bool = True) -> None:
+    owner, found = current_task(), None
+
+    async def child() -> None:
+        nonlocal found
+        await anyio.lowlevel.checkpoint()  # an eager task has no awaiter before
+        with suppress(Exception):  # a private attribute of another shape
+            found = is_awaited_by(owner)
+
+    await run(child)
+    if found is not is_awaited:
+        logger.warning(
+            "with these versions of Python and anyio, mpreg cannot tell whether a handler awaits a task of %s, so"
+            " requests in such a task %s the handler's deadline: give them `%s`, or update mpreg",
+            form,
+            "do not inherit" if is_awaited else "end at",
+            "timeout=request.left_s" if is_awaited else "inherit_deadline=False",
+            extra={"event": "ConfigDoubted"},
+        )
+
+
+async def _in_anyio_group(child: _Child) -> None:
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(child)
+
+
+async def _in_asyncio_group(child: _Child) -> None:
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(child())

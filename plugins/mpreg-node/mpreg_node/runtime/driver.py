@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 import anyio
 from anyio.abc import TaskGroup, TaskStatus
 
+from mpreg_client.runtime.awaiters import self_test
 from mpreg_client.runtime.call_path import CallPath
 from mpreg_client.runtime.timers import Alarm, OneShot, one_shots
 from mpreg_client.wire.outcomes import NODE_STOPPED, error_at
@@ -141,6 +142,7 @@ class Driver:
         async with AsyncExitStack() as stack:
             stack.push_async_callback(self._close)
             tasks = await stack.enter_async_context(anyio.create_task_group())
+            self_test(tasks)
             self._prepare(tasks)
             bound = await tasks.start(self.transport.serve, listen, self)
             self.core, self._has_core = self._make_core(bound), True
