@@ -71,8 +71,17 @@ class Request(Struct, frozen=True, dict=True):
     @property
     def left_s(self) -> float:
         """Seconds until the caller stops waiting, or 0 after that. A streamed body has no deadline: it is infinite."""
-        time_left = vars(self).get("time_left")  # no field: it would count in equality and encodings
-        return inf if time_left is None else float(time_left())
+        call = vars(self).get("call")  # no field: it would count in equality and encodings
+        return inf if call is None else float(call.left_s)
+
+    @property
+    def is_caller_gone(self) -> bool:
+        """True once nobody waits for this handler. A thread cannot be cancelled, so it reads this between its steps.
+
+        The deadline has passed, the caller has cancelled or died, a hedge has won elsewhere, or the call has ended.
+        """
+        call = vars(self).get("call")
+        return call is not None and bool(call.is_caller_gone)
 
 
 class Reply(Struct, frozen=True):

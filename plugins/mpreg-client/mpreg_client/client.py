@@ -130,7 +130,7 @@ class Client(Federation):
     """A connection to a federation, as an async context manager for asyncio or trio.
 
     The client uses the nearest healthy hub. If that hub fails, it reconnects to another one, and restores its services
-    and subscriptions.
+    and subscriptions. It belongs to the event loop that enters it: a call from another raises `InvalidInputError`.
 
     :param hubs: the addresses of hubs, as `host:routing_port`. Without any, the client reads `MPREG_HUBS`. Then the
         default `token` is `MPREG_TOKEN` or the file `MPREG_TOKEN_FILE`, and the default `tls` comes from
@@ -225,6 +225,10 @@ class Client(Federation):
             raise _not_connected()
         return self._entered
 
+    def _check_loop(self) -> None:
+        if self._entered is not None:
+            self._entered.own_loop.check()
+
     async def __aenter__(self) -> "Client":
         if self._entered is not None:
             raise InvalidInputError("the client is connected already: use it, or make another one")
@@ -312,7 +316,8 @@ class Client(Federation):
     ) -> Any:
         """Send a request to the nearest healthy instance of a service, and wait for the reply.
 
-        Cancelling the call cancels the handler. If an error is `definite`, no handler ran.
+        Cancelling the call cancels an async handler. A synchronous one runs on, and can read `Request.is_caller_gone`.
+        If an error is `definite`, no handler ran.
 
         :param service: the name of the service.
         :param payload: bytes, a JSON value, a dataclass, a msgspec Struct or a pydantic model, up to 512 KiB.
@@ -361,6 +366,7 @@ class Client(Federation):
         service, trace = it.service, it.trace
         block = b"" if it.headers is None else encode_headers(it.headers)
         begun_ns, attached = time.monotonic_ns(), self._attached
+        attached.own_loop.check()
         if not trace:
             trace = current_trace() if path is None else ""
         elif type(trace) is not str or len(trace) > NAME_CHARACTERS_MAX:
@@ -535,6 +541,7 @@ class Client(Federation):
         check_pattern(pattern)
         check_timeout(timeout)
         attached = self._attached
+        attached.own_loop.check()
         feed = self._subscriptions.add(pattern, queue)
         try:
             await self._done(lambda number: Subscribe(number, pattern, queue=queue), timeout, again=True)
@@ -592,6 +599,7 @@ class Client(Federation):
         check_texts(service=service)
         check_timeout(timeout)
         attached = self._attached
+        attached.own_loop.check()
         if isinstance(given, Producer) and not offer.concurrency:
             offer = structs.replace(offer, concurrency=STREAMS_OPEN_MAX)
         async with self._handlers.serving(service, given, offer.concurrency, is_set=not offer.is_adaptive) as handler:
@@ -616,6 +624,7 @@ class Client(Federation):
             await client.stop_serving("greet")
         """
         check_texts(service=service)
+        self._check_loop()
         self._serving.withdraw(service)
         try:
             await self._done(lambda number: Offer(number, service, False), timeout, again=False)
@@ -642,12 +651,18 @@ class Client(Federation):
     @property
     def state(self) -> HubKeys:
         return HubKeys(
-            self._ask, lambda: self._default_scope, self._order, lambda ms: self._attached.clock.set(ms), self._outgoing
+            self._ask,
+            lambda: self._default_scope,
+            self._order,
+            lambda ms: self._attached.clock.set(ms),
+            self._outgoing,
+            self._check_loop,
         )
 
     async def propose(self, key: str, value: Value, *, scope: Scope = DEFAULT_SCOPE, timeout: float = 10.0) -> Decision:
         value = calls.to_json(value, from_program=True)
         check_timeout(timeout)
+        self._check_loop()
         if scope is DEFAULT_SCOPE:
             scope = self._default_scope
 
@@ -700,6 +715,7 @@ class Client(Federation):
         return kept
 
     async def deregister(self, cluster: str) -> None:
+        self._check_loop()
         self._registered.instances.pop(cluster, None)
         try:
             await self._remove(cluster)
@@ -800,6 +816,7 @@ class Client(Federation):
     # numbered messages and their answers
 
     async def _done(self, make: Callable[[int], Offer | Publish | Subscribe], timeout_s: float, *, again: bool) -> Done:
+        self._check_loop()
         done: Done = await self._outcome(make(self._attached.pending.new_number()), timeout_s, again=again)
         return done
 

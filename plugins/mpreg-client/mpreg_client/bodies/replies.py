@@ -7,6 +7,7 @@ from anyio.abc import TaskGroup
 
 from mpreg_client.bodies.compat.messages import Part
 from mpreg_client.bodies.compat.replies import Fetcher
+from mpreg_client.runtime.own_loop import OwnLoop
 from mpreg_core.api.messages import Reply
 from mpreg_core.errors import MpregError
 
@@ -30,7 +31,7 @@ class ReplyBody:
     """
 
     def __init__(self, reply: Reply, fetch: Callable[[int], Awaitable[Part]] | None, tasks: TaskGroup) -> None:
-        self.reply = reply
+        self.reply, self._own_loop = reply, OwnLoop()
         self._receive: Receive | None = None if fetch is None else Fetcher(fetch, tasks).receive
 
     @property
@@ -43,6 +44,8 @@ class ReplyBody:
 
     async def __anext__(self) -> bytes:
         """The next part. Raises the error that the reply ended with."""
+        if self._receive is not None:
+            self._own_loop.check()
         try:
             if self._receive is not None and (part := await self._receive()) is not None:
                 return part
@@ -57,4 +60,4 @@ class PushedBody(ReplyBody):
     """A reply whose parts come by themselves. The constructor of its base is for those that must be fetched."""
 
     def __init__(self, reply: Reply, receive: Receive | None) -> None:
-        self.reply, self._receive = reply, receive
+        self.reply, self._receive, self._own_loop = reply, receive, OwnLoop()

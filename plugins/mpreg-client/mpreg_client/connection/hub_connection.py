@@ -28,6 +28,7 @@ from mpreg_client.connection.shortcut_links import ClientShortcuts
 from mpreg_client.keys.write_order import HubClock
 from mpreg_client.messages.subscriptions import Subscriptions
 from mpreg_client.runtime.calls import HandlerPool
+from mpreg_client.runtime.own_loop import OwnLoop
 from mpreg_client.wire.frames import (
     Answer,
     Call,
@@ -90,6 +91,7 @@ class HubConnection:
         self.link: Link | None = None
         self.default_scope: Scope = "federation"  # of the first hub: a failover must not hide a program's keys
         self.clock = HubClock()  # of the latest hub
+        self.own_loop = OwnLoop()
         self.settled = anyio.Event()
         self.pending = PendingCalls()
         self.shortcuts = ClientShortcuts(selector, self.pending, lambda: self.link)

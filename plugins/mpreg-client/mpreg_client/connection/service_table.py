@@ -68,8 +68,9 @@ class ServiceTable:
 
         async def run(path: ServedPath | None = None) -> Ran:
             outcome = await served.run(
-                call.call, call.service, call.envelope(), call.path, deadline_s, calls.on_busy, calls.task, path
-            )
+                call.call, call.service, call.envelope(), call.path, deadline_s, calls.on_busy, calls.task, path,
+                calls.is_cancelled,
+            )  # fmt: skip
             if not link.is_writable:
                 await link.wait_writable()
             return outcome

@@ -5,7 +5,10 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
-from mpreg_client.runtime.loops import Source
+import anyio
+
+from mpreg_client.runtime.loops import POLL_S, Source
+from mpreg_client.runtime.own_loop import OwnLoop
 from mpreg_client.runtime.timers import OneShot, one_shots
 from mpreg_client.wire.payload import decode_payload
 from mpreg_core.api.headers import decode_headers
@@ -51,6 +54,7 @@ class Feed(Source[T]):
 
     def __init__(self, what: str = "values", drops: Drops | None = None) -> None:
         super().__init__()
+        self._own_loop = OwnLoop()
         self._what = what
         self._drops = drops or Drops()
         self._queue: deque[T] = deque()
@@ -120,6 +124,9 @@ class Feed(Source[T]):
         while not self._queue or (self.is_stopped and self.leave_group is None):
             if self._has_ended:
                 raise StopAsyncIteration
+            if not self._own_loop.is_current:  # a future would not wake this reader's event loop
+                await anyio.sleep(POLL_S)
+                continue
             news = one_shots()()
             self._waiting[news] = None
             try:

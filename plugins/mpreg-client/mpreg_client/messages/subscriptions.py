@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Callable
 from mpreg_client.messages.feeds import Drops, Feed, received
 from mpreg_client.messages.trie import TopicTrie
 from mpreg_client.runtime.awaiters import current_task
-from mpreg_client.runtime.loops import Loop, Loops, current_event_loop
+from mpreg_client.runtime.loops import Loop, Loops, call_in, current_event_loop
 from mpreg_client.wire.frames import Delivery
 from mpreg_core.api.messages import Message
 from mpreg_core.errors import InvalidInputError
@@ -48,7 +48,7 @@ class GroupReader:
         """Acknowledge the last message."""
         last, self._last = self._last, None
         if last is not None:
-            self._finish(last)
+            call_in(self._event_loop, self._finish, last)
 
 
 class Subscriptions:

@@ -17,7 +17,7 @@ from mpreg_client.parts.messages import LAST_SEGMENT, STOP_S, Address, End, Resu
 from mpreg_client.runtime.background import DelayedTask, spawn_detached
 from mpreg_client.runtime.call_path import ServedPath
 from mpreg_client.runtime.handler_call import failure_of, stops_task
-from mpreg_client.runtime.nesting import running_call, running_calls, without_deadline
+from mpreg_client.runtime.nesting import OpenCall, running_call, running_calls, without_deadline
 from mpreg_client.runtime.slots import Slots
 from mpreg_client.wire.error_details import details_of
 from mpreg_client.wire.parts import GO_AWAY, IDLE_S, INTERRUPTED, service_of
@@ -227,6 +227,7 @@ class CallServer:
             self._on_end(call)
 
     async def _run(self, request: Request, call: IncomingCall) -> None:
+        vars(request)["call"] = OpenCall(lambda: call.is_closed)
         end = STOPPED
         try:
             with without_deadline(request.priority), handling(self._chain.layers(), request) as operation, call.scope:

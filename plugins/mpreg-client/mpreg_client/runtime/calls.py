@@ -60,9 +60,17 @@ class HandlerPool:
         self._pause: anyio.Event | None = None
         self._unlimited = self._last = Slots()  # `_last`: of the handler that started last
         self.task: object = None  # of that handler too; asking asyncio for each call takes a system call in Python 3.11
+        self.is_cancelled: Callable[[], bool] | None = None  # of that handler too, while it runs
         self._one_shot = one_shots()
         self._deadlines = Deadlines[int](self._expire, self._scopes.__contains__)
-        self.run = self._deadlines.run
+        self._has_ended = False
+
+    async def run(self) -> None:
+        """Watch the deadlines, until the task group ends."""
+        try:
+            await self._deadlines.run()
+        finally:
+            self._has_ended = True
 
     def __len__(self) -> int:
         return len(self._scopes)
@@ -138,6 +146,11 @@ class HandlerPool:
 
     async def _work(self) -> None:
         queued, task = self._queued, current_task()
+        number, call = 0, ""
+
+        def is_cancelled() -> bool:  # Trio lets no other thread ask a cancel scope
+            return self._has_ended or self._numbers.get(call) != number
+
         with anyio.CancelScope() as scope:
             while True:
                 self._waking -= 1
@@ -158,6 +171,7 @@ class HandlerPool:
                                 outcome = FULL.code, b"", f"{slots.limit} handlers of the service run already", False
                             elif time.monotonic() < deadline_s and not scope.cancel_called:
                                 self._last, self.task, outcome = slots, task, None
+                                self.is_cancelled = is_cancelled
                                 outcome = await run()
                     finally:
                         if has_slot:

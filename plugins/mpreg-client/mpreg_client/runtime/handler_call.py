@@ -54,9 +54,10 @@ class Served:
         on_busy: Callable[[float], None] = lambda took_s: None,
         task: object = None,
         parts: ServedPath | None = None,
+        is_cancelled: Callable[[], bool] | None = None,
     ) -> Coroutine[Any, Any, Ran]:
-        """Run the handler for one call, which came along `path`. `on_busy` and `task` are its `HandlerPool`'s."""
-        running = outcome_of(self._handler, call, service, envelope, path, deadline_s, task, parts)
+        """Run the handler for a call that came along `path`. `on_busy`, `task` and `is_cancelled` are its pool's."""
+        running = outcome_of(self._handler, call, service, envelope, path, deadline_s, task, parts, is_cancelled)
         return _run_in(self._context.copy(), running, on_busy)
 
 
@@ -69,6 +70,7 @@ async def outcome_of(
     deadline_s: float = inf,
     task: object = None,
     parts: ServedPath | None = None,
+    is_cancelled: Callable[[], bool] | None = None,
 ) -> Ran:
     """Run a handler: an empty code and its answer, or an error's code and message.
 
@@ -76,7 +78,7 @@ async def outcome_of(
     Only the node's own services do one thing each, so their errors say whether it took effect.
     `DeclinedError` is the handler's own word that it did nothing: no request raises it.
     """
-    running_call.set(running := RunningCall(deadline_s, task or current_task(), parts, envelope.priority))
+    running_call.set(running := RunningCall(deadline_s, task or current_task(), parts, envelope.priority, is_cancelled))
     running_calls[running] = service
     try:
         payload = decode_payload(envelope.payload)
@@ -85,14 +87,14 @@ async def outcome_of(
             call, service, payload, path[0], path, envelope.client, envelope.trace, envelope.identity, headers,
             envelope.priority,
         )  # fmt: skip
-        vars(request)["time_left"] = lambda: max(0.0, deadline_s - time.monotonic())
+        vars(request)["call"] = running
         given = await handler(request)
     except BaseException as error:
         if stops_task(error):
             raise
         return failure_of(error, service, envelope.trace, was_retried=running.was_retried(error))
     finally:
-        running.is_over, running.task, running.priority = True, None, 0
+        running.is_over, running.task, running.priority, running.is_cancelled = True, None, 0, None
         running_calls.pop(running, None)
     response = given if type(given) is Response else None
     try:

@@ -3,7 +3,7 @@
 import os
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from math import inf
@@ -32,8 +32,21 @@ class RunningCall(Struct, gc=False, eq=False):
     """Set if the caller takes parts."""
     priority: int = 0
     """That of the request while its handler runs, and then 0."""
+    is_cancelled: Callable[[], bool] | None = None
+    """Tells any thread whether the call is cancelled."""
     is_over: bool = False
     has_failed_request: bool = False
+
+    @property
+    def left_s(self) -> float:
+        """As `Request.left_s`."""
+        return max(0.0, self.deadline_s - time.monotonic())
+
+    @property
+    def is_caller_gone(self) -> bool:
+        """As `Request.is_caller_gone`."""
+        is_cancelled = self.is_cancelled
+        return self.is_over or not self.left_s or (is_cancelled is not None and is_cancelled())
 
     def timeout_for(self, timeout_s: float) -> float:
         """Return the timeout of a nested request. After the deadline, a handler no longer works for its caller."""
@@ -41,7 +54,7 @@ class RunningCall(Struct, gc=False, eq=False):
             return timeout_s
         if self.task is not None and not is_awaited_by(self.task):  # background work may outlive the handler
             return timeout_s
-        left_s = self.deadline_s - time.monotonic()
+        left_s = self.left_s
         return left_s if 0 < left_s < timeout_s else timeout_s
 
     def on_error(self, error: BaseException) -> None:
@@ -61,6 +74,20 @@ class RunningCall(Struct, gc=False, eq=False):
             seen.add(id(error))
             error = error.__cause__ or error.__context__
         return self.has_failed_request
+
+
+class OpenCall:
+    """Answers for the `Request` of a stream or a body, which has no deadline. Any thread may call `is_closed`."""
+
+    left_s = inf
+
+    def __init__(self, is_closed: Callable[[], bool]) -> None:
+        self._is_closed = is_closed
+
+    @property
+    def is_caller_gone(self) -> bool:
+        """As `Request.is_caller_gone`."""
+        return self._is_closed()
 
 
 running_call: ContextVar[RunningCall | None] = ContextVar("running_call", default=None)

@@ -11,8 +11,13 @@ import anyio
 
 from mpreg_client.runtime.loops import EndLoops, stop_loops
 from mpreg_client.wire.arguments import check_choice
+from mpreg_core.errors import InvalidInputError
 
-STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, *([signal.SIGBREAK] if hasattr(signal, "SIGBREAK") else []))
+"""On Windows, a supervisor can send only Ctrl-Break to one process group."""
+
+SIGNAL_POLL_S = 0.05
+"""Python runs signal handlers in the main thread, but a signal for another thread does not wake that one."""
 
 _waiters: set[object] = set()
 _forking = threading.local()
@@ -24,6 +29,8 @@ async def until_stopped(*, end_loops: EndLoops = "after_handlers") -> None:
     Once the running handlers have ended, the open loops over jobs and messages finish their current item and end, and
     prefetched jobs return to their queues. The client waits for these loops, too.
 
+    On Windows, it waits for Ctrl-C or Ctrl-Break.
+
     :param end_loops: when loops end: `after_handlers`, `at_once` or `never`.
     :raises InvalidInputError: `end_loops` is none of these.
 
@@ -33,9 +40,30 @@ async def until_stopped(*, end_loops: EndLoops = "after_handlers") -> None:
             await until_stopped()
     """
     check_choice("end_loops", end_loops, get_args(EndLoops))
-    with defaults_in_children(), anyio.open_signal_receiver(*STOP_SIGNALS) as signals:
-        await anext(signals)
+    try:
+        with defaults_in_children(), anyio.open_signal_receiver(*STOP_SIGNALS) as signals:
+            await anext(signals)
+    except NotImplementedError:  # asyncio on Windows
+        with noting_signals() as received:
+            while not received:
+                await anyio.sleep(SIGNAL_POLL_S)
     stop_loops(end_loops)
+
+
+@contextmanager
+def noting_signals() -> Iterator[list[int]]:
+    """Collect the stop signals in a list, without an event loop. Raises `InvalidInputError`."""
+    received: list[int] = []
+    with defaults_in_children():
+        try:
+            before = {each: signal.signal(each, lambda number, _: received.append(number)) for each in STOP_SIGNALS}
+        except ValueError:
+            raise InvalidInputError("only the main thread gets signals: call `until_stopped` there") from None
+        try:
+            yield received
+        finally:
+            for each, handler in before.items():
+                signal.signal(each, handler or signal.SIG_DFL)
 
 
 @contextmanager

@@ -12,6 +12,7 @@ from mpreg_client.middleware.chain import MiddlewareChain, OpenOperation
 from mpreg_client.parts.caller import NoItemError, OutgoingCall
 from mpreg_client.parts.messages import End
 from mpreg_client.runtime.call_path import Opening
+from mpreg_client.runtime.own_loop import OwnLoop
 from mpreg_client.streams.compat.caller import PolledStream
 from mpreg_client.streams.protocol import STREAM, WINDOW_BYTES
 from mpreg_client.values.typed import read_reply
@@ -38,7 +39,8 @@ class StreamCall(Struct, frozen=True):
 class Stream(Generic[T]):
     """The items of a handler with `yield`, from `Federation.stream`: an async iterator, and a context manager.
 
-    The handler is cancelled when an `async with` around the stream ends, or when the stream is no longer referenced.
+    An async handler is cancelled when an `async with` around the stream ends, or the stream is no longer referenced.
+    A synchronous handler then ends at its next `yield`.
 
     Example::
 
@@ -56,6 +58,7 @@ class Stream(Generic[T]):
         self._operation: OpenOperation | None = None
         self._source: OutgoingCall | PolledStream | None = None  # it has no reference back, so a drop is noticed
         self._received = 0
+        self._own_loop: OwnLoop  # once it has a source
         self._lock = anyio.Lock(fast_acquire=True)
 
     async def __aenter__(self) -> Self:
@@ -66,7 +69,7 @@ class Stream(Generic[T]):
     async def __aexit__(self, *error: object) -> None:
         source = self._source
         self._close()
-        if source is not None:
+        if source is not None and self._own_loop.is_current:
             await source.wait_closed()
 
     def __aiter__(self) -> Self:
@@ -74,6 +77,8 @@ class Stream(Generic[T]):
 
     async def __anext__(self) -> T:
         call = self._call
+        if self._source is not None:
+            self._own_loop.check()
         try:
             if self._source is None or (encoded := self._source.take()) is None:
                 encoded = await self._receive()
@@ -125,7 +130,7 @@ class Stream(Generic[T]):
             source = OutgoingCall(self._caller, opening)
             source.channel.sender.end = End()  # the caller has no items
             await source.open()
-            self._source = source
+            self._source, self._own_loop = source, OwnLoop()
             self._poll_if_replied()
         except BaseException as error:
             self._close(error if isinstance(error, Exception) else None)  # a caller that leaves is no error

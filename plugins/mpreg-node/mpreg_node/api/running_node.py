@@ -337,6 +337,7 @@ class RunningNode(Federation, NodeApi):
         heard: Callable[[Outcome], None] | None = None,
     ) -> Reply:
         """Send a request. With a `path`, it opens or resumes a call with parts."""
+        self._driver.own_loop.check()
         with self._span(it.service, it.trace) as told:
             return await self.commands.request(
                 it.service,

@@ -17,6 +17,7 @@ from anyio.abc import TaskGroup, TaskStatus
 
 from mpreg_client.runtime.awaiters import self_test
 from mpreg_client.runtime.call_path import CallPath
+from mpreg_client.runtime.own_loop import OwnLoop
 from mpreg_client.runtime.timers import Alarm, OneShot, one_shots
 from mpreg_client.wire.outcomes import NODE_STOPPED, error_at
 from mpreg_core.api.identity import Identity
@@ -129,6 +130,7 @@ class Driver:
         self._sleeping_until = 0
         self._one_shot: Callable[[], Waiter]
         self._alarm: Alarm
+        self.own_loop: OwnLoop
         self.traffic, self._step = Traffic(), Step(self)
         self.outbox: Outbox  # this one and the handlers are there once `run` has started
         self.handlers: Handlers
@@ -162,7 +164,7 @@ class Driver:
                 self._end_turn()
 
     def _prepare(self, tasks: TaskGroup) -> None:
-        self.tasks = tasks
+        self.tasks, self.own_loop = tasks, OwnLoop()
         self._one_shot, self._alarm, self._later = one_shots(), Alarm(), end_of_turn(tasks)
         self.outbox = Outbox(self.transport, tasks, self._on_outbox_dropped, self._input("on_unsent"))
         self.handlers = Handlers(tasks, self._on_handled, self._input("on_checked"), self._callers, self._send_part)

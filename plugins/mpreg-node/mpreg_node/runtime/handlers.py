@@ -1,12 +1,12 @@
 """Runs the handlers of services, which are user code, outside the node's steps, and reports their results to it."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 from anyio.abc import TaskGroup
 
 from mpreg_client.runtime.call_path import ServedPath
-from mpreg_client.runtime.calls import Ended, HandlerPool, Run
+from mpreg_client.runtime.calls import Ended, HandlerPool, Ran, Run
 from mpreg_client.runtime.handler_call import Served
 from mpreg_client.runtime.slots import Slots
 from mpreg_client.wire.outcomes import NOT_SERVED
@@ -70,10 +70,10 @@ class Handlers:
             envelope = invoke.envelope()
             run = partial(served.run, invoke.call, invoke.service, envelope, invoke.path, deadline_s)
             if not invoke.service.startswith(INTERNAL):  # pauses would split the batches of writes
-                run = partial(run, self._calls.on_busy)
+                run = partial(self._run_user_code, run)
                 if envelope.credit > 0:
                     path = ServedPath(envelope.credit, partial(self._send_part, invoke.call))
-                    run = partial(self._calls.with_path, invoke.call, path, partial(run, None, path))
+                    run = partial(self._calls.with_path, invoke.call, path, partial(run, path))
         elif not self._by_name:  # every node serves something as soon as it has started
             message = "the node has just started, and serves nothing yet; retry"
             self._handled(invoke.call, UnavailableError.code, b"", message, False)
@@ -83,6 +83,11 @@ class Handlers:
             self._handled(invoke.call, NOT_SERVED.code, b"", message, NOT_SERVED.delivered)
             return
         self._calls.start(invoke.call, run, seconds(invoke.deadline_ns - clock.now_ns()), self._handled, slots)
+
+    def _run_user_code(self, run: Callable[..., Awaitable[Ran]], path: ServedPath | None = None) -> Awaitable[Ran]:
+        """Complete the arguments of `Served.run`, which the pool knows only as the handler starts."""
+        calls = self._calls
+        return run(calls.on_busy, calls.task, path, calls.is_cancelled)
 
     def check(self, action: CheckHealth) -> None:
         """Run an application's health check in a new task."""

@@ -13,7 +13,7 @@ from mpreg_client.bodies.compat.messages import AHEAD, Ended, Fetch, Part, Stay
 from mpreg_client.bodies.compat.replies import Outgoing
 from mpreg_client.bodies.parts import BodyHandler
 from mpreg_client.runtime.handler_call import stops_task
-from mpreg_client.runtime.nesting import running_call
+from mpreg_client.runtime.nesting import OpenCall, running_call
 from mpreg_client.runtime.slots import Slots
 from mpreg_client.wire.parts import IDLE_S
 from mpreg_client.wire.payload import carry
@@ -56,6 +56,12 @@ class Incoming:
         self.result = Ended(None)
         self.outgoing: Outgoing | None = None
         self.error: MpregError | None = None
+        self.is_cancelled = False
+
+    def cancel(self) -> None:
+        """End the handler, because its caller has left."""
+        self.is_cancelled = True
+        self.scope.cancel()
 
     async def put(self, part: Part) -> None:
         """Buffer a part as soon as the window allows it. A duplicate is ignored."""
@@ -136,7 +142,7 @@ class PolledBodies:
         try:
             await incoming.stays.wait()
         except BaseException:  # the caller is gone, and will never learn the body's name
-            incoming.scope.cancel()
+            incoming.cancel()
             raise
         return {"body": incoming.name, "parts": self.parts}
 
@@ -149,6 +155,7 @@ class PolledBodies:
         incoming.stays.set()
 
     async def _run(self, request: Request, incoming: Incoming) -> None:
+        vars(request)["call"] = OpenCall(lambda: incoming.is_cancelled or incoming.over.is_set())
         running_call.set(None)  # the body outlives the call that opened it
         try:
             with incoming.scope:
@@ -218,7 +225,7 @@ class PolledBodies:
 
     async def _give(self, incoming: Incoming, fetch: Fetch) -> Part | None:
         if fetch.stop:
-            incoming.scope.cancel()
+            incoming.cancel()
             return None
         if incoming.outgoing is None:
             raise InvalidInputError(f"the reply to {fetch.body!r} is no body")

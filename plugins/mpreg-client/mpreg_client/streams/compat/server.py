@@ -11,7 +11,7 @@ from mpreg_client.middleware.chain import MiddlewareChain, handling
 from mpreg_client.parts.messages import STOP_S
 from mpreg_client.runtime.background import DelayedTask, spawn_detached
 from mpreg_client.runtime.handler_call import failure_of, stops_task
-from mpreg_client.runtime.nesting import running_call
+from mpreg_client.runtime.nesting import OpenCall, running_call
 from mpreg_client.runtime.slots import Slots
 from mpreg_client.streams.compat.buffer import ItemBuffer
 from mpreg_client.streams.compat.messages import POLL_S, Cancel, Hold, KeepAlive, Poll
@@ -80,6 +80,7 @@ class PolledStreams:
         return Response(msgpack.encode(batch), {STREAM: f"{stream.id} {self.parts}"})
 
     async def _run(self, request: Request, stream: OpenStream) -> None:
+        vars(request)["call"] = OpenCall(stream.buffer.closed.is_set)
         running_call.set(None)  # the stream outlives the call that opened it
         spawn_detached(partial(self._hold, request.path[-1], stream))
         try:
