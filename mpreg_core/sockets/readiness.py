@@ -44,7 +44,11 @@ class Readiness:
         elif not self._stopped:
             say_asyncio()
             self._ended = self._loop.create_future()
-            self._loop.add_reader(self._socket, self._call)
+            try:
+                self._loop.add_reader(self._socket, self._call)
+            except NotImplementedError:  # the default loop on Windows, for which anyio selects in a thread
+                self._loop = None
+                return await self._wait_and_call()
             is_libuv = not isinstance(self._loop, asyncio.BaseEventLoop)
             self._needs_timer = is_libuv and self._socket.type == socket.SOCK_STREAM
             try:
