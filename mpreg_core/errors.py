@@ -261,6 +261,13 @@ class InvalidInputError(MpregError):
     code = "invalid"
 
 
+class ChangedValueWarning(InvalidInputError, UserWarning):
+    """The class of a key's value, a message or a job would read its JSON as another value.
+
+    It is a warning, because the receivers may want only the JSON. If a filter makes it an error, nothing was sent.
+    """
+
+
 class UnavailableError(MpregError):
     """The node is unreachable, draining, out of disk space or not in the pool. Retry later or at another node."""
 

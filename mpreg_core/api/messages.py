@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from math import inf
-from typing import TYPE_CHECKING, Any, ClassVar, Protocol, TypeAlias, TypedDict, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, Protocol, TypeAlias, TypedDict, Unpack, cast, overload
 
 from msgspec import Struct
 
@@ -21,6 +21,8 @@ else:
 
     T, TypeForm = TypeVar("T"), type
     Json = Any  # msgspec decodes no such union; what it decodes from JSON is this by itself
+ANYTHING: Any = Any
+"""The default of a parameter that takes a type."""
 Body: TypeAlias = Json | bytes
 """A received payload of a request, a reply or a message: JSON or bytes. JSON cannot contain bytes."""
 
@@ -84,7 +86,7 @@ class Request(Struct, frozen=True, dict=True):
         return call is not None and bool(call.is_caller_gone)
 
 
-class Reply(Struct, frozen=True):
+class Reply(Struct, frozen=True, dict=True):
     """The response to a request.
 
     - `served_by`: the node that served it. `path` are the nodes from the caller to that one.
@@ -108,7 +110,7 @@ class Response(Struct, frozen=True):
     headers: Mapping[str, str] = NO_HEADERS
 
 
-class Message(Struct, frozen=True):
+class Message(Struct, Generic[T], frozen=True, dict=True):
     """A published message. `origin` is the node at which it was published.
 
     `receivers` tells the publisher of an at-least-once message for how many it was stored. Each subscriber at the
@@ -119,7 +121,7 @@ class Message(Struct, frozen=True):
     """
 
     topic: str
-    payload: Any
+    payload: T
     origin: str
     id: str
     receivers: int | None = None
@@ -260,5 +262,7 @@ class MessagesApi(Protocol):
     ) -> Message:
         """Publish a message. With `at_least_once`, each hop stores it until the next hop has it."""
 
-    def subscribe(self, pattern: str, *, queue: str = "") -> AbstractAsyncContextManager[AsyncIterator[Message]]:
+    def subscribe(
+        self, pattern: str, kind: TypeForm[T] = ANYTHING, *, queue: str = ""
+    ) -> AbstractAsyncContextManager[AsyncIterator[Message[T]]]:
         """Subscribe to a topic pattern, such as `orders.#`. Each message goes to one member of a `queue` group."""

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeAlias, ca
 
 from msgspec import Struct
 
+from mpreg_core.api.messages import ANYTHING as ANYTHING
 from mpreg_core.api.messages import Json, T, TypeForm, Value
 from mpreg_core.errors import NoQuorumError
 from mpreg_core.ids import PoolId
@@ -26,7 +27,6 @@ PolicyName: TypeAlias = str
 """A `StatePolicy`. For a plugin's policy it is `custom:<name>`, with the name of its `MergePolicySpec`."""
 
 
-ANYTHING: Any = Any
 NOTHING: "Never" = cast("Never", object())
 """No `default`."""
 

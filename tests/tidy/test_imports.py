@@ -41,6 +41,7 @@ PURE_LAYERS = (
     below("mpreg_core", "backoff errors ids names units limits __version__"),
     below("mpreg_core", "api compat contracts frames hookspecs"),
     ("mpreg_core", "mpreg_core.toolbox"),
+    below("mpreg_client", "values"),
     below("mpreg_client", "calls.states messages.trie shortcuts wire __version__"),
     below("mpreg_client.flow_control", "byte_window fair_queue"),
     node("access wire __version__"),
@@ -61,7 +62,7 @@ PURE_LAYERS = (
 )
 IMPURE_LAYERS = (
     below("mpreg_core", "sockets durable_files"),
-    below("mpreg_client", "catalog compat flow_control values"),
+    below("mpreg_client", "catalog compat flow_control"),
     below("mpreg_client", "keys runtime"),
     below("mpreg_client", "locks messages middleware"),
     below("mpreg_client", "connection parts queues"),

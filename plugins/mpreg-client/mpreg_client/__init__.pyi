@@ -17,6 +17,7 @@ from mpreg_client.queues.queue import Job as Job
 from mpreg_client.queues.queue import Queue as Queue
 from mpreg_client.runtime.signals import until_stopped as until_stopped
 from mpreg_client.streams.caller import Stream as Stream
+from mpreg_client.values.hooks import register_type as register_type
 from mpreg_client.wire.jobs import JobFailure as JobFailure
 from mpreg_core.api.catalog import Catalog as Catalog
 from mpreg_core.api.catalog import Concurrency as Concurrency
@@ -44,6 +45,7 @@ from mpreg_core.api.state import StateChange as StateChange
 from mpreg_core.api.state import StateEntry as StateEntry
 from mpreg_core.errors import ApplicationOverloadedError as ApplicationOverloadedError
 from mpreg_core.errors import BudgetSpentError as BudgetSpentError
+from mpreg_core.errors import ChangedValueWarning as ChangedValueWarning
 from mpreg_core.errors import ConfigError as ConfigError
 from mpreg_core.errors import ConflictError as ConflictError
 from mpreg_core.errors import DeclinedError as DeclinedError

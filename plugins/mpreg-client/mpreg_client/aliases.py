@@ -2,6 +2,11 @@
 
 ALIASES = {
     "mpreg_client.arguments": "mpreg_client.wire.arguments",
+    "mpreg_client.arguments:check_handler": "mpreg_client.runtime.signatures:check_handler",
+    "mpreg_client.arguments:check_plain_handler": "mpreg_client.runtime.signatures:check_plain_handler",
+    "mpreg_client.arguments:check_takes_request": "mpreg_client.runtime.signatures:check_takes_request",
+    "mpreg_client.arguments:is_streaming": "mpreg_client.runtime.signatures:is_streaming",
+    "mpreg_client.arguments:takes_request_second": "mpreg_client.runtime.signatures:takes_request_second",
     "mpreg_client.barriers": "mpreg_client.locks.barriers",
     "mpreg_client.batcher": "mpreg_client.queues.batcher",
     "mpreg_client.bodies.asking": "mpreg_client.bodies.caller",
@@ -65,6 +70,8 @@ ALIASES = {
     "mpreg_client.traces": "mpreg_client.runtime.traces",
     "mpreg_client.trie": "mpreg_client.messages.trie",
     "mpreg_client.typed": "mpreg_client.values.typed",
+    "mpreg_client.typed:taken_by": "mpreg_client.runtime.signatures:taken_by",
+    "mpreg_client.typed:taking_requests": "mpreg_client.runtime.signatures:taking_requests",
     "mpreg_client.unsettled_jobs": "mpreg_client.queues.unsettled_jobs",
     "mpreg_client.watch": "mpreg_client.keys.watch",
     "mpreg_client.watch_progress": "mpreg_client.keys.watch_progress",

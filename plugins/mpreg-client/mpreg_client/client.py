@@ -46,6 +46,8 @@ from mpreg_client.runtime.nesting import running_call
 from mpreg_client.runtime.teardown import Teardown
 from mpreg_client.runtime.traces import current_trace
 from mpreg_client.streams.producer import Producer
+from mpreg_client.values.marks import MARK, keep_marks
+from mpreg_client.values.typed import check_type
 from mpreg_client.wire import services as calls
 from mpreg_client.wire.arguments import (
     check_choice,
@@ -88,7 +90,18 @@ from mpreg_core.api.catalog import Catalog, InstanceStatus
 from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
 from mpreg_core.api.headers import NO_HEADERS, decode_headers, encode_headers
 from mpreg_core.api.members import MemberSeen
-from mpreg_core.api.messages import AnyHandler, Handler, Json, Message, Payload, Reply, T, Value, typed_request
+from mpreg_core.api.messages import (
+    AnyHandler,
+    Handler,
+    Json,
+    Message,
+    Payload,
+    Reply,
+    T,
+    TypeForm,
+    Value,
+    typed_request,
+)
 from mpreg_core.api.state import (
     ANYTHING,
     DEFAULT_SCOPE,
@@ -390,7 +403,10 @@ class Client(Federation):
             attached.shortcuts.on_forwarded(service)
         took_s = (time.monotonic_ns() - begun_ns) // 1000 / 1_000_000
         headers = decode_headers(answer.headers) if answer.headers else NO_HEADERS
-        return Reply(decode_payload(answer.payload), answer.where, answer.path, took_s, answer.instance, headers)
+        came = Reply(decode_payload(answer.payload), answer.where, answer.path, took_s, answer.instance, headers)
+        if MARK in answer.payload:
+            keep_marks(came, answer.payload)
+        return came
 
     async def _by_shortcut(
         self,
@@ -494,7 +510,8 @@ class Client(Federation):
         check_texts(topic=topic)
         check_timeout(timeout)
         with self._middleware.sending("publish", topic, payload, headers) as operation:
-            encoded, block = encode_payload(payload), encode_headers(operation.headers if operation else headers)
+            encoded = encode_payload(payload, is_one_way=True)
+            block = encode_headers(operation.headers if operation else headers)
             if len(encoded) > MESSAGE_BYTES_MAX:
                 raise PayloadTooLargeError(
                     f"expected a message of at most {MESSAGE_BYTES_MAX} bytes, got {len(encoded)} once encoded"
@@ -512,8 +529,8 @@ class Client(Federation):
 
     @asynccontextmanager
     async def subscribe(
-        self, pattern: str, *, queue: str = "", timeout: float = 5.0
-    ) -> AsyncIterator[AsyncIterator[Message]]:
+        self, pattern: str, kind: TypeForm[T] = ANYTHING, *, queue: str = "", timeout: float = 5.0
+    ) -> AsyncIterator[AsyncIterator[Message[T]]]:
         """Subscribe to a topic pattern while the context is open.
 
         A consumer with 10,000 unread messages loses the oldest. Messages that are published while no hub is connected
@@ -524,6 +541,8 @@ class Client(Federation):
         several tasks iterate, each acknowledges its own message.
 
         :param pattern: a topic, in which `*` matches one word and a final `#` matches all remaining words.
+        :param kind: the type of the payloads. For one of another type, the iterator raises `InvalidInputError`, and
+            can go on.
         :param queue: the name of a queue group. Each message goes to one member of the group.
         :param timeout: seconds to wait for the hub's response.
         :returns: a context manager that yields an iterator of `Message`.
@@ -538,6 +557,8 @@ class Client(Federation):
                     break
         """
         check_texts(pattern=pattern, queue=queue)
+        if kind is not ANYTHING:
+            check_type(kind)
         check_pattern(pattern)
         check_timeout(timeout)
         attached = self._attached
@@ -546,7 +567,7 @@ class Client(Federation):
         try:
             await self._done(lambda number: Subscribe(number, pattern, queue=queue), timeout, again=True)
             reading = GroupReader(feed, partial(attached.took, queue)) if queue else None
-            with receiving(reading or feed, self._middleware.layers()) as messages:
+            with receiving(reading or feed, kind, self._middleware.layers()) as messages:
                 yield messages
             if reading is not None:
                 reading.done()

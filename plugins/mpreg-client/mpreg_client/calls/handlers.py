@@ -7,9 +7,8 @@ from weakref import WeakSet
 
 from mpreg_client.middleware.chain import MiddlewareChain
 from mpreg_client.runtime.background import spawn_detached
+from mpreg_client.runtime.signatures import check_handler, is_streaming, taking_requests
 from mpreg_client.streams.producer import Emit, Producer
-from mpreg_client.values.typed import taking_requests
-from mpreg_client.wire.arguments import check_handler, is_streaming
 from mpreg_core.api.messages import Handler, MessagesApi, Request
 
 if TYPE_CHECKING:

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from mpreg_client.middleware.chain import MiddlewareChain
 from mpreg_client.runtime.call_path import Opening
 from mpreg_client.runtime.nesting import parent_of, priority_of, running_call
+from mpreg_client.values.marks import marks_of
 from mpreg_client.values.typed import read_reply
 from mpreg_client.wire.arguments import check_timeout
 from mpreg_client.wire.outcomes import explain_timeout
@@ -40,4 +41,4 @@ async def run_request(
             raise
         if operation is not None:
             operation.result = came
-        return came if reply is None else read_reply(service, came.payload, reply, came.served_by)
+        return came if reply is None else read_reply(service, came.payload, reply, came.served_by, marks_of(came))

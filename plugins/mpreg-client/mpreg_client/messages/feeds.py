@@ -10,6 +10,7 @@ import anyio
 from mpreg_client.runtime.loops import POLL_S, Source
 from mpreg_client.runtime.own_loop import OwnLoop
 from mpreg_client.runtime.timers import OneShot, one_shots
+from mpreg_client.values.marks import MARK, keep_marks
 from mpreg_client.wire.payload import decode_payload
 from mpreg_core.api.headers import decode_headers
 from mpreg_core.api.identity import Principal
@@ -30,11 +31,14 @@ def received(
     How deeply JSON may be nested depends on the stack of the program, so other nodes may have decoded it.
     """
     try:
-        return Message(topic, decode_payload(payload), origin, id, None, identity, decode_headers(headers))
+        message = Message(topic, decode_payload(payload), origin, id, None, identity, decode_headers(headers))
     except (HandlerError, InvalidInputError) as error:
         text = "dropped a message on %s that %s published: %s"
         logger.warning(text, topic, origin, error, extra={"event": "MessageDropped"})
         return None
+    if MARK in payload:
+        keep_marks(message, payload)
+    return message
 
 
 class Drops:

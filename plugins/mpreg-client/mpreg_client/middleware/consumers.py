@@ -14,7 +14,9 @@ from typing import Any, Self, TypeVar, cast
 from mpreg_client.middleware.chain import OpenOperation, wrapped
 from mpreg_client.middleware.operation import Middleware, Operation
 from mpreg_client.runtime.awaiters import current_task
+from mpreg_client.values.typed import TypedMessages
 from mpreg_core.api.messages import Message
+from mpreg_core.api.state import ANYTHING
 
 T = TypeVar("T")
 
@@ -22,9 +24,11 @@ _UNSET = object()
 
 
 def receiving(
-    messages: AsyncIterator[Message], layers: Sequence[Middleware]
+    messages: AsyncIterator[Message], kind: Any, layers: Sequence[Middleware]
 ) -> AbstractContextManager[AsyncIterator[Message]]:
-    """Wrap the iterator of a subscription, if there is any middleware."""
+    """Wrap the iterator of a subscription, if it has a type or there is any middleware."""
+    if kind is not ANYTHING:
+        messages = TypedMessages(messages, kind)
     if not layers:
         return nullcontext(messages)
     return Consumer(messages, layers, lambda it: Operation("receive", it.topic, it.payload, dict(it.headers), it))

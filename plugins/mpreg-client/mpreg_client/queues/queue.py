@@ -79,9 +79,9 @@ FINISH_S, FINISH_POLL_S = 1.0, 0.01
 TIME_S_MAX = DAY_MS / 1000
 
 
-def encode_job(payload: Any) -> bytes:
+def encode_job(payload: Any, *, is_one_way: bool = True) -> bytes:
     """Return a job's payload for the wire. Raises `InvalidInputError` or `PayloadTooLargeError`."""
-    encoded = encode_payload(payload)
+    encoded = encode_payload(payload, is_one_way=is_one_way)
     if len(encoded) > MESSAGE_BYTES_MAX:
         raise PayloadTooLargeError(
             f"expected a job of at most {MESSAGE_BYTES_MAX} bytes, got {len(encoded)} once encoded"
@@ -89,10 +89,15 @@ def encode_job(payload: Any) -> bytes:
     return encoded
 
 
-def new_job(queue: str, payload: Any, *, key: str, id: str | None, delay_ms: int, headers: bytes) -> NewJob:
-    """Return a job for the wire. Raises as `encode_job` does."""
+def new_job(
+    queue: str, payload: Any, *, key: str, id: str | None, delay_ms: int, headers: bytes, kind: Any = ANYTHING
+) -> NewJob:
+    """Return a job that a worker can read as a `kind`. Raises as `encode_job` does."""
     number = getrandbits(62) if id is None else wire.id_within(queue, id)
-    return NewJob(number, encode_job(payload), key, headers, id or "", delay_ms)
+    encoded = encode_job(payload, is_one_way=kind is ANYTHING)
+    if kind is not ANYTHING:
+        typed_value(decode_payload(encoded), kind, queue, encoded)
+    return NewJob(number, encoded, key, headers, id or "", delay_ms)
 
 
 def _size(job: NewJob) -> int:
@@ -354,10 +359,10 @@ class Queue(Generic[T]):
             _check_id(id, len(payloads))
         with self._channel.middleware.sending("put", self._name, payloads, headers) as operation:
             delay_ms, block = _delay_ms(delay), encode_headers(operation.headers if operation else headers)
-            jobs = [new_job(self._name, each, key=key, id=id, delay_ms=delay_ms, headers=block) for each in payloads]
-            if self._kind is not ANYTHING:
-                for job in jobs:
-                    typed_value(decode_payload(job.payload), self._kind, self._name)
+            jobs = [
+                new_job(self._name, each, key=key, id=id, delay_ms=delay_ms, headers=block, kind=self._kind)
+                for each in payloads
+            ]
             if jobs:
                 await self._channel.put(self._name, self._scope, jobs)
 
@@ -637,7 +642,9 @@ class Jobs(Source[Job[T]]):
         for job in given.jobs:
             try:
                 payload: Any = decode_payload(job.payload)
-                fitting = payload if self._kind is ANYTHING else typed_value(payload, self._kind, take.queue)
+                fitting = (
+                    payload if self._kind is ANYTHING else typed_value(payload, self._kind, take.queue, job.payload)
+                )
                 self._ready.append(Job(channel, take, job, ends_at, fitting))
             except (HandlerError, InvalidInputError) as error:
                 if isinstance(error.__context__, TypeError):  # the type is wrong, and not the job

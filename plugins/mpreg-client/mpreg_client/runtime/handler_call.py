@@ -15,15 +15,17 @@ from mpreg_client.runtime.awaiters import current_task
 from mpreg_client.runtime.call_path import ServedPath
 from mpreg_client.runtime.calls import EXPIRED, Ran
 from mpreg_client.runtime.nesting import ExpiredError, RunningCall, running_call, running_calls
+from mpreg_client.runtime.signatures import taking_requests
 from mpreg_client.runtime.traces import trace_id_of
-from mpreg_client.values.typed import RefusedPayloadError, taking_requests
+from mpreg_client.values.marks import MARK, keep_marks
+from mpreg_client.values.typed import RefusedPayloadError
 from mpreg_client.wire.error_details import RETRY_AFTER_MS_MAX, ErrorDetails
 from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_client.wire.outcomes import TOO_OLD, too_old
 from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_core.api.headers import NO_HEADERS, decode_headers, encode_headers, needs_support
 from mpreg_core.api.messages import Handler, Request, Response
-from mpreg_core.errors import DeclinedError, InvalidInputError, MpregError, in_words
+from mpreg_core.errors import DeclinedError, HandlerError, InvalidInputError, MpregError, in_words
 from mpreg_core.limits import ERROR_CHARACTERS_MAX, NAME_CHARACTERS_MAX, REQUEST_BYTES_MAX
 from mpreg_core.names import INTERNAL
 from mpreg_core.sockets import running_asyncio_loop
@@ -81,13 +83,18 @@ async def outcome_of(
     running_call.set(running := RunningCall(deadline_s, task or current_task(), parts, envelope.priority, is_cancelled))
     running_calls[running] = service
     try:
-        payload = decode_payload(envelope.payload)
+        try:
+            payload = decode_payload(envelope.payload)
+        except HandlerError as error:  # the caller's fault
+            raise RefusedPayloadError(error.message) from None
         headers = decode_headers(envelope.headers) if envelope.headers else NO_HEADERS
         request = Request(
             call, service, payload, path[0], path, envelope.client, envelope.trace, envelope.identity, headers,
             envelope.priority,
         )  # fmt: skip
         vars(request)["call"] = running
+        if MARK in envelope.payload:
+            keep_marks(request, envelope.payload)
         given = await handler(request)
     except BaseException as error:
         if stops_task(error):

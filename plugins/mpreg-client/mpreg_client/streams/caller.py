@@ -85,7 +85,9 @@ class Stream(Generic[T]):
             if encoded is not None and (source := self._source) is not None:
                 self._received += 1
                 item: Any = decode_payload(encoded)
-                typed: T = item if call.kind is ANYTHING else read_reply(call.service, item, call.kind, source.where)
+                typed: T = (
+                    item if call.kind is ANYTHING else read_reply(call.service, item, call.kind, source.where, encoded)
+                )
                 return typed
         except MpregError as error:
             self._close(error)

@@ -8,10 +8,12 @@ from msgspec import structs
 from mpreg_client.middleware.chain import MiddlewareChain
 from mpreg_client.parts.messages import STOP_S
 from mpreg_client.parts.server import CallServer, IncomingCall, served_path
+from mpreg_client.runtime.signatures import taking_requests
 from mpreg_client.streams.compat.server import PolledStreams
 from mpreg_client.streams.producer import Producer
 from mpreg_client.streams.protocol import STREAM, encode_item
-from mpreg_client.values.typed import RefusedPayloadError, taking_requests
+from mpreg_client.values.marks import keep_marks, marks_of
+from mpreg_client.values.typed import RefusedPayloadError
 from mpreg_core.api.headers import Headers
 from mpreg_core.api.messages import MessagesApi, Payload, Request, Response
 from mpreg_core.errors import MpregError
@@ -35,6 +37,7 @@ class StreamServer:
             raise RefusedPayloadError(f"{request.service} streams its reply: call it with `stream`, not `request`")
         headers = Headers({name: value for name, value in request.headers.items() if name != STREAM})
         untimed = Request(**structs.asdict(request) | {"headers": headers})
+        keep_marks(untimed, marks_of(request))
         if (path := served_path()) is None:
             return await self._polled.open(untimed)
         return await self.calls.open(untimed, path, 0.0 if self._polled else request.left_s)

@@ -267,10 +267,10 @@ class Client(_Blocking):
         return Stream(self._thread, self._thread.run(stream))
 
     def subscribe(
-        self, pattern: str, *, queue: str = "", timeout: float = 5.0
-    ) -> AbstractContextManager[Iterator[Message]]:
+        self, pattern: str, kind: TypeForm[T] = ANYTHING, *, queue: str = "", timeout: float = 5.0
+    ) -> AbstractContextManager[Iterator[Message[T]]]:
         """Subscribe to a topic pattern while the context is open."""
-        return self._open(lambda client: client.subscribe(pattern, queue=queue, timeout=timeout))
+        return self._open(lambda client: client.subscribe(pattern, kind, queue=queue, timeout=timeout))
 
     def watch_services(
         self, name: str = "", *, tags: Sequence[str] = (), region: str = "", status: InstanceStatus | None = None

@@ -22,12 +22,11 @@ from anyio import to_thread
 
 from mpreg_client.client import Client
 from mpreg_client.runtime.nesting import enter_thread
+from mpreg_client.runtime.signatures import check_plain_handler, is_streaming, taking_requests
 from mpreg_client.streams.producer import Emit, Producer
 from mpreg_client.sync.generators import before_cleanup, interruptible
 from mpreg_client.sync.green import Outcome, greenlet_starter, join_threads, start_thread, unpatched
 from mpreg_client.sync.portal import ClosedError, Portal, Task, elsewhere
-from mpreg_client.values.typed import taking_requests
-from mpreg_client.wire.arguments import check_plain_handler, is_streaming
 from mpreg_core.api.messages import Handler, Request
 from mpreg_core.errors import InvalidInputError, MpregError
 

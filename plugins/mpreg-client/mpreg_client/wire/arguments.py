@@ -2,11 +2,12 @@
 
 import inspect
 from collections.abc import Callable
-from functools import partial, wraps
+from functools import wraps
 from typing import Any, TypeVar
 
-from mpreg_client.wire.payload import await_hint, encode_payload
-from mpreg_core.api.messages import Payload, Request
+from mpreg_client.values.encoding import await_hint
+from mpreg_client.wire.payload import encode_payload
+from mpreg_core.api.messages import Payload
 from mpreg_core.errors import InvalidInputError, PayloadTooLargeError, did_you_mean
 from mpreg_core.limits import HEDGE_S_MIN, NAME_CHARACTERS_MAX, PRIORITY_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
 from mpreg_core.names import is_pattern
@@ -90,74 +91,6 @@ def check_pattern(pattern: str) -> None:
     if not is_pattern(pattern):
         expected = "a pattern of words between dots, with * for one word and a final # for all remaining words"
         raise InvalidInputError(f"expected {expected}, got {pattern!r:.80}")
-
-
-def check_handler(handler: object) -> None:
-    """Raise `InvalidInputError` for a handler that is no async function, perhaps below its decorators.
-
-    It would block the event loop, and nobody could cancel it. Other objects that can be called are taken as they are.
-    """
-    function = _innermost(handler)
-    is_plain = inspect.isfunction(function) or inspect.ismethod(function)
-    if function is None or (is_plain and not _is_async(function)):
-        hint = "write `async def`, and call what blocks with `anyio.to_thread.run_sync`"
-        raise InvalidInputError(f"expected an async function that takes a request, got {handler!r:.80}: {hint}")
-    check_takes_request(handler)
-
-
-def check_plain_handler(handler: object) -> None:
-    """Raise `InvalidInputError` for a handler that a thread cannot call: no function, or an async one."""
-    function = _innermost(handler)
-    if function is None or _is_async(function):
-        hint = "write `def`, or use the async client"
-        raise InvalidInputError(f"expected a plain function that takes a request, got {handler!r:.80}: {hint}")
-    check_takes_request(handler)
-
-
-def is_streaming(handler: object) -> bool:
-    """True for a handler with `yield`, perhaps below decorators. An `async def` around it returns one payload."""
-    function = _innermost(handler)
-    function = function if inspect.isroutine(function) else type(function).__call__
-    has_yield = inspect.isasyncgenfunction(function) or inspect.isgeneratorfunction(function)
-    return has_yield and not inspect.iscoroutinefunction(handler)
-
-
-def _is_async(function: object) -> bool:
-    return inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
-
-
-def _innermost(handler: object) -> object:
-    """The function below partials and decorators; None if it cannot be called."""
-    while isinstance(handler, partial):
-        handler = handler.func
-    return inspect.unwrap(handler) if callable(handler) else None
-
-
-def takes_request_second(handler: Any) -> bool:
-    """True if a handler requires a second argument that is annotated as `Request`, or else is named `request`."""
-    try:
-        inspect.signature(handler, follow_wrapped=False).bind(None, None)
-        _, second, *_ = inspect.signature(handler).parameters.values()
-    except (TypeError, ValueError):
-        return False
-    if second.default is not second.empty or second.kind not in (second.POSITIONAL_ONLY, second.POSITIONAL_OR_KEYWORD):
-        return False
-    if second.annotation is second.empty:
-        return second.name == "request"
-    return second.annotation is Request or str(second.annotation).strip("'").rpartition(".")[2] == "Request"
-
-
-def check_takes_request(handler: Any) -> None:
-    """Raise `InvalidInputError` for a function that cannot be called with a request: each call of it would fail."""
-    try:
-        signature = inspect.signature(handler, follow_wrapped=False)
-    except ValueError:  # written in C
-        return
-    try:
-        signature.bind(*(None, None) if takes_request_second(handler) else (None,))
-    except TypeError as error:
-        message = f"expected a function that takes one argument, the request, got {handler!r:.80}: {error}"
-        raise InvalidInputError(f"{message}; or take the payload, and then `request: Request`") from None
 
 
 def check_timeout(timeout_s: float) -> None:

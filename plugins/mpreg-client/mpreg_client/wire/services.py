@@ -7,9 +7,10 @@ from typing import Annotated, Any, TypeAlias, cast
 
 import msgspec
 
+from mpreg_client.values.encoding import NOT_ENCODED, check_plain, explain, plain_other
+from mpreg_client.values.round_trip import warn_of_change
 from mpreg_client.wire.arguments import check_texts
 from mpreg_client.wire.instance_checks import check_reason
-from mpreg_client.wire.payload import check_plain, model_json
 from mpreg_core.api.clusters import Cluster, Coordinates
 from mpreg_core.api.members import Happening
 from mpreg_core.api.messages import Json
@@ -331,14 +332,13 @@ def to_json(value: object, *, from_program: bool = False) -> Json:
     if from_program and isinstance(value, _BYTES):
         raise InvalidInputError(_NO_BYTES)
     try:
-        if from_program:
-            check_plain(value, numbers=False)
-        kept = () if from_program else _BYTES
-        return cast("Json", msgspec.to_builtins(value, builtin_types=kept, enc_hook=_plain))
-    except (TypeError, ValueError, RecursionError) as error:
-        raise InvalidInputError(f"expected a JSON value: {error}") from None
-
-
-def _plain(value: object) -> Any:
-    """A pydantic model as JSON data."""
-    return msgspec.json.decode(model_json(value))
+        if not from_program:
+            return cast("Json", msgspec.to_builtins(value, builtin_types=_BYTES, enc_hook=plain_other))
+        objects: list[object] = []
+        check_plain(value, False, objects)
+        data: Json = msgspec.to_builtins(value, enc_hook=plain_other)
+        if objects:
+            warn_of_change(objects)
+    except NOT_ENCODED as error:
+        raise InvalidInputError(f"expected a JSON value: {explain(error, value)}") from None
+    return data

@@ -10,6 +10,7 @@ from msgspec import Struct
 
 from mpreg_client.flow_control.outgoing_writes import OutgoingWrites
 from mpreg_client.runtime.call_path import CallPath
+from mpreg_client.values.marks import MARK, keep_marks
 from mpreg_client.wire.arguments import request_payload
 from mpreg_client.wire.outcomes import error_in
 from mpreg_client.wire.payload import decode_payload
@@ -106,7 +107,7 @@ class Commands:
         if reply.code:
             raise error_in(reply.answer(0), reply.where)
         took_s = round(seconds(outcome.duration_ns), 6)
-        return Reply(
+        came = Reply(
             decode_payload(reply.payload),
             reply.where,
             reply.path,
@@ -114,6 +115,9 @@ class Commands:
             reply.instance,
             decode_headers(reply.headers),
         )
+        if MARK in reply.payload:
+            keep_marks(came, reply.payload)
+        return came
 
     def _send_part(self, request_id: str, payload: bytes, has_items: bool) -> None:
         with self._driver.step() as core:

@@ -15,9 +15,10 @@ from mpreg_client.federation import Federation
 from mpreg_client.messages.subscriptions import Subscriptions
 from mpreg_client.middleware.consumers import receiving
 from mpreg_client.runtime.call_path import CallPath, Opening
+from mpreg_client.runtime.signatures import taking_requests
 from mpreg_client.runtime.traces import current_trace
 from mpreg_client.streams.producer import Producer
-from mpreg_client.values.typed import taking_requests
+from mpreg_client.values.typed import check_type
 from mpreg_client.wire.arguments import (
     check_concurrency,
     check_texts,
@@ -44,7 +45,19 @@ from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
 from mpreg_core.api.headers import decode_headers, encode_headers
 from mpreg_core.api.identity import Identity, Principal
 from mpreg_core.api.members import MemberSeen, PoolSeen
-from mpreg_core.api.messages import AnyHandler, Body, Handler, Json, Message, Payload, Reply, Value, typed_node_request
+from mpreg_core.api.messages import (
+    AnyHandler,
+    Body,
+    Handler,
+    Json,
+    Message,
+    Payload,
+    Reply,
+    T,
+    TypeForm,
+    Value,
+    typed_node_request,
+)
 from mpreg_core.api.node import (
     AddedCheck,
     Check,
@@ -60,7 +73,7 @@ from mpreg_core.api.node import (
     Setting,
     Status,
 )
-from mpreg_core.api.state import DEFAULT_SCOPE, Decision, Scope, ended
+from mpreg_core.api.state import ANYTHING, DEFAULT_SCOPE, Decision, Scope, ended
 from mpreg_core.api.traces import TraceView
 from mpreg_core.contracts.consensus import Proposal, ProposalView
 from mpreg_core.contracts.events import (
@@ -430,7 +443,8 @@ class RunningNode(Federation, NodeApi):
     ) -> Message:
         check_texts(topic=topic)
         with self._middleware.sending("publish", topic, payload, headers) as operation:
-            encoded, block = encode_payload(payload), encode_headers(operation.headers if operation else headers)
+            encoded = encode_payload(payload, is_one_way=True)
+            block = encode_headers(operation.headers if operation else headers)
 
             def publish(core: NodeCore, answer: Answer) -> None:
                 core.messages.publish_to_receivers(
@@ -458,10 +472,12 @@ class RunningNode(Federation, NodeApi):
 
     @asynccontextmanager
     async def subscribe(
-        self, pattern: str, *, queue: str = "", timeout: float = 5.0
-    ) -> AsyncIterator[AsyncIterator[Message]]:
+        self, pattern: str, kind: TypeForm[T] = ANYTHING, *, queue: str = "", timeout: float = 5.0
+    ) -> AsyncIterator[AsyncIterator[Message[T]]]:
         check_timeout(timeout)
         check_texts(pattern=pattern, queue=queue)
+        if kind is not ANYTHING:
+            check_type(kind)
         with self._driver.step() as core:
             token = core.messages.subscribe(pattern, queue)
             feed = self.subscriptions.add(pattern, queue)  # before the step ends: a message may wait for it
@@ -469,7 +485,7 @@ class RunningNode(Federation, NodeApi):
                 self._queues[token] = queue
                 feed.leave_group = partial(self._unsubscribe, token, queue)
         try:
-            with receiving(feed, self._middleware.layers()) as messages:
+            with receiving(feed, kind, self._middleware.layers()) as messages:
                 yield messages
         finally:
             self.subscriptions.remove(pattern, queue, feed)

@@ -6,7 +6,7 @@ from typing import ClassVar, Self
 import msgspec
 from msgspec import Struct
 
-from mpreg_client.wire.payload import check_json
+from mpreg_client.values.encoding import check_json
 from mpreg_core import limits
 from mpreg_core.api.messages import Json
 from mpreg_core.api.state import StatePolicy

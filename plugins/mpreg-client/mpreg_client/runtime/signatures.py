@@ -1,0 +1,132 @@
+"""What a handler's signature says: whether it can be served, whether it streams, and the type that it takes."""
+
+import inspect
+import typing
+from collections.abc import Callable
+from functools import partial
+from types import SimpleNamespace
+from typing import Any, TypeVar
+
+from mpreg_client.values.annotations import name_of
+from mpreg_client.values.decoding import read
+from mpreg_client.values.marks import marks_of
+from mpreg_client.values.typed import RefusedPayloadError, check_type
+from mpreg_core.api.messages import Request
+from mpreg_core.errors import InvalidInputError
+
+T = TypeVar("T")
+
+
+def check_handler(handler: object) -> None:
+    """Raise `InvalidInputError` for a handler that is no async function, perhaps below its decorators.
+
+    It would block the event loop, and nobody could cancel it. Other objects that can be called are taken as they are.
+    """
+    function = _innermost(handler)
+    is_plain = inspect.isfunction(function) or inspect.ismethod(function)
+    if function is None or (is_plain and not _is_async(function)):
+        hint = "write `async def`, and call what blocks with `anyio.to_thread.run_sync`"
+        raise InvalidInputError(f"expected an async function that takes a request, got {handler!r:.80}: {hint}")
+    check_takes_request(handler)
+
+
+def check_plain_handler(handler: object) -> None:
+    """Raise `InvalidInputError` for a handler that a thread cannot call: no function, or an async one."""
+    function = _innermost(handler)
+    if function is None or _is_async(function):
+        hint = "write `def`, or use the async client"
+        raise InvalidInputError(f"expected a plain function that takes a request, got {handler!r:.80}: {hint}")
+    check_takes_request(handler)
+
+
+def is_streaming(handler: object) -> bool:
+    """True for a handler with `yield`, perhaps below decorators. An `async def` around it returns one payload."""
+    function = _innermost(handler)
+    function = function if inspect.isroutine(function) else type(function).__call__
+    has_yield = inspect.isasyncgenfunction(function) or inspect.isgeneratorfunction(function)
+    return has_yield and not inspect.iscoroutinefunction(handler)
+
+
+def _is_async(function: object) -> bool:
+    return inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
+
+
+def _innermost(handler: object) -> object:
+    """The function below partials and decorators; None if it cannot be called."""
+    while isinstance(handler, partial):
+        handler = handler.func
+    return inspect.unwrap(handler) if callable(handler) else None
+
+
+def takes_request_second(handler: Any) -> bool:
+    """True if a handler requires a second argument that is annotated as `Request`, or else is named `request`."""
+    try:
+        inspect.signature(handler, follow_wrapped=False).bind(None, None)
+        _, second, *_ = inspect.signature(handler).parameters.values()
+    except (TypeError, ValueError):
+        return False
+    if second.default is not second.empty or second.kind not in (second.POSITIONAL_ONLY, second.POSITIONAL_OR_KEYWORD):
+        return False
+    if second.annotation is second.empty:
+        return second.name == "request"
+    return second.annotation is Request or str(second.annotation).strip("'").rpartition(".")[2] == "Request"
+
+
+def check_takes_request(handler: Any) -> None:
+    """Raise `InvalidInputError` for a function that cannot be called with a request: each call of it would fail."""
+    try:
+        signature = inspect.signature(handler, follow_wrapped=False)
+    except ValueError:  # written in C
+        return
+    try:
+        signature.bind(*(None, None) if takes_request_second(handler) else (None,))
+    except TypeError as error:
+        message = f"expected a function that takes one argument, the request, got {handler!r:.80}: {error}"
+        raise InvalidInputError(f"{message}; or take the payload, and then `request: Request`") from None
+
+
+def taking_requests(handler: Callable[..., T]) -> Callable[[Request], T]:
+    """Adapt a handler to take a `Request`. Raises `InvalidInputError` for an annotation that cannot be read."""
+    kind, has_second = taken_by(handler), takes_request_second(handler)
+    is_untyped = kind in (Any, inspect.Parameter.empty, object)
+    if (is_untyped or kind is Request) and not has_second:
+        return handler
+    if not is_untyped:
+        check_type(kind)
+
+    def typed(request: Request) -> T:
+        try:
+            payload = request.payload if is_untyped else read(request.payload, kind, marks_of(request))
+        except (ValueError, TypeError) as error:
+            raise RefusedPayloadError(f"{request.service} takes a value of type {name_of(kind)}: {error}") from None
+        return handler(payload, request) if has_second else handler(payload)
+
+    return typed
+
+
+def taken_by(handler: Any) -> Any:
+    """The annotation of a handler's first unbound parameter. No other annotation needs to be readable."""
+    function = handler if inspect.isroutine(handler) or isinstance(handler, partial) else type(handler).__call__
+    try:
+        parameters = list(inspect.signature(handler).parameters.values())
+    except (TypeError, ValueError):  # written in C
+        return Any
+    if not parameters:
+        return Any
+    kind = parameters[0].annotation
+    if not (isinstance(kind, str) or typing.get_args(kind)):  # a string may also be inside it
+        return kind
+    while isinstance(function, partial):
+        function = function.func
+    function = inspect.unwrap(function)
+    first = SimpleNamespace(__annotations__={"it": kind}, __type_params__=getattr(function, "__type_params__", ()))
+    try:
+        scope = getattr(function, "__globals__", {})
+        if isinstance(kind, str) and (plain := typing.get_type_hints(first, scope)["it"]) in (Request, Any):
+            return plain
+        return typing.get_type_hints(first, scope, include_extras=True)["it"]
+    except (NameError, AttributeError, TypeError) as error:
+        if isinstance(kind, str) and "Request" in kind:
+            return Request
+        message = f"expected a type that can be read now, got {kind!r} for {parameters[0].name}: {error}"
+        raise InvalidInputError(f"{message}; import it outside of `if TYPE_CHECKING`") from None

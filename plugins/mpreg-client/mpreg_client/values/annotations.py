@@ -1,0 +1,193 @@
+"""The structure of type annotations: unions, generics, and the fields of records.
+
+A record is a dataclass, a Struct, a TypedDict, a NamedTuple, a class of attrs or a pydantic model.
+"""
+
+import dataclasses
+from collections.abc import Callable, Iterator, Mapping
+from functools import lru_cache, wraps
+from types import NoneType, UnionType
+from typing import Annotated, Any, Literal, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
+
+import msgspec
+
+R = TypeVar("R")
+
+TYPES_CACHED = 4_096
+SCALARS = frozenset({str, int, float, bool, NoneType})
+_QUALIFIERS = ("Final", "Required", "NotRequired", "ReadOnly")
+_CONTAINER_MODULES = ("builtins", "collections", "collections.abc")
+
+
+class Field(NamedTuple):
+    """A field of a record. `key` is its name in JSON, and `info` is pydantic's `FieldInfo`, if it has one."""
+
+    name: str
+    key: str
+    kind: Any
+    is_required: bool
+    info: Any = None
+
+
+def by_type(function: Callable[[Any], R]) -> Callable[[Any], R]:
+    """Cache a function of an annotation. Some have no hash, because of their metadata."""
+    cached = lru_cache(TYPES_CACHED)(function)
+
+    @wraps(function)
+    def call(kind: Any) -> R:
+        try:
+            hash(kind)
+        except TypeError:
+            return function(kind)
+        return cached(kind)
+
+    return call
+
+
+def name_of(kind: Any) -> str:
+    """Return a type's name for an error message."""
+    return kind.__name__ if isinstance(kind, type) and not get_args(kind) else str(kind)
+
+
+def class_of(kind: Any) -> Any:
+    """Return `Page` for `Page[int]`, and any other class as it is."""
+    return get_origin(kind) or getattr(kind, "__pydantic_generic_metadata__", {}).get("origin") or kind
+
+
+def resolved(kind: Any) -> Any:
+    """Return what a `NewType`, a type alias, a type variable or a qualifier such as `Final` stands for."""
+    origin = get_origin(kind) or kind
+    if isinstance(kind, TypeVar):
+        return resolved(kind.__bound__ or Any)
+    if type(origin).__name__ == "TypeAliasType":
+        return resolved(substituted(origin.__value__, dict(zip(origin.__type_params__, get_args(kind), strict=False))))
+    if not isinstance(origin, type) and getattr(origin, "_name", None) in _QUALIFIERS:
+        return resolved(get_args(kind)[0]) if get_args(kind) else Any
+    if hasattr(origin, "__supertype__"):
+        return resolved(origin.__supertype__)
+    return NoneType if kind is None else kind
+
+
+def is_union(kind: Any) -> bool:
+    """True for `A | B` and `Union[A, B]`."""
+    return get_origin(kind) in (Union, UnionType)
+
+
+def is_container(kind: Any) -> bool:
+    """True for a collection of the standard library with arguments, such as `list[int]`."""
+    return getattr(get_origin(kind), "__module__", "") in _CONTAINER_MODULES and bool(get_args(kind))
+
+
+@by_type
+def alternatives(kind: Any) -> tuple[Any, ...]:
+    """Return the members of a union, or else the type itself, without metadata."""
+    kind = resolved(kind)
+    if get_origin(kind) is Annotated:
+        return alternatives(get_args(kind)[0])
+    return tuple(each for it in get_args(kind) for each in alternatives(it)) if is_union(kind) else (kind,)
+
+
+def type_variables(kind: Any) -> tuple[Any, ...]:
+    """Return the type variables that an annotation leaves open."""
+    if isinstance(kind, type):
+        return tuple(getattr(kind, "__pydantic_generic_metadata__", {}).get("parameters", ()))
+    return (kind,) if isinstance(kind, TypeVar) else tuple(getattr(kind, "__parameters__", ()))
+
+
+def substituted(kind: Any, bindings: Mapping[Any, Any]) -> Any:
+    """Replace the type variables in an annotation."""
+    if not (bindings and (variables := type_variables(kind))):
+        return kind
+    arguments = tuple(bindings.get(it, it) for it in variables)
+    return arguments[0] if isinstance(kind, TypeVar) else kind[arguments]
+
+
+def bindings_of(kind: Any) -> dict[type, dict[Any, Any]]:
+    """Return the values of the type variables of a class, and those of each of its bases."""
+    cls = get_origin(kind) or kind
+    found = {cls: dict(zip(getattr(cls, "__parameters__", ()), get_args(kind), strict=False))}
+    for base in vars(cls).get("__orig_bases__", cls.__bases__):
+        if isinstance(origin := get_origin(base) or base, type) and not origin.__module__.startswith("typing"):
+            found |= bindings_of(substituted(base, found[cls]))
+    return found
+
+
+@by_type
+def fields_of(kind: Any) -> tuple[Field, ...] | None:
+    """Return the fields of a record, or None for any other type."""
+    cls = get_origin(kind) or kind
+    if not isinstance(cls, type) or (declared := _declared(cls)) is None:
+        return None
+    try:
+        hints = get_type_hints(cls, include_extras=True)
+    except (NameError, AttributeError, TypeError):  # pydantic may know the name, and else msgspec reports it
+        hints = {}
+    bindings = bindings_of(kind)
+
+    def typed(it: Field) -> Field:
+        owner = next((base for base in cls.__mro__ if it.name in getattr(base, "__annotations__", ())), cls)
+        hint = hints.get(it.name, Any) if it.info is None else it.kind
+        qualifier = getattr(get_origin(hint), "_name", None)  # a TypedDict does not see it in a string
+        is_required = qualifier == "Required" or (it.is_required and qualifier != "NotRequired")
+        return it._replace(kind=substituted(hint, bindings.get(owner, {})), is_required=is_required)
+
+    return tuple(map(typed, declared))
+
+
+def _declared(cls: Any) -> list[Field] | None:
+    if "__pydantic_validator__" in vars(cls):
+        if hasattr(cls, "model_rebuild"):
+            cls.model_rebuild(raise_errors=False)  # as pydantic does at the first use of a model
+        infos = cls.model_fields if hasattr(cls, "model_rebuild") else cls.__pydantic_fields__
+        return [
+            Field(name, it.serialization_alias or name, it.annotation, it.is_required(), it)
+            for name, it in infos.items()
+        ]
+    if issubclass(cls, msgspec.Struct):
+        names, keys, defaults = cls.__struct_fields__, cls.__struct_encode_fields__, cls.__struct_defaults__
+        defaults = (msgspec.NODEFAULT,) * (len(names) - len(defaults)) + defaults
+        return [
+            Field(name, key, Any, it is msgspec.NODEFAULT) for name, key, it in zip(names, keys, defaults, strict=True)
+        ]
+    if hasattr(cls, "__dataclass_fields__"):
+        required = {it.name: it.default is it.default_factory for it in dataclasses.fields(cls)}  # both are missing
+    elif hasattr(cls, "__attrs_attrs__"):
+        required = {it.name: repr(it.default) == "NOTHING" for it in cls.__attrs_attrs__}
+    elif hasattr(cls, "__required_keys__"):
+        required = {name: name in cls.__required_keys__ for name in cls.__annotations__}
+    elif hasattr(cls, "_field_defaults"):
+        required = {name: name not in cls._field_defaults for name in cls._fields}
+    else:
+        return None
+    return [Field(name, name, Any, is_required) for name, is_required in required.items()]
+
+
+def parts_of(kind: Any) -> list[Any]:
+    """Return the types directly inside a resolved one."""
+    if get_origin(kind) is Annotated:
+        return [get_args(kind)[0]]
+    if is_union(kind) or is_container(kind):
+        return [it for it in get_args(kind) if it is not ...]
+    return [it.kind for it in fields_of(kind) or ()]
+
+
+def reachable(kind: Any, parts: Callable[[Any], list[Any]] = parts_of) -> Iterator[Any]:
+    """Yield a type and all those inside it, resolved, and each once."""
+    seen: list[Any] = []
+    stack = [kind]
+    while stack:
+        if (it := resolved(stack.pop())) not in seen:
+            seen.append(it)
+            yield it
+            stack += parts(it)
+
+
+def has_tags_of(data: Any, kind: Any) -> bool:
+    """False if a JSON object contradicts a `Literal` field of a record."""
+    return not isinstance(data, dict) or all(key not in data or data[key] in tags for key, tags in _tags(kind))
+
+
+@by_type
+def _tags(kind: Any) -> list[tuple[str, list[Any]]]:
+    literals = [it for it in fields_of(kind) or () if get_origin(it.kind) is Literal]
+    return [(it.key, [getattr(tag, "value", tag) for tag in get_args(it.kind)]) for it in literals]

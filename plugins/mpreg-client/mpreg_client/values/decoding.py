@@ -1,0 +1,320 @@
+"""From a payload to a value of a type. Each part of the type is validated by its own library.
+
+msgspec reads the structure. It would ignore pydantic's constraints, and it refuses most unions of classes. So each such
+part is replaced by a `_StandIn`, a class that msgspec leaves to `_decode_other`.
+"""
+
+from collections.abc import Callable
+from contextvars import ContextVar
+from functools import cache, partial
+from itertools import combinations
+from types import NoneType
+from typing import Annotated, Any, ForwardRef, NamedTuple, get_args, get_origin
+
+import msgspec
+
+from mpreg_client.values.annotations import (
+    alternatives,
+    by_type,
+    class_of,
+    fields_of,
+    has_tags_of,
+    is_container,
+    is_union,
+    name_of,
+    parts_of,
+    reachable,
+    resolved,
+)
+from mpreg_client.values.encoding import TOO_DEEP, plain_other
+from mpreg_client.values.hooks import BYTES, hooks_of, is_custom
+from mpreg_client.values.marks import MARK, change_in, unset_in
+from mpreg_client.values.models import (
+    Unset,
+    adapter_of,
+    has_schema,
+    is_model,
+    is_rule,
+    is_validated_record,
+    read_model,
+    takes_any_input,
+    validate_record,
+)
+from mpreg_core.errors import in_words
+
+REASON_CHARACTERS_MAX = 300
+"""Bounds the reason of each member of a union. Nested unions would double the text at each level."""
+
+_TELL_APART = "give each class a `Literal` field with a value of its own, or each Struct a tag"
+
+
+class _UnreadableTypeError(Exception):
+    """JSON cannot be read as this type. msgspec would take a `TypeError` for a fault of the payload."""
+
+
+class _StandIn(type):
+    """A class whose objects are whatever its `read` returns for JSON data."""
+
+    read: Callable[[Any], Any]
+
+    def __instancecheck__(cls, instance: object) -> bool:
+        return True
+
+
+class _Reading(NamedTuple):
+    """One call of `read`. `chosen` has the outcome of each union, so nested ones do not take exponential time."""
+
+    unset: Unset
+    chosen: dict[tuple[int, int], tuple[Any, Any]]
+
+
+_reading: ContextVar[_Reading] = ContextVar("reading")
+
+
+def read(payload: Any, kind: Any, encoded: bytes = b"") -> Any:
+    """Convert a received payload to a type. `encoded` is the payload as it came, with its marks.
+
+    Raises `ValueError`, whatever the type's own code raises, and `TypeError` if nothing can be read as this type.
+    """
+    try:
+        if _is_native(kind) and MARK not in encoded and not isinstance(payload, bytes):
+            return msgspec.convert(payload, kind, str_keys=True)
+        return _read(payload, kind, encoded)
+    except (ValueError, TypeError):
+        raise
+    except _UnreadableTypeError as error:
+        raise TypeError(str(error)) from None
+    except RecursionError:
+        raise ValueError(TOO_DEEP) from None
+    except Exception as error:  # the type's own code, as `__post_init__`
+        raise ValueError(in_words(error)) from error
+
+
+def _read(payload: Any, kind: Any, encoded: bytes) -> Any:
+    unset: Unset = {}
+    if isinstance(payload, bytes):
+        if not any(map(_takes_bytes, alternatives(kind))):
+            raise ValueError(f"expected JSON, got {payload!r:.80}")
+    elif kind is bytes:
+        raise ValueError(f"expected bytes, got {payload!r:.80}")
+    elif type(payload) is str and str in get_args(kind) and bytes in alternatives(kind):
+        return payload  # bytes would have come as they are
+    elif MARK in encoded:
+        if (change := change_in(encoded)) and any(name_of(class_of(it)) == change.record for it in reachable(kind)):
+            raise ValueError(str(change))
+        unset = unset_in(encoded, payload)
+    token = _reading.set(_Reading(unset, {}))
+    try:
+        return _convert(payload, kind)
+    finally:
+        _reading.reset(token)
+
+
+def _takes_bytes(kind: Any) -> bool:
+    return kind in (Any, object, *BYTES) or ((hooks := hooks_of(kind)) is not None and hooks.sent_as is bytes)
+
+
+def _convert(data: Any, kind: Any) -> Any:
+    return msgspec.convert(data, _for_msgspec(kind), str_keys=True, dec_hook=_decode_other)
+
+
+def _decode_other(kind: Any, data: Any) -> Any:
+    if isinstance(kind, _StandIn):
+        return kind.read(data)
+    if is_model(kind):
+        return read_model(kind, data, _reading.get().unset)
+    if hooks := hooks_of(kind):
+        return hooks.dec_hook(kind, _convert(data, hooks.sent_as))
+    if kind is object:
+        return data
+    raise _UnreadableTypeError(_unknown(kind))
+
+
+def _unknown(kind: Any) -> str:
+    return f"mpreg cannot decode JSON as {kind}; declare another type, or call `register_type` first"
+
+
+def check_readable(kind: Any) -> None:
+    """Raise `TypeError` for a type that cannot be validated. An unknown class passes in an optional field."""
+    try:
+        for it in reachable(kind, _parts_for_msgspec):
+            if isinstance(it, str | ForwardRef):
+                raise TypeError(f"the name {it!r} is not defined; define it at the top level of its module")
+            msgspec.json.Decoder(_for_msgspec(it))
+            if is_model(it) and hasattr(it, "model_rebuild"):
+                it.model_rebuild()
+            elif is_union(it):
+                _check_distinct(alternatives(it))
+    except (NameError, RecursionError) as error:
+        raise TypeError(in_words(error)) from None
+    for it in reachable(kind, _required_parts):
+        if is_custom(it) and not (
+            it is object
+            or is_model(it)
+            or hooks_of(it)
+            or _needs_stand_in(it)
+            or (parts_of(it) and not is_container(it))
+        ):
+            raise TypeError(_unknown(it))
+
+
+def _check_distinct(members: tuple[Any, ...]) -> None:
+    def shape(kind: Any) -> object:
+        tag = getattr(getattr(class_of(kind), "__struct_config__", None), "tag", None)
+        return tag, {it.key: (it.kind, it.info and it.info.metadata) for it in fields_of(kind) or ()}
+
+    for first, second in combinations([it for it in members if fields_of(it) is not None], 2):
+        if shape(first) == shape(second):
+            raise TypeError(f"{name_of(first)} and {name_of(second)} have the same JSON; {_TELL_APART}")
+
+
+def _parts_for_msgspec(kind: Any) -> list[Any]:
+    is_opaque = is_model(kind) or is_validated_record(kind) or Any in alternatives(kind)
+    return [] if is_opaque or (get_origin(kind) is Annotated and _needs_stand_in(kind)) else parts_of(kind)
+
+
+def _required_parts(kind: Any) -> list[Any]:
+    parts, fields = _parts_for_msgspec(kind), fields_of(kind)
+    return (
+        [it.kind for it in fields if it.is_required and NoneType not in alternatives(it.kind)]
+        if parts and fields
+        else parts
+    )
+
+
+@by_type
+def _is_native(kind: Any) -> bool:
+    """True if msgspec reads a type alone."""
+    return kind is not bytes and not any(
+        _needs_stand_in(it) or is_custom(it) for it in reachable(kind, _parts_for_msgspec)
+    )
+
+
+@by_type
+def _needs_stand_in(kind: Any) -> bool:
+    if get_origin(kind) is Annotated:
+        return any(map(is_rule, get_args(kind)[1:]))
+    if is_union(kind):
+        try:
+            msgspec.json.Decoder(kind)
+        except TypeError:
+            return True
+        return False
+    return is_validated_record(kind) or (not is_model(kind) and has_schema(class_of(kind)) and is_custom(kind))
+
+
+@by_type
+def _for_msgspec(kind: Any) -> Any:
+    """Return a type in which each part that msgspec cannot validate has a stand-in."""
+    if not any(map(_needs_stand_in, reachable(kind, _parts_for_msgspec))):
+        return kind
+    kind = resolved(kind)
+    if is_container(kind):
+        return get_origin(kind)[tuple(it if it is ... else _for_msgspec(it) for it in get_args(kind))]
+    if get_origin(kind) is Annotated and not _needs_stand_in(kind):
+        return Annotated[_for_msgspec(get_args(kind)[0]), *get_args(kind)[1:]]
+    return _StandIn(name_of(kind), (), {"read": staticmethod(_reader_of(kind))})
+
+
+def _reader_of(kind: Any) -> Callable[[Any], Any]:
+    if get_origin(kind) is Annotated:
+        inner, *metadata = get_args(kind)
+        is_lenient = any(map(takes_any_input, metadata)) or any(
+            is_custom(it) and not is_model(it) for it in alternatives(inner)
+        )
+        if constraints := [it for it in metadata if isinstance(it, msgspec.Meta)]:
+            inner = Annotated[inner, *constraints]
+        decode, adapter = _convert_or_keep if is_lenient else _convert, adapter_of(kind)
+        return lambda data: adapter.validate_python(decode(data, inner))
+    if is_union(kind):
+        return partial(_read_union, [it for it in get_args(kind) if it is not msgspec.UnsetType])
+    if is_validated_record(kind):
+        adapter_of(kind)
+        return partial(_read_validated, kind)
+    if fields_of(kind) is not None:
+        return partial(_read_record, kind, cache(partial(_mirror, kind)))  # later, because it may contain itself
+    adapter = adapter_of(kind)
+    return lambda data: (
+        _decode_other(kind, data) if hooks_of(kind) else adapter.validate_json(msgspec.json.encode(data))
+    )
+
+
+def _convert_or_keep(data: Any, kind: Any) -> Any:
+    """Undo msgspec's encoding, such as base64, for pydantic. That decides about whatever msgspec would not write."""
+    try:
+        return _convert(data, kind)
+    except (ValueError, TypeError, NameError, _UnreadableTypeError):
+        return data
+
+
+def _read_validated(kind: Any, data: Any) -> Any:
+    kinds = {it.name: it.kind for it in fields_of(kind) or ()}
+    members = msgspec.convert(data, dict).items()
+    return validate_record(kind, {name: _convert_or_keep(it, kinds.get(name, Any)) for name, it in members})
+
+
+def _mirror(kind: Any) -> Any:
+    """Return a Struct that has the JSON of a record, with stand-ins in its fields."""
+    cls, fields = class_of(kind), list(enumerate(fields_of(kind) or ()))
+    options: dict[str, Any] = {"array_like": issubclass(cls, tuple)}
+    if config := getattr(cls, "__struct_config__", None):
+        options = {name: getattr(config, name) for name in ("array_like", "tag", "tag_field", "forbid_unknown_fields")}
+    declared = [
+        (f"f{index}", _for_msgspec(resolved(it.kind)), msgspec.NODEFAULT if it.is_required else msgspec.UNSET)
+        for index, it in fields
+    ]
+    keys = {f"f{index}": it.key for index, it in fields}
+    return msgspec.defstruct(cls.__name__, declared, kw_only=True, rename=keys, **options)
+
+
+def _read_record(kind: Any, mirror: Callable[[], Any], data: Any) -> Any:
+    cls = class_of(kind)
+    values = msgspec.structs.astuple(msgspec.convert(data, mirror(), str_keys=True, dec_hook=_decode_other))
+    given = {
+        it.name: value for it, value in zip(fields_of(kind) or (), values, strict=True) if value is not msgspec.UNSET
+    }
+    declared = [*getattr(cls, "__dataclass_fields__", {}).values(), *getattr(cls, "__attrs_attrs__", ())]
+    later = {it.name: given.pop(it.name) for it in declared if not it.init and it.name in given}
+    record = cls(**given)
+    for name, value in later.items():
+        object.__setattr__(record, name, value)
+    return record
+
+
+def _read_union(members: list[Any], data: Any) -> Any:
+    chosen, key = _reading.get().chosen, (id(members), id(data))
+    if key not in chosen:
+        try:
+            chosen[key] = _choose(members, data), data  # while the data lives, its id stays its own
+        except ValueError as error:
+            chosen[key] = error, data
+    if isinstance(outcome := chosen[key][0], ValueError):
+        raise outcome
+    return outcome
+
+
+def _choose(members: list[Any], data: Any) -> Any:
+    """Read data as the one member of a union that it fits best. To guess among equals could give another class."""
+    if data is None and NoneType in members:
+        return None
+    members = [it for it in members if it is not NoneType]
+    values, reasons = [], []
+    for kind in [it for it in members if has_tags_of(data, it)] or members:
+        try:
+            values.append(_convert(data, kind))
+        except ValueError as error:
+            reasons.append(f"as {name_of(kind)}: {str(error)[:REASON_CHARACTERS_MAX]}")
+    if not values:
+        raise ValueError("; ".join(reasons))
+    if len(values) > 1:
+        misfits = [_misfit(plain_other(it), data) for it in values]
+        values = [it for it, misfit in zip(values, misfits, strict=True) if misfit == min(misfits)]
+    if others := [it for it in values[1:] if it != values[0]]:
+        raise ValueError(f"it fits both {type(values[0]).__name__} and {type(others[0]).__name__}; {_TELL_APART}")
+    return values[0]
+
+
+def _misfit(written: Any, data: Any) -> tuple[bool, int]:
+    """Return whether a value's JSON differs from the data, and how many members it has ignored."""
+    ignored = len(data.keys() - written.keys()) if type(written) is type(data) is dict else 0
+    return written != data or type(written) is not type(data), ignored

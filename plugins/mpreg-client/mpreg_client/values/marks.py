@@ -1,0 +1,92 @@
+"""Marks: what a sender tells a typed receiver beside the JSON. They are whitespace, so all other receivers ignore them.
+
+- A carriage return between a member's name and its colon says that the sender has not set that field.
+- A `Change` follows the JSON, as the bits of its own JSON in spaces and tabs, between two pairs of carriage returns.
+
+JSON escapes a carriage return inside a string, so no value can look like a mark.
+"""
+
+from collections.abc import Collection
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+MARK = ord("\r")
+"""JSON without this byte has no marks."""
+
+_UNSET, _FENCE = b'"\r:', b"\r\r"
+_SUFFIX = "\0mpreg:unset"
+"""Stands for the mark at the end of a member's name, while the JSON is decoded."""
+_SUFFIXED = msgspec.json.encode(_SUFFIX)[1:] + b":"
+_TO_BLANKS, _TO_BITS = bytes.maketrans(b"01", b" \t"), bytes.maketrans(b" \t", b"01")
+
+
+class Change(msgspec.Struct, frozen=True, array_like=True):
+    """The class `record` reads its own JSON as another value. `how` names the field."""
+
+    record: str
+    how: str
+
+    def __str__(self) -> str:
+        return f"{self.record}{self.how}; declare the type that it has, or convert it before you send it"
+
+
+def with_unset(text: bytes, data: Any, unset: list[tuple[dict[str, Any], Collection[str]]]) -> bytes:
+    """Return JSON in which some members of some objects are marked. This changes `data`, which is `text` decoded."""
+    if _SUFFIXED in text:
+        raise ValueError(f"the name of a member ends with {_SUFFIX!r}, which is reserved; rename it")
+    for members, keys in unset:
+        renamed = {key + _SUFFIX if key in keys else key: value for key, value in members.items()}
+        members.clear()
+        members.update(renamed)
+    return msgspec.json.encode(data).replace(_SUFFIXED, _UNSET)
+
+
+def unset_in(text: bytes, data: Any) -> dict[int, set[str]]:
+    """Return the marked members of each object in `data`, by its `id`. Those that a middleware changed count as set."""
+    found: dict[int, set[str]] = {}
+    pairs = [(msgspec.json.decode(text.replace(_UNSET, _SUFFIXED)), data)] if _UNSET in text else []
+    for marked, plain in pairs:
+        if type(marked) is type(plain) is list and len(marked) == len(plain):
+            pairs += zip(marked, plain, strict=True)
+        elif type(marked) is type(plain) is dict:
+            for name, value in marked.items():
+                key = name.removesuffix(_SUFFIX)
+                if is_nested := type(value) in (dict, list):
+                    pairs.append((value, plain.get(key)))
+                if key != name and (is_nested or value == plain.get(key)):
+                    found.setdefault(id(plain), set()).add(key)
+    return found
+
+
+def with_change(text: bytes, change: Change) -> bytes:
+    """Append a change to JSON."""
+    bits = f"{int.from_bytes(msgspec.json.encode(change)):b}".encode()
+    return text + _FENCE + bits.translate(_TO_BLANKS) + _FENCE
+
+
+def change_in(text: bytes) -> Change | None:
+    """Return the change that follows JSON, if there is one."""
+    if text.endswith(_FENCE):
+        bits = text.removesuffix(_FENCE).rpartition(_FENCE)[2].translate(_TO_BITS)
+        with suppress(ValueError, OverflowError, msgspec.DecodeError):  # it is just whitespace
+            return msgspec.json.decode(int(bits, 2).to_bytes((len(bits) + 7) // 8), type=Change)
+    return None
+
+
+def unmarked(text: bytes) -> bytes:
+    """Return JSON without its marks."""
+    return text.replace(_UNSET, b'":').rstrip() if MARK in text else text
+
+
+def keep_marks(received: Any, text: bytes) -> None:
+    """Let a `Request`, a `Reply` or a `Message` keep its payload as it came. A field would count in its equality."""
+    if not isinstance(received.payload, bytes):
+        vars(received)["marked"] = text
+
+
+def marks_of(received: object) -> bytes:
+    """Return what `keep_marks` has kept, if anything."""
+    text: bytes = getattr(received, "marked", b"")
+    return text

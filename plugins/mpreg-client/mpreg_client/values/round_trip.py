@@ -1,0 +1,170 @@
+"""Finds out at the sender whether a record's own class would read its JSON as an equal value."""
+
+import warnings
+from collections import deque
+from collections.abc import Iterable
+from contextlib import suppress
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from functools import lru_cache
+from types import NoneType
+from typing import Annotated, Any, Literal, get_args, get_origin
+from uuid import UUID
+
+import msgspec
+
+from mpreg_client.values.annotations import (
+    SCALARS,
+    TYPES_CACHED,
+    alternatives,
+    by_type,
+    class_of,
+    fields_of,
+    is_container,
+    is_union,
+    name_of,
+    parts_of,
+    reachable,
+    type_variables,
+)
+from mpreg_client.values.decoding import read
+from mpreg_client.values.encoding import NOT_ENCODED, check_plain, encode_json
+from mpreg_client.values.marks import Change
+from mpreg_client.values.models import (
+    extras_of,
+    field_of,
+    has_schema,
+    is_model,
+    is_plain_model,
+    is_validated_record,
+    sent_fields,
+)
+from mpreg_core.errors import ChangedValueWarning
+
+PATH_CHARACTERS_MAX = 120
+
+_EXACT = (*SCALARS, bytes, bytearray, date, datetime, time, timedelta, Decimal, UUID, msgspec.UnsetType)
+
+
+def find_change(objects: Iterable[Any], *, must_read: bool = False) -> Change | None:
+    """Return how the first of some objects would change. If they `must_read`, so does one that its class refuses."""
+    for it in objects:
+        classes = _nested_in_class(it.__class__)
+        may_change = classes is None or (classes and any(map(type.__subclasses__, classes)))
+        if may_change and (how := _round_trip(it, must_read)):
+            return Change(name_of(class_of(type(it))), how)
+    return None
+
+
+def warn_of_change(objects: Iterable[Any]) -> None:
+    """For keys, messages and jobs, whose receivers cannot tell the sender. They may want only the JSON."""
+    if change := find_change(objects, must_read=True):
+        warnings.warn(ChangedValueWarning(str(change)), stacklevel=1)
+
+
+@lru_cache(TYPES_CACHED)
+def _nested_in_class(cls: type) -> tuple[type, ...] | None:
+    return () if fields_of(cls) is None else _nested(cls)
+
+
+@by_type
+def _nested(kind: Any) -> tuple[type, ...] | None:
+    """Return the records inside a type if only an object of a subclass of theirs can change, and else None."""
+    if not all(map(_is_exact, reachable(kind))):
+        return None
+    inside = (each for it in parts_of(kind) for each in reachable(it))
+    return tuple(
+        {get_origin(it) or it for it in inside if get_origin(it) is not Annotated and fields_of(it) is not None}
+    )
+
+
+def _is_exact(kind: Any) -> bool:
+    """True if a type reads what it writes, provided that the types inside it do."""
+    if get_origin(kind) is Annotated:
+        return not any(map(has_schema, get_args(kind)[1:]))
+    if is_union(kind):
+        return sum(it not in (NoneType, msgspec.UnsetType) for it in alternatives(kind)) == 1
+    if fields_of(kind) is None:
+        is_enum = isinstance(kind, type) and issubclass(kind, Enum)
+        return kind in _EXACT or is_enum or is_container(kind) or get_origin(kind) is Literal
+    if is_model(kind):
+        return is_plain_model(kind)
+    cls = class_of(kind)
+    return not (is_validated_record(kind) or hasattr(cls, "__post_init__") or hasattr(cls, "__attrs_attrs__"))
+
+
+def _round_trip(record: Any, must_read: bool) -> str:
+    text = encode_json(record)
+    try:
+        got = read(msgspec.json.decode(text), type(record), text)
+    except TypeError:  # no receiver has this class
+        return ""
+    except ValueError:
+        return " is refused by its own class when that reads its JSON" if must_read else ""
+    try:
+        return _difference(record, got, "")
+    except RecursionError:
+        return " is nested too deeply to be compared"
+
+
+def _difference(sent: Any, got: Any, path: str) -> str:
+    """Describe the first place at which two values differ. The values may be secret, so only their types are named."""
+    with suppress(Exception):  # an array has no truth value, and a program's `__eq__` may raise anything
+        if sent == got:
+            return ""
+    here = path[:PATH_CHARACTERS_MAX]
+    if isinstance(sent, dict) and isinstance(got, dict):
+        if sent.keys() != got.keys():
+            return f"{here} would arrive with other keys"
+        inside = [(key, it, got[key]) for key, it in sent.items()]
+    elif class_of(type(sent)) is not class_of(type(got)):
+        return f"{here} is of type {type(sent).__name__}, and would arrive as {type(got).__name__}"
+    elif fields_of(type(sent)) is not None:
+        return _difference_in_fields(sent, got, path)
+    elif isinstance(sent, list | tuple | deque) and len(sent) == len(got):
+        inside = list(zip(range(len(sent)), sent, got, strict=True))
+    else:
+        return "" if _is_equivalent(sent, got) else f"{here} would arrive with another value"
+    return next(filter(None, (_difference(one, other, f"{path}.{key}") for key, one, other in inside)), "")
+
+
+def _difference_in_fields(sent: Any, got: Any, path: str) -> str:
+    uncompared = [it.name for it in getattr(sent, "__dataclass_fields__", {}).values() if not it.compare]
+    for it in sent_fields(type(sent)):
+        one, other, here = field_of(sent, it.name), field_of(got, it.name), f"{path}.{it.name}"
+        if it.name in uncompared or not (how := _difference(one, other, here)):
+            continue
+        if type_variables(it.kind) and not path:  # only the receiver knows the type
+            objects: list[object] = []
+            with suppress(TypeError):
+                check_plain(one, False, objects)
+            if change := find_change(objects):
+                return here + change.how
+        elif not _is_converted(one, other, it.kind):
+            return how
+    return _difference(extras_of(sent), extras_of(got), path)
+
+
+def _is_converted(sent: Any, got: Any, kind: Any) -> bool:
+    """True if a value only takes the type that its field declares, as a tuple does in a `list[int]`."""
+    classes = _nested(list[kind])
+    return classes is not None and not any(map(type.__subclasses__, classes)) and _has_same_json(sent, got)
+
+
+def _is_equivalent(sent: Any, got: Any) -> bool:
+    """For two objects of one class for which `==` is not True."""
+    if isinstance(sent, datetime) and sent.tzinfo and got.tzinfo:  # in a repeated hour, no two zones are equal: PEP 495
+        return bool(sent.astimezone(UTC) == got.astimezone(UTC))
+    with suppress(Exception):
+        if sent.__class__.__eq__ is not object.__eq__ and (sent == sent) is True:
+            return False
+    with suppress(*NOT_ENCODED):
+        return encode_json(sent) == encode_json(got)
+    return True
+
+
+def _has_same_json(sent: Any, got: Any) -> bool:
+    with suppress(*NOT_ENCODED):
+        return bool(msgspec.json.decode(encode_json(sent)) == msgspec.json.decode(encode_json(got)))
+    return False

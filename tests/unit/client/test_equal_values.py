@@ -1,0 +1,123 @@
+"""The receiver gets an equal value, or the sender gets an error, for generated types.
+
+`MPREG_SEEDS=5000` tries more of them. A failure names its seed, and `MPREG_FIRST_SEED` begins there.
+"""
+
+import json
+import os
+from collections import Counter
+from contextlib import contextmanager, suppress
+from random import Random
+
+import msgspec
+import pytest
+from generated_types import SECRET, Types, set_fields
+from real_nodes import port_of
+
+from mpreg_client import Client, HandlerError, InvalidInputError, ReplyTypeError
+from mpreg_client.values.typed import check_type, typed_value
+from mpreg_client.wire.payload import decode_payload, encode_payload
+
+# pytest makes `ChangedValueWarning` an error, as the manual advises.
+pytestmark = [pytest.mark.anyio, pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")]
+
+
+def samples(count):
+    first = int(os.environ.get("MPREG_FIRST_SEED", "0"))
+    for seed in range(first, first + int(os.environ.get("MPREG_SEEDS", count))):
+        made = Types(Random(seed)).any(3)
+        yield seed, made, made.draw()
+
+
+@contextmanager
+def equal_or_refused(seed, made, outcomes):
+    try:
+        yield
+        outcomes["equal"] += 1
+    except BaseException as error:
+        error.add_note(f"MPREG_FIRST_SEED={seed} MPREG_SEEDS=1")
+        if made.is_safe or not isinstance(error, InvalidInputError | ReplyTypeError | HandlerError):
+            raise
+        outcomes["refused"] += 1
+
+
+def json_of_release_3(value):
+    return msgspec.json.encode(value, enc_hook=lambda it: msgspec.Raw(it.model_dump_json(by_alias=True)))
+
+
+@pytest.mark.slow_except_first
+@pytest.mark.parametrize("count", [100, 1_000])
+def test_a_value_arrives_equal_or_is_refused_and_its_json_is_as_before(count):
+    outcomes = Counter()
+    for seed, made, sent in samples(count):
+        with equal_or_refused(seed, made, outcomes):
+            encoded = encode_payload(sent)
+            assert SECRET.encode() not in encoded
+            with suppress(AttributeError):  # that release could not send it
+                assert json.loads(encoded) == json.loads(json_of_release_3(sent))
+            check_type(made.kind)
+            got = typed_value(decode_payload(encoded), made.kind, "", encoded)
+            assert (got, set_fields(got)) == (sent, set_fields(sent))
+    print(outcomes)
+
+
+async def by_request(sender, receiver, name, kind, sent):
+    got = []
+
+    async def take(value: kind):
+        got.append(value)
+
+    await receiver.serve(name, take)
+    await sender.request(name, sent)
+    return got[0]
+
+
+async def by_reply(sender, receiver, name, kind, sent):
+    async def give(request):
+        return sent
+
+    await sender.serve(name, give)
+    return await receiver.request(name, None, reply=kind)
+
+
+async def by_stream(sender, receiver, name, kind, sent):
+    async def echo(value: kind):
+        yield value
+
+    await receiver.serve(name, echo)
+    (got,) = [it async for it in sender.stream(name, sent, item=kind)]
+    return got
+
+
+async def by_message(sender, receiver, name, kind, sent):
+    async with receiver.subscribe(name, kind) as messages:
+        await sender.publish(name, sent)
+        async for message in messages:
+            return message.payload
+
+
+async def by_job(sender, receiver, name, kind, sent):
+    await sender.queue(name, kind).put(sent)
+    async with receiver.queue(name, kind).work() as jobs:
+        job = await anext(jobs)
+        await job.ack()
+    return job.payload
+
+
+async def by_key(sender, receiver, name, kind, sent):
+    await sender.state.put(name, sent)
+    return (await receiver.state.get(name, kind)).value
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way", [by_request, by_reply, by_stream, by_message, by_job, by_key])
+async def test_that_holds_for_each_way_between_a_client_and_a_node(node, way):
+    hub, outcomes = node("hub", "global", "us"), Counter()
+    async with hub as running, Client(port_of(hub)) as client:
+        for seed, made, sent in samples(120):
+            ends = (client, running) if seed % 2 else (running, client)
+            with equal_or_refused(seed, made, outcomes):
+                got = await way(*ends, f"way{seed % 2}", made.kind, sent)
+                assert got == sent
+                assert way is by_key or set_fields(got) == set_fields(sent)
+    print(outcomes)
