@@ -6,7 +6,7 @@
 
 import sys
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Self
 
 FRAMEWORK_PACKAGES = ("mpreg_core", "mpreg_client", "mpreg_node", "anyio", "trio")
 """Packages whose frames `place_of` skips in a traceback."""
@@ -141,7 +141,8 @@ class DeclinedError(OverloadedError):
 class HandlerError(RequestError):
     """The service's handler ran and raised an error. Only the service knows whether it changed anything.
 
-    :ivar status: the HTTP status, if the error is the response of a registered application. Else 0.
+    :ivar status: the HTTP status, if the error is the response of a registered application. 422 for a
+        `ServiceError`, and else 0.
     :ivar body: the body of that response: a JSON value, text or bytes. None if it is empty.
     """
 
@@ -149,6 +150,58 @@ class HandlerError(RequestError):
     retryable = False
     status = 0
     body: Any = None
+
+
+class ServiceError(HandlerError):
+    """The base of a service's own errors. A caller that has defined the same subclass gets it, with its fields.
+
+    Such an error is an answer: it is not logged or retried, and does not count against the instance. Its fields are its
+    public attributes, with the types that the class or its `__init__` declares. A caller without the class gets the
+    nearest base that it has.
+
+    :ivar error_name: the name of the class that the handler raised.
+    :ivar body: at the caller, the fields as JSON.
+
+    Example::
+
+        @dataclass
+        class OutOfStock(ServiceError):
+            item: str
+
+        async def reserve(item: str) -> None:
+            raise OutOfStock(item)
+
+        await client.serve("reserve", reserve)
+        try:
+            await client.request("reserve", "tea")
+        except OutOfStock as error:
+            assert error.item == "tea"
+    """
+
+    status = 422
+    error_name: str
+
+    def __init_subclass__(cls) -> None:
+        super().__init_subclass__()
+        for name in sorted(SERVICE_ERROR_ATTRIBUTES & {*cls.__annotations__, *vars(cls)}):
+            raise TypeError(f"{cls.__name__}.{name}: each error of mpreg has this attribute; rename the field")
+
+    def __new__(cls, *args: Any, **fields: Any) -> Self:
+        error = super().__new__(cls, *args)
+        vars(error).update(message="", where="", error_name=cls.__name__)  # a dataclass calls no `__init__` of a base
+        return error
+
+    def __init__(self, message: str = "") -> None:
+        super().__init__(message)
+
+    def __str__(self) -> str:
+        return self.message or repr(self)
+
+
+SERVICE_ERROR_ATTRIBUTES = frozenset(
+    ("args", "body", "code", "definite", "error_name", "retry_after_s", "retryable", "status", "where")
+)
+"""No field of a `ServiceError` may have one of these names."""
 
 
 class ApplicationOverloadedError(OverloadedError, HandlerError):

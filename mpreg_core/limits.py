@@ -20,6 +20,9 @@ FRAME_BYTES_MAX = 1024 * 1024  # one frame on a stream, envelope included
 """Finding `limit_exceeded`, at the node that cannot send the frame. Payloads have lower bounds."""
 NAME_CHARACTERS_MAX = 256  # of any name or id in a frame; most may be no longer than 63 or 128
 """Refused: `InvalidInputError`."""
+ERROR_FIELDS_BYTES_MAX = 64 * 1024
+"""Largest JSON of the fields of a `ServiceError`. A larger one is refused, and the caller gets a `HandlerError`."""
+
 ERROR_CHARACTERS_MAX = 4_096  # of a handler's error text, as the caller gets it
 """Harmless: the caller gets the error, without the end of its text."""
 HOPS_MAX = 8

@@ -152,6 +152,8 @@ def errors() -> str:
     for error in sorted(public, key=lambda each: each.code):
         is_so = ["yes" if each else "no" for each in (error.retryable, error.definite)]
         cells = [str(STATUS_OF.get(error.code, 500)), *is_so, f"`{error.__name__}`", ADVICE[error.code]]
+        if error is mpreg_client.ServiceError:
+            cells[0], cells[-1] = str(error.status), "This is the service's answer. Read its `name` and `fields`."
         text += f"| `{error.code}` | {' | '.join(cells)} |\n"
     text += "\nOnly the HTTP API has these:\n\n| code | HTTP | what to do |\n|---|---|---|\n"
     for code in sorted(STATUS_OF.keys() - {error.code for error in public}):

@@ -7,6 +7,7 @@ import msgspec
 from starlette.responses import Response
 
 from mpreg_core import HandlerError, MpregError
+from mpreg_core.errors import ServiceError
 
 STATUS_OF: Mapping[str, int] = {
     "invalid": 400,
@@ -67,7 +68,9 @@ def error_body(error: MpregError) -> bytes:
         "retryable": error.retryable,
         "definite": error.definite,
     }
-    if isinstance(error, HandlerError) and error.status:
+    if isinstance(error, ServiceError):
+        detail |= {"name": error.error_name, "fields": error.body}
+    elif isinstance(error, HandlerError) and error.status:
         detail |= {"status": error.status, "body_base64" if isinstance(error.body, bytes) else "body": error.body}
         if error.retry_after_s:
             detail["retry_after_s"] = error.retry_after_s
@@ -76,7 +79,7 @@ def error_body(error: MpregError) -> bytes:
 
 def error_response(error: MpregError) -> Response:
     """Return the response for an error."""
-    status = STATUS_OF.get(error.code, 500)
+    status = error.status if isinstance(error, ServiceError) else STATUS_OF.get(error.code, 500)
     headers = HEADERS | dict(error.headers if isinstance(error, HttpError) else {})
     if status == 401:
         headers["www-authenticate"] = "Bearer"

@@ -25,7 +25,7 @@ class ErrorDetail(Struct, frozen=True):
     """`definite`: the operation certainly took no effect. `retryable`: the same call may succeed later.
 
     If the error is a registered application's response, it has that `status`, the `body` (`body_base64` for bytes), and
-    any `Retry-After` as `retry_after_s`.
+    any `Retry-After` as `retry_after_s`. An error that the service has declared has its `name` and `fields`.
     """
 
     code: str
@@ -37,6 +37,8 @@ class ErrorDetail(Struct, frozen=True):
     body: Any = None
     body_base64: bytes | None = None
     retry_after_s: float = 0.0
+    name: str = ""
+    fields: dict[str, Any] | None = None
 
 
 class Error(Struct, frozen=True):

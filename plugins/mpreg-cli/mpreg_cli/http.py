@@ -225,7 +225,7 @@ def error_text(error: Answer) -> str:
         retry += f" after {delay_s:g} s"
     response = "".join(
         f"\n{name}: {json.dumps(error[name], ensure_ascii=False)}"
-        for name in ("status", "body", "body_base64")
+        for name in ("status", "body", "body_base64", "name", "fields")
         if error.get(name) is not None
     )
     return f"{error['code']}: {message}{where}; {effect}{retry}{response}"

@@ -64,6 +64,7 @@ from mpreg_core.errors import PayloadTooLargeError as PayloadTooLargeError
 from mpreg_core.errors import ReplyTypeError as ReplyTypeError
 from mpreg_core.errors import RequestError as RequestError
 from mpreg_core.errors import RequestTimeoutError as RequestTimeoutError
+from mpreg_core.errors import ServiceError as ServiceError
 from mpreg_core.errors import UnauthenticatedError as UnauthenticatedError
 from mpreg_core.errors import UnavailableError as UnavailableError
 from mpreg_core.errors import WrongFederationError as WrongFederationError

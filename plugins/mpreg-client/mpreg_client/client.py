@@ -117,6 +117,7 @@ from mpreg_core.errors import (
     MpregError,
     NotFoundError,
     PayloadTooLargeError,
+    ServiceError,
     UnavailableError,
     WrongVersionError,
     did_you_mean,
@@ -352,7 +353,8 @@ class Client(Federation):
         :raises NoRouteError: there is no healthy instance, or the route broke.
         :raises RequestTimeoutError: no reply arrived before the deadline.
         :raises OverloadedError: a node or the instance is at its limit. Retry after `retry_after_s`.
-        :raises HandlerError: the handler raised an exception. An `MpregError` of a handler keeps its code.
+        :raises HandlerError: the handler raised an exception. An `MpregError` of a handler keeps its code, and a
+            `ServiceError` its class and fields.
         :raises ReplyTypeError: the reply is not of the type `reply`.
         :raises PayloadTooLargeError: the payload is too large; use `request_body`.
         :raises WrongVersionError: a hub on the route, or the instance, is too old for an option.
@@ -439,11 +441,9 @@ class Client(Federation):
             return answer
         finally:
             upstream.release(path is not None and path.accepted_ns > 0)
-        now_ns, code, delivered = (
-            time.monotonic_ns(),
-            effective_code(failure.code, failure.status if isinstance(failure, HandlerError) else 0),
-            not failure.definite,
-        )
+        status = failure.status if isinstance(failure, HandlerError) else 0
+        code = effective_code(failure.code, status, is_declared=isinstance(failure, ServiceError))
+        now_ns, delivered = time.monotonic_ns(), not failure.definite
         flow.on_error(upstream, now_ns, code, delivered=delivered)
         left_ms = request.budget_ms - (now_ns - begun_ns) // NS_PER_MS
         attempt = Failure(
@@ -598,8 +598,8 @@ class Client(Federation):
         :param concurrency: the most calls that run at once. Without it, the limit adapts, up to 256 streams.
         :param tags: up to 16 names and values, such as `{"version": "2"}`, by which requests and splits select it.
         :param timeout: seconds to wait for the hub's response.
-        :raises InvalidInputError: the name is invalid, the handler is not such an async function, or
-            `concurrency` is not a positive integer.
+        :raises InvalidInputError: the name is invalid, the handler is not such an async function, its type cannot be
+            validated, or `concurrency` is not a positive integer.
         :raises WrongVersionError: the hub is too old for `tags`.
 
         Example::

@@ -6,9 +6,11 @@ from uuid import uuid4
 import msgspec
 from msgspec import Meta, Struct, msgpack
 
+from mpreg_client.wire.error_details import details_of
 from mpreg_client.wire.frames import ErrorText, Path
 from mpreg_client.wire.outcomes import error_of
 from mpreg_client.wire.payload import encode_payload
+from mpreg_client.wire.service_errors import service_error
 from mpreg_core.errors import InvalidInputError, MpregError
 from mpreg_core.names import PARTS, SERVICE_CHARACTERS_MAX, Name
 
@@ -20,14 +22,17 @@ STOP_S = 1.0
 
 
 class End(Struct, frozen=True, array_like=True):
-    """The end of one direction, with an error if there is a `code`."""
+    """The end of one direction, with an error if there is a `code`. `details` are its `ErrorDetails`."""
 
     code: Name = ""
     message: ErrorText = ""
     retry_after_ms: int = 0
+    details: bytes = b""
 
     def error(self, where: str = "") -> MpregError:
         """Return the error. The handler has run."""
+        if (details := details_of(self.details)).classes:
+            return service_error(details, self.message, where)
         return error_of(self.code, self.message, where, delivered=True, retry_after_ms=self.retry_after_ms)
 
 

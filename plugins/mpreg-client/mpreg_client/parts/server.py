@@ -237,7 +237,7 @@ class CallServer:
             if stops_task(error):
                 raise
             code, details, message, *_ = failure_of(error, service_of(request.service), request.trace)
-            end = End(code, message, details_of(details).retry_after_ms)
+            end = End(code, message, details_of(details).retry_after_ms, details)
             call.error = error if isinstance(error, MpregError) else end.error()
         finally:
             call.is_running = False

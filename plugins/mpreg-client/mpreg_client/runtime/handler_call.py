@@ -23,9 +23,10 @@ from mpreg_client.wire.error_details import RETRY_AFTER_MS_MAX, ErrorDetails
 from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_client.wire.outcomes import TOO_OLD, too_old
 from mpreg_client.wire.payload import decode_payload, encode_payload
+from mpreg_client.wire.service_errors import details_for
 from mpreg_core.api.headers import NO_HEADERS, decode_headers, encode_headers, needs_support
 from mpreg_core.api.messages import Handler, Request, Response
-from mpreg_core.errors import DeclinedError, HandlerError, InvalidInputError, MpregError, in_words
+from mpreg_core.errors import DeclinedError, HandlerError, InvalidInputError, MpregError, ServiceError, in_words
 from mpreg_core.limits import ERROR_CHARACTERS_MAX, NAME_CHARACTERS_MAX, REQUEST_BYTES_MAX
 from mpreg_core.names import INTERNAL
 from mpreg_core.sockets import running_asyncio_loop
@@ -120,6 +121,11 @@ def failure_of(error: BaseException, service: str, trace: str, *, was_retried: b
         return EXPIRED
     if isinstance(error, RefusedPayloadError):
         return error.code, b"", sendable(error.message), False
+    if isinstance(error, ServiceError):
+        try:
+            return ServiceError.code, details_for(error).encode(), sendable(str(error)), True
+        except Exception as unsent:  # `__str__` is user code
+            error = ValueError(f"a {type(error).__name__} cannot be sent: {unsent}").with_traceback(error.__traceback__)
     if isinstance(error, MpregError):
         may_have_run = not (isinstance(error, DeclinedError) or (error.definite and service.startswith(INTERNAL)))
         details = ErrorDetails(_retry_after_ms(error.retry_after_s), may_have_run and was_retried).encode()

@@ -14,7 +14,7 @@ from msgspec import Struct
 from mpreg_client.runtime.awaiters import is_awaited_by
 from mpreg_client.runtime.call_path import ServedPath
 from mpreg_client.wire.arguments import check_priority
-from mpreg_core.errors import MpregError, OverloadedError, RequestError
+from mpreg_core.errors import MpregError, OverloadedError, RequestError, ServiceError
 from mpreg_core.names import INTERNAL, PARTS
 
 
@@ -138,4 +138,4 @@ def enter_thread() -> None:
 
 def _was_load(error: MpregError) -> bool:
     """Return True if a retry from above would add load. If there was no route, another instance may have one."""
-    return not error.definite or isinstance(error, OverloadedError)
+    return not (error.definite or isinstance(error, ServiceError)) or isinstance(error, OverloadedError)

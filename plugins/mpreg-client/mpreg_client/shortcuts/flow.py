@@ -191,7 +191,7 @@ class Flow(Generic[PathT, ScopeT]):
             upstream.score += SCORE_OF_TIMEOUT if code == "timeout" else 1
             if upstream.score >= SCORE_TO_SUSPEND:
                 self._suspend(upstream, now_ns, "fail")
-        elif code not in FAULTS and delivered and upstream.peers and code != INTERRUPTED.code:
+        elif code not in FAULTS and delivered and upstream.peers and code not in ("", INTERRUPTED.code):
             self._on_rejection(upstream, now_ns)
 
     def _on_rejection(self, upstream: Upstream[PathT, ScopeT], now_ns: int) -> None:

@@ -13,12 +13,14 @@ class ErrorDetails(Struct, frozen=True, omit_defaults=True):
     - `retry_after_ms`: when the request is worth another try. 0 if that is not known.
     - `was_retried`: the handler failed after a request of its own did. Retries belong to that layer.
     - `status`, `body`: the HTTP response of an application. The body is encoded like a payload.
+    - `classes`: the class of a `ServiceError` and its bases, each as its module and its name. `body` has its fields.
     """
 
     retry_after_ms: Annotated[int, Meta(ge=0, le=RETRY_AFTER_MS_MAX)] = 0
     was_retried: bool = False
     status: int = 0
     body: bytes = b""
+    classes: tuple[tuple[str, str], ...] = ()
 
     def encode(self) -> bytes:
         """Return the payload of the error."""

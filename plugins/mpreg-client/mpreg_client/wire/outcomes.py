@@ -14,6 +14,7 @@ from mpreg_client.wire.error_details import details_of
 from mpreg_client.wire.frames import Answer, Done
 from mpreg_client.wire.payload import decode_payload
 from mpreg_client.wire.reasons import Reason
+from mpreg_client.wire.service_errors import service_error
 from mpreg_core.errors import (
     ApplicationOverloadedError,
     BudgetSpentError,
@@ -120,6 +121,8 @@ def error_in(answer: Answer | Done, hub: str) -> MpregError:
     if isinstance(answer, Done):
         return error_of(answer.code, answer.message, hub)
     details = details_of(answer.payload)
+    if details.classes:
+        return service_error(details, answer.message, answer.where)
     is_busy = details.status and answer.code == FULL.code
     error = error_of(
         answer.code,
@@ -136,11 +139,14 @@ def error_in(answer: Answer | Done, hub: str) -> MpregError:
     return error
 
 
-def effective_code(code: str, status: int) -> str:
+def effective_code(code: str, status: int, *, is_declared: bool = False) -> str:
     """Return the code by which retries and circuit breakers judge an error.
 
     An application's 4xx blames the request. It travels as `handler_failed`, which is the code that callers expect.
+    An error that the service has declared blames nobody, so it has the empty code of a success.
     """
+    if is_declared:
+        return ""
     return InvalidInputError.code if code == HANDLER_FAILED.code and 400 <= status < 500 else code
 
 

@@ -36,9 +36,9 @@ class ItemBuffer:
             await self._changed.wait()
         return self._ending is None
 
-    def end(self, code: str = "", message: str = "", retry_after_ms: int = 0) -> None:
+    def end(self, code: str = "", message: str = "", retry_after_ms: int = 0, details: bytes = b"") -> None:
         """End the stream after the items so far, perhaps with an error. The first call counts."""
-        self._ending = self._ending or Batch([], True, code, message, retry_after_ms)
+        self._ending = self._ending or Batch([], True, code, message, retry_after_ms, details)
         self._notify()
 
     def abort(self, code: str, message: str) -> None:

@@ -68,7 +68,7 @@ class PolledStream:
         self._items += batch.items
         self._received += len(batch.items)
         if batch.is_last:
-            self.ending = End(batch.code, batch.message, batch.retry_after_ms)
+            self.ending = End(batch.code, batch.message, batch.retry_after_ms, batch.details)
             self._keepalive.cancel()
             self._closed.set()
 

@@ -21,6 +21,7 @@ class Batch(Struct, array_like=True):
     code: str = ""
     message: str = ""
     retry_after_ms: int = 0
+    details: bytes = b""
 
 
 class Poll(Struct, tag="poll"):

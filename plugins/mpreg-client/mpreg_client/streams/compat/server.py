@@ -112,7 +112,7 @@ class PolledStreams:
                 raise
             code, details, message, *_ = failure_of(error, request.service, request.trace)
             stream.error = error if isinstance(error, MpregError) else HandlerError(message)
-            stream.buffer.end(code, message, details_of(details).retry_after_ms)
+            stream.buffer.end(code, message, details_of(details).retry_after_ms, details)
         else:
             stream.buffer.end()
 

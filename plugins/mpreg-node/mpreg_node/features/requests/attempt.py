@@ -128,7 +128,9 @@ class Attempt(Struct):
         """Return what an error reply says about the backend. Most refusals say nothing."""
         if error.code == INTERRUPTED.code:
             return "abandoned" if self.is_accepted else None
-        if error.effective_code not in FAULTS:
+        if not (code := error.effective_code):
+            return "declared"
+        if code not in FAULTS:
             return "rejected" if error.delivered else None
         if error.delivered:
             return "timeout" if error.code == "timeout" else "error"

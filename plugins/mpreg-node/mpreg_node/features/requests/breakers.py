@@ -39,9 +39,10 @@ from mpreg_node.features.requests.subset_loads import SubsetLoad
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import TimerQueue
 
-Result: TypeAlias = Literal["ok", "rejected", "error", "timeout", "refused", "abandoned"]
+Result: TypeAlias = Literal["ok", "declared", "rejected", "error", "timeout", "refused", "abandoned"]
 """Outcome of an attempt. `rejected`: the response blames the request, so its latency is ignored. `refused`: the
-endpoint accepted no connection. `abandoned`: the caller stopped waiting, so only the latency counts.
+endpoint accepted no connection. `abandoned`: the caller stopped waiting, so only the latency counts. `declared`: an
+error of the service's own, which is a success without a latency.
 """
 
 _TIMED, _FAILED = frozenset(("ok", "abandoned")), frozenset(("error", "timeout", "refused"))
@@ -408,7 +409,7 @@ class CircuitBreakers:
             if not (peers_ns or health.failing or health.waiting or health.rejecting) and backend.state == "closed":
                 backend.failures = None
                 return
-        elif result == "rejected":
+        elif result in ("declared", "rejected"):
             backend.refusals, backend.progress_ns = 0, now_ns
         self._judge(backend, caller, sent_ns, result, message, took_ns, peers_ns)
 
@@ -446,7 +447,7 @@ class CircuitBreakers:
         if result == "abandoned" and not is_slow:
             return
         is_late = result == "timeout" or (result == "abandoned" and took_ns >= SLOW_FOR_NS)  # its caller's time was up
-        if result in ("ok", "rejected"):
+        if result in ("ok", "declared", "rejected"):
             backend.failures = None
         if not is_late:
             backend.silences = backend.skips = 0
@@ -482,7 +483,7 @@ class CircuitBreakers:
                 censored = sum(it.active for it in health.peers(backend) if not it.is_ejected)
                 since_ns = health.waiting.bad(backend, caller, now_ns, sent_ns, score, censored)
                 self._eject_if_spare(backend, since_ns, reason)
-            else:
+            elif is_timed:
                 health.waiting.good(backend, caller)
 
     def _eject_if_spare(self, backend: Backend, since_ns: int | None, reason: str) -> None:

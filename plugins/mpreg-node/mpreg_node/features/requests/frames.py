@@ -238,7 +238,8 @@ class ReplyFrame(Struct, frozen=True, array_like=True, tag=2, gc=False):
     @property
     def effective_code(self) -> str:
         """The code by which retries and circuit breakers judge the error."""
-        return effective_code(self.code, details_of(self.payload).status)
+        details = details_of(self.payload)
+        return effective_code(self.code, details.status, is_declared=bool(details.classes))
 
     def answer(self, number: int) -> Answer:
         """Return the reply as the response to a client's request `number`."""

@@ -33,8 +33,10 @@ def deliver_reply(state: NodeState, pending: PendingRequest, reply: ReplyFrame) 
     service, client, duration_ns = pending.flow.service, pending.client, state.now_ns - pending.started_ns
     if pending.envelope.credit:
         _count_stream(state, pending, reply)
-    elif service not in UNCOUNTED and not (reply.code and pending.bounces(reply)):
-        count_call(state, service, reply.code, len(reply.path) - 1, duration_ns, pending.envelope.trace)
+    elif service not in UNCOUNTED and not ((code := reply.code) and pending.bounces(reply)):
+        count_call(
+            state, service, code and _counted_code(reply), len(reply.path) - 1, duration_ns, pending.envelope.trace
+        )
     if pending.answer is not None:
         pending.answer(Outcome(reply, duration_ns))
     elif client is not None and not client.is_closed:
@@ -47,7 +49,12 @@ def _count_stream(state: NodeState, pending: PendingRequest, reply: ReplyFrame) 
     is_unresumed = pending.stream is None and pending.flow.service.startswith(PARTS)
     if not (reply.code == INTERRUPTED.code or is_unresumed or pending.bounces(reply)):
         service, latency_ns = service_of(pending.flow.service), pending.latency_ns(state.now_ns)
-        count_call(state, service, reply.code, len(reply.path) - 1, latency_ns, pending.envelope.trace)
+        count_call(state, service, _counted_code(reply), len(reply.path) - 1, latency_ns, pending.envelope.trace)
+
+
+def _counted_code(reply: ReplyFrame) -> str:
+    """A declared error counts as a success, so that it raises no alert."""
+    return reply.code if reply.code and reply.effective_code else ""
 
 
 def count_call(state: NodeState, service: str, code: str, hops: int, latency_ns: int, trace: str = "") -> None:

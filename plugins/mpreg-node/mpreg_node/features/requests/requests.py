@@ -626,6 +626,7 @@ class Requests(Feature):
             if reply.code not in ROUTE_ERRORS:
                 self._hold_policy.on_served(flow)
             is_logged = not (pending.bounces(reply) or reply.code == INTERRUPTED.code or reply.shed == "busy")
+            is_logged = is_logged and bool(reply.effective_code or trace[-1:] in SAMPLED)
         else:
             if reply.spilled or pending.search.spillover is not None:
                 reply = self._count_shed(pending, reply)
