@@ -318,6 +318,10 @@ class ChangedValueWarning(InvalidInputError, UserWarning):
     """The class of a key's value, a message or a job would read its JSON as another value.
 
     It is a warning, because the receivers may want only the JSON. If a filter makes it an error, nothing was sent.
+
+    Example::
+
+        warnings.simplefilter("error", ChangedValueWarning)
     """
 
 

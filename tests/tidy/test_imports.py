@@ -64,7 +64,7 @@ IMPURE_LAYERS = (
     below("mpreg_core", "sockets durable_files"),
     below("mpreg_client", "catalog compat flow_control"),
     below("mpreg_client", "keys runtime"),
-    below("mpreg_client", "locks messages middleware"),
+    below("mpreg_client", "interfaces locks messages middleware"),
     below("mpreg_client", "connection parts queues"),
     below("mpreg_client", "bodies streams"),
     below("mpreg_client", "calls"),

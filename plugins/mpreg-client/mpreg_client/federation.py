@@ -2,11 +2,11 @@
 
 import os
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from functools import cached_property, partial
 from math import inf
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, Unpack, overload
 
 import anyio
 
@@ -37,6 +37,13 @@ if TYPE_CHECKING:
     from mpreg_client.queues.queue import Queue, QueueChannel
     from mpreg_client.streams.caller import Stream
 
+
+P = ParamSpec("P")
+R = TypeVar("R")
+S = TypeVar("S")
+
+WITHDRAW_S = 1.0
+"""Time in which a `serve_all` that has failed waits for the withdrawal of a service."""
 
 PLACES_MAX = 1_000
 """Most permits of a semaphore, and most parties of a barrier."""
@@ -199,6 +206,97 @@ class Federation(MessagesApi, ABC):
         routing: RequestOptions = {"target": target, "tags": tags, "key": key, "idempotent": idempotent}
         routing |= {"priority": priority, "wait_for_ready": wait_for_ready}
         return Stream(self, self._middleware, StreamCall(service, payload, item, timeout, headers, routing))
+
+    # interfaces
+
+    async def serve_all(
+        self,
+        interface: Any,
+        implementation: object,
+        *,
+        name: str = "",
+        concurrency: int | None = None,
+        tags: Mapping[str, str] | None = None,
+    ) -> list[str]:
+        """Serve each public method of an interface as the service `NAME.METHOD`. If one fails, none stays served.
+
+        :param interface: a `Protocol` or a class. Its annotations are the types of the arguments and the replies.
+        :param implementation: an object with those methods.
+        :param name: the first part of the services' names. The default is the interface's name in snake case.
+        :param concurrency: as in `serve`, for each method.
+        :param tags: as in `serve`.
+        :returns: the names of the services.
+        :raises InvalidInputError: the object does not implement the interface, or a type cannot be validated.
+
+        Example::
+
+            class Adder:
+                async def add(self, a: int, b: int) -> int:
+                    return a + b
+
+            assert await client.serve_all(Adder, Adder()) == ["adder.add"]
+            assert await client.request("adder.add", {"a": 1, "b": 2}, reply=int) == 3
+        """
+        from mpreg_client.interfaces.server import handlers_of  # most programs need none
+
+        handlers = handlers_of(interface, implementation, name, is_blocking=False)
+        async with AsyncExitStack() as undo:
+            for service, handler in handlers.items():
+                await self.serve(service, handler, concurrency=concurrency, tags=tags)
+                undo.push_async_callback(self._withdraw, service)
+            undo.pop_all()
+        return list(handlers)
+
+    async def _withdraw(self, service: str) -> None:
+        with anyio.move_on_after(WITHDRAW_S, shield=True), suppress(MpregError):
+            await self.stop_serving(service)
+
+    @overload
+    def stub(self, interface: TypeForm[S], *, name: str = "", **options: Unpack[RequestOptions]) -> S: ...  # type: ignore[overload-overlap]
+
+    @overload
+    def stub(  # type: ignore[overload-overlap]
+        self,
+        interface: Callable[Concatenate[Any, P], AsyncIterator[R] | Iterator[R]],
+        *,
+        name: str = "",
+        **options: Unpack[RequestOptions],
+    ) -> "Callable[P, Stream[R]]": ...
+
+    @overload
+    def stub(
+        self,
+        interface: Callable[Concatenate[Any, P], Awaitable[R]],
+        *,
+        name: str = "",
+        **options: Unpack[RequestOptions],
+    ) -> Callable[P, Coroutine[Any, Any, R]]: ...
+
+    @overload
+    def stub(
+        self, interface: Callable[Concatenate[Any, P], R], *, name: str = "", **options: Unpack[RequestOptions]
+    ) -> Callable[P, Coroutine[Any, Any, R]]: ...
+
+    def stub(self, interface: Any, *, name: str = "", **options: Unpack[RequestOptions]) -> Any:
+        """Return an object whose methods call the services of an interface. This sends nothing.
+
+        :param interface: a `Protocol` or a class. For one method, such as `Billing.total`, the result is a function,
+            which type checkers know to be async or blocking as this client is.
+        :param name: as in `serve_all`.
+        :param options: those of `request`, for each call. A stream takes those that `stream` has.
+        :returns: the stub. Its calls raise the errors of `request`.
+        :raises InvalidInputError: a type of the interface cannot be validated.
+
+        Example::
+
+            class Billing(Protocol):
+                async def total(self, *, items: list[int]) -> int: ...
+
+            assert await client.stub(Billing, idempotent=True).total(items=[1, 2]) == 3
+        """
+        from mpreg_client.interfaces.stubs import make_stub
+
+        return make_stub(self, interface, name, options)
 
     # services
 

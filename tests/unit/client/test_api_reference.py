@@ -2,12 +2,15 @@
 
 import ast
 import inspect
+import warnings
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 from runpy import run_path
 from types import SimpleNamespace
+from typing import Protocol
 
 import anyio
 import pytest
@@ -80,7 +83,7 @@ def anyio_backend():
 @pytest.mark.anyio
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("is_blocking", [False, True], ids=["async", "blocking"])
-async def test_the_examples_run(node, files, tmp_path, monkeypatch, is_blocking):
+async def test_the_examples_run(node, files, tmp_path, monkeypatch, own_hooks, is_blocking):
     monkeypatch.chdir(tmp_path)
     Path("hub.yaml").write_text(HUB)
     Path("ca.pem").write_bytes(Path(files.ca).read_bytes())
@@ -89,7 +92,8 @@ async def test_the_examples_run(node, files, tmp_path, monkeypatch, is_blocking)
         each.__name__: each
         for each in (AsyncIterator, Iterator, contextmanager, Check, Node, StateChanged, ThreadPoolExecutor)
     }
-    names |= {"anyio": anyio, "load_config": load_config, "sync": sync}
+    names |= {"anyio": anyio, "load_config": load_config, "sync": sync, "warnings": warnings}
+    names |= {"dataclass": dataclass, "Protocol": Protocol, "__name__": "builtins"}
 
     async def total(request):
         return sum(request.payload["items"])

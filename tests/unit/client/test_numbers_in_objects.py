@@ -63,4 +63,4 @@ def test_none_and_bytes_and_ready_json_are_sent():
 
 
 def test_a_pydantic_model_may_say_that_it_writes_such_numbers_as_texts():
-    assert encode_payload(AsText(x=nan)) == b'{"x":"NaN","note":null}'
+    assert encode_payload(AsText(x=nan, note=None)) == b'{"x":"NaN","note":null}'

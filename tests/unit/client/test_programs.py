@@ -14,7 +14,7 @@ from mpreg_client import Client
 
 ROOT = Path(__file__).parents[3]
 PROGRAMS = {path.name: path for path in (ROOT / "tests/programs").glob("*.py")}
-PAGES = "".join((ROOT / f"docs/{name}.md").read_text() for name in ("client", "state"))
+PAGES = "".join((ROOT / f"docs/{name}.md").read_text() for name in ("client", "state", "typed-services"))
 NOT_SHOWN = {"billing.py", "loading.py", "test_report.py", "test_start.py"}
 """The pages have only an excerpt of these, or point to them."""
 
@@ -147,3 +147,19 @@ async def test_a_program_runs_a_node(tmp_path, capsys):
     config.write_text(f"node: {{id: w, region: eu, hub_tier: local}}\nnetwork: {{listen_host: 127.0.0.1, {ports}}}\n")
     await main_of("warehouse.py")(str(config))
     assert capsys.readouterr().out == "3 w\n"
+
+
+async def test_a_program_serves_an_interface_and_gets_its_error(node, capsys):
+    hub = node("hub", "local", "us")
+    async with hub:
+        await main_of("stock.py")(port_of(hub))
+    assert capsys.readouterr().out == "['tea'] 2\nonly 2\n"
+
+
+@pytest.mark.slow
+async def test_a_program_sends_an_array(node, capsys, own_hooks):
+    pytest.importorskip("numpy")
+    hub = node("hub", "local", "us")
+    async with hub:
+        await main_of("arrays.py")(port_of(hub))
+    assert capsys.readouterr().out == "(3, 2) float32\n"

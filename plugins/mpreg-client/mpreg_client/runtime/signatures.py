@@ -47,6 +47,11 @@ def is_streaming(handler: object) -> bool:
     return has_yield and not inspect.iscoroutinefunction(handler)
 
 
+def is_async(handler: object) -> bool:
+    """True for an `async def`, perhaps below decorators."""
+    return _is_async(handler) or _is_async(_innermost(handler))
+
+
 def _is_async(function: object) -> bool:
     return inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
 

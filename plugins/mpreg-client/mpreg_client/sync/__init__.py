@@ -4,7 +4,7 @@ import signal
 import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, ExitStack, contextmanager, nullcontext
 from functools import partial, update_wrapper, wraps
 from inspect import getdoc, unwrap
 from operator import attrgetter
@@ -26,6 +26,8 @@ from typing import (
 
 from mpreg_client.client import Client as AsyncClient
 from mpreg_client.federation import LEADERS, LOCKS, once
+from mpreg_client.interfaces.server import handlers_of
+from mpreg_client.interfaces.stubs import make_stub
 from mpreg_client.keys.hub_keys import HubKeys
 from mpreg_client.keys.prefix_watch import PrefixWatch as AsyncPrefixWatch
 from mpreg_client.keys.watch import Watch as AsyncWatch
@@ -53,6 +55,7 @@ from mpreg_core.errors import InvalidInputError, LeaseLostError
 
 P = ParamSpec("P")
 R = TypeVar("R")
+S = TypeVar("S")
 V = TypeVar("V")
 _Outcome: TypeAlias = Payload | Iterator[Payload]
 
@@ -224,6 +227,54 @@ class Client(_Blocking):
         offer = Offer(0, service, True, concurrency or default_threads(), concurrency is None, tags_of(tags))
         handle = self._thread.adapt(handler)
         self._thread.run(lambda client: client._serve(offer, handle, timeout))
+
+    def serve_all(
+        self,
+        interface: Any,
+        implementation: object,
+        *,
+        name: str = "",
+        concurrency: int | None = None,
+        tags: Mapping[str, str] | None = None,
+    ) -> list[str]:
+        """Serve each public method of an interface. Those of the implementation are plain functions, as in `serve`."""
+        handlers = handlers_of(interface, implementation, name, is_blocking=True)
+        with ExitStack() as undo:
+            for service, handler in handlers.items():
+                self.serve(service, handler, concurrency=concurrency, tags=tags)
+                undo.callback(self._thread.run, partial(AsyncClient._withdraw, service=service))
+            undo.pop_all()
+        return list(handlers)
+
+    @overload
+    def stub(self, interface: TypeForm[S], *, name: str = "", **options: Unpack[RequestOptions]) -> S: ...  # type: ignore[overload-overlap]
+
+    @overload
+    def stub(
+        self,
+        interface: Callable[Concatenate[Any, P], AsyncIterator[R] | Iterator[R]],
+        *,
+        name: str = "",
+        **options: Unpack[RequestOptions],
+    ) -> "Callable[P, Stream[R]]": ...
+
+    @overload
+    def stub(
+        self,
+        interface: Callable[Concatenate[Any, P], Awaitable[R]],
+        *,
+        name: str = "",
+        **options: Unpack[RequestOptions],
+    ) -> Callable[P, R]: ...
+
+    @overload
+    def stub(
+        self, interface: Callable[Concatenate[Any, P], R], *, name: str = "", **options: Unpack[RequestOptions]
+    ) -> Callable[P, R]: ...
+
+    def stub(self, interface: Any, *, name: str = "", **options: Unpack[RequestOptions]) -> Any:
+        """Return an object whose methods call the services of an interface, and block. This does not connect."""
+        return make_stub(self, interface, name, options)
 
     def add_middleware(self, middleware: Middleware) -> None:
         """Wrap each request, message and job that this program sends or handles. This does not connect.

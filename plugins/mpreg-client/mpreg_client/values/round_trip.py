@@ -30,6 +30,7 @@ from mpreg_client.values.annotations import (
 )
 from mpreg_client.values.decoding import read
 from mpreg_client.values.encoding import NOT_ENCODED, check_plain, encode_json
+from mpreg_client.values.hooks import hooks_of
 from mpreg_client.values.marks import Change
 from mpreg_client.values.models import (
     extras_of,
@@ -57,10 +58,26 @@ def find_change(objects: Iterable[Any], *, must_read: bool = False) -> Change | 
     return None
 
 
-def warn_of_change(objects: Iterable[Any]) -> None:
+def warn_of_change(objects: list[Any]) -> None:
     """For keys, messages and jobs, whose receivers cannot tell the sender. They may want only the JSON."""
     if change := find_change(objects, must_read=True):
+        check_plain(objects, True, [])  # NaN is an error, whatever the filters are
         warnings.warn(ChangedValueWarning(str(change)), stacklevel=1)
+
+
+def change_as(value: Any, kind: Any, name: str) -> Change | None:
+    """Return how a value would change at a receiver that reads it as a type. `name` stands for it in the text."""
+    if kind is Any or class_of(type(value)) in alternatives(kind) or hooks_of(type(value)) or _keeps_values(kind):
+        return None
+    with suppress(*NOT_ENCODED):  # the sender or the receiver reports that
+        if how := _difference(value, read(msgspec.json.decode(text := encode_json(value)), kind, text), name):
+            return Change(name, how.removeprefix(name))
+    return None
+
+
+def _keeps_values(kind: Any) -> bool:
+    classes = _nested(list[kind])
+    return classes is not None and not any(map(type.__subclasses__, classes))
 
 
 @lru_cache(TYPES_CACHED)
@@ -148,8 +165,7 @@ def _difference_in_fields(sent: Any, got: Any, path: str) -> str:
 
 def _is_converted(sent: Any, got: Any, kind: Any) -> bool:
     """True if a value only takes the type that its field declares, as a tuple does in a `list[int]`."""
-    classes = _nested(list[kind])
-    return classes is not None and not any(map(type.__subclasses__, classes)) and _has_same_json(sent, got)
+    return _keeps_values(kind) and _has_same_json(sent, got)
 
 
 def _is_equivalent(sent: Any, got: Any) -> bool:

@@ -336,7 +336,7 @@ def to_json(value: object, *, from_program: bool = False) -> Json:
             return cast("Json", msgspec.to_builtins(value, builtin_types=_BYTES, enc_hook=plain_other))
         objects: list[object] = []
         check_plain(value, False, objects)
-        data: Json = msgspec.to_builtins(value, enc_hook=plain_other)
+        data: Json = msgspec.to_builtins(value, str_keys=True, enc_hook=plain_other)
         if objects:
             warn_of_change(objects)
     except NOT_ENCODED as error:

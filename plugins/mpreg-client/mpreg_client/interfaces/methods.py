@@ -1,0 +1,130 @@
+"""The methods of an interface: the name of each one's service, and the payload that carries its arguments."""
+
+import inspect
+import re
+from collections import abc
+from collections.abc import Callable, Mapping
+from copy import deepcopy
+from functools import partial
+from typing import Any, get_args, get_origin, get_type_hints
+
+import msgspec
+
+from mpreg_client.runtime.signatures import is_streaming
+from mpreg_client.values.annotations import alternatives, bindings_of, by_type, class_of, substituted
+from mpreg_client.values.round_trip import change_as
+from mpreg_client.values.typed import check_type
+from mpreg_core.api.messages import Request, Response
+from mpreg_core.errors import InvalidInputError
+
+_STREAMS = (abc.AsyncIterator, abc.AsyncIterable, abc.AsyncGenerator, abc.Iterator, abc.Generator)
+_WORD_BOUNDARY = re.compile(r"(?<=[a-z0-9])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])")
+
+
+class Method:
+    """One method. `takes` is the type of its payload, and `gives` that of its reply or of each item.
+
+    A single positional parameter is the payload itself. Any other parameters are the members of an object.
+    """
+
+    def __init__(self, function: Callable[..., Any], bindings: Mapping[Any, Any]) -> None:
+        self.where = function.__qualname__.rpartition("<locals>.")[2]
+        try:
+            hints = get_type_hints(function, include_extras=True)
+        except (NameError, AttributeError, TypeError) as error:
+            message = f"expected types that can be read now: {error}; import them outside of `if TYPE_CHECKING`"
+            raise InvalidInputError(message, where=self.where) from None
+        kinds = {name: substituted(it, bindings) for name, it in hints.items()}
+        parameters = list(inspect.signature(function).parameters.values())[1:]
+        self.signature = inspect.Signature([it.replace(annotation=kinds.get(it.name, Any)) for it in parameters])
+        self._parameters = list(self.signature.parameters.values())
+        self._is_bare = len(parameters) == 1 and parameters[0].kind is not inspect.Parameter.KEYWORD_ONLY
+        self.takes = self._payload_type(function.__name__)
+        gives = kinds.get("return", Any)
+        self.is_stream = class_of(gives) in _STREAMS or is_streaming(function)
+        self.gives = (*get_args(gives), Any)[0] if self.is_stream else Any if gives is Response else gives
+        try:
+            check_type(self.takes)
+            check_type(self.gives)
+        except InvalidInputError as error:
+            raise InvalidInputError(error.message, where=self.where) from None
+
+    def _payload_type(self, name: str) -> Any:
+        for it in self._parameters:
+            if it.kind in (it.VAR_POSITIONAL, it.VAR_KEYWORD):
+                raise InvalidInputError(f"expected named parameters, got {it}; take a list or a dict", where=self.where)
+            if Request in alternatives(it.annotation):
+                message = (
+                    f"expected only the caller's arguments, got a Request as {it.name!r}; call `current_request()`"
+                )
+                raise InvalidInputError(message, where=self.where)
+        if self._is_bare:
+            return self._parameters[0].annotation
+        fields: list[Any] = [
+            (it.name, it.annotation)
+            if it.default is it.empty
+            else (it.name, it.annotation, msgspec.field(default_factory=partial(deepcopy, it.default)))
+            for it in self._parameters
+        ]
+        return msgspec.defstruct(name, fields, kw_only=True) if fields else Any
+
+    def payload_of(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Return the payload of a call. Raises `InvalidInputError`."""
+        if self._is_bare and len(args) == 1 and not kwargs:
+            return self.checked(args[0], self.takes, self._parameters[0].name)
+        try:
+            bound = self.signature.bind(*args, **kwargs)
+        except TypeError as error:
+            raise InvalidInputError(f"{self.where}{self.signature}: {error}") from None
+        bound.apply_defaults()
+        if self._is_bare:
+            return self.payload_of(bound.args, {})
+        return self.takes(**bound.arguments) if self._parameters else {}
+
+    def call(self, implementation: Callable[..., Any], payload: Any) -> Any:
+        """Call an implementation with the arguments in a payload."""
+        if self._is_bare:
+            return implementation(payload)
+        return self.apply(implementation, {it.name: getattr(payload, it.name) for it in self._parameters})
+
+    def apply(self, function: Callable[..., Any], arguments: dict[str, Any]) -> Any:
+        """Call a function with an argument for each parameter: by its name only if it is keyword-only."""
+        positional = [arguments.pop(it.name) for it in self._parameters if it.kind is not it.KEYWORD_ONLY]
+        return function(*positional, **arguments)
+
+    def checked(self, value: Any, kind: Any, name: str) -> Any:
+        """Return a value. Raises `InvalidInputError` if the other side would read it as another."""
+        if type(value) is not kind and (change := change_as(value, kind, name)):
+            raise InvalidInputError(str(change), where=self.where)
+        return value
+
+
+@by_type
+def methods_of(interface: Any) -> dict[str, Method]:
+    """Return the public methods of a class, or the one that is given, by name. Raises `InvalidInputError`."""
+    if inspect.isfunction(interface) and _owner(interface):
+        return {interface.__name__: Method(interface, {})}
+    cls = get_origin(interface) or interface
+    if not isinstance(cls, type):
+        raise InvalidInputError(f"expected a Protocol or a class as the interface, got {interface!r:.80}")
+    members = {name: (it, base) for base in reversed(cls.__mro__) for name, it in vars(base).items()}
+    bindings = bindings_of(interface)
+    found = {
+        name: Method(it, bindings.get(base, {}))
+        for name, (it, base) in members.items()
+        if inspect.isfunction(it) and not name.startswith("_")
+    }
+    if not found:
+        raise InvalidInputError(f"expected an interface with public methods, got {cls.__name__}, which has none")
+    return found
+
+
+@by_type
+def default_name(interface: Any) -> str:
+    """Return `order_book` for the class `OrderBook`, and for each of its methods."""
+    name = _owner(interface) if inspect.isfunction(interface) else class_of(interface).__name__
+    return _WORD_BOUNDARY.sub("_", name).lower()
+
+
+def _owner(method: Callable[..., Any]) -> str:
+    return method.__qualname__.rpartition("<locals>.")[2].rpartition(".")[0].rpartition(".")[2]
