@@ -1,0 +1,157 @@
+"""Interfaces and their stubs."""
+
+import shutil
+import subprocess
+import sys
+from collections.abc import AsyncIterator
+from datetime import date
+from pathlib import Path
+from typing import Any, Generic, Protocol, TypeVar
+
+import anyio
+import pytest
+from real_nodes import port_of
+
+from mpreg_client import Client, HandlerError, InvalidInputError, Request, current_request, sync, with_options
+from mpreg_client.interfaces.server import handlers_of
+
+pytestmark = pytest.mark.anyio
+
+T = TypeVar("T")
+DAY = date(2027, 1, 1)
+
+
+class HTTPDiary(Protocol):
+    async def write(self, day: date, photo: bytes = b"\xff", *, name: str = "") -> tuple[date, bytes, str]: ...
+
+    async def headers(self) -> dict[str, Any]: ...
+
+    def days(self, count: int = 2) -> AsyncIterator[date]: ...
+
+
+class BlockingDiary:
+    def write(self, day, photo, *, name):
+        return day, photo, name
+
+    def headers(self):
+        return dict(current_request().headers) or {"today": DAY}
+
+    def days(self, count):
+        yield from [DAY] * count * len(current_request().headers)
+
+
+class Diary:
+    async def write(self, day, photo, *, name):
+        return day, photo, name
+
+    async def headers(self):
+        return BlockingDiary().headers()
+
+    async def days(self, count):
+        for day in BlockingDiary().days(count):
+            yield day
+
+
+async def use(caller):
+    diary = caller.stub(HTTPDiary, headers={"a": "1"}, idempotent=True, hedge=9)
+    assert await diary.write(DAY, name="ada") == (DAY, b"\xff", "ada")
+    assert await with_options(diary, headers={"b": "2"}).headers() == {"a": "1", "b": "2"}
+    assert [it async for it in diary.days()] == [DAY, DAY]
+    assert (await caller.request("http_diary.write", {"day": "2027-01-01"})).payload == ["2027-01-01", "/w==", ""]
+    with pytest.raises(HandlerError, match=r"the reply\.today is of type date"):
+        await caller.stub(HTTPDiary.headers)()
+    with pytest.raises(InvalidInputError, match="missing a required argument: 'day'"):
+        await diary.write()
+    with pytest.raises(AttributeError, match="did you mean 'write'"):
+        await diary.wirte(DAY)
+
+
+@pytest.mark.slow
+async def test_a_client_and_a_node_serve_and_call_an_interface(node):
+    hub = node("hub", "local", "us")
+    async with hub as running, Client(port_of(hub)) as client:
+        for server, caller in ((client, running), (running, client)):
+            services = await server.serve_all(HTTPDiary, Diary())
+            await use(caller)
+            for service in services:
+                await server.stop_serving(service)
+
+
+@pytest.mark.slow
+async def test_a_blocking_client_does_both_with_the_same_interface(node):
+    def block():
+        with sync.Client(port_of(hub)) as client:
+            client.serve_all(HTTPDiary, BlockingDiary())
+            assert client.stub(HTTPDiary).write(DAY, b"") == (DAY, b"", "")
+            assert list(client.stub(HTTPDiary.days, headers={"a": "1"})(1)) == [DAY]
+            anyio.from_thread.run(use, running)
+
+    hub = node("hub", "local", "us")
+    async with hub as running:
+        await anyio.to_thread.run_sync(block)
+
+
+class Store(Generic[T]):
+    async def echo(self, value: T) -> T:
+        return value
+
+
+class Days(Store[date]):
+    pass
+
+
+@pytest.mark.slow
+async def test_a_base_gives_its_methods_and_a_failure_leaves_none_served(node):
+    broken = type("Broken", (Days,), {"x" * 300: Days.echo})
+    async with node("hub", "local", "us") as hub:
+        with pytest.raises(InvalidInputError):
+            await hub.serve_all(broken, broken())
+        await hub.serve_all(Days, Days())
+        assert await hub.stub(Days).echo(DAY) == DAY
+        assert [it.name for it in await hub.services() if it.instances] == ["days.echo"]
+
+
+class Forgetful(HTTPDiary):
+    pass
+
+
+class Narrow(Diary):
+    async def write(self, day):
+        pass
+
+
+class Whole(Diary):
+    async def days(self, count):
+        return []
+
+
+class Curious:
+    async def who(self, request: Request):
+        pass
+
+
+@pytest.mark.parametrize(
+    ("interface", "implementation", "says"),
+    [
+        (HTTPDiary, Forgetful(), "expected an implementation of HTTPDiary.write"),
+        (HTTPDiary, Narrow(), "expected the parameters of HTTPDiary.write"),
+        (HTTPDiary, Whole(), "`yield` its items"),
+        (HTTPDiary, BlockingDiary(), "expected `async def`"),
+        (HTTPDiary, Diary, "make an instance"),
+        (Diary(), HTTPDiary, "expected a Protocol or a class"),
+        (Curious, Curious(), "current_request"),
+    ],
+)
+def test_a_wrong_implementation_is_refused_before_anything_is_served(interface, implementation, says):
+    with pytest.raises(InvalidInputError, match=says):
+        handlers_of(interface, implementation, "", is_blocking=False)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(180)
+@pytest.mark.skipif(not shutil.which("node"), reason="needs node")
+def test_pyright_reports_the_mistakes_that_mypy_does():
+    script = Path(pytest.importorskip("pyright").__file__).parent / "dist/index.js"
+    command = ["node", script, "--pythonpath", sys.executable, Path(__file__).parents[2] / "typing/interfaces.py"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
