@@ -80,7 +80,7 @@ class Request(Struct, frozen=True, dict=True):
     def is_caller_gone(self) -> bool:
         """True once nobody waits for this handler. A thread cannot be cancelled, so it reads this between its steps.
 
-        The deadline has passed, the caller has cancelled or died, a hedge has won elsewhere, or the call has ended.
+        The deadline has passed, the caller has cancelled or died, or the call has ended.
         """
         call = vars(self).get("call")
         return call is not None and bool(call.is_caller_gone)

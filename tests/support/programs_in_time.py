@@ -52,6 +52,7 @@ class SimDriver:
     def __init__(self, world: Any, node: str, waiting: list[Any]) -> None:
         self._world, self._sim, self._waiting = world, world.nodes[node], waiting
         self.core = self._sim.core
+        self.own_loop = SimpleNamespace(check=lambda: None)
 
     @contextmanager
     def step(self) -> Any:
@@ -61,7 +62,7 @@ class SimDriver:
         finally:
             self._world._do(self._sim, self.core.finish())
 
-    async def perform(self, command: Any) -> Any:
+    async def perform(self, command: Any, is_local: bool = False) -> Any:
         waiter = asyncio.get_running_loop().create_future()
         with self.step() as core:
             command(core, lambda result: waiter.done() or waiter.set_result(result))

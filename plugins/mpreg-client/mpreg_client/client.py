@@ -209,7 +209,7 @@ class Client(Federation):
         self._registered = ClientRegistrations()
         self._entered: HubConnection | None = None  # it knows the event loop
         self._order = WriteOrder(lambda: self._attached.clock.now_ms())
-        self._outgoing = ClientWrites(self.name)
+        self._outgoing = ClientWrites(self.name, self._check_loop)
         self._exit = Teardown()
 
     @property
@@ -672,18 +672,12 @@ class Client(Federation):
     @property
     def state(self) -> HubKeys:
         return HubKeys(
-            self._ask,
-            lambda: self._default_scope,
-            self._order,
-            lambda ms: self._attached.clock.set(ms),
-            self._outgoing,
-            self._check_loop,
+            self._ask, lambda: self._default_scope, self._order, lambda ms: self._attached.clock.set(ms), self._outgoing
         )
 
     async def propose(self, key: str, value: Value, *, scope: Scope = DEFAULT_SCOPE, timeout: float = 10.0) -> Decision:
         value = calls.to_json(value, from_program=True)
         check_timeout(timeout)
-        self._check_loop()
         if scope is DEFAULT_SCOPE:
             scope = self._default_scope
 
@@ -929,7 +923,7 @@ def _checked(call: msgspec.Struct) -> Json:
     """Return a call as JSON. Raises `InvalidInputError` for a wrong argument, before anything is sent."""
     for name, known in _CHOICES.items():
         given = getattr(call, name, None)
-        if given is not None:
+        if given is not None and given not in known:
             check_choice(name, given, known)
     made = calls.to_json(call)
     try:

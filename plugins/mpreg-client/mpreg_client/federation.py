@@ -661,7 +661,10 @@ class Federation(MessagesApi, ABC):
     def _queue_channel(self) -> "QueueChannel":
         from mpreg_client.queues.queue import QueueChannel
 
-        return QueueChannel(self.request, self._loops, self._middleware)
+        return QueueChannel(self.request, self._loops, self._middleware, self._check_loop)
+
+    def _check_loop(self) -> None:
+        """Raise `InvalidInputError` if the caller runs in another event loop than this client or node."""
 
     @cached_property
     def _loops(self) -> Loops:

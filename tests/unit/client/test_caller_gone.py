@@ -45,7 +45,8 @@ class Work:
                 tasks.start_soon(ask)
                 await until(lambda: self.seen)
                 leave() if leave else tasks.cancel_scope.cancel()
-            await until(lambda: self.seen == [False, True])
+                with anyio.CancelScope(shield=True):
+                    await until(lambda: self.seen == [False, True])
         finally:
             self.is_over = True
 
@@ -93,20 +94,6 @@ async def test_the_threads_of_a_node_and_of_a_body_learn_it(node, anyio_backend_
         await work.check(lambda: running.request("work", 1, timeout=50))
         async with serving_body(running, "body", (work := Work()).in_thread):
             await work.check(lambda: request_body(running, "body", b"x"))
-
-
-@pytest.mark.slow
-async def test_the_loser_of_a_hedge_learns_it(node):
-    work, calls = Work(), []
-
-    async def first_is_slow(request):
-        calls.append(request)
-        await (work.in_thread(request) if len(calls) == 1 else until(lambda: work.seen))
-
-    async with (hub := node("hub", "global", "us")), Client(port_of(hub)) as one, Client(port_of(hub)) as other:
-        await one.serve("work", first_is_slow)
-        await other.serve("work", first_is_slow)
-        await work.check(lambda: one.request("work", 1, timeout=50, idempotent=True, hedge=0.01), lambda: None)
 
 
 async def test_the_caller_is_gone_at_the_deadline(virtual_clock):

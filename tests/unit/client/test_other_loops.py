@@ -1,6 +1,7 @@
 """A call from another event loop is refused before it sends or changes anything."""
 
 import contextvars
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import anyio
@@ -120,3 +121,33 @@ async def test_another_loop_can_read_an_open_subscription(node):
         await until(lambda: seen)
         await client.publish("a", 1)
         await until(lambda: seen == ["waiting", 1], 5)
+
+
+@pytest.mark.slow
+async def test_a_node_with_a_disk_refuses_writes(node):
+    async with node("hub", "global", "us", durable=True) as running:
+        for call in WRITES:
+            await refused(partial(call, running))
+        assert not await running.state.scan("k")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("anyio_backend", ["asyncio"])
+async def test_a_node_in_memory_refuses_only_what_needs_its_peers(node):
+    async with (hub := node("hub", "global", "us")) as running, node("below", "regional", "us", above=hub):
+        await until(lambda: any(it.member.id == "below" for it in running.members()))
+        with ThreadPoolExecutor() as threads:  # the node's loop stands still meanwhile
+            threads.submit(anyio.run, running.state.put, "k", 1).result()
+        await refused(partial(running.propose, "p", 1))
+
+
+@pytest.mark.slow
+async def test_a_refused_worker_keeps_its_jobs(node):
+    async with (hub := node("hub", "global", "us")), Client(port_of(hub)) as client:
+        await client.queue("mail").put(1, 2)
+        async with client.queue("mail").work(ahead=2) as jobs:
+            job = await anext(jobs)
+            for call in (job.ack, job.nak, job.extend):
+                await refused(call)
+            await job.ack()
+            await (await anext(jobs)).ack()

@@ -28,8 +28,8 @@ class OutgoingWrites:
     So the writes for a pool that has lost its quorum hold up no others.
     """
 
-    def __init__(self, sender: str) -> None:
-        self._sender = sender
+    def __init__(self, sender: str, check_loop: Callable[[], None] = lambda: None) -> None:
+        self._sender, self._check_loop = sender, check_loop
         self._windows = defaultdict[Hashable, ByteWindow[object]](lambda: ByteWindow(self._bytes_min))
         self._turns: dict[object, anyio.Event] = {}  # of the writes that wait
 
@@ -65,6 +65,7 @@ class OutgoingWrites:
         timeout_s: float,
         write: Callable[[float], Awaitable[T]],
     ) -> T:
+        self._check_loop()  # other writes would wait for this one
         ticket = object()
         try:
             if not window.enter(time.monotonic_ns(), ticket, key, size):
@@ -101,8 +102,8 @@ class ClientWrites(OutgoingWrites):
     A smaller window would make an import take more syncs, and fail on a slow disk.
     """
 
-    def __init__(self, sender: str) -> None:
-        super().__init__(sender)
+    def __init__(self, sender: str, check_loop: Callable[[], None] = lambda: None) -> None:
+        super().__init__(sender, check_loop)
         self._renewal_s = self._leased_until = 0.0  # of the shortest lease
 
     def on_lease(self, renewal_s: float) -> None:

@@ -49,9 +49,7 @@ class HubKeys(KeyValueBase):
         order: WriteOrder | None = None,
         on_time: Callable[[int], None] = lambda wall_ms: None,
         outgoing: ClientWrites | None = None,
-        check_loop: Callable[[], None] = lambda: None,
     ) -> None:
-        self._check_loop = check_loop
         self._outgoing = outgoing or ClientWrites("")
         self._order = order or WriteOrder(lambda: 0)
         self._on_time = on_time
@@ -98,7 +96,6 @@ class HubKeys(KeyValueBase):
     ) -> T:
         """Send a write in order with this client's other writes of the key. A large `value` waits for its turn."""
         check_timeout(timeout)
-        self._check_loop()
         if call.scope is DEFAULT_SCOPE:
             call.scope = self._default_scope()
         if type(call.key) is not str or type(call.scope) is not str:

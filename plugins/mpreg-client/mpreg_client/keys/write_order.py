@@ -12,9 +12,8 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, TypeVar
 
-import anyio
-
 from mpreg_client.compat.hubs import lacks_field
+from mpreg_client.runtime.timers import loop_clock
 from mpreg_client.wire.services import Window
 from mpreg_client.wire.windows import STAMPS_PER_MS, LateWriteError
 from mpreg_core.api.state import Scope
@@ -73,7 +72,8 @@ class WriteOrder:
         self, scope: Scope, key: str, timeout_s: float, send: Callable[[Window | None, float], Awaitable[T]]
     ) -> T:
         """Call `send` with a window and the time that is left, until it does not raise `LateWriteError`."""
-        begun, left_s, width_ms, ahead = anyio.current_time(), timeout_s, WINDOW_MS, 0
+        now_s = loop_clock()
+        begun, left_s, width_ms, ahead = now_s(), timeout_s, WINDOW_MS, 0
         while now_ms := self._now_ms():
             self._sweep(now_ms)
             floor = self._floors.get((scope, key))
@@ -93,7 +93,7 @@ class WriteOrder:
             except BaseException:  # cancelled
                 self.note(scope, key, until, IN_DOUBT_MS)
                 raise
-            left_s = timeout_s - (anyio.current_time() - begun)
+            left_s = timeout_s - (now_s() - begun)
             if left_s <= 0:
                 message = f"the write was delayed beyond its timeout of {timeout_s:g} s: nothing was written"
                 raise RequestTimeoutError(message, where=key, definite=True)

@@ -149,7 +149,9 @@ class QueueChannel:
         request: Callable[..., Awaitable[Any]],
         loops: Loops | None = None,
         middleware: MiddlewareChain | None = None,
+        check_loop: Callable[[], None] = lambda: None,
     ) -> None:
+        self.check_loop = check_loop
         self.middleware = middleware or MiddlewareChain()
         self._request = request
         self._returns_in_flight = 0
@@ -177,6 +179,7 @@ class QueueChannel:
 
     async def put(self, queue: str, scope: Scope, jobs: Sequence[NewJob], identity: Principal | None = None) -> None:
         """Enqueue jobs, in one call with those of concurrent tasks."""
+        self.check_loop()
         for number, part in enumerate(_parts(queue, scope, jobs)):
             try:
                 await self.together.add((wire.put_for(part), queue, scope, identity), part, sum(map(_size, part)))
@@ -512,6 +515,7 @@ class Job(Generic[T]):
     async def _settle(self, free_ms: int, reason: str = "") -> None:
         """Send an ack or a nak, also if the caller is cancelled meanwhile."""
         end = End(self.given.id, self.given.attempt, free_ms, may_fail=True, reason=reason)
+        self._channel.check_loop()
         self._is_reported = True
         self._channel.unsettled.remove(self)
         try:
@@ -585,6 +589,8 @@ class Jobs(Source[Job[T]]):
         await self._channel.finish(ANSWER_S)
 
     async def __anext__(self) -> Job[T]:
+        if not self._ready:
+            self._channel.check_loop()
         job = await self._next_ready()
         if job is not None and job.given.is_ahead:
             try:

@@ -1,6 +1,5 @@
 """The client for programs that are not async: the same names without `await`, for scripts, Django and Celery."""
 
-import signal
 import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
@@ -39,7 +38,7 @@ from mpreg_client.middleware.operation import Middleware
 from mpreg_client.queues.queue import Job as AsyncJob
 from mpreg_client.queues.queue import Jobs as AsyncJobs
 from mpreg_client.runtime.loops import EndLoops, stop_loops
-from mpreg_client.runtime.signals import STOP_SIGNALS, defaults_in_children
+from mpreg_client.runtime.signals import SIGNAL_POLL_S, noting_signals
 from mpreg_client.streams.caller import Stream as AsyncStream
 from mpreg_client.sync.generators import CallerLeftError, unless_caller_left
 from mpreg_client.sync.thread import ClientThread, default_threads, is_exiting
@@ -51,7 +50,7 @@ from mpreg_core.api.catalog import InstanceStatus, Service
 from mpreg_core.api.members import Happening
 from mpreg_core.api.messages import Message, Payload, Reply, Request, RequestOptions, T, TypeForm
 from mpreg_core.api.state import ANYTHING, DEFAULT_SCOPE, NOTHING, Scope, StateChange, StateEntry
-from mpreg_core.errors import InvalidInputError, LeaseLostError
+from mpreg_core.errors import LeaseLostError
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -61,9 +60,6 @@ _Outcome: TypeAlias = Payload | Iterator[Payload]
 
 if TYPE_CHECKING:
     from mpreg_core.api.state import D
-
-_SIGNAL_POLL_S = 0.05
-"""Python runs signal handlers in the main thread, but a signal for another thread does not wake that one."""
 
 
 def until_stopped(*, end_loops: EndLoops = "after_handlers") -> None:
@@ -81,18 +77,9 @@ def until_stopped(*, end_loops: EndLoops = "after_handlers") -> None:
             sync.until_stopped()
     """
     check_choice("end_loops", end_loops, get_args(EndLoops))
-    received: list[int] = []
-    with defaults_in_children():
-        try:
-            before = {each: signal.signal(each, lambda number, _: received.append(number)) for each in STOP_SIGNALS}
-        except ValueError:
-            raise InvalidInputError("only the main thread gets signals: call `until_stopped` there") from None
-        try:
-            while not received:
-                time.sleep(_SIGNAL_POLL_S)
-        finally:
-            for each, handler in before.items():
-                signal.signal(each, handler or signal.SIG_DFL)
+    with noting_signals() as received:
+        while not received:
+            time.sleep(SIGNAL_POLL_S)
     stop_loops(end_loops)
 
 
@@ -222,6 +209,7 @@ class Client(_Blocking):
         """Register an instance of a service. The handler is a plain function, and each call runs in its own thread.
 
         The service has `concurrency` threads. Without it, it has 40, and its limit adapts below that.
+        A thread is not cancelled when its caller leaves, so a long handler reads `Request.is_caller_gone`.
         """
         check_concurrency(concurrency)
         offer = Offer(0, service, True, concurrency or default_threads(), concurrency is None, tags_of(tags))
@@ -564,7 +552,7 @@ class Jobs(Each[Any], Generic[T]):
 
 
 class Stream(Each[V]):
-    """An iterator over the items of a stream. Its handler is cancelled after a `with`, or when it is dropped."""
+    """An iterator over the items of a stream. It is closed after a `with`, or when it is dropped."""
 
     _items: AsyncStream[V]
 

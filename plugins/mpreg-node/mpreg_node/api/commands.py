@@ -69,6 +69,7 @@ class Commands:
         `path` sends and gets the parts of the call.
         """
         encoded = request_payload(service, payload, target, timeout_s, hedge_s, idempotent=idempotent)
+        self._driver.own_loop.check()
         request_ids: list[str] = []
 
         def ask(core: NodeCore, answer: Answer) -> None:
@@ -156,7 +157,7 @@ class Commands:
             journaled = (core.replication if journal == STATE_JOURNAL else core.registrations).journaled
             journaled.when_durable(partial(answer, result))
 
-        return await self.durable(self._driver.perform(write), timeout_s)
+        return await self.durable(self._driver.perform(write, is_local=True), timeout_s)
 
     async def durable(self, written: Awaitable[ResultT], timeout_s: float = DURABLE_TIMEOUT_S) -> ResultT:
         """Wait for the disk. Raises `UnavailableError` if that takes too long."""

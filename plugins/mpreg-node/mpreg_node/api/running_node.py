@@ -185,6 +185,9 @@ class RunningNode(Federation, NodeApi):
         self.role_history = RoleHistory()
         self.features: dict[str, Any] = {}  # the outer parts of plugins' features; None if one failed
 
+    def _check_loop(self) -> None:
+        self._driver.own_loop.check()
+
     def _drain_timeout_s(self) -> float:
         return self.plan.config.node.drain_timeout
 
@@ -350,7 +353,6 @@ class RunningNode(Federation, NodeApi):
         heard: Callable[[Outcome], None] | None = None,
     ) -> Reply:
         """Send a request. With a `path`, it opens or resumes a call with parts."""
-        self._driver.own_loop.check()
         with self._span(it.service, it.trace) as told:
             return await self.commands.request(
                 it.service,
@@ -459,7 +461,7 @@ class RunningNode(Federation, NodeApi):
 
             if at_least_once:
                 check_timeout(timeout)
-                taken: Taken = await self.commands.durable(self._driver.perform(publish))
+                taken: Taken = await self.commands.durable(self._driver.perform(publish, is_local=True))
                 message_id, receivers = taken.id, taken.receivers
             else:
                 with self._driver.step() as core:

@@ -349,11 +349,17 @@ class Driver:
         if self.core.state.phase == "stopped":
             raise UnavailableError("the node is stopping", where=self.core.state.id)
 
-    async def perform(self, command: Callable[[NodeCore, Answer], object]) -> Any:
+    async def perform(self, command: Callable[[NodeCore, Answer], object], *, is_local: bool = False) -> Any:
         """Run a command, which gets the node and a completion callback, and wait for its result.
 
         Raises what the command raises, the `MpregError` that it ended with, or `UnavailableError` if the node stops.
+        Another event loop cannot wait, so it is refused if the node has a disk, or peers unless the command `is_local`.
         """
+        if not self.own_loop.is_current:
+            state = self.core.itself.state
+            has_peers = any(it.member.id != state.id for stack in state.lowest_first() for it in stack.table)
+            if state.settings.durable or (has_peers and not is_local):
+                self.own_loop.check()
         with self.step() as core:
             self.check_running()
             waiter: Waiter = self._one_shot()
