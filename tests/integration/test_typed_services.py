@@ -1,5 +1,7 @@
 """The manual's interface at a real hub, as the HTTP API, the command line and the metrics show it."""
 
+import re
+
 import anyio
 import pytest
 from stock import Shelf, Stock
@@ -22,10 +24,10 @@ def test_a_declared_error_has_its_name_and_fields_and_is_no_failure(tools, tmp_p
         code, _, said = tools.mpreg("request", "stock.reserve", '{"item": "rum"}', "--api", hub.address("listen_port"))
         assert code == 1
         assert 'fields: {"item": "rum", "left": 0}' in said
-        assert hub.metric('mpreg_requests_total{outcome="handler_failed"}') == 0
+        assert re.search(r'^mpreg_requests_total{.*"handler_failed".*} 0(\.0)?$', hub.page("/metrics"), re.MULTILINE)
 
     async def main():
-        async with Client(hub.address("routing_port")) as client:
+        async with Client(f"127.0.0.1:{hub.ports['routing_port']}") as client:
             await client.serve_all(Stock, Shelf({}))
             await anyio.to_thread.run_sync(ask)
             assert [it.status for it in await client.services("stock.reserve")] == ["healthy"]

@@ -88,7 +88,7 @@ from mpreg_client.wire.selectors import selector_of, tags_of
 from mpreg_client.wire.services import WORK
 from mpreg_core.api.catalog import Catalog, InstanceStatus
 from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
-from mpreg_core.api.headers import NO_HEADERS, decode_headers, encode_headers
+from mpreg_core.api.headers import decode_headers, encode_headers
 from mpreg_core.api.members import MemberSeen
 from mpreg_core.api.messages import (
     AnyHandler,
@@ -380,7 +380,7 @@ class Client(Federation):
         """Send a request to the client's own hub, or over a shortcut."""
         service, trace = it.service, it.trace
         block = b"" if it.headers is None else encode_headers(it.headers)
-        begun_ns, attached = time.monotonic_ns(), self._attached
+        begun_ns, attached = time.monotonic_ns(), self._entered or self._attached
         attached.own_loop.check()
         if not trace:
             trace = current_trace() if path is None else ""
@@ -404,8 +404,9 @@ class Client(Federation):
         if len(answer.path) > 1 and service not in attached.shortcuts.flows and _may_cut_short(request):
             attached.shortcuts.on_forwarded(service)
         took_s = (time.monotonic_ns() - begun_ns) // 1000 / 1_000_000
-        headers = decode_headers(answer.headers) if answer.headers else NO_HEADERS
-        came = Reply(decode_payload(answer.payload), answer.where, answer.path, took_s, answer.instance, headers)
+        came = Reply(decode_payload(answer.payload), answer.where, answer.path, took_s, answer.instance)
+        if answer.headers:
+            came = structs.replace(came, headers=decode_headers(answer.headers))
         if MARK in answer.payload:
             keep_marks(came, answer.payload)
         return came
@@ -849,7 +850,7 @@ class Client(Federation):
 
         An `Answer` with an error is raised, and also added to `errors`. `path` gets the parts of a request.
         """
-        attached, number = self._attached, message.number
+        attached, number = self._entered or self._attached, message.number
         pending = attached.pending
         waiting = pending.enter(number, message, timeout_s, again=again)
         if path is not None:

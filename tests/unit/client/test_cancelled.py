@@ -192,7 +192,7 @@ async def held(hub, client):
 @pytest.mark.slow
 @pytest.mark.parametrize("program", PROGRAMS)
 async def test_nothing_stays_held(node, monkeypatch, program, cancelled, is_late):
-    for patience in ("leases.GIVE_UP_S", "client.GIVE_BACK_S", "parts.caller.STOP_S", "bodies.server.STOP_S"):
+    for patience in ("locks.leases.GIVE_UP_S", "client.GIVE_BACK_S", "parts.caller.STOP_S", "bodies.server.STOP_S"):
         monkeypatch.setattr(f"mpreg_client.{patience}", 10.0)  # the machine may be busy
     runner = node("hub", "global", "us")
     async with runner as hub, Client(port_of(runner)) as client, serving_body(hub, "body", read_all, drain_timeout=0):

@@ -22,7 +22,7 @@ DAY = date(2027, 1, 1)
 
 
 class HTTPDiary(Protocol):
-    async def write(self, day: date, photo: bytes = b"\xff", *, name: str = "") -> tuple[date, bytes, str]: ...
+    async def write(self, day: date, photo: bytes = b"\xff", *, name: str = "") -> tuple[date, str, str]: ...
 
     async def headers(self) -> dict[str, Any]: ...
 
@@ -31,7 +31,7 @@ class HTTPDiary(Protocol):
 
 class BlockingDiary:
     def write(self, day, photo, *, name):
-        return day, photo, name
+        return day, photo.hex(), name
 
     def headers(self):
         return dict(current_request().headers) or {"today": DAY}
@@ -42,7 +42,7 @@ class BlockingDiary:
 
 class Diary:
     async def write(self, day, photo, *, name):
-        return day, photo, name
+        return day, photo.hex(), name
 
     async def headers(self):
         return BlockingDiary().headers()
@@ -54,10 +54,10 @@ class Diary:
 
 async def use(caller):
     diary = caller.stub(HTTPDiary, headers={"a": "1"}, idempotent=True, hedge=9)
-    assert await diary.write(DAY, name="ada") == (DAY, b"\xff", "ada")
+    assert await diary.write(DAY, name="ada") == (DAY, "ff", "ada")
     assert await with_options(diary, headers={"b": "2"}).headers() == {"a": "1", "b": "2"}
     assert [it async for it in diary.days()] == [DAY, DAY]
-    assert (await caller.request("http_diary.write", {"day": "2027-01-01"})).payload == ["2027-01-01", "/w==", ""]
+    assert (await caller.request("http_diary.write", {"day": "2027-01-01"})).payload == ["2027-01-01", "ff", ""]
     with pytest.raises(HandlerError, match=r"the reply\.today is of type date"):
         await caller.stub(HTTPDiary.headers)()
     with pytest.raises(InvalidInputError, match="missing a required argument: 'day'"):
@@ -82,7 +82,7 @@ async def test_a_blocking_client_does_both_with_the_same_interface(node):
     def block():
         with sync.Client(port_of(hub)) as client:
             client.serve_all(HTTPDiary, BlockingDiary())
-            assert client.stub(HTTPDiary).write(DAY, b"") == (DAY, b"", "")
+            assert client.stub(HTTPDiary).write(DAY, b"") == (DAY, "", "")
             assert list(client.stub(HTTPDiary.days, headers={"a": "1"})(1)) == [DAY]
             anyio.from_thread.run(use, running)
 

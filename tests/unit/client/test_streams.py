@@ -66,7 +66,7 @@ def short_polls(monkeypatch):
         "server.IDLE_S": 0.6,
         "server.HOLD_S": 0.3,
     }.items():
-        monkeypatch.setattr(f"mpreg_client.compat.polling.stream_{name}", seconds)
+        monkeypatch.setattr(f"mpreg_client.streams.compat.{name}", seconds)
 
 
 @pytest.mark.slow

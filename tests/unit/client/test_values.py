@@ -196,7 +196,8 @@ def test_hooks_carry_a_class_alone_and_inside_others(own_hooks):
     with pytest.raises(InvalidInputError, match="returned bytes; give `register_type` that type as `sent_as`"):
         encode_payload(Fraction(1, 3))
     register_type(Fraction, sent_as=bytes, **hooks)
-    assert decode_payload(encode_payload(third := Fraction(1, 3))) == b"1/3"
+    third = Fraction(1, 3)
+    assert decode_payload(encode_payload(third)) == b"1/3"
     for value, kind in ((third, Fraction), (third, Fraction | None), ({"a": [third]}, dict[str, list[Fraction]])):
         assert carried(value, kind) == value
         assert typed_value(to_json(value, from_program=True), kind, "") == value

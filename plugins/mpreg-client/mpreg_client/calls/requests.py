@@ -11,7 +11,7 @@ from mpreg_client.runtime.call_path import Opening
 from mpreg_client.runtime.nesting import parent_of, priority_of, running_call
 from mpreg_client.values.marks import marks_of
 from mpreg_client.values.typed import read_reply
-from mpreg_client.wire.arguments import check_timeout
+from mpreg_client.wire.arguments import check_priority, check_timeout
 from mpreg_client.wire.outcomes import explain_timeout
 from mpreg_core.api.messages import Reply
 
@@ -24,13 +24,15 @@ async def run_request(
     with chain.sending("request", service, it.payload, it.headers, it.trace) as operation:
         if operation is not None:
             it = replace(it, headers=operation.headers, trace=operation.trace)
-        running = running_call.get()
-        parent = running and parent_of(service)
-        if parent is not None and inherit_deadline:
-            check_timeout(it.timeout_s)
-            it = replace(it, timeout_s=parent.timeout_for(it.timeout_s))
-        if it.priority is not None or (running and running.priority):
-            it = replace(it, priority=priority_of(service, it.priority), is_inherited=it.priority is None)
+        parent = None
+        if it.priority is not None:
+            it = replace(it, priority=check_priority(it.priority))
+        if running := running_call.get():
+            if (parent := parent_of(service)) is not None and inherit_deadline:
+                check_timeout(it.timeout_s)
+                it = replace(it, timeout_s=parent.timeout_for(it.timeout_s))
+            if it.priority is None and running.priority:
+                it = replace(it, priority=priority_of(service, None), is_inherited=True)
         begun_s = time.monotonic()
         try:
             came = await send(it)

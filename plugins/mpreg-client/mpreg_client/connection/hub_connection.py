@@ -252,7 +252,9 @@ class HubConnection:
     def _on_messages(self, link: Link, calls: HandlerPool, tasks: TaskGroup, messages: Sequence[Struct]) -> None:
         for message in messages:
             if isinstance(message, Answer):
-                if message.code and link.left.is_set() and _is_refusal(message):
+                if not message.code:
+                    self.pending.answer(message)
+                elif link.left.is_set() and _is_refusal(message):
                     self._retry_at_next_hub(message.number)
                 else:
                     self.pending.answer(message)

@@ -2,5 +2,5 @@
 
 `encoding.py` makes JSON of a value, and `round_trip.py` finds out whether its class would read that as an equal one.
 `marks.py` tells a receiver what the JSON does not. `decoding.py` reads JSON as a type: with msgspec, with pydantic
-(`models.py`), or with a program's `hooks.py`.
+(`model_json.py`), or with a program's `hooks.py`.
 """

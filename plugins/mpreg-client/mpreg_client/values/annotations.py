@@ -36,12 +36,26 @@ def by_type(function: Callable[[Any], R]) -> Callable[[Any], R]:
     @wraps(function)
     def call(kind: Any) -> R:
         try:
-            hash(kind)
+            return cached(kind)
         except TypeError:
-            return function(kind)
-        return cached(kind)
+            if _has_hash(kind):
+                raise
+        return function(kind)
 
     return call
+
+
+def by_class(function: Callable[[Any], R]) -> Callable[[Any], R]:
+    """Cache a function of a class."""
+    return lru_cache(TYPES_CACHED)(function)
+
+
+def _has_hash(kind: Any) -> bool:
+    try:
+        hash(kind)
+    except TypeError:
+        return False
+    return True
 
 
 def name_of(kind: Any) -> str:

@@ -29,16 +29,14 @@ from mpreg_client.values.annotations import (
 from mpreg_client.values.encoding import TOO_DEEP, plain_other
 from mpreg_client.values.hooks import BYTES, hooks_of, is_custom
 from mpreg_client.values.marks import MARK, change_in, unset_in
+from mpreg_client.values.model_json import Unset, read_model, validate_record
 from mpreg_client.values.models import (
-    Unset,
     adapter_of,
     has_schema,
     is_model,
     is_rule,
     is_validated_record,
-    read_model,
     takes_any_input,
-    validate_record,
 )
 from mpreg_core.errors import in_words
 
@@ -77,7 +75,7 @@ def read(payload: Any, kind: Any, encoded: bytes = b"") -> Any:
     Raises `ValueError`, whatever the type's own code raises, and `TypeError` if nothing can be read as this type.
     """
     try:
-        if _is_native(kind) and MARK not in encoded and not isinstance(payload, bytes):
+        if is_native(kind) and MARK not in encoded and not isinstance(payload, bytes):
             return msgspec.convert(payload, kind, str_keys=True)
         return _read(payload, kind, encoded)
     except (ValueError, TypeError):
@@ -103,6 +101,8 @@ def _read(payload: Any, kind: Any, encoded: bytes) -> Any:
         if (change := change_in(encoded)) and any(name_of(class_of(it)) == change.record for it in reachable(kind)):
             raise ValueError(str(change))
         unset = unset_in(encoded, payload)
+    if hasattr(kind, "model_validate_json"):
+        return read_model(kind, payload, unset)
     token = _reading.set(_Reading(unset, {}))
     try:
         return _convert(payload, kind)
@@ -121,7 +121,7 @@ def _convert(data: Any, kind: Any) -> Any:
 def _decode_other(kind: Any, data: Any) -> Any:
     if isinstance(kind, _StandIn):
         return kind.read(data)
-    if is_model(kind):
+    if hasattr(kind, "model_validate_json"):
         return read_model(kind, data, _reading.get().unset)
     if hooks := hooks_of(kind):
         return hooks.dec_hook(kind, _convert(data, hooks.sent_as))
@@ -183,7 +183,7 @@ def _required_parts(kind: Any) -> list[Any]:
 
 
 @by_type
-def _is_native(kind: Any) -> bool:
+def is_native(kind: Any) -> bool:
     """True if msgspec reads a type alone."""
     return kind is not bytes and not any(
         _needs_stand_in(it) or is_custom(it) for it in reachable(kind, _parts_for_msgspec)

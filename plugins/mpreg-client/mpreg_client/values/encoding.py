@@ -9,7 +9,9 @@ import msgspec
 
 from mpreg_client.values.annotations import SCALARS, fields_of
 from mpreg_client.values.hooks import BYTES, hooks_of
-from mpreg_client.values.models import MaskedError, adapter_of, field_of, has_schema, is_secret, marked
+from mpreg_client.values.model_json import marked
+from mpreg_client.values.models import adapter_of, field_of, has_schema, is_secret
+from mpreg_client.values.secrets import MaskedError, check_unmasked
 
 NOT_ENCODED = (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError)
 """What the functions of this module raise."""
@@ -57,6 +59,7 @@ def model_json(value: Any) -> msgspec.Raw:
     style = value.model_config.get("ser_json_inf_nan", "null")  # of NaN and the infinities: null, constants or strings
     if style == "constants" or (style == "null" and b"null" in text):
         check_plain(value.model_dump(mode="json"), True, [])
+    check_unmasked(value, text)
     return msgspec.Raw(marked(value, text))
 
 
@@ -88,17 +91,7 @@ def await_hint(value: object) -> str:
     return f"; an `await` is missing before {f'`{name}(...)`' if name else 'it'}"
 
 
-def check_json(value: object, text: bytes) -> list[object]:
-    """Raise an error if `text`, a value's JSON, does not say all that the value does. Return its outermost objects.
-
-    Bytes would arrive as base64 text, and NaN and the infinities as null.
-    """
-    objects: list[object] = []
-    check_plain(value, b"null" in text and _may_hold_nan(value), objects)
-    return objects
-
-
-def _may_hold_nan(value: object) -> bool:
+def may_hold_nan(value: object) -> bool:
     """False if a value certainly holds neither NaN nor an infinity. MessagePack has them, and is made much faster
     than a walk through the value."""
     try:

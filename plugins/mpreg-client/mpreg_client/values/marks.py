@@ -6,7 +6,7 @@
 JSON escapes a carriage return inside a string, so no value can look like a mark.
 """
 
-from collections.abc import Collection
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
@@ -19,6 +19,7 @@ _UNSET, _FENCE = b'"\r:', b"\r\r"
 _SUFFIX = "\0mpreg:unset"
 """Stands for the mark at the end of a member's name, while the JSON is decoded."""
 _SUFFIXED = msgspec.json.encode(_SUFFIX)[1:] + b":"
+_NESTING = frozenset((dict, list))
 _TO_BLANKS, _TO_BITS = bytes.maketrans(b"01", b" \t"), bytes.maketrans(b" \t", b"01")
 
 
@@ -32,7 +33,7 @@ class Change(msgspec.Struct, frozen=True, array_like=True):
         return f"{self.record}{self.how}; declare the type that it has, or convert it before you send it"
 
 
-def with_unset(text: bytes, data: Any, unset: list[tuple[dict[str, Any], Collection[str]]]) -> bytes:
+def with_unset(text: bytes, data: Any, unset: list[tuple[dict[str, Any], set[str]]]) -> bytes:
     """Return JSON in which some members of some objects are marked. This changes `data`, which is `text` decoded."""
     if _SUFFIXED in text:
         raise ValueError(f"the name of a member ends with {_SUFFIX!r}, which is reserved; rename it")
@@ -43,6 +44,13 @@ def with_unset(text: bytes, data: Any, unset: list[tuple[dict[str, Any], Collect
     return msgspec.json.encode(data).replace(_SUFFIXED, _UNSET)
 
 
+def with_unset_keys(text: bytes, keys: Iterable[str]) -> bytes:
+    """As `with_unset`, for JSON that has only one object."""
+    for key in map(msgspec.json.encode, keys):
+        text = text.replace(key + b":", key + b"\r:")
+    return text
+
+
 def unset_in(text: bytes, data: Any) -> dict[int, set[str]]:
     """Return the marked members of each object in `data`, by its `id`. Those that a middleware changed count as set."""
     found: dict[int, set[str]] = {}
@@ -51,12 +59,13 @@ def unset_in(text: bytes, data: Any) -> dict[int, set[str]]:
         if type(marked) is type(plain) is list and len(marked) == len(plain):
             pairs += zip(marked, plain, strict=True)
         elif type(marked) is type(plain) is dict:
-            for name, value in marked.items():
-                key = name.removesuffix(_SUFFIX)
-                if is_nested := type(value) in (dict, list):
-                    pairs.append((value, plain.get(key)))
-                if key != name and (is_nested or value == plain.get(key)):
+            for key in plain.keys() - marked.keys():
+                if type(value := marked.get(key + _SUFFIX, ...)) in _NESTING or value == plain[key]:
                     found.setdefault(id(plain), set()).add(key)
+            if not _NESTING.isdisjoint(map(type, marked.values())):
+                pairs += [
+                    (it, plain.get(key.removesuffix(_SUFFIX))) for key, it in marked.items() if type(it) in _NESTING
+                ]
     return found
 
 

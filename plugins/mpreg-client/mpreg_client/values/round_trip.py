@@ -2,12 +2,12 @@
 
 import warnings
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from functools import lru_cache
+from operator import methodcaller
 from types import NoneType
 from typing import Annotated, Any, Literal, get_args, get_origin
 from uuid import UUID
@@ -16,8 +16,8 @@ import msgspec
 
 from mpreg_client.values.annotations import (
     SCALARS,
-    TYPES_CACHED,
     alternatives,
+    by_class,
     by_type,
     class_of,
     fields_of,
@@ -28,8 +28,8 @@ from mpreg_client.values.annotations import (
     reachable,
     type_variables,
 )
-from mpreg_client.values.decoding import read
-from mpreg_client.values.encoding import NOT_ENCODED, check_plain, encode_json
+from mpreg_client.values.decoding import is_native, read
+from mpreg_client.values.encoding import NOT_ENCODED, check_plain, encode_json, may_hold_nan
 from mpreg_client.values.hooks import hooks_of
 from mpreg_client.values.marks import Change
 from mpreg_client.values.models import (
@@ -48,12 +48,11 @@ PATH_CHARACTERS_MAX = 120
 _EXACT = (*SCALARS, bytes, bytearray, date, datetime, time, timedelta, Decimal, UUID, msgspec.UnsetType)
 
 
-def find_change(objects: Iterable[Any], *, must_read: bool = False) -> Change | None:
+def find_change(objects: list[Any], *, must_read: bool = False) -> Change | None:
     """Return how the first of some objects would change. If they `must_read`, so does one that its class refuses."""
-    for it in objects:
-        classes = _nested_in_class(it.__class__)
-        may_change = classes is None or (classes and any(map(type.__subclasses__, classes)))
-        if may_change and (how := _round_trip(it, must_read)):
+    checks = {cls: check for cls in set(map(type, objects)) if (check := quick_check(cls)) and _nested(cls) != ()}
+    for it in objects if checks else ():
+        if (check := checks.get(type(it))) and not check(it, b"") and (how := _round_trip(it, must_read)):
             return Change(name_of(class_of(type(it))), how)
     return None
 
@@ -80,9 +79,32 @@ def _keeps_values(kind: Any) -> bool:
     return classes is not None and not any(map(type.__subclasses__, classes))
 
 
-@lru_cache(TYPES_CACHED)
-def _nested_in_class(cls: type) -> tuple[type, ...] | None:
-    return () if fields_of(cls) is None else _nested(cls)
+@by_class
+def quick_check(cls: Any) -> Callable[[Any, bytes], bool] | None:
+    """Return a test that is True for most records of a class that arrive whole. Any other class has none.
+
+    It takes a record, and its JSON if that is at hand. Then it also looks for NaN.
+    """
+    if fields_of(cls) is None:
+        return None
+    classes = _nested(cls)
+    decode = cls.model_validate_json if is_model(cls) else None
+    with suppress(TypeError, NameError):
+        decode = msgspec.json.Decoder(cls).decode if is_native(cls) else decode
+    encode = methodcaller("model_dump_json", by_alias=True) if is_model(cls) else encode_json
+
+    def by_reading(record: Any, text: bytes) -> bool:
+        try:
+            return decode is not None and (decode(text or encode(record)) == record) is True
+        except Exception:  # `_round_trip` finds out why
+            return False
+
+    def by_types(record: Any, text: bytes) -> bool:
+        if classes and any(map(type.__subclasses__, classes)):
+            return by_reading(record, text)
+        return not (b"null" in text and may_hold_nan(record))
+
+    return by_reading if classes is None else by_types
 
 
 @by_type

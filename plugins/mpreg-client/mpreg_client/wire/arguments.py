@@ -14,6 +14,8 @@ from mpreg_core.names import is_pattern
 
 C = TypeVar("C", bound=type)
 
+_NUMBERS = (float, int)
+
 
 def explains_wrong_calls(cls: C) -> C:
     """Class decorator: a call that does not fit a public method raises `InvalidInputError` in place of a bare
@@ -137,7 +139,7 @@ def request_payload(
     """Validate a request and return its encoded payload. Raises `InvalidInputError` or `PayloadTooLargeError`."""
     if target is not None or type(service) is not str or len(service) > NAME_CHARACTERS_MAX:
         check_texts(service=service, target="" if target is None else target)
-    if type(timeout_s) not in (float, int) or not 0 < timeout_s <= REQUEST_TIMEOUT_S_MAX:
+    if type(timeout_s) not in _NUMBERS or not 0 < timeout_s <= REQUEST_TIMEOUT_S_MAX:
         check_timeout(timeout_s)
     if hedge_s is not None:
         check_hedge(hedge_s, idempotent=idempotent)

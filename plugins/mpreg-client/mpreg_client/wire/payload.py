@@ -3,13 +3,22 @@
 No JSON text begins with the marker, so the two forms are never confused.
 """
 
+from collections.abc import Callable
+
 import msgspec
 
 from mpreg_client.values.annotations import SCALARS
-from mpreg_client.values.encoding import NOT_ENCODED, TOO_DEEP, check_json, encode_json, explain
-from mpreg_client.values.hooks import BYTES, hooks_of, registered
+from mpreg_client.values.encoding import (
+    NOT_ENCODED,
+    TOO_DEEP,
+    check_plain,
+    encode_json,
+    explain,
+    may_hold_nan,
+)
+from mpreg_client.values.hooks import BYTES, hooks_of
 from mpreg_client.values.marks import unmarked, with_change
-from mpreg_client.values.round_trip import find_change, warn_of_change
+from mpreg_client.values.round_trip import find_change, quick_check, warn_of_change
 from mpreg_core.api.messages import Body, Json, Payload
 from mpreg_core.errors import HandlerError, InvalidInputError
 
@@ -17,7 +26,8 @@ JSON_TYPE, BYTES_TYPE = "application/json", "application/octet-stream"
 """The media types of both forms, for HTTP."""
 
 _MARK = b"\0"
-_EXACT = SCALARS - {float}
+_decode_json: Callable[[bytes], Json] = msgspec.json.Decoder().decode
+_EXACT, _PLAIN = SCALARS - {float}, frozenset((dict, list))
 
 
 def encode_payload(payload: Payload, *, is_one_way: bool = False) -> bytes:
@@ -26,14 +36,23 @@ def encode_payload(payload: Payload, *, is_one_way: bool = False) -> bytes:
     If its class would read it as another value, a receiver with that class refuses it. If it `is_one_way`, nobody waits
     for that refusal, so the sender gets a warning instead.
     """
+    if isinstance(payload, BYTES):
+        return _MARK + payload
     try:
-        if type(payload) in _EXACT:
+        if (cls := type(payload)) in _EXACT:
             return encode_json(payload)
-        if isinstance(payload, BYTES):
-            return _MARK + payload
-        if registered and (hooks := hooks_of(type(payload))) and hooks.sent_as is bytes:
+        if cls in _PLAIN:
+            text = encode_json(payload)
+        elif is_whole := quick_check(cls):
+            if is_whole(payload, text := encode_json(payload)):
+                return text
+        elif (hooks := hooks_of(cls)) and hooks.sent_as is bytes:
             return _MARK + bytes(hooks.encode(payload))
-        if objects := check_json(payload, text := encode_json(payload)):
+        else:
+            text = encode_json(payload)
+        objects: list[object] = []
+        check_plain(payload, b"null" in text and may_hold_nan(payload), objects)
+        if objects:
             if is_one_way:
                 warn_of_change(objects)
             elif change := find_change(objects):
@@ -57,12 +76,11 @@ def decode_payload(payload: bytes) -> Body:
     if payload.startswith(_MARK):
         return payload[1:]
     try:
-        decoded: Json = msgspec.json.decode(payload)
+        return _decode_json(payload)
     except RecursionError:
         raise HandlerError(f"expected JSON, got {payload[:40]!r}: {TOO_DEEP}") from None
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise HandlerError(f"expected JSON, got {payload[:40]!r}: {error}") from error
-    return decoded
 
 
 def carry(payload: Body) -> tuple[Json, bytes | None]:

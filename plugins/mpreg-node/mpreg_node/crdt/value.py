@@ -6,7 +6,7 @@ from typing import ClassVar, Self
 import msgspec
 from msgspec import Struct
 
-from mpreg_client.values.encoding import check_json
+from mpreg_client.values.encoding import check_plain, may_hold_nan
 from mpreg_core import limits
 from mpreg_core.api.messages import Json
 from mpreg_core.api.state import StatePolicy
@@ -98,7 +98,7 @@ def encode_value(value: Json) -> bytes:
         text = _canonical(value)
         if type(value) in _FLAT:
             return text
-        check_json(value, text)
+        check_plain(value, b"null" in text and may_hold_nan(value), [])
     except (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError) as error:
         raise InvalidInputError(f"expected a JSON value, got one that cannot be encoded: {error}") from None
     if nesting(value, text) > NESTING_MAX:
