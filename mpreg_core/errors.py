@@ -187,6 +187,10 @@ class ServiceError(HandlerError):
             raise TypeError(f"{cls.__name__}.{name}: each error of mpreg has this attribute; rename the field")
 
     def __new__(cls, *args: Any, **fields: Any) -> Self:
+        if getattr(getattr(cls, "__dataclass_params__", None), "frozen", False):
+            raise TypeError(
+                f"{cls.__name__} is frozen, but Python sets attributes of an exception; remove `frozen=True`"
+            )
         error = super().__new__(cls, *args)
         vars(error).update(message="", where="", error_name=cls.__name__)  # a dataclass calls no `__init__` of a base
         return error
@@ -315,9 +319,9 @@ class InvalidInputError(MpregError):
 
 
 class ChangedValueWarning(InvalidInputError, UserWarning):
-    """The class of a key's value, a message or a job would read its JSON as another value.
+    """A value's own class would read its JSON as another value. The message names the field.
 
-    It is a warning, because the receivers may want only the JSON. If a filter makes it an error, nothing was sent.
+    It is a warning, because a program may intend that. If a filter makes it an error, nothing was sent.
 
     Example::
 

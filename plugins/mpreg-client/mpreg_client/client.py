@@ -511,8 +511,7 @@ class Client(Federation):
         check_texts(topic=topic)
         check_timeout(timeout)
         with self._middleware.sending("publish", topic, payload, headers) as operation:
-            encoded = encode_payload(payload, is_one_way=True)
-            block = encode_headers(operation.headers if operation else headers)
+            encoded, block = encode_payload(payload), encode_headers(operation.headers if operation else headers)
             if len(encoded) > MESSAGE_BYTES_MAX:
                 raise PayloadTooLargeError(
                     f"expected a message of at most {MESSAGE_BYTES_MAX} bytes, got {len(encoded)} once encoded"

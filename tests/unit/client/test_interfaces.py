@@ -58,7 +58,7 @@ async def use(caller):
     assert await with_options(diary, headers={"b": "2"}).headers() == {"a": "1", "b": "2"}
     assert [it async for it in diary.days()] == [DAY, DAY]
     assert (await caller.request("http_diary.write", {"day": "2027-01-01"})).payload == ["2027-01-01", "ff", ""]
-    with pytest.raises(HandlerError, match=r"the reply\.today is of type date"):
+    with pytest.raises(HandlerError, match=r"the reply\[...\] is of type date"):
         await caller.stub(HTTPDiary.headers)()
     with pytest.raises(InvalidInputError, match="missing a required argument: 'day'"):
         await diary.write()

@@ -49,6 +49,7 @@ HOLDERS = {
 
 @pytest.mark.parametrize("kind", [Measured, Struct, Model, AsConstant])
 @pytest.mark.parametrize("hold", HOLDERS.values(), ids=HOLDERS)
+@pytest.mark.filterwarnings("ignore:Measured.inside is of type tuple")
 def test_a_number_that_json_does_not_have_is_refused(kind, hold):
     for number in (nan, inf, -inf):
         for encode in (encode_payload, lambda value: encode_payload(to_json(value, from_program=True))):

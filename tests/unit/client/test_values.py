@@ -1,5 +1,6 @@
 """Constraints, secrets, unions, hooks and marks, case by case. `test_equal_values.py` has the property test."""
 
+import html
 from dataclasses import dataclass
 from datetime import date, datetime
 from fractions import Fraction
@@ -103,13 +104,34 @@ def test_only_a_typed_receiver_learns_which_fields_are_set():
     assert to_content(encode_payload(Patch()))[1] == Patch().model_dump_json().encode()
 
 
-def test_a_value_that_would_change_is_refused_only_by_its_own_class():
-    sent = Box({"at": date(2027, 1, 1)})
-    with pytest.raises(InvalidInputError, match=r"Box\.inside\.at is of type date, and would arrive as str"):
-        carried(sent, Box)
-    assert carried(sent, dict[str, dict[str, date]]) == vars(sent)
-    with pytest.warns(ChangedValueWarning, match=r"Box\.inside\.at"):
-        assert to_json(sent, from_program=True) == {"inside": {"at": "2027-01-01"}}
+def test_a_value_that_would_change_is_sent_as_before_with_a_warning():
+    sent, says = Box({"at": date(2027, 1, 1)}), r"Box\.inside\[...\] is of type date, and would arrive as str"
+    with pytest.raises(InvalidInputError, match=says):  # by pytest's filter
+        encode_payload(sent)
+    with pytest.warns(ChangedValueWarning, match=says):
+        assert carried(sent, Box) == Box({"at": "2027-01-01"})
+    with pytest.warns(ChangedValueWarning, match="Patch is refused by its own class"):
+        assert to_json(Patch(), from_program=True) == {"name": None, "email": None}
+
+
+@pytest.mark.parametrize(
+    ("kind", "given"),
+    [
+        (Annotated[str, pydantic.AfterValidator(html.escape)], "a&b"),
+        (Annotated[list[str], pydantic.BeforeValidator(lambda it: it.split(","))], "a,b"),
+        (pydantic.Base64Str, "dGVh"),
+        (pydantic.Json[list[int]], "[1]"),
+    ],
+)
+def test_a_pydantic_dataclass_does_not_parse_a_value_twice(kind, given):
+    @pydantic.dataclasses.dataclass
+    class Parsed:
+        value: kind
+        amount: Positive = 1
+
+    assert carried(Parsed(given), Parsed) == Parsed(given)
+    with pytest.raises(InvalidInputError, match="greater than 0"):
+        carried(vars(Parsed(given)) | {"amount": -5}, Parsed)
 
 
 @dataclass

@@ -12,6 +12,7 @@ import msgspec
 
 from mpreg_client.runtime.signatures import is_streaming
 from mpreg_client.values.annotations import alternatives, bindings_of, by_type, class_of, substituted
+from mpreg_client.values.models import is_field_info
 from mpreg_client.values.round_trip import change_as
 from mpreg_client.values.typed import check_type
 from mpreg_core.api.messages import Request, Response
@@ -53,6 +54,9 @@ class Method:
         for it in self._parameters:
             if it.kind in (it.VAR_POSITIONAL, it.VAR_KEYWORD):
                 raise InvalidInputError(f"expected named parameters, got {it}; take a list or a dict", where=self.where)
+            if is_field_info(it.default):
+                message = f"expected a plain default for {it.name!r}, got a `Field`; put that into `Annotated`"
+                raise InvalidInputError(message, where=self.where)
             if Request in alternatives(it.annotation):
                 message = (
                     f"expected only the caller's arguments, got a Request as {it.name!r}; call `current_request()`"
@@ -79,7 +83,7 @@ class Method:
         bound.apply_defaults()
         if self._is_bare:
             return self.payload_of(bound.args, {})
-        return self.takes(**bound.arguments) if self._parameters else {}
+        return self.checked(self.takes(**bound.arguments), self.takes, "arguments") if self._parameters else {}
 
     def call(self, implementation: Callable[..., Any], payload: Any) -> Any:
         """Call an implementation with the arguments in a payload."""
@@ -94,8 +98,8 @@ class Method:
 
     def checked(self, value: Any, kind: Any, name: str) -> Any:
         """Return a value. Raises `InvalidInputError` if the other side would read it as another."""
-        if type(value) is not kind and (change := change_as(value, kind, name)):
-            raise InvalidInputError(str(change), where=self.where)
+        if change := change_as(value, kind, name):
+            raise InvalidInputError(change, where=self.where)
         return value
 
 
@@ -112,7 +116,8 @@ def methods_of(interface: Any) -> dict[str, Method]:
     found = {
         name: Method(it, bindings.get(base, {}))
         for name, (it, base) in members.items()
-        if inspect.isfunction(it) and not name.startswith("_")
+        if not (name.startswith("_") or isinstance(it, staticmethod | classmethod))
+        and inspect.isfunction(inspect.unwrap(it))
     }
     if not found:
         raise InvalidInputError(f"expected an interface with public methods, got {cls.__name__}, which has none")

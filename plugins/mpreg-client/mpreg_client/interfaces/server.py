@@ -65,6 +65,8 @@ def _implemented(name: str, method: Method, implementation: object, is_blocking:
         raise InvalidInputError(f"expected it to {wanted}, as {method.where} declares", where=where)
     try:
         method.apply(inspect.signature(function, follow_wrapped=False).bind, dict.fromkeys(method.signature.parameters))
+    except ValueError:  # its decorator is written in C
+        pass
     except TypeError as error:
         raise InvalidInputError(f"expected the parameters of {method.where}: {error}", where=where) from None
     return function

@@ -1,6 +1,7 @@
 """The producer's and the worker's side of durable job queues, for clients and embedded nodes."""
 
 import logging
+import warnings
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from copy import copy
@@ -20,6 +21,7 @@ from mpreg_client.queues.batcher import BATCH_BYTES_MAX, Batcher
 from mpreg_client.queues.unsettled_jobs import UnsettledJobs
 from mpreg_client.runtime.background import spawn_detached
 from mpreg_client.runtime.loops import Loops, Source
+from mpreg_client.values.round_trip import change_as
 from mpreg_client.values.typed import typed_value
 from mpreg_client.wire import jobs as wire
 from mpreg_client.wire.arguments import check_choice, check_texts, explains_wrong_calls
@@ -48,7 +50,14 @@ from mpreg_core.api.headers import decode_headers, encode_headers
 from mpreg_core.api.identity import Principal
 from mpreg_core.api.messages import T
 from mpreg_core.api.state import ANYTHING, Scope
-from mpreg_core.errors import ConflictError, HandlerError, InvalidInputError, MpregError, PayloadTooLargeError
+from mpreg_core.errors import (
+    ChangedValueWarning,
+    ConflictError,
+    HandlerError,
+    InvalidInputError,
+    MpregError,
+    PayloadTooLargeError,
+)
 from mpreg_core.limits import MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX
 
 logger = logging.getLogger("mpreg.queues")
@@ -79,9 +88,9 @@ FINISH_S, FINISH_POLL_S = 1.0, 0.01
 TIME_S_MAX = DAY_MS / 1000
 
 
-def encode_job(payload: Any, *, is_one_way: bool = True) -> bytes:
+def encode_job(payload: Any) -> bytes:
     """Return a job's payload for the wire. Raises `InvalidInputError` or `PayloadTooLargeError`."""
-    encoded = encode_payload(payload, is_one_way=is_one_way)
+    encoded = encode_payload(payload)
     if len(encoded) > MESSAGE_BYTES_MAX:
         raise PayloadTooLargeError(
             f"expected a job of at most {MESSAGE_BYTES_MAX} bytes, got {len(encoded)} once encoded"
@@ -94,9 +103,11 @@ def new_job(
 ) -> NewJob:
     """Return a job that a worker can read as a `kind`. Raises as `encode_job` does."""
     number = getrandbits(62) if id is None else wire.id_within(queue, id)
-    encoded = encode_job(payload, is_one_way=kind is ANYTHING)
+    encoded = encode_job(payload)
     if kind is not ANYTHING:
         typed_value(decode_payload(encoded), kind, queue, encoded)
+        if isinstance(payload, dict) and (change := change_as(payload, kind, "a job")):  # it has no class of its own
+            warnings.warn(ChangedValueWarning(change), stacklevel=1)
     return NewJob(number, encoded, key, headers, id or "", delay_ms)
 
 

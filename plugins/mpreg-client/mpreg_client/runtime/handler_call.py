@@ -26,7 +26,15 @@ from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_client.wire.service_errors import details_for
 from mpreg_core.api.headers import NO_HEADERS, decode_headers, encode_headers, needs_support
 from mpreg_core.api.messages import Handler, Request, Response
-from mpreg_core.errors import DeclinedError, HandlerError, InvalidInputError, MpregError, ServiceError, in_words
+from mpreg_core.errors import (
+    DeclinedError,
+    HandlerError,
+    InvalidInputError,
+    MpregError,
+    ServiceError,
+    first_of,
+    in_words,
+)
 from mpreg_core.limits import ERROR_CHARACTERS_MAX, NAME_CHARACTERS_MAX, REQUEST_BYTES_MAX
 from mpreg_core.names import INTERNAL
 from mpreg_core.sockets import running_asyncio_loop
@@ -121,6 +129,8 @@ def failure_of(error: BaseException, service: str, trace: str, *, was_retried: b
         return EXPIRED
     if isinstance(error, RefusedPayloadError):
         return error.code, b"", sendable(error.message), False
+    if isinstance(error, BaseExceptionGroup) and error.split(ServiceError)[1] is None:
+        error = first_of(error)
     if isinstance(error, ServiceError):
         try:
             return ServiceError.code, details_for(error).encode(), sendable(str(error)), True

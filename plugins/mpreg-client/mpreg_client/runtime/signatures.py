@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 from mpreg_client.values.annotations import name_of
 from mpreg_client.values.decoding import read
 from mpreg_client.values.marks import marks_of
+from mpreg_client.values.models import is_field_info
 from mpreg_client.values.typed import RefusedPayloadError, check_type
 from mpreg_core.api.messages import Request
 from mpreg_core.errors import InvalidInputError
@@ -119,6 +120,8 @@ def taken_by(handler: Any) -> Any:
     if not parameters:
         return Any
     kind = parameters[0].annotation
+    if is_field_info(parameters[0].default) and kind is not inspect.Parameter.empty:
+        kind = typing.Annotated[kind, parameters[0].default]
     if not (isinstance(kind, str) or typing.get_args(kind)):  # a string may also be inside it
         return kind
     while isinstance(function, partial):

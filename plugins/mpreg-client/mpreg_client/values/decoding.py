@@ -5,6 +5,7 @@ part is replaced by a `_StandIn`, a class that msgspec leaves to `_decode_other`
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import ContextVar
 from functools import cache, partial
 from itertools import combinations
@@ -28,8 +29,8 @@ from mpreg_client.values.annotations import (
 )
 from mpreg_client.values.encoding import TOO_DEEP, plain_other
 from mpreg_client.values.hooks import BYTES, hooks_of, is_custom
-from mpreg_client.values.marks import MARK, change_in, unset_in
-from mpreg_client.values.model_json import Unset, read_model, validate_record
+from mpreg_client.values.marks import MARK, unset_in
+from mpreg_client.values.model_json import Unset, read_model
 from mpreg_client.values.models import (
     adapter_of,
     has_schema,
@@ -38,16 +39,20 @@ from mpreg_client.values.models import (
     is_validated_record,
     takes_any_input,
 )
+from mpreg_client.values.validated_records import validate_record
 from mpreg_core.errors import in_words
 
 REASON_CHARACTERS_MAX = 300
 """Bounds the reason of each member of a union. Nested unions would double the text at each level."""
 
-_TELL_APART = "give each class a `Literal` field with a value of its own, or each Struct a tag"
+_TELL_APART = "declare only one of them, or give each class a `Literal` field with a value of its own"
 
 
 class _UnreadableTypeError(Exception):
     """JSON cannot be read as this type. msgspec would take a `TypeError` for a fault of the payload."""
+
+
+_NOT_CONVERTED = (ValueError, TypeError, NameError, _UnreadableTypeError)
 
 
 class _StandIn(type):
@@ -98,8 +103,6 @@ def _read(payload: Any, kind: Any, encoded: bytes) -> Any:
     elif type(payload) is str and str in get_args(kind) and bytes in alternatives(kind):
         return payload  # bytes would have come as they are
     elif MARK in encoded:
-        if (change := change_in(encoded)) and any(name_of(class_of(it)) == change.record for it in reachable(kind)):
-            raise ValueError(str(change))
         unset = unset_in(encoded, payload)
     if hasattr(kind, "model_validate_json"):
         return read_model(kind, payload, unset)
@@ -243,14 +246,17 @@ def _convert_or_keep(data: Any, kind: Any) -> Any:
     """Undo msgspec's encoding, such as base64, for pydantic. That decides about whatever msgspec would not write."""
     try:
         return _convert(data, kind)
-    except (ValueError, TypeError, NameError, _UnreadableTypeError):
+    except _NOT_CONVERTED:
         return data
 
 
 def _read_validated(kind: Any, data: Any) -> Any:
-    kinds = {it.name: it.kind for it in fields_of(kind) or ()}
-    members = msgspec.convert(data, dict).items()
-    return validate_record(kind, {name: _convert_or_keep(it, kinds.get(name, Any)) for name, it in members})
+    members, typed = dict(msgspec.convert(data, dict)), 0
+    for it in (fields := fields_of(kind) or ()):
+        with suppress(KeyError, *_NOT_CONVERTED):
+            members[it.name] = _convert(members[it.name], it.kind)
+            typed += 1
+    return validate_record(kind, members, is_whole=typed == len(fields))
 
 
 def _mirror(kind: Any) -> Any:

@@ -55,6 +55,10 @@ def plain_other(value: object) -> Any:
 
 def model_json(value: Any) -> msgspec.Raw:
     """Return the JSON of a pydantic model. It has the aliases, as in FastAPI."""
+    if "table" in value.model_config and (missing := type(value).model_fields.keys() - vars(value).keys()):
+        raise ValueError(
+            f"{type(value).__name__}.{min(missing)} is not loaded, as after a commit; refresh the row first"
+        )
     text: bytes = value.model_dump_json(by_alias=True).encode()
     style = value.model_config.get("ser_json_inf_nan", "null")  # of NaN and the infinities: null, constants or strings
     if style == "constants" or (style == "null" and b"null" in text):
@@ -103,12 +107,15 @@ def may_hold_nan(value: object) -> bool:
 def check_plain(value: object, numbers: bool, objects: list[object]) -> None:
     """Raise `TypeError` for bytes in lists and dicts, and with `numbers` also `ValueError` for NaN and infinities.
 
-    Whatever is no list or dict is added to `objects`. Bytes in one are no error: its type reads them from base64.
+    Whatever is no plain collection is added to `objects`. Bytes in one are no error: its type reads them from base64.
     """
     if isinstance(value, dict):
         inside: Iterable[object] = [*value, *value.values()]
+    elif isinstance(value, list):
+        inside = value
     elif isinstance(value, _ROWS):
         inside = value
+        objects += [value] if hasattr(value, "_fields") else ()
     elif isinstance(value, BYTES):
         raise TypeError("JSON cannot hold bytes; put them into base64 yourself")
     else:

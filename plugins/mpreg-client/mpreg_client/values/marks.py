@@ -1,13 +1,9 @@
-"""Marks: what a sender tells a typed receiver beside the JSON. They are whitespace, so all other receivers ignore them.
+"""Marks: a carriage return between a member's name and its colon says that the sender has not set that field.
 
-- A carriage return between a member's name and its colon says that the sender has not set that field.
-- A `Change` follows the JSON, as the bits of its own JSON in spaces and tabs, between two pairs of carriage returns.
-
-JSON escapes a carriage return inside a string, so no value can look like a mark.
+It is whitespace, so only typed receivers notice it. JSON escapes it inside a string, so no value can look like a mark.
 """
 
 from collections.abc import Iterable
-from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -15,22 +11,11 @@ import msgspec
 MARK = ord("\r")
 """JSON without this byte has no marks."""
 
-_UNSET, _FENCE = b'"\r:', b"\r\r"
+_UNSET = b'"\r:'
 _SUFFIX = "\0mpreg:unset"
 """Stands for the mark at the end of a member's name, while the JSON is decoded."""
 _SUFFIXED = msgspec.json.encode(_SUFFIX)[1:] + b":"
 _NESTING = frozenset((dict, list))
-_TO_BLANKS, _TO_BITS = bytes.maketrans(b"01", b" \t"), bytes.maketrans(b" \t", b"01")
-
-
-class Change(msgspec.Struct, frozen=True, array_like=True):
-    """The class `record` reads its own JSON as another value. `how` names the field."""
-
-    record: str
-    how: str
-
-    def __str__(self) -> str:
-        return f"{self.record}{self.how}; declare the type that it has, or convert it before you send it"
 
 
 def with_unset(text: bytes, data: Any, unset: list[tuple[dict[str, Any], set[str]]]) -> bytes:
@@ -69,24 +54,9 @@ def unset_in(text: bytes, data: Any) -> dict[int, set[str]]:
     return found
 
 
-def with_change(text: bytes, change: Change) -> bytes:
-    """Append a change to JSON."""
-    bits = f"{int.from_bytes(msgspec.json.encode(change)):b}".encode()
-    return text + _FENCE + bits.translate(_TO_BLANKS) + _FENCE
-
-
-def change_in(text: bytes) -> Change | None:
-    """Return the change that follows JSON, if there is one."""
-    if text.endswith(_FENCE):
-        bits = text.removesuffix(_FENCE).rpartition(_FENCE)[2].translate(_TO_BITS)
-        with suppress(ValueError, OverflowError, msgspec.DecodeError):  # it is just whitespace
-            return msgspec.json.decode(int(bits, 2).to_bytes((len(bits) + 7) // 8), type=Change)
-    return None
-
-
 def unmarked(text: bytes) -> bytes:
     """Return JSON without its marks."""
-    return text.replace(_UNSET, b'":').rstrip() if MARK in text else text
+    return text.replace(_UNSET, b'":') if MARK in text else text
 
 
 def keep_marks(received: Any, text: bytes) -> None:

@@ -19,9 +19,7 @@ from mpreg_client.values.annotations import (
 )
 from mpreg_client.values.marks import with_unset, with_unset_keys
 from mpreg_client.values.models import (
-    adapter_of,
     field_of,
-    input_paths,
     is_asymmetric,
     sent_fields,
     shape_of,
@@ -58,10 +56,12 @@ def marked(model: Any, text: bytes) -> bytes:
 
 def read_model(kind: Any, data: Any, unset: Unset) -> Any:
     """Validate JSON data as a model, by pydantic's rules for JSON."""
-    if not (unset or _nests_asymmetric(kind)):
-        return kind.model_validate_json(msgspec.json.encode(data))
     kept: list[str] = []
-    model = kind.model_validate_json(msgspec.json.encode(_as_input(data, kind, unset, kept)))
+    readable = _as_input(data, kind, unset, kept) if unset or _nests_asymmetric(kind) else data
+    if "table" in kind.model_config:  # SQLModel validates a row only here
+        model = kind.model_validate(readable)
+    else:
+        model = kind.model_validate_json(msgspec.json.encode(readable))
     for given, members, optional in _models_in(model, data, _ROWS) if kept else ():  # a set has lost its order
         if keys := unset.get(id(members)):
             given.difference_update([name for name, key in optional.items() if key in keys])
@@ -92,22 +92,6 @@ def _models_in(
                 pairs.append((field_of(value, it.name), data.get(it.key)))
 
 
-def validate_record(kind: Any, members: dict[str, Any]) -> Any:
-    """Validate a record that msgspec has encoded, so by the names of its fields and not by their aliases."""
-    if "__pydantic_validator__" not in vars(class_of(kind)):
-        return adapter_of(kind).validate_python(members, by_name=True)
-    from pydantic_core import ArgsKwargs
-
-    fields = fields_of(kind) or ()
-    given = _renamed(members, {it.name: input_paths(it)[0] for it in fields if it.info.init is not False})
-    later = {it.name: given.pop(it.name) for it in fields if it.info.init is False and it.name in given}
-    is_strict = getattr(class_of(kind), "__pydantic_config__", {}).get("strict")  # then the adapter takes only objects
-    record = kind(**given) if is_strict else adapter_of(kind).validate_python(ArgsKwargs((), given))
-    for name, value in later.items():
-        object.__setattr__(record, name, value)
-    return record
-
-
 def _as_input(data: Any, kind: Any, unset: Unset, kept: list[str]) -> Any:
     """Turn what pydantic writes into what it reads. Unset members that it needs are added to `kept`."""
     if not (kinds := _candidates((kind, type(data)))):
@@ -135,7 +119,7 @@ def _as_input(data: Any, kind: Any, unset: Unset, kept: list[str]) -> Any:
     for it in shape.nested:
         if it.key in members:
             members[it.key] = _as_input(members[it.key], it.kind, unset, kept)
-    return _renamed(members, shape.moved) if shape.moved else members
+    return renamed(members, shape.moved) if shape.moved else members
 
 
 @by_type
@@ -167,7 +151,7 @@ def _nests_asymmetric(kind: Any) -> bool:
     return any(map(is_asymmetric, reachable(kind)))
 
 
-def _renamed(members: dict[str, Any], paths: Mapping[str, list[Any]]) -> dict[str, Any]:
+def renamed(members: dict[str, Any], paths: Mapping[str, list[Any]]) -> dict[str, Any]:
     """Move members to their paths, unless something else is there. A path with an index is left to pydantic."""
     paths = {key: path for key, path in paths.items() if all(type(it) is str for it in path)}
     found = {key: it for key, it in members.items() if key not in paths}

@@ -1,10 +1,12 @@
 """The types of pydantic. It is no dependency, and is imported only for a type of its own."""
 
 from collections.abc import Mapping
+from types import NoneType
 from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin
 
 from mpreg_client.values.annotations import (
     Field,
+    alternatives,
     by_type,
     class_of,
     fields_of,
@@ -38,9 +40,14 @@ def has_schema(it: Any) -> bool:
     return hasattr(it, "__get_pydantic_core_schema__")
 
 
+def is_field_info(it: Any) -> bool:
+    """True for what pydantic's `Field` returns, or that of FastAPI or SQLModel."""
+    return any(base.__name__ == "FieldInfo" for base in type(it).__mro__)
+
+
 def is_rule(metadata: Any) -> bool:
     """True for a constraint or a validator in `Annotated` that pydantic enforces, and msgspec would ignore."""
-    if type(metadata).__name__ == "FieldInfo":
+    if is_field_info(metadata):
         return bool(metadata.metadata or metadata.discriminator)
     return has_schema(metadata) or any(it.__module__ == "annotated_types" for it in type(metadata).__mro__)
 
@@ -55,7 +62,7 @@ def is_validated_record(kind: Any) -> bool:
     cls = class_of(kind)
     defaults = (it.default for it in getattr(cls, "__dataclass_fields__", {}).values())
     is_configured = hasattr(cls, "__pydantic_config__") or hasattr(cls, "__pydantic_validator__")
-    return not is_model(cls) and (is_configured or any(type(it).__name__ == "FieldInfo" for it in defaults))
+    return not is_model(cls) and (is_configured or any(map(is_field_info, defaults)))
 
 
 def is_plain_model(kind: Any) -> bool:
@@ -68,6 +75,8 @@ def is_plain_model(kind: Any) -> bool:
         or config.get("extra") == "allow"
         or any(name.startswith(_CUSTOM_SETTINGS) for name in config)
         or any(has_schema(each) for it in fields for each in it.info.metadata)
+        or any(getattr(it.info, "exclude_if", None) for it in fields)
+        or any(it.info.default is None and NoneType not in alternatives(it.kind) for it in fields)
         or len({it.key for it in fields}) < len(fields)
         or is_asymmetric(kind)
     )

@@ -23,7 +23,6 @@ from mpreg_client.values.annotations import (
     fields_of,
     is_container,
     is_union,
-    name_of,
     parts_of,
     reachable,
     type_variables,
@@ -31,7 +30,6 @@ from mpreg_client.values.annotations import (
 from mpreg_client.values.decoding import is_native, read
 from mpreg_client.values.encoding import NOT_ENCODED, check_plain, encode_json, may_hold_nan
 from mpreg_client.values.hooks import hooks_of
-from mpreg_client.values.marks import Change
 from mpreg_client.values.models import (
     extras_of,
     field_of,
@@ -45,33 +43,37 @@ from mpreg_core.errors import ChangedValueWarning
 
 PATH_CHARACTERS_MAX = 120
 
+_REMEDY = "; give the field the type of its value, or send the value as it should arrive"
 _EXACT = (*SCALARS, bytes, bytearray, date, datetime, time, timedelta, Decimal, UUID, msgspec.UnsetType)
 
 
-def find_change(objects: list[Any], *, must_read: bool = False) -> Change | None:
-    """Return how the first of some objects would change. If they `must_read`, so does one that its class refuses."""
+def warn_of_change(objects: list[Any], *, keeps_marks: bool = True) -> None:
+    """Warn if one of some objects would change. It is no error, because programs may rely on that."""
+    if change := _first_change(objects, keeps_marks):
+        check_plain(objects, True, [])  # NaN is an error, whatever the filters are
+        warnings.warn(ChangedValueWarning(change + _REMEDY), stacklevel=1)
+
+
+def change_as(value: Any, kind: Any, name: str) -> str:
+    """Say how a value would change at a receiver that reads it as a type, if it would. The text begins with `name`."""
+    if (cls := type(value)) in alternatives(kind):
+        if (check := quick_check(cls)) is None or check(value, b""):
+            return ""
+    elif kind is Any or hooks_of(cls) or _keeps_values(kind):
+        return ""
+    with suppress(*NOT_ENCODED):  # the sender or the receiver reports that
+        got = read(msgspec.json.decode(text := encode_json(value)), kind, text)
+        if (change := _difference(value, got, name)) and not _is_converted(value, got, kind):
+            return change + _REMEDY
+    return ""
+
+
+def _first_change(objects: list[Any], keeps_marks: bool) -> str:
     checks = {cls: check for cls in set(map(type, objects)) if (check := quick_check(cls)) and _nested(cls) != ()}
     for it in objects if checks else ():
-        if (check := checks.get(type(it))) and not check(it, b"") and (how := _round_trip(it, must_read)):
-            return Change(name_of(class_of(type(it))), how)
-    return None
-
-
-def warn_of_change(objects: list[Any]) -> None:
-    """For keys, messages and jobs, whose receivers cannot tell the sender. They may want only the JSON."""
-    if change := find_change(objects, must_read=True):
-        check_plain(objects, True, [])  # NaN is an error, whatever the filters are
-        warnings.warn(ChangedValueWarning(str(change)), stacklevel=1)
-
-
-def change_as(value: Any, kind: Any, name: str) -> Change | None:
-    """Return how a value would change at a receiver that reads it as a type. `name` stands for it in the text."""
-    if kind is Any or class_of(type(value)) in alternatives(kind) or hooks_of(type(value)) or _keeps_values(kind):
-        return None
-    with suppress(*NOT_ENCODED):  # the sender or the receiver reports that
-        if how := _difference(value, read(msgspec.json.decode(text := encode_json(value)), kind, text), name):
-            return Change(name, how.removeprefix(name))
-    return None
+        if (check := checks.get(type(it))) and not check(it, b"") and (change := _round_trip(it, keeps_marks)):
+            return type(it).__name__ + change
+    return ""
 
 
 def _keeps_values(kind: Any) -> bool:
@@ -133,14 +135,14 @@ def _is_exact(kind: Any) -> bool:
     return not (is_validated_record(kind) or hasattr(cls, "__post_init__") or hasattr(cls, "__attrs_attrs__"))
 
 
-def _round_trip(record: Any, must_read: bool) -> str:
+def _round_trip(record: Any, keeps_marks: bool) -> str:
     text = encode_json(record)
     try:
-        got = read(msgspec.json.decode(text), type(record), text)
+        got = read(msgspec.json.decode(text), type(record), text if keeps_marks else b"")
     except TypeError:  # no receiver has this class
         return ""
     except ValueError:
-        return " is refused by its own class when that reads its JSON" if must_read else ""
+        return " is refused by its own class when that reads its JSON"
     try:
         return _difference(record, got, "")
     except RecursionError:
@@ -148,7 +150,10 @@ def _round_trip(record: Any, must_read: bool) -> str:
 
 
 def _difference(sent: Any, got: Any, path: str) -> str:
-    """Describe the first place at which two values differ. The values may be secret, so only their types are named."""
+    """Describe the first place at which two values differ.
+
+    It names no value, key or index: those may be secret, and Python keeps each distinct text of a warning.
+    """
     with suppress(Exception):  # an array has no truth value, and a program's `__eq__` may raise anything
         if sent == got:
             return ""
@@ -156,16 +161,18 @@ def _difference(sent: Any, got: Any, path: str) -> str:
     if isinstance(sent, dict) and isinstance(got, dict):
         if sent.keys() != got.keys():
             return f"{here} would arrive with other keys"
-        inside = [(key, it, got[key]) for key, it in sent.items()]
+        inside = [(it, got[key]) for key, it in sent.items()]
+    elif isinstance(sent, dict) and fields_of(type(got)) is not None:
+        return ""  # it takes the declared type
     elif class_of(type(sent)) is not class_of(type(got)):
         return f"{here} is of type {type(sent).__name__}, and would arrive as {type(got).__name__}"
     elif fields_of(type(sent)) is not None:
         return _difference_in_fields(sent, got, path)
     elif isinstance(sent, list | tuple | deque) and len(sent) == len(got):
-        inside = list(zip(range(len(sent)), sent, got, strict=True))
+        inside = list(zip(sent, got, strict=True))
     else:
         return "" if _is_equivalent(sent, got) else f"{here} would arrive with another value"
-    return next(filter(None, (_difference(one, other, f"{path}.{key}") for key, one, other in inside)), "")
+    return next(filter(None, (_difference(one, other, f"{path}[...]") for one, other in inside)), "")
 
 
 def _difference_in_fields(sent: Any, got: Any, path: str) -> str:
@@ -178,8 +185,8 @@ def _difference_in_fields(sent: Any, got: Any, path: str) -> str:
             objects: list[object] = []
             with suppress(TypeError):
                 check_plain(one, False, objects)
-            if change := find_change(objects):
-                return here + change.how
+            if change := _first_change(objects, True):
+                return f"{here}: {change}"
         elif not _is_converted(one, other, it.kind):
             return how
     return _difference(extras_of(sent), extras_of(got), path)
@@ -187,6 +194,12 @@ def _difference_in_fields(sent: Any, got: Any, path: str) -> str:
 
 def _is_converted(sent: Any, got: Any, kind: Any) -> bool:
     """True if a value only takes the type that its field declares, as a tuple does in a `list[int]`."""
+    if (
+        type(sent) is tuple
+        and type(got) is list
+        and all(it is NoneType or is_container(it) for it in alternatives(kind))
+    ):
+        return not _difference(list(sent), got, "")
     return _keeps_values(kind) and _has_same_json(sent, got)
 
 

@@ -76,6 +76,8 @@ def _paired(value: Any, data: Any, path: str) -> Iterator[tuple[str, Any, Any]]:
                 (it.name, field_of(value, it.name), members.get(it.key, around)) for it in sent_fields(type(value))
             ]
             inside += [(key, it, members.get(key, around)) for key, it in extras_of(value).items()]
+            for name, info in getattr(type(value), "model_computed_fields", {}).items():
+                inside.append((name, getattr(value, name), members.get(info.alias or name, around)))
         for key, it, part in inside:
             if type(it) not in SCALARS and not (part is around and id(it) in seen):  # a serializer may hide a cycle
                 seen.add(id(it))

@@ -17,8 +17,8 @@ from mpreg_client.values.encoding import (
     may_hold_nan,
 )
 from mpreg_client.values.hooks import BYTES, hooks_of
-from mpreg_client.values.marks import unmarked, with_change
-from mpreg_client.values.round_trip import find_change, quick_check, warn_of_change
+from mpreg_client.values.marks import unmarked
+from mpreg_client.values.round_trip import quick_check, warn_of_change
 from mpreg_core.api.messages import Body, Json, Payload
 from mpreg_core.errors import HandlerError, InvalidInputError
 
@@ -30,11 +30,10 @@ _decode_json: Callable[[bytes], Json] = msgspec.json.Decoder().decode
 _EXACT, _PLAIN = SCALARS - {float}, frozenset((dict, list))
 
 
-def encode_payload(payload: Payload, *, is_one_way: bool = False) -> bytes:
+def encode_payload(payload: Payload) -> bytes:
     """Encode a payload for the wire. Raises `InvalidInputError` if it is neither JSON nor bytes.
 
-    If its class would read it as another value, a receiver with that class refuses it. If it `is_one_way`, nobody waits
-    for that refusal, so the sender gets a warning instead.
+    If its own class would read it as another value, there is a `ChangedValueWarning`.
     """
     if isinstance(payload, BYTES):
         return _MARK + payload
@@ -53,10 +52,7 @@ def encode_payload(payload: Payload, *, is_one_way: bool = False) -> bytes:
         objects: list[object] = []
         check_plain(payload, b"null" in text and may_hold_nan(payload), objects)
         if objects:
-            if is_one_way:
-                warn_of_change(objects)
-            elif change := find_change(objects):
-                return with_change(text, change)
+            warn_of_change(objects)
     except NOT_ENCODED as error:
         raise InvalidInputError(f"expected a payload of JSON or of bytes alone: {explain(error, payload)}") from None
     return text

@@ -338,7 +338,7 @@ def to_json(value: object, *, from_program: bool = False) -> Json:
         check_plain(value, False, objects)
         data: Json = msgspec.to_builtins(value, str_keys=True, enc_hook=plain_other)
         if objects:
-            warn_of_change(objects)
+            warn_of_change(objects, keeps_marks=False)
     except NOT_ENCODED as error:
         raise InvalidInputError(f"expected a JSON value: {explain(error, value)}") from None
     return data

@@ -445,8 +445,7 @@ class RunningNode(Federation, NodeApi):
     ) -> Message:
         check_texts(topic=topic)
         with self._middleware.sending("publish", topic, payload, headers) as operation:
-            encoded = encode_payload(payload, is_one_way=True)
-            block = encode_headers(operation.headers if operation else headers)
+            encoded, block = encode_payload(payload), encode_headers(operation.headers if operation else headers)
 
             def publish(core: NodeCore, answer: Answer) -> None:
                 core.messages.publish_to_receivers(
