@@ -127,6 +127,8 @@ INTEREST_PATTERNS_MAX = 64  # that a node's record names
 """Harmless: more go into a filter, which lets some messages pass that nobody wants."""
 INTEREST_GROUPS_MAX = 256  # queue groups in a node's record
 """Finding `queue_groups_truncated`, in a pool with an older node. Other nodes get tables, which have all groups."""
+BINDINGS_MAX = 1_024  # of all queues of one pool
+"""Refused: `OverloadedError` at `bind`."""
 RECEIVER_ANSWERS_MAX = 1_024  # topics whose receivers a leaf remembers
 """Harmless: a cache. For other topics the leaf asks its hub again."""
 RECEIVER_LEASES_MAX = 4_096  # such answers that a hub keeps up to date

@@ -453,6 +453,22 @@ async def test_a_view_that_the_hub_does_not_remember_tells_nothing_about_single_
 
 
 @pytest.mark.slow
+async def test_a_binding_needs_its_queue_and_all_of_its_pattern(running):
+    async with running({"team": {"dequeue": ["pay"], "subscribe": ["orders.*"], "write": [""]}}) as hub:
+        client = await hub.client("team")
+        for refused, needed in (
+            (lambda: client.queue("pay").bind("orders.#"), "grant subscribe"),
+            (lambda: client.queue("blog").bind("orders.*"), "grant dequeue"),
+            (lambda: client.queue("blog").unbind("orders.*"), "grant dequeue"),
+            (lambda: client.state.put("mpreg.bindings/0", 1), "role operator"),
+            (lambda: client.request("mpreg.queues.spread", b""), "spread"),
+        ):
+            with pytest.raises(ForbiddenError, match=needed):
+                await refused()
+        await client.queue("pay").bind("orders.*")
+
+
+@pytest.mark.slow
 async def test_a_prefix_watch_gets_back_a_key_of_mpreg_that_was_hidden(running):
     granted, key = {"team": {"call": ["pay"]}}, "mpreg.failover/pay"
     async with running(granted) as hub:

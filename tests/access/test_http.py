@@ -65,10 +65,12 @@ NEEDS = {
     **{f"POST /api/queues/{{name}}/{verb}": ("dequeue",) for verb in ("fetch", "extend", "nak", "ack", "purge")},
     "GET /api/queues/{name}/jobs": ("dequeue",),
     "POST /api/queues/{name}/requeue": ("dequeue", "enqueue"),
+    "POST /api/queues/{name}/bind": ("dequeue", "subscribe"),
+    "POST /api/queues/{name}/unbind": ("dequeue",),
     "GET /api/counters/{key}": ("read", "count"),
     "POST /api/counters/{key}": ("count",),
 }
-"""Route -> the verbs of which it needs one. A vote and a requeue need both."""
+"""Route -> the verbs of which it needs one. A vote, a requeue and a bind need both."""
 
 LISTS = (
     "topology", "events", "consensus/proposals", "consensus/proposals/{id}", "state", "services", "services/watch",
@@ -234,6 +236,7 @@ async def test_each_route_needs_its_grant_and_no_other(node):
     roles |= {verb: {verb: grants} for verb, grants in team("pay").items()}
     roles |= {"all": EVERYTHING, "voter": {"read": ["pay"], "write": ["pay"]}}
     roles |= {"mover": {"dequeue": ["pay.dead"], "enqueue": ["pay"]}}
+    roles |= {"binder": {"dequeue": ["pay"], "subscribe": ["pay"]}}
     roles |= {"gaps": without(SEES) | {"call": ["*", "*.*.*.#"]}}
     async with Door(node, roles) as door:
         known = await door.furnish("pay")
@@ -250,11 +253,15 @@ async def test_each_route_needs_its_grant_and_no_other(node):
             status, text = await door.call("no-" + "-".join(verbs), route, "pay", **known)
             assert (status, f"grant {verbs[0]}" in text) == (403, True), (route, text)
             assert await door.snapshot() == before, route
+        for role, pattern in (("subscribe", "pay"), ("dequeue", "pay"), ("binder", "#")):
+            assert (await door.call(role, "POST /api/queues/{name}/bind", "pay", pattern=pattern))[0] == 403
         for role in ("enqueue", "dequeue"):
             assert (await door.call(role, "POST /api/queues/{name}/requeue", "pay"))[0] == 403
         for route, verbs in NEEDS.items():
             name = "pay.new" if route == "POST /api/consensus/proposals" else "pay"
-            for role in {"votes": ["voter"], "requeue": ["mover"]}.get(route.rpartition("/")[2], verbs):
+            for role in {"votes": ["voter"], "requeue": ["mover"], "bind": ["binder"]}.get(
+                route.rpartition("/")[2], verbs
+            ):
                 status, text = await door.call(role, route, name, **known)
                 assert status < 300 or (route.endswith("votes") and status == 409), (route, text)
                 known |= {"token": json.loads(text)["token"]} if route.endswith("acquire") else {}

@@ -23,6 +23,7 @@ from mpreg_node import Access
 from mpreg_node.api.commands import Commands
 from mpreg_node.api.key_access import PrefixView
 from mpreg_node.api.service_access import ServiceAccess
+from mpreg_node.features.messages.bound_queues import BoundQueues
 from mpreg_node.features.operations.findings import Findings
 from mpreg_node.features.requests.parking import ParkedRequests
 from mpreg_node.features.requests.service_queue import ServiceQueue
@@ -85,6 +86,12 @@ def stays_counted(self, waiter, remove=ServiceQueue.remove):
     waiter.wait.limiters[0].waiting += 1
 
 
+def releases_before_the_commit(self, record, group, on_stored, enqueue=BoundQueues.enqueue):
+    if is_begun := enqueue(self, record, group, lambda: None):
+        on_stored()
+    return is_begun
+
+
 LOST_GRANTS = "lost_grants", (("lost_grants",),)
 
 PLANTED = {
@@ -102,6 +109,10 @@ PLANTED = {
         (("queues",), *["pause"] * 8),
     ),
     "early put": (broker.QueueBroker, "put", acknowledges_at_once, "queues", (("queues",), "partition", "blackout")),
+    "early release": (
+        *(BoundQueues, "enqueue", releases_before_the_commit, "bindings"),
+        (("bindings",), "partition", "blackout"),
+    ),
     "no refusal": (Access, "require", lambda *_: None, "teams", (("teams",),)),
     "stale names": (Responder, "on_change", lambda *_: None, "dns", (("dns",),)),
     "repeated post": (attempt, "IDEMPOTENT", {b"POST"}, "gateway", (("gateway",),)),

@@ -23,6 +23,7 @@ from mpreg_client.wire.jobs import (
     DEAD_LETTER_SUFFIX,
     FOREVER,
     JOBS_MAX,
+    Bind,
     End,
     Given,
     GivenJob,
@@ -36,6 +37,7 @@ from mpreg_client.wire.jobs import (
     Shown,
     ShownJob,
     Take,
+    check_binding,
     shortened_reason,
 )
 from mpreg_client.wire.payload import decode_payload
@@ -107,6 +109,13 @@ class ExtendBody(AckBody, frozen=True):
     visibility_timeout: VisibilityTimeout | None = None
 
 
+class BindingBody(Input, frozen=True):
+    """A topic `pattern`, and the scope of the queue."""
+
+    pattern: Name
+    scope: Scope = "federation"
+
+
 class Selection(Input, frozen=True):
     """All jobs of a queue, or the one with this `id`."""
 
@@ -124,7 +133,7 @@ class JobsQuery(Selection, frozen=True):
 class JobAnswer(Struct, frozen=True, kw_only=True):
     """A delivered job: `payload`, or `payload_base64` if it is bytes. `attempt` counts from 1.
 
-    A dead letter has a `failure`.
+    A dead letter has a `failure`. A job that a binding made has its message's `topic`.
     """
 
     payload: Json | UnsetType = UNSET
@@ -135,6 +144,7 @@ class JobAnswer(Struct, frozen=True, kw_only=True):
     identity: IdentityAnswer | UnsetType = UNSET
     headers: dict[str, str] | UnsetType = UNSET
     failure: JobFailure | UnsetType = UNSET
+    topic: str | UnsetType = UNSET
 
 
 class JobsAnswer(Struct, frozen=True):
@@ -156,6 +166,7 @@ class StoredJob(Struct, frozen=True, kw_only=True):
     age_s: float
     identity: IdentityAnswer | UnsetType = UNSET
     headers: dict[str, str] | UnsetType = UNSET
+    topic: str | UnsetType = UNSET
 
 
 class StoredJobs(Struct, frozen=True):
@@ -231,6 +242,7 @@ def _content(job: GivenJob | ShownJob) -> dict[str, Any]:
     return {
         "payload_base64" if isinstance(payload, bytes) else "payload": payload,
         "key": job.key,
+        "topic": job.topic or UNSET,
         "identity": identity_response(job.identity),
         "headers": dict(decode_headers(job.headers)) or UNSET,
     }
@@ -327,11 +339,32 @@ def _no_job(queue: str, id: str) -> NotFoundError:
     return NotFoundError(f"the queue {queue!r:.80} has no job {id!r:.80}: `mpreg queues show` lists the ids")
 
 
+async def bind(call: Call[Nothing, BindingBody]) -> Nothing:
+    return await _change_binding(call, removes=False)
+
+
+async def unbind(call: Call[Nothing, BindingBody]) -> Nothing:
+    return await _change_binding(call, removes=True)
+
+
+async def _change_binding(call: Call[Nothing, BindingBody], *, removes: bool) -> Nothing:
+    call.begin_work()
+    check_binding(queue := _queue(call.path["name"]), call.body.pattern)
+    await call.backend.queues.ask(Bind(queue, call.body.scope, call.body.pattern, removes))
+    return Nothing()
+
+
+async def _may_bind(call: Call[Nothing, BindingBody]) -> None:
+    call.access.require("dequeue", call.path["name"])
+    call.access.require("join", call.body.pattern)
+
+
 async def _may_requeue(call: Call[Nothing, Selection]) -> None:
     call.access.require("dequeue", _requeued_to(call) + DEAD_LETTER_SUFFIX)
     call.access.require("enqueue", _requeued_to(call))
 
 
+_BIND = Rule("`dequeue` for the queue, and `subscribe` for all of the pattern", _may_bind)
 _REQUEUE = Rule("`dequeue` for the dead-letter queue, and `enqueue` for the queue", _may_requeue)
 _ENQUEUE = needs("enqueue", "the queue", lambda call: call.path["name"])
 _DEQUEUE = needs("dequeue", "the queue", lambda call: call.path["name"])
@@ -372,5 +405,14 @@ ROUTES: tuple[AnyRoute, ...] = (
     Route(
         method="POST", path="/api/queues/{name:path}/purge", role="operator", handler=purge, query=Nothing,
         body=Selection, response=RemovedJobs, summary="Deletes the jobs that no worker has.", rule=_DEQUEUE,
+    ),
+    Route(
+        method="POST", path="/api/queues/{name:path}/bind", role="operator", handler=bind, query=Nothing,
+        body=BindingBody, response=Nothing, summary="Makes a job of each at-least-once message that matches a pattern.",
+        rule=_BIND,
+    ),
+    Route(
+        method="POST", path="/api/queues/{name:path}/unbind", role="operator", handler=unbind, query=Nothing,
+        body=BindingBody, response=Nothing, summary="Removes a binding, if it exists. The jobs stay.", rule=_DEQUEUE,
     ),
 )  # fmt: skip

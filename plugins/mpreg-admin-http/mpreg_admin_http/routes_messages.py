@@ -174,7 +174,7 @@ ROUTES: tuple[AnyRoute, ...] = (
     ),
     Route(
         method="GET", path="/api/queues", role="viewer", handler=queues, query=NamesQuery, body=Nothing,
-        response=dict[str, Json], summary="The queues with jobs or waiting workers. The nodes need `mpreg-queues`.",
+        response=dict[str, Json], summary="The queues with jobs, bindings or waiting workers. Needs `mpreg-queues`.",
         rule=shows("the queues with `enqueue` or `dequeue`"),
     ),
     Route(

@@ -26,6 +26,8 @@ PAYLOAD_CHARACTERS = 60
 REMOVE_S = 600.0
 """Time for a purge or a requeue, which takes a few decisions for each page of jobs."""
 
+UNBIND_S = 40.0
+
 QueueArgument = Annotated[str, typer.Argument(metavar="QUEUE", help="The queue's name.", show_default=False)]
 IdOption = Annotated[str | None, typer.Option("--id", metavar="ID", help="Only this job.", show_default=False)]
 QueueScopeOption = Annotated[Scope, typer.Option("--scope", help="The scope that the queue's programs use.")]
@@ -49,7 +51,7 @@ def list_queues(
     output: OutputOption = None,
     watch: WatchOption = None,
 ) -> None:
-    """List the queues with jobs or waiting workers. Dead letters are in the queues that end with `.dead`.
+    """List the queues with jobs, bindings or waiting workers. Dead letters are in the queues that end with `.dead`.
 
     Example: mpreg queues show mail
     """
@@ -125,6 +127,39 @@ def purge(
     _remove("purge", queue, id, scope, Asked(api, token, output))
 
 
+@command.command("unbind", cls=VerbCommand)
+def unbind(
+    queue: QueueArgument,
+    pattern: Annotated[str, typer.Argument(metavar="PATTERN", help="As `mpreg queues` lists it.", show_default=False)],
+    scope: QueueScopeOption = "federation",
+    api: ApiOption = API_URL,
+    token: TokenOption = "",
+    output: OutputOption = None,
+) -> None:
+    """Remove a binding, and list those that remain. The queue keeps its jobs.
+
+    Example: mpreg queues unbind billing 'orders.#'
+    """
+
+    def bindings(node: NodeHttp) -> list[Answer]:
+        queues = (it for it in node.get("/api/queues")["queues"] if it["name"] == queue)
+        return [{"pattern": each, "pool": it["pool"]} for it in queues for each in it.get("bindings", ())]
+
+    def remove(node: NodeHttp) -> Answer:
+        before, body = bindings(node), {"pattern": pattern, "scope": scope}
+        node.call("POST", f"/api/queues/{segment(queue)}/unbind", body=body, timeout_s=UNBIND_S)
+        after = bindings(node)
+        return {"removed": any(it not in after for it in before), "bindings": after}
+
+    if not show(remove, _draw_bindings, Asked(api, token, output))["removed"]:
+        say(f"mpreg: the queue {queue!r} had no binding {pattern!r} in the scope {scope}")
+
+
+def _draw_bindings(answer: Answer) -> "RenderableType":
+    left = ", ".join(f"{it['pattern']} ({it['pool']})" for it in answer["bindings"])
+    return facts({"still bound to": left or "nothing"})
+
+
 def _remove(verb: str, queue: str, id: str | None, scope: Scope, asked: Asked) -> None:
     path, body = f"/api/queues/{segment(queue)}/{verb}", {"id": id, "scope": scope}
     show(
@@ -155,6 +190,7 @@ def _draw_details(answer: Answer) -> "RenderableType":
 def _details(job: Answer) -> dict[str, object]:
     return {
         **{field: job[field] for field in ("id", "state", "attempts", "reason", "key")},
+        **({"topic": job["topic"]} if "topic" in job else {}),
         "age": duration(job["age_s"]),
         "producer": job.get("identity", {}).get("subject"),
         "headers": to_json(job.get("headers", {})),
@@ -171,9 +207,10 @@ def _cut(text: str) -> str:
 
 
 def draw(answer: Answer) -> Rows:
-    """A row per queue."""
+    """A row per queue. The column of bindings appears if there are any."""
+    more = ("BINDINGS",) if any(each.get("bindings") for each in answer["queues"]) else ()
     return Rows(
-        ("NAME", "WAITING", "WORKING", "DELAYED", "BYTES", "WORKERS", "OLDEST", "POOL"),
+        ("NAME", "WAITING", "WORKING", "DELAYED", "BYTES", "WORKERS", "OLDEST", "POOL", *more),
         (
             (
                 each["name"],
@@ -184,9 +221,11 @@ def draw(answer: Answer) -> Rows:
                 each["workers"],
                 duration(each["oldest_s"]),
                 each["pool"],
+                *(" ".join(each["bindings"]) for _ in more),
             )
             for each in answer["queues"]
         ),
         right=("WAITING", "WORKING", "DELAYED", "BYTES", "WORKERS", "OLDEST"),
+        fold=more,
         drop=("BYTES", "POOL"),
     )

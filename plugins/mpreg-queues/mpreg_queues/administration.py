@@ -64,6 +64,7 @@ def _shown(slot: PageSlot, position: int, wall_ms: int) -> ShownJob:
         reason=job.failure.reason if job.failure else delivery.reason or (TIMED_OUT if has_timed_out else ""),
         age_s=max(0, wall_ms - job.born_ms) / 1000,
         identity=job.identity,
+        topic=job.topic,
     )
 
 

@@ -14,6 +14,7 @@ from mpreg_client.wire.jobs import (
     QUEUES,
     WORK,
     Answer,
+    Bind,
     Call,
     CopiedJob,
     Look,
@@ -29,6 +30,7 @@ from mpreg_core import InvalidInputError, MpregError, NotFoundError, Principal, 
 from mpreg_core.api.headers import decode_headers
 from mpreg_node import FeatureAccess
 from mpreg_queues.backup import QueueBackup, parts
+from mpreg_queues.binder import Binder
 from mpreg_queues.feature import PendingCall, Queues
 
 HISTORY_ID_TIMEOUT_S = 5.0
@@ -43,12 +45,15 @@ class QueuesApi:
     def __init__(self, queues: Queues, access: FeatureAccess) -> None:
         self._queues = queues
         self._access = access
+        self._binder = Binder(queues, access)
         queues.options = lambda: access.in_force()[0].resolved.services["queues"]
         for service in (QUEUES, WORK):
             access.serve(service, self._serve)
 
     async def ask(self, call: Call, producer: Principal | None = None) -> Answer:
         """Run a call, and wait for its outcome. `producer` is the verified caller of a `Put`."""
+        if isinstance(call, Bind) and (pool := self._queues.own_pool(call.scope)):
+            return await self._binder.run(call, pool)
         pending_calls: list[PendingCall] = []
         try:
             outcome: Answer = await self._access.perform(

@@ -87,7 +87,8 @@ class QueueBackup:
                 Put(queue, "pool", tuple(map(self._new_job, group)))
                 for queue, group in groupby(missing, key=lambda job: job.queue)
             ]
-            self._put_next(iter(puts), {job.id: Origin(job.identity, job.failure) for job in missing}, reply, Kept())
+            origins = {job.id: Origin(job.identity, job.failure, job.topic) for job in missing}
+            self._put_next(iter(puts), origins, reply, Kept())
 
         self._find_missing(name, jobs, enqueue, reply)
 
@@ -138,7 +139,17 @@ def _jobs(slot: int, page: Page, left: Iterable[int]) -> Iterator[CopiedJob]:
         if job.payload:  # else it is finished and compacted, and its ack has yet to arrive
             at, due_ms = JobId(slot, page.number, position), job.born_ms + job.delay_ms if job.delay_ms else 0
             yield CopiedJob(
-                page.queue, job.id, job.payload, job.key, at, job.identity, job.headers, job.name, due_ms, job.failure
+                page.queue,
+                job.id,
+                job.payload,
+                job.key,
+                at,
+                job.identity,
+                job.headers,
+                job.name,
+                due_ms,
+                job.failure,
+                job.topic,
             )
 
 

@@ -603,6 +603,7 @@ def _given(slot: PageSlot, page: int, positions: list[int]) -> tuple[GivenJob, .
                     job.identity,
                     job.headers,
                     job.failure,
+                    job.topic,
                 )
             )
     return tuple(given)

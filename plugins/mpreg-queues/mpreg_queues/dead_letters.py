@@ -75,7 +75,7 @@ def move(broker: Broker, queue: str, given: Sequence[GivenJob], reply: Reply) ->
     target = queue.removesuffix(DEAD_LETTER_SUFFIX) if is_requeue else queue + DEAD_LETTER_SUFFIX
     stored = broker.job_index.slots[given[0].id.place].page.jobs
     jobs = [NewJob(dead_letter_id(it.id), it.payload, it.key, it.headers, stored[it.id.position].name) for it in given]
-    origins = {dead_letter_id(it.id): Origin(it.identity, None if is_requeue else it.failure) for it in given}
+    origins = {dead_letter_id(it.id): Origin(it.identity, None if is_requeue else it.failure, it.topic) for it in given}
 
     def on_put(outcome: Answer | MpregError) -> None:
         if not isinstance(outcome, MpregError):

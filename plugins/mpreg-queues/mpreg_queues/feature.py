@@ -6,7 +6,7 @@ forwarded to the hub above.
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, TypeAlias
 
 from msgspec import MsgspecError
 
@@ -14,6 +14,7 @@ from mpreg_client.compat.hubs import explain_refusal
 from mpreg_client.wire.jobs import (
     PLACES_MAX,
     Call,
+    Kept,
     Look,
     Put,
     Remove,
@@ -30,9 +31,22 @@ from mpreg_client.wire.jobs import (
     service_of,
 )
 from mpreg_client.wire.outcomes import error_of
-from mpreg_core import NS_PER_S, Decided, NodeStateChanged, PoolLeft, Principal, ReadDone, UnavailableError
+from mpreg_core import (
+    NS_PER_S,
+    Decided,
+    NodeId,
+    NodeStateChanged,
+    PoolId,
+    PoolLeft,
+    Principal,
+    ReadDone,
+    Scope,
+    UnavailableError,
+)
 from mpreg_core.units import NEVER_NS, ns
 from mpreg_node import Feature, FeatureContext, Timer
+from mpreg_node.crdt.keys import FullKey
+from mpreg_node.features.messages.bound_queues import BINDINGS
 from mpreg_node.features.requests.request_state import Outcome
 from mpreg_node.kernel.context import CounterKey
 from mpreg_node.kernel.feature import Problem, Usage
@@ -40,6 +54,7 @@ from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_queues.administration import remove, show
 from mpreg_queues.backup import QueueBackup
 from mpreg_queues.broker import QueueBroker
+from mpreg_queues.intake import MessageIntake
 from mpreg_queues.monitoring import dead_letters, problems, statistics, without_worker
 from mpreg_queues.options import QueueOptions
 from mpreg_queues.records import DELIVERIES_PREFIX, HISTORY_ID_KEY, NO_ORIGINS, PAGE_PREFIX, Origin
@@ -47,6 +62,9 @@ from mpreg_queues.waiters import Consumer, Reply
 
 PARENT_TIMEOUT_NS = 8 * NS_PER_S
 """Time limit of a forwarded call, in addition to its `extra_time_s`."""
+
+KeyVersions: TypeAlias = tuple[tuple[FullKey, bytes], ...]
+"""Replicated keys as gossip carries them."""
 
 
 class Queues(Feature, Timer):
@@ -58,6 +76,7 @@ class Queues(Feature, Timer):
         self.options: Callable[[], QueueOptions] = QueueOptions
         self.brokers: dict[str, QueueBroker] = {}
         self.backups: dict[str, QueueBackup] = {}
+        self.bound = context.messages.fanout.bound
         self.events = {
             Decided: self._on_decided,
             ReadDone: self._on_read,
@@ -80,10 +99,12 @@ class Queues(Feature, Timer):
             retained.dismiss()
         self.brokers[stack.pool] = QueueBroker(self._state, stack, lambda: self.options(), self._wake)
         self.backups[stack.pool] = QueueBackup(self._state, self.brokers[stack.pool])
+        self.bound.serve(stack.pool, MessageIntake(self.brokers[stack.pool]).enqueue)
 
     def _on_left(self, stack: PoolStack, _: PoolLeft) -> None:
         if stack is self._state.retained:
             return
+        self.bound.serve(stack.pool, None)
         self.backups.pop(stack.pool, None)
         broker = self.brokers.pop(stack.pool, None)
         if broker is not None:
@@ -141,6 +162,32 @@ class Queues(Feature, Timer):
         for broker in self.brokers.values():
             broker.clean()
 
+    # For `binder`
+
+    def own_pool(self, scope: Scope) -> PoolId | None:
+        """Return the pool of a scope, if this node is in it. Raises as `Scopes.above`."""
+        scopes = self._context.replication.scopes
+        return scopes.full(scope).pool if scopes.above(scope) is None else None
+
+    def pools(self) -> list[PoolId]:
+        return list(self._state.stacks)
+
+    def hubs(self, but: Sequence[PoolId]) -> set[NodeId]:
+        """Return the other hubs that take new messages, in all of this node's pools `but` some."""
+        members = (it for pool, stack in self._state.stacks.items() if pool not in but for it in stack.table.present())
+        return {it.id for it in members if it.tier != "cluster" and not it.draining} - {self._state.id}
+
+    def versions(self, key: str) -> KeyVersions:
+        """Return the values or tombstones of a key, in all scopes."""
+        scopes, store = self._context.replication.scopes, self._context.replication.store
+        return tuple((full, store.payload(full)) for full in scopes.everywhere(key) if store.state(full) is not None)
+
+    def merge(self, versions: KeyVersions, reply: Reply) -> None:
+        """Take the keys of a binding from another node, and reply once they are durable."""
+        replication = self._context.replication
+        replication.merge(self._state.id, [it for it in versions if it[0].key.startswith(BINDINGS)])
+        replication.journaled.when_durable(partial(reply, Kept()))
+
     # Calls of programs
 
     def act(self, call: Call, reply: Reply, producer: Principal | None = None) -> "PendingCall":
@@ -180,7 +227,7 @@ class Queues(Feature, Timer):
             case Withdraw():
                 broker.withdraw(call.id, reply)
             case Look():
-                reply(Seen(tuple(statistics(broker, self._state.wall_ms))))
+                reply(Seen(tuple(statistics(broker, self._state.wall_ms, self.bound.of_pool(broker.consensus.pool)))))
             case Show():
                 show(self._state, broker, call, reply)
             case Remove():

@@ -5,10 +5,11 @@ anywhere gets a free job at once. So a queue has no worker if a job has long bee
 """
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from mpreg_client.wire.jobs import DEAD_LETTER_SUFFIX, QueueSeen
 from mpreg_core import NS_PER_S
+from mpreg_node.features.messages.bound_queues import Binding
 from mpreg_node.features.operations.findings import listed
 from mpreg_node.kernel.feature import Problem
 from mpreg_queues.broker import QueueBroker
@@ -19,7 +20,7 @@ IDLE_NS = 15 * NS_PER_S
 """A backlog is reported after this time without a worker, which is enough to restart one."""
 
 
-def statistics(broker: QueueBroker, wall_ms: int) -> Iterator[QueueSeen]:
+def statistics(broker: QueueBroker, wall_ms: int, bindings: Iterable[Binding] = ()) -> Iterator[QueueSeen]:
     """Yield the statistics of a pool's queues, sorted by name."""
     index, workers = broker.job_index, broker.workers()
     invisible, delayed, oldest = Counter[str](), Counter[str](), dict[str, int]()
@@ -30,7 +31,10 @@ def statistics(broker: QueueBroker, wall_ms: int) -> Iterator[QueueSeen]:
             delayed[name] += sum(slot.state(position) == "delayed" for position in slot.invisible)
             born_ms = min(slot.page.jobs[position].born_ms for position in slot.unfinished)
             oldest[name] = min(born_ms, oldest.get(name, born_ms))
-    for name in sorted({*index.queues, *workers}):
+    patterns: dict[str, list[str]] = {}
+    for binding in bindings:
+        patterns.setdefault(binding.queue, []).append(binding.pattern)
+    for name in sorted({*index.queues, *workers, *patterns}):
         yield QueueSeen(
             name=name,
             pool=broker.consensus.pool,
@@ -40,6 +44,7 @@ def statistics(broker: QueueBroker, wall_ms: int) -> Iterator[QueueSeen]:
             bytes=index.queue(name).bytes,
             workers=workers.get(name, 0),
             oldest_s=max(0, wall_ms - oldest.get(name, wall_ms)) / 1000,
+            bindings=tuple(sorted(patterns.get(name, ()))),
         )
 
 

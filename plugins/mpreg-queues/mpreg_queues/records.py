@@ -29,10 +29,11 @@ REJECTED, TIMED_OUT, TOO_OLD = (
 
 
 class Origin(NamedTuple):
-    """The verified producer of a job, and why it is a dead letter. Neither is in a `Put`, which a client encodes."""
+    """The verified producer of a job, why it is a dead letter, and its topic. A client cannot set these in a `Put`."""
 
     identity: Principal | None = None
     failure: JobFailure | None = None
+    topic: str = ""
 
 
 Origins: TypeAlias = Mapping[int, Origin]
@@ -46,7 +47,7 @@ class Job(Struct, frozen=True, array_like=True, gc=False):
     """A job. The producer chose `id`, for deduplication. `born_ms` is the wall clock of the hub that enqueued it.
 
     `identity` is the verified producer. A hub of release 0.2 or older drops it and all later fields if it rewrites the
-    page.
+    page, and one of 0.3 drops `topic`.
     """
 
     id: int
@@ -58,12 +59,13 @@ class Job(Struct, frozen=True, array_like=True, gc=False):
     name: str = ""
     delay_ms: int = 0
     failure: JobFailure | None = None
+    topic: str = ""
 
     @classmethod
     def of(cls, new: NewJob, born_ms: int, origin: Origin) -> "Job":
         """Return the record of a new job."""
-        identity, failure = origin
-        return cls(new.id, new.payload, born_ms, new.key, identity, new.headers, new.name, new.delay_ms, failure)
+        identity, failure, topic = origin
+        return cls(new.id, new.payload, born_ms, new.key, identity, new.headers, new.name, new.delay_ms, failure, topic)
 
     @property
     def content_bytes(self) -> int:
@@ -71,7 +73,7 @@ class Job(Struct, frozen=True, array_like=True, gc=False):
         size = len(self.payload) + len(self.headers)
         if self.identity or self.name or self.failure:
             size += len(encode((self.identity, self.name, self.failure)))
-        return size
+        return size + len(self.topic.encode()) if self.topic else size
 
     @property
     def shown_id(self) -> str:

@@ -107,6 +107,8 @@ class Run:
         federation.world.run(FORMED_S * bool(federation.leaves))
         first = federation.deciders[0]
         federation.call(first, lambda node: node.state.put("formed", 1, scope=federation.scope, if_absent=True))
+        for workload in self.workloads:
+            workload.set_up()
         federation.pod_program = self._program
         for leaf in federation.leaves * self.plan.has_owners:
             leaf.run(self._program)
@@ -409,4 +411,5 @@ class Run:
 
 def _faults(node: Any) -> list[Any]:
     """Return the findings without those about jobs, which workloads cause all the time."""
-    return [each for each in node.findings() if each.kind not in ("dead_letters", "queue_without_worker")]
+    about_jobs = "dead_letters", "queue_without_worker", "binding_stalled"
+    return [each for each in node.findings() if each.kind not in about_jobs]

@@ -112,6 +112,7 @@ WRITES = [
     ("POST", "/api/queues/{name}/put", {"jobs": [{}]}, True),
     *(("POST", f"/api/queues/{{name}}/{verb}", None, True) for verb in ("fetch", "requeue", "purge")),
     *(("POST", f"/api/queues/{{name}}/{verb}", {"receipt": ""}, False) for verb in ("ack", "nak", "extend")),
+    *(("POST", f"/api/queues/{{name}}/{verb}", {"pattern": "a"}, True) for verb in ("bind", "unbind")),
     ("POST", "/api/counters/{key}", None, False),
 ]
 

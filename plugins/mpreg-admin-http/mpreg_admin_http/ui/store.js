@@ -50,6 +50,7 @@ const KINDS = {
       ["Idle workers", ({ workers }) => workers.toLocaleString("en"), "number"],
       ["Size", ({ bytes }) => size(bytes), "number"],
       ["Oldest job", ({ waiting, working, delayed = 0, oldest_s: s }) => (waiting + working + delayed ? duration(s) : "none"), "number"],
+      ["Bindings", ({ bindings = [] }) => bindings.join(" ")],
     ],
   },
 };

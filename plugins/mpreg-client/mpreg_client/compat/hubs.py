@@ -30,6 +30,8 @@ def lacks_withdraw(error: MpregError, call: jobs.Call) -> bool:
 def explain_refusal(error: MpregError, call: jobs.Call) -> MpregError:
     """Return `WrongVersionError` if a hub of an older release does not know a call about queues, else `error`."""
     is_unknown = isinstance(error, InvalidInputError) and error.message.endswith("at `$[0]`")  # the tag
+    if is_unknown and isinstance(call, jobs.Bind):
+        return WrongVersionError("a hub is too old to bind queues: update it", where=error.where)
     if not (is_unknown and isinstance(call, jobs.StrictPut | jobs.Show | jobs.Remove)):
         return error
     what = "for jobs with headers or a delay" if isinstance(call, jobs.Put) else "to show, requeue or purge jobs"

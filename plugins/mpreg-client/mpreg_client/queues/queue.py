@@ -380,6 +380,40 @@ class Queue(Generic[T]):
             if jobs:
                 await self._channel.put(self._name, self._scope, jobs)
 
+    async def bind(self, pattern: str) -> None:
+        """Make a job of each at-least-once message whose topic matches, from any region, also while no worker runs.
+
+        It returns when all hubs that have not failed know the binding. That lasts until `unbind`, and binding again
+        changes nothing. A message that matches several patterns of the queue makes one job.
+
+        :param pattern: as in `subscribe`.
+        :raises ForbiddenError: the caller lacks `subscribe` for all of the pattern, or `dequeue` for the queue.
+        :raises WrongVersionError: a hub is too old for bindings.
+        :raises UnavailableError: a hub has not confirmed the binding. Call again.
+
+        Example::
+
+            await client.queue("billing").bind("sales.#")
+            await client.publish("sales.closed", {"id": 7}, at_least_once=True)
+            job = await anext(client.queue("billing").work())
+            assert (job.topic, job.payload) == ("sales.closed", {"id": 7})
+            await job.ack()
+        """
+        wire.check_binding(self._name, pattern)
+        await self._channel.ask(wire.Bind(self._name, self._scope, pattern))
+
+    async def unbind(self, pattern: str) -> None:
+        """Remove a binding, if it exists. Jobs stay, but messages that wait for a full or unreachable queue do not.
+
+        :param pattern: exactly as it was bound.
+
+        Example::
+
+            await client.queue("billing").unbind("sales.#")
+        """
+        wire.check_binding(self._name, pattern)
+        await self._channel.ask(wire.Bind(self._name, self._scope, pattern, removes=True))
+
     def work(self, *, within: float = 30.0, attempts: int = 5, ahead: int = 1, until_empty: bool = False) -> "Jobs[T]":
         """Consume jobs as a worker. Several tasks may share the iterator.
 
@@ -425,7 +459,8 @@ class Job(Generic[T]):
     :ivar attempt: its delivery count, from 1.
     :ivar key: its ordering key, or an empty string.
     :ivar identity: the verified producer or None, as `Request.identity`.
-    :ivar headers: those of `put`.
+    :ivar headers: those of `put` or `publish`.
+    :ivar topic: that of its message, if a binding made the job. Else an empty string.
     :ivar failure: for a dead letter, its `reason` and its `attempts`. Else None.
 
     Example::
@@ -443,6 +478,7 @@ class Job(Generic[T]):
         self.identity = given.identity
         self.headers = decode_headers(given.headers)
         self.failure = given.failure
+        self.topic = given.topic
         self.given = given
         self._channel = desk
         self._take = take

@@ -460,6 +460,14 @@ class Queue(_Blocking, Generic[T]):
         how: dict[str, Any] = {"key": key, "id": id, "delay": delay, "headers": headers}
         self._thread.run(lambda client: client.queue(self._name, self._kind, scope=self._scope).put(*payloads, **how))
 
+    def bind(self, pattern: str) -> None:
+        """Make a job of each at-least-once message whose topic matches, until `unbind`."""
+        self._thread.run(lambda client: client.queue(self._name, scope=self._scope).bind(pattern))
+
+    def unbind(self, pattern: str) -> None:
+        """Remove a binding, if it exists. The queue keeps its jobs."""
+        self._thread.run(lambda client: client.queue(self._name, scope=self._scope).unbind(pattern))
+
     def work(self, *, within: float = 30.0, attempts: int = 5, ahead: int = 1, until_empty: bool = False) -> "Jobs[T]":
         """Consume jobs as a worker. Threads may share the iterator."""
 
@@ -471,7 +479,7 @@ class Queue(_Blocking, Generic[T]):
 
 
 class Job(_Blocking, Generic[T]):
-    """A delivered job, with `payload`, `attempt`, `key`, `headers`, `identity` and `failure` as the async `Job`."""
+    """A delivered job: `payload`, `attempt`, `key`, `headers`, `identity`, `failure` and `topic`, as if async."""
 
     def __init__(self, thread: ClientThread, job: AsyncJob[T]) -> None:
         super().__init__(thread)
@@ -481,6 +489,7 @@ class Job(_Blocking, Generic[T]):
         self.identity = job.identity
         self.headers = job.headers
         self.failure = job.failure
+        self.topic = job.topic
         self._job = job
 
     @property

@@ -10,12 +10,14 @@ from typing import Annotated, Literal, TypeAlias
 import msgspec
 from msgspec import Meta, Struct
 
+from mpreg_client.wire.arguments import check_pattern, check_texts
 from mpreg_client.wire.lease_times import decision_s
 from mpreg_client.wire.services import QUEUES as QUEUES
 from mpreg_client.wire.services import WORK as WORK
 from mpreg_core.api.headers import HeaderBlock, needs_support
 from mpreg_core.api.identity import Principal
 from mpreg_core.api.state import Scope
+from mpreg_core.errors import InvalidInputError
 from mpreg_core.frames.numbers import Natural
 from mpreg_core.limits import NAME_CHARACTERS_MAX, REQUEST_TIMEOUT_S_MAX
 from mpreg_core.names import Name
@@ -37,6 +39,9 @@ DAY_MS = 86_400_000
 
 DECISION_S_MIN = 5.0
 """Timeout of a decision about jobs, unless a visibility timeout allows more."""
+
+SPREAD_S = 20.0
+"""Time for all hubs to confirm a binding. It suffices to detect that one has failed."""
 
 REASON_BYTES_MAX = 256
 """Longest reason of a nak. The reasons of a whole page are in one record."""
@@ -100,6 +105,7 @@ class GivenJob(Struct, frozen=True, array_like=True, gc=False):
 
     `spared`: so many earlier attempts are not charged, because their workers got the job ahead and never began it.
     `is_ahead`: neither is this one, until the worker says that it has begun. `identity`: the verified producer.
+    `topic`: that of its message, if a binding made the job.
     """
 
     id: JobId
@@ -113,6 +119,7 @@ class GivenJob(Struct, frozen=True, array_like=True, gc=False):
     identity: Principal | None = None
     headers: bytes = b""
     failure: JobFailure | None = None
+    topic: str = ""
 
     @property
     def unseen(self) -> "End":
@@ -234,6 +241,29 @@ class Remove(Struct, frozen=True, array_like=True, tag=8):
     until_ms: int | None = None
 
 
+class Bind(Struct, frozen=True, array_like=True, tag=9):
+    """Bind a queue to a topic pattern, or end that if it `removes`. Older hubs refuse this call.
+
+    The response is `Kept`, once all hubs that have not failed know it.
+    """
+
+    queue: QueueName
+    scope: Scope
+    pattern: Name
+    removes: bool = False
+
+
+def check_binding(queue: str, pattern: str) -> None:
+    """Raise `InvalidInputError` unless a queue can be bound to a pattern."""
+    check_texts(pattern=pattern)
+    check_pattern(pattern)
+    if len(pattern) >= NAME_CHARACTERS_MAX or pattern != pattern.encode(errors="replace").decode():
+        expected = f"Unicode text of under {NAME_CHARACTERS_MAX} characters"
+        raise InvalidInputError(f"expected {expected}, got {pattern!a:.80}", where="pattern")
+    if not queue or queue.endswith(DEAD_LETTER_SUFFIX):
+        raise InvalidInputError(f"expected a queue that is not for dead letters, got {queue!r:.80}", where="queue")
+
+
 class CopiedJob(Struct, frozen=True, array_like=True, gc=False):
     """A job in a backup. `id` is that of `NewJob`, and `at` is where the pool kept it.
 
@@ -250,9 +280,10 @@ class CopiedJob(Struct, frozen=True, array_like=True, gc=False):
     name: Name = ""
     due_ms: Natural = 0
     failure: JobFailure | None = None
+    topic: Name = ""
 
 
-Call: TypeAlias = Put | StrictPut | Take | Settle | Look | Withdraw | Show | Remove
+Call: TypeAlias = Put | StrictPut | Take | Settle | Look | Withdraw | Show | Remove | Bind
 
 
 def service_of(call: Call) -> str:
@@ -269,7 +300,9 @@ def extra_time_s(call: Call) -> float:
     """Return by how much a call may take longer than usual: a long poll, or a slow decision."""
     if isinstance(call, Settle) and call.within_ms:
         return decision_timeout_s(call.within_ms) - DECISION_S_MIN
-    return call.wait_ms / 1000 if isinstance(call, Take) else 0.0
+    if isinstance(call, Take):
+        return call.wait_ms / 1000
+    return SPREAD_S if isinstance(call, Bind) else 0.0
 
 
 def is_idempotent(call: Call) -> bool:
@@ -304,7 +337,7 @@ class QueueSeen(Struct, frozen=True, omit_defaults=False):
 
     `waiting` jobs are free for workers, or blocked by another one of their key. `working` ones are with workers, or
     the delay of a nak is not over. `delayed` ones wait for the delay of their put. `workers` wait for jobs at this hub.
-    `oldest_s` is the age of the oldest job.
+    `oldest_s` is the age of the oldest job. `bindings` are its topic patterns.
     """
 
     name: str
@@ -315,10 +348,11 @@ class QueueSeen(Struct, frozen=True, omit_defaults=False):
     workers: int
     oldest_s: float
     delayed: int = 0
+    bindings: tuple[str, ...] = ()
 
 
 class Seen(Struct, frozen=True, array_like=True, tag=3):
-    """The queues of a pool that have jobs or waiting workers, by name."""
+    """The queues of a pool that have jobs, bindings or waiting workers, by name."""
 
     queues: tuple[QueueSeen, ...] = ()
 
@@ -338,6 +372,7 @@ class ShownJob(Struct, frozen=True, kw_only=True):
     reason: str
     age_s: float
     identity: Principal | None
+    topic: str = ""
 
 
 class Shown(Struct, frozen=True, array_like=True, tag=4):

@@ -228,6 +228,10 @@ class ServiceAccess:
                 it.access.require("enqueue", call.queue)
             case jobs.Settle():
                 it.access.require("dequeue", call.queue)
+            case jobs.Bind():
+                it.access.require("dequeue", call.queue)
+                if not call.removes:
+                    it.access.require("join", call.pattern)
             case jobs.Look():
                 seen = jobs.answers.decode(await it.unfiltered()).queues
                 return jobs.encode(jobs.Seen(tuple(each for each in seen if it.access.may("inspect", each.name))))

@@ -19,6 +19,9 @@ METADATA_PROTOCOL = 8
 BALANCERS_PROTOCOL = 9
 """The version from which they know balancers, priorities and reported load."""
 
+BINDINGS_PROTOCOL = 9
+"""The version from which they know the bindings of queues, and the topics of jobs."""
+
 
 def has_metadata(member: Member) -> bool:
     """False for a node that would drop the headers, the tags or the key of a call."""

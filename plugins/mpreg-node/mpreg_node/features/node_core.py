@@ -34,6 +34,7 @@ from mpreg_node.features.requests.splits import Splits
 from mpreg_node.features.requests.suggestions import Suggestions
 from mpreg_node.features.shared.tables import Tables
 from mpreg_node.features.spec import AnyFeatureSpec, FeatureContext, FindStrategy
+from mpreg_node.features.state.binding_keys import BindingKeys
 from mpreg_node.features.state.clock import ClockSync
 from mpreg_node.features.state.compaction import Compaction
 from mpreg_node.features.state.decisions import Decisions
@@ -99,6 +100,7 @@ class NodeCore(Kernel):
         self.writes = EventualWrites(self.replication, self.leases)
         self.puts = ClientPuts(state, self.requests, self.replication, self.writes, self.decisions)
         self.messages = Messages(state, self.tables)
+        binding_keys = BindingKeys(state, self.replication, self.decisions, self.messages.fanout.bound)
         self.clients = Clients(state, self.requests, self.registry, services, self.messages)
         self.succession = Succession(state, self.joining, self.pools, self.decisions)
         self.round_trips = RoundTrips(state)
@@ -111,7 +113,7 @@ class NodeCore(Kernel):
         for feature in (
             self.clock, self.hierarchy, self.replication, self.decisions, self.compaction, self.rollback, self.leases,
             self.registrations, self.directory, self.registry, self.takeover, self.owners, stranded,
-            self.messages.fanout.propagation, self.messages, self.requests,
+            self.messages.fanout.propagation, self.messages, binding_keys, self.requests,
             self.clients, self.succession, self.round_trips, self.failback, self.id_conflicts,
             self.handoff, self.tables, self.probes, self.picker, placement.recalls, splits, self.balancers, self.puts,
         ):  # fmt: skip

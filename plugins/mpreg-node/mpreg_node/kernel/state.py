@@ -54,7 +54,7 @@ IMPOSTOR = "impostor"
 CORE_PROTOCOL = Speaks("transport", "mpreg.core", 2, 9)
 """Entry of a member's record: the node replicates tables (2), compares clocks and answers probes (3), resolves
 shortcuts (4), witnesses journals (5), places voters by failure domain (6), knows owners and checks (7), knows
-headers, tags and keys (8), and knows balancers, priorities and reported load (9).
+headers, tags and keys (8), and knows balancers, priorities, reported load and bindings (9).
 
 Older nodes relay this entry, but would drop a new field of the record.
 """

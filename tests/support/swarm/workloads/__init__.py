@@ -1,6 +1,7 @@
 """What programs do during a run. Each workload checks the row of `docs/guarantees.md` that is about it."""
 
 from swarm.workloads.barriers import Barriers
+from swarm.workloads.bindings import Bindings
 from swarm.workloads.gateway import Gateway
 from swarm.workloads.grants import LostGrants
 from swarm.workloads.keys import Counters, ExpiringKeys, LargeWrites, OwnWrites, Registers, Watches, WriteBursts
@@ -38,4 +39,5 @@ WORKLOADS = {
     "write_bursts": WriteBursts,
     "large_writes": LargeWrites,
     "scaling": Scaling,
+    "bindings": Bindings,
 }

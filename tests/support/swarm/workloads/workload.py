@@ -44,6 +44,9 @@ class Workload:
     def prepare(self) -> None:
         """Draw what holds for the whole run."""
 
+    def set_up(self) -> None:
+        """Act on the federation once it has formed, before any fault."""
+
     async def run(self, host: Host, rng: Random) -> None:
         """A program's part, until the rounds are over."""
         while not self.federation.is_over:

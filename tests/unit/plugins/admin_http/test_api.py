@@ -80,6 +80,7 @@ SURFACE = [
     *(f"GET /api/{kind}/{{name}}" for kind in ("locks", "leaders")),
     *(f"POST /api/{kind}/{{name}}/{verb}" for kind in ("locks", "leaders") for verb in ("acquire", "renew", "release")),
     *(f"POST /api/queues/{{name}}/{verb}" for verb in ("put", "fetch", "ack", "nak", "extend", "requeue", "purge")),
+    *(f"POST /api/queues/{{name}}/{verb}" for verb in ("bind", "unbind")),
     "GET /api/queues/{name}/jobs",
     "GET /api/counters/{key}",
     "POST /api/counters/{key}",
@@ -133,7 +134,7 @@ CALLS = [
     ("POST", "/api/messages", {"topic": "t", "payload_base64": ""}, 200, {"payload_base64": ""}),
     ("GET", "/api/queues", None, 200, {"queues": [{
         "name": "mail", "pool": "local:a", "waiting": 2, "working": 0, "bytes": 9, "workers": 0, "oldest_s": 1.5,
-        "delayed": 0}]}),
+        "delayed": 0, "bindings": []}]}),
     ("GET", "/api/locks", None, 200, {"locks": [{
         "name": "cron", "kind": "leader", "scope": "pool", "pool": "local:a", "holder": "till-1", "since": 5.0,
         "token": 9, "waiting": [{"program": "till-2", "since": 6.0}]}]}),

@@ -9,9 +9,10 @@ from typing import NamedTuple
 
 from mpreg_core.api.headers import needs_support
 from mpreg_core.contracts.events import Published
-from mpreg_core.errors import OverloadedError
+from mpreg_core.errors import InvalidInputError, OverloadedError
 from mpreg_core.ids import NodeId
 from mpreg_node.compat.peers import has_metadata
+from mpreg_node.features.messages.bound_queues import BINDINGS, BoundQueues
 from mpreg_node.features.messages.propagation import Propagation
 from mpreg_node.features.messages.queries import ReceiverCache
 from mpreg_node.features.messages.records import MessageRecord, Receivers
@@ -42,11 +43,14 @@ class Fanout:
         self.local = Subscribers()
         self.answers = ReceiverCache(state)
         self.propagation = Propagation(state, tables, self.local, self._changed, on_announced)
+        self.bound = BoundQueues(state, self.local, self.propagation)
         self.wanting = lru_cache(TOPICS_REMEMBERED_MAX)(self._wanting)
         self._known = lru_cache(TOPICS_REMEMBERED_MAX)(self._count_known)
 
     def subscribe(self, pattern: str, queue: str = "", client: str = "") -> int:
         """Add a local subscriber, perhaps to the queue group `queue`, and return its token. Raises `MpregError`."""
+        if queue.startswith(BINDINGS):
+            raise InvalidInputError(f"expected a queue group that does not begin with {BINDINGS}, got {queue!r:.80}")
         try:
             token = self.local.add(pattern, queue, client)
         except OverloadedError:  # a client that renews its subscriptions here waits for no answer
@@ -100,12 +104,12 @@ class Fanout:
         answer = self.answers.get(topic)
         if answer is None:
             return self._known(topic)
-        return self.local.count(topic) + answer.nodes + len(self.local.queues(topic).union(answer.groups))
+        return self.local.count(topic) + answer.nodes + len(self.groups(topic))
 
     def _count_known(self, topic: str) -> int:
         stacks = self._state.lowest_first()
         others = {node for stack in stacks for node in self._routed(stack, topic, "", is_expected)}
-        groups = self.local.queues(topic).union(self._behind(stacks, topic, is_expected))
+        groups = self._own_groups(topic).union(self._behind(stacks, topic, is_expected))
         return self.local.count(topic) + len(others) + len(groups)
 
     def answer(self, topic: str, leaf: NodeId) -> Receivers:
@@ -118,7 +122,7 @@ class Fanout:
         }
         if self.local.count(topic):
             nodes.add(self._state.id)
-        groups = self.local.queues(topic).union(self._behind(stacks, topic, is_expected, but=leaf))
+        groups = self._own_groups(topic).union(self._behind(stacks, topic, is_expected, but=leaf))
         return Receivers(topic, len(nodes - {leaf}), tuple(sorted(groups)))
 
     # queue groups
@@ -127,7 +131,11 @@ class Fanout:
         """The queue groups that want a topic, here and behind any member."""
         answer = self.answers.get(topic)
         behind = answer.groups if answer is not None else self._behind(self._state.lowest_first(), topic, is_expected)
-        return self.local.queues(topic).union(behind)
+        return self._own_groups(topic).union(behind)
+
+    def _own_groups(self, topic: str) -> set[str]:
+        """The queue groups that this node knows without a route: those with a member here, and bound queues."""
+        return self.local.queues(topic).union(self.bound.matching(topic))
 
     def _behind(
         self, stacks: Sequence[PoolStack], topic: str, counts: Counts, but: NodeId = ""
@@ -147,6 +155,8 @@ class Fanout:
         share = GroupAssignment({}, {})
         behind = self._behind(stacks, topic, is_present, but)
         for queue in sorted(self.local.queues(topic).union(behind).difference(served)):
+            if queue.startswith(BINDINGS):  # a bound queue gets no at-most-once message
+                continue
             token = self.local.choose(queue, topic)
             if token is not None:
                 share.here[queue] = token

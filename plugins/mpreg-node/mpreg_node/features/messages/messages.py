@@ -8,7 +8,8 @@ A leaf chooses only among its own subscribers, and sends the message to its hub.
 leaves of the pool.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from functools import partial
 
 from msgspec import structs
 
@@ -43,7 +44,7 @@ from mpreg_node.features.messages.store_and_forward import StoreAndForward
 from mpreg_node.features.messages.unclaimed import HeldMessage, PublishCallback, Taken, UnclaimedMessages
 from mpreg_node.features.shared.notices import is_present
 from mpreg_node.features.shared.tables import Tables
-from mpreg_node.kernel.feature import CONTROL, Feature
+from mpreg_node.kernel.feature import CONTROL, Feature, Problem
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.topics import UNREADABLE, Topic
@@ -88,6 +89,9 @@ class Messages(Feature):
     def start(self) -> None:
         """Restore the spooled messages of an earlier process run. Raises `StorageError`."""
         self.custody.restore()
+
+    def problems(self) -> Sequence[Problem]:
+        return list(self.fanout.bound.problems(self.custody.kept))
 
     # publishing
 
@@ -138,9 +142,16 @@ class Messages(Feature):
         return record
 
     def _refuse_if_full(self, held: HeldMessage) -> bool:
-        if self.custody.has_room(held.record.size, held.publisher):
+        size = held.record.size
+        if not self.custody.has_room(size, held.publisher):
+            why = f"the store-and-forward buffer of this node is full: {len(self.custody)} messages are unacknowledged"
+        elif not all(self.custody.has_room(size, group) for group in self.fanout.bound.matching(held.record.topic)):
+            why = (
+                f"too many messages wait at this node for a queue that is bound to {held.record.topic!r}; retry later, "
+                "or see `mpreg doctor`"
+            )
+        else:
             return False
-        why = f"the store-and-forward buffer of this node is full: {len(self.custody)} messages are unacknowledged"
         held.done(OverloadedError(why, where=self._state.id))
         return True
 
@@ -199,6 +210,9 @@ class Messages(Feature):
         self, source: NodeId, stack: PoolStack, record: MessageRecord, item: Item, deliver: Deliver
     ) -> None:
         """Accept an at-least-once message. A full node does not acknowledge it, so the sender retransmits."""
+        acknowledge = partial(self.custody.acknowledge, source, TookCustody(stack.pool, record.id, deliver.group))
+        if deliver.group and self.fanout.bound.enqueue(record, deliver.group, acknowledge):
+            return  # the sender keeps it until the job is committed, and tries other hubs meanwhile
         if not self.custody.has_room(record.size):
             return
         if deliver.group:
@@ -207,7 +221,7 @@ class Messages(Feature):
         elif self._is_new_everywhere(record, item):
             self.custody.take_from(record, source, deliver)
             self._deliver_locally(stack, record, ())
-        self.custody.acknowledge(source, TookCustody(stack.pool, record.id, deliver.group))
+        acknowledge()
 
     def _is_new_everywhere(self, record: MessageRecord, item: Item) -> bool:
         """Mark a message as seen, by its stamp without the fields that an older node on another path drops."""

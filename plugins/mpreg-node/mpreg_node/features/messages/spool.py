@@ -68,7 +68,10 @@ class SpoolEntry(Struct):
     size: int = 0
     """Bytes counted against the spool's bound."""
     publisher: str = ""
-    """The publishing client, as `Session.publisher` names it. Empty for nodes and after a restart."""
+    """The publishing client, as `Session.publisher` names it. Empty for nodes and after a restart.
+
+    For a bound queue it is the group, so that a full queue blocks no other topic.
+    """
     is_unconfirmed: bool = False
     """True if a leaf accepted the message without knowing a receiver, and none has been found since."""
     since_ns: int = 0

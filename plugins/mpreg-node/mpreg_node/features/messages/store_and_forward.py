@@ -9,9 +9,12 @@ The plain subscribers and each queue group have separate entries. For a group, t
 node accepts it only if it has a member of the group or a further route to one. Otherwise the sender tries another.
 
 A leaf passes its messages to its hub, which then acts as their first node, also for the other leaves of the pool.
+
+An entry for a bound queue (`bound_queues.py`) neither expires nor is evicted. Publishers are refused instead.
 """
 
 from collections import OrderedDict
+from functools import partial
 
 from msgspec import structs
 
@@ -19,6 +22,7 @@ from mpreg_core.ids import NodeId, PoolId
 from mpreg_core.limits import CUSTODY_MESSAGES_MAX, CUSTODY_S_MAX, RECENT_BYTES_MAX, RECENT_MESSAGES_MAX
 from mpreg_core.names import matches
 from mpreg_core.units import MS_PER_S, NS_PER_S
+from mpreg_node.features.messages.bound_queues import BINDINGS
 from mpreg_node.features.messages.fanout import Fanout
 from mpreg_node.features.messages.records import Deliver, MessageRecord, TookCustody, message_item
 from mpreg_node.features.messages.spool import Key, Spool, SpooledMessage, SpoolEntry
@@ -78,7 +82,7 @@ class StoreAndForward:
         if self._state.now_ns - self._purged_ns < NS_PER_S:
             return False
         for entry in self.kept:
-            if not any(self._is(is_present, *hop) for hop in entry.waiting):
+            if not any(self._is(is_present, *hop) for hop in entry.waiting) and not self._is_bound(entry):
                 if entry.waiting or entry.kept.group or entry.is_unconfirmed:
                     self._count_lost(
                         "CUSTODY_MESSAGES_MAX" if len(self) >= CUSTODY_MESSAGES_MAX else "CUSTODY_BYTES_MAX"
@@ -88,6 +92,9 @@ class StoreAndForward:
                     return True
         self._purged_ns = self._state.now_ns  # nothing to evict; do not scan again for each message
         return False
+
+    def _is_bound(self, entry: SpoolEntry) -> bool:
+        return bool(entry.kept.group) and entry.kept.group in self._fanout.bound.matching(entry.kept.record.topic)
 
     def _is(self, counts: Counts, pool: PoolId, node: NodeId) -> bool:
         """Apply `counts` to a next hop. A client always counts, a member of a pool that this node left never."""
@@ -124,6 +131,8 @@ class StoreAndForward:
     def take_for_group(self, record: MessageRecord, source: NodeId, deliver: Deliver) -> bool:
         """Spool a received message for a queue group. Return False if the only route to it is back to the sender."""
         group, topic = deliver.group, record.topic
+        if group.startswith(BINDINGS):
+            return self._take_for_queue(record, source, deliver)
         if self._asked.get((record.id, group)) == source:
             return True  # a duplicate: the acknowledgement was lost
         came = "" if deliver.relay else deliver.pool
@@ -136,6 +145,19 @@ class StoreAndForward:
         self._add(SpoolEntry(self._kept(record, deliver.born_ms, group, came)), but)
         return True
 
+    def _take_for_queue(self, record: MessageRecord, source: NodeId, deliver: Deliver) -> bool:
+        """As `take_for_group`, for a bound queue. A duplicate goes on, because the queue deduplicates."""
+        group, came = deliver.group, "" if deliver.relay else deliver.pool
+        if (held := self.kept.get((record.id, group))) is not None:
+            return all(node != source for _, node in held.waiting)  # else each would leave it to the other
+        entry = SpoolEntry(self._kept(record, deliver.born_ms, group, came))
+        has_route = self._fanout.serving(self._other_stacks(came), group, record.topic, source) is not None
+        relieves_leaf = deliver.relay and self._is_bound(entry)  # a leaf may have no disk
+        if not (has_route or relieves_leaf) or not self.has_room(record.size, group):
+            return False
+        self._add(entry, source)
+        return True
+
     def _kept(
         self, record: MessageRecord, born_ms: int, group: str = "", came: PoolId = "", served: tuple[str, ...] = ()
     ) -> SpooledMessage:
@@ -145,6 +167,8 @@ class StoreAndForward:
         entry.since_ns = self._state.now_ns
         if not entry.kept.group and not entry.kept.came:
             entry.open_ns = self._state.now_ns + LINGER_NS
+        elif entry.kept.group.startswith(BINDINGS):
+            entry.publisher = entry.kept.group
         self.kept.put(entry)
         self._forward(entry, but)
 
@@ -226,7 +250,11 @@ class StoreAndForward:
         kept = entry.kept
         if self._state.now_ns < entry.client_ns:
             return
-        client = self._fanout.give(kept.record, kept.group)
+        is_for_queue = kept.group.startswith(BINDINGS)
+        if is_for_queue and self._fanout.bound.enqueue(kept.record, kept.group, partial(self._on_stored, kept.key)):
+            entry.waiting.clear()
+            return
+        client = None if is_for_queue else self._fanout.give(kept.record, kept.group)
         if client == "":
             self._forget(entry)
             return
@@ -242,6 +270,10 @@ class StoreAndForward:
             entry.waiting.add((stack.pool, node))
             if self._asked.get(kept.key) == node:
                 del self._asked[kept.key]  # it is theirs again, and may come back for good reason
+
+    def _on_stored(self, key: Key) -> None:
+        if (entry := self.kept.get(key)) is not None:
+            self._forget(entry)
 
     def _send(self, entry: SpoolEntry) -> None:
         kept = entry.kept
@@ -287,7 +319,10 @@ class StoreAndForward:
         for key in self.due.pop_due(self._state.now_ns):
             entry = self.kept.get(key)
             assert entry is not None
-            if self._is_expired(entry):
+            if self._fanout.bound.is_unbound(entry):
+                self._state.count("mpreg_messages_expired_total")
+                self._forget(entry)
+            elif self._is_expired(entry) and not self._is_bound(entry):
                 self._count_lost("CUSTODY_S_MAX")
                 self._forget(entry)
             else:
@@ -310,3 +345,5 @@ class StoreAndForward:
             self.due.set(entry.kept.key, now_ns)
             if not entry.kept.group:
                 self._remember(entry.kept.record, JOIN_GRACE_NS)
+            elif entry.kept.group.startswith(BINDINGS):
+                self.kept.put(structs.replace(entry, publisher=entry.kept.group))

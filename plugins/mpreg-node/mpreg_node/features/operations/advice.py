@@ -134,6 +134,11 @@ ADVICE: dict[str, tuple[str, str]] = {
         "`mpreg queues show NAME.dead` has the reasons. Fix the cause and run `mpreg queues requeue NAME`, or delete "
         "them with `mpreg queues purge NAME.dead`.",
     ),
+    "binding_stalled": (
+        "The messages are kept. If more come, publishing to their topics fails.",
+        "If the queue is full, start its workers, or run `mpreg queues unbind NAME PATTERN`. Else bring back the hubs "
+        "of its pool.",
+    ),
     "queue_without_worker": (
         "These jobs wait, and become dead letters after the `max_age` of queues. A full queue refuses new jobs.",
         "Start a worker. If one runs, compare its queue's name and scope with `mpreg queues`, and read its log.",

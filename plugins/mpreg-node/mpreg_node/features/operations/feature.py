@@ -26,7 +26,7 @@ from mpreg_node.features.shared.notices import is_present
 from mpreg_node.features.spec import FeatureContext
 from mpreg_node.kernel.context import CounterKey
 from mpreg_node.kernel.events import Examined
-from mpreg_node.kernel.feature import Feature, Problem
+from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.known_hubs import hubs_in
 from mpreg_node.kernel.pool_stack import PoolStack
 
@@ -86,7 +86,7 @@ class Operations(Feature):
         self.findings.say(replace(each, since_ms=max(0, each.since_ms + ahead_ms)) for each in found)
 
     def _of_plugins(self) -> list[Finding]:
-        state, found = self.state, list[Problem](self.context.balancers.problems())
+        state, found = self.state, [*self.context.balancers.problems(), *self.context.messages.problems()]
         for name, feature in self.context.plugin_features.items():
             state.core_errors.attempt(f"the checks of feature {name}", lambda it: found.extend(it.problems()), feature)
         return [Finding(kind, where, shortened(what), state.wall_ms) for kind, where, what in found]
