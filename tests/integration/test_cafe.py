@@ -85,6 +85,7 @@ def cafe(module_tools, tmp_path_factory):
         try:
             for program in PROGRAMS:
                 cafe.start(program)
+            cafe.wait(lambda: "orders.placed" in hub.page("/api/queues"))
             yield cafe
         finally:
             for process in cafe.started:
@@ -101,13 +102,13 @@ def test_an_order_has_its_tenant_and_one_trace_in_every_program(cafe):
         trace = next((span.trace_id for span in cafe.spans if span.name == "process orders"), None)
         return sorted(span.name for span in cafe.spans if span.trace_id == trace and "fastapi" not in span.name)
 
-    wanted = ["POST /{tenant}/orders", "office", "process orders", "put orders", "till.bill", "till.bill"]
+    wanted = ["POST /{tenant}/orders", "office", "process orders", "publish orders.placed", "till.bill", "till.bill"]
     cafe.until(lambda: names_in_a_trace() == wanted, 20, names_in_a_trace)
 
 
 def test_an_unknown_drink_is_refused(cafe):
     response = cafe.post("station", {"id": "x", "customer": "ada", "drinks": ["rum"]})
-    assert (response.status_code, response.json()) == (422, {"detail": "not on the menu: rum"})
+    assert (response.status_code, response.json()) == (422, {"detail": {"not_on_menu": ["rum"]}})
 
 
 def test_a_canary_gets_some_customers_and_keeps_them(cafe):

@@ -6,8 +6,8 @@ from contextlib import asynccontextmanager
 from fastapi import FastAPI, HTTPException
 
 from cafe import telemetry
-from cafe.models import Bill, Order, Progress
-from mpreg_client import Client, NotFoundError
+from cafe.till import Bill, NotOnMenuError, Order, Progress, Till
+from mpreg_client import Client
 
 telemetry.configure("api")
 client = Client()
@@ -25,17 +25,16 @@ app = FastAPI(lifespan=connected)
 
 @app.post("/{tenant}/orders", status_code=202)
 async def place(tenant: str, order: Order) -> Bill:
-    """The `key` keeps a customer at one till, and so at one version. The `id` makes a repeated order harmless."""
-    headers = {"tenant": tenant}
+    """The `key` keeps a customer at one till, and so at one version. The event waits for the baristas."""
     try:
-        bill = await client.request("till.bill", order, reply=Bill, key=order.customer, headers=headers)
-    except NotFoundError as error:
-        raise HTTPException(422, error.message) from None
-    await client.queue("orders", Order).put(order, id=f"{tenant}/{order.id}", headers=headers)
+        bill = await client.stub(Till, key=order.customer, headers={"tenant": tenant}).bill(order)
+    except NotOnMenuError as error:
+        raise HTTPException(422, {"not_on_menu": error.drinks}) from None
+    await client.publish("orders.placed", order, at_least_once=True, headers={"tenant": tenant})
     return bill
 
 
 @app.get("/{tenant}/orders/{order_id}")
 async def follow(tenant: str, order_id: str) -> AsyncIterator[Progress]:
-    async for progress in client.stream("till.follow", order_id, item=Progress, headers={"tenant": tenant}):
+    async for progress in client.stub(Till, headers={"tenant": tenant}).follow(order_id):
         yield progress

@@ -3,15 +3,16 @@
 import anyio
 
 from cafe import telemetry
-from cafe.models import Order, Progress, progress_key
+from cafe.till import Order, Progress
 from mpreg_client import Client, until_stopped
 
 BREW_S = 0.05
 
 
 async def work(client: Client) -> None:
+    await client.queue("orders").bind("orders.placed")
     async for job in client.queue("orders", Order).work():
-        key = progress_key(job.headers["tenant"], job.payload.id)
+        key = f"orders/{job.headers['tenant']}/{job.payload.id}"
         await client.state.put(key, Progress("brewing", client.name), ttl=3600)
         await anyio.sleep(BREW_S * len(job.payload.drinks))
         await client.counter("served").add()

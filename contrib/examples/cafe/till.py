@@ -1,40 +1,64 @@
-"""A typed service and a stream. The argument is the version: version 2 gives a discount."""
+"""A typed service, whose class is also its callers' interface. The argument is the version: 2 gives a discount."""
 
 import sys
 from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from typing import Literal
 
 import anyio
 
 from cafe import telemetry
-from cafe.models import Bill, Order, Progress, progress_key
-from mpreg_client import Client, NotFoundError, Request, until_stopped
+from mpreg_client import Client, ServiceError, current_request, until_stopped
 
 
+@dataclass
+class Order:
+    id: str
+    customer: str
+    drinks: list[str]
+
+
+@dataclass
+class Bill:
+    cents: int
+    version: str
+
+
+@dataclass
+class Progress:
+    stage: Literal["brewing", "ready"]
+    barista: str
+
+
+@dataclass
+class NotOnMenuError(ServiceError):
+    drinks: list[str]
+
+
+@dataclass
 class Till:
-    def __init__(self, client: Client, version: str) -> None:
-        self._client, self._version = client, version
+    client: Client
+    version: str
 
-    async def bill(self, order: Order, request: Request) -> Bill:
-        prices = await self._client.request("office", None, reply=dict[str, int], headers=request.headers)
+    async def bill(self, order: Order) -> Bill:
+        prices = await self.client.request("office", None, reply=dict[str, int], headers=current_request().headers)
         if unknown := set(order.drinks) - set(prices):
-            raise NotFoundError(f"not on the menu: {', '.join(sorted(unknown))}")
+            raise NotOnMenuError(sorted(unknown))
         cents = sum(prices[drink] for drink in order.drinks)
-        return Bill(cents * 9 // 10 if self._version == "2" else cents, self._version)
+        return Bill(cents * 9 // 10 if self.version == "2" else cents, self.version)
 
-    async def follow(self, order_id: str, request: Request) -> AsyncIterator[Progress]:
-        async for progress in self._client.state.watch(progress_key(request.headers["tenant"], order_id), Progress):
-            if progress is not None:
-                yield progress
-            if progress is None or progress.stage == "ready":
+    async def follow(self, order_id: str) -> AsyncIterator[Progress]:
+        async for step in self.client.state.watch(f"orders/{current_request().headers['tenant']}/{order_id}", Progress):
+            if step is not None:
+                yield step
+            if step is None or step.stage == "ready":
                 return
 
 
 async def main(version: str) -> None:
     async with Client() as client:
         client.add_middleware(telemetry.access_log)
-        till = Till(client, version)
-        await client.serve("till.follow", till.follow)
-        await client.serve("till.bill", till.bill, tags={"version": version})
+        await client.serve_all(Till, Till(client, version), tags={"version": version})
         await until_stopped()
 
 
