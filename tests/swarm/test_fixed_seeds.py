@@ -6,14 +6,14 @@ import pytest
 from swarm.command import replay_command
 from swarm.plan import draw
 from swarm.run import Run
-from swarm.workloads import WORKLOADS
 
 pytestmark = pytest.mark.timeout(300)
 
 FIXED = (21, 20, *range(22, 36))  # `make test` runs the first, which is quick
 
-WITH_BINDINGS = (7403, 7411, 7413)
-"""These run only the workload `bindings`, which the other seeds here leave out."""
+APART = {"bindings", "interfaces"}
+SEEDS_APART = (7403, 7411, 7413)
+"""These run each workload of `APART` alone. The other seeds here leave those out."""
 
 FAILED_ONCE = (
     (3, "raft"),  # a waiter of an embedded node spun at its timeout
@@ -85,7 +85,7 @@ LATER_PARTS = (
     "slow_disks",
     "slow_pool",
     "scaling",
-    "bindings",
+    *APART,
 )
 """No plan of those seeds had these."""
 
@@ -102,8 +102,8 @@ def as_it_failed(seed, engine, *without):
     return plan.keeping({part for part in plan.parts if part.partition("-")[0] not in later})
 
 
-def without_bindings(plan):
-    return plan.keeping(set(plan.parts) - {"bindings"})
+def without_apart(plan):
+    return plan.keeping(set(plan.parts) - APART)
 
 
 def name_of(plan):
@@ -116,22 +116,23 @@ def check(plan):
 
 
 @pytest.mark.slow_except_first
-@pytest.mark.parametrize("plan", [without_bindings(draw(seed)) for seed in FIXED], ids=name_of)
+@pytest.mark.parametrize("plan", [without_apart(draw(seed)) for seed in FIXED], ids=name_of)
 def test_all_checks_hold(plan):
     check(plan)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("plan", [draw(seed) for seed in WITH_BINDINGS], ids=name_of)
-def test_no_message_misses_a_bound_queue(plan):
-    check(plan.keeping(set(plan.parts) - {*WORKLOADS, "slow_pool"} | {"bindings"}))
+@pytest.mark.parametrize("plan", [draw(seed) for seed in SEEDS_APART], ids=name_of)
+@pytest.mark.parametrize("workload", sorted(APART))
+def test_the_checks_of_one_workload_hold(plan, workload):
+    check(replace(plan.keeping(set(plan.parts) - {"slow_pool"}), workloads=(workload,)))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "plan",
     [as_it_failed(*each) for each in FAILED_ONCE]
-    + [replace(without_bindings(draw(*each)), rounds=1) for each in FAILED_WITH_ALL_PARTS],
+    + [replace(without_apart(draw(*each)), rounds=1) for each in FAILED_WITH_ALL_PARTS],
     ids=name_of,
 )
 def test_a_seed_that_failed_once(plan):

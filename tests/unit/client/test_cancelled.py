@@ -69,6 +69,24 @@ async def subscriptions(client, other):
         await anext(shared)
 
 
+class Pair:
+    async def first(self):
+        pass
+
+    second = first
+
+
+async def interface(client, other):
+    await client.serve_all(Pair, Pair())
+    try:
+        await client.stub(Pair).first()
+    finally:
+        try:
+            await client.stop_serving("pair.first")
+        finally:
+            await client.stop_serving("pair.second")
+
+
 async def services(client, other):
     await client.serve("echo", echo)
     try:
@@ -158,6 +176,7 @@ PROGRAMS = [
     jobs,
     subscriptions,
     services,
+    interface,
     registrations,
     keys,
     looks,

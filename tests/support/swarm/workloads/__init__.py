@@ -4,6 +4,7 @@ from swarm.workloads.barriers import Barriers
 from swarm.workloads.bindings import Bindings
 from swarm.workloads.gateway import Gateway
 from swarm.workloads.grants import LostGrants
+from swarm.workloads.interfaces import Interfaces
 from swarm.workloads.keys import Counters, ExpiringKeys, LargeWrites, OwnWrites, Registers, Watches, WriteBursts
 from swarm.workloads.locks import Locks, Semaphores
 from swarm.workloads.messages import Messages
@@ -40,4 +41,5 @@ WORKLOADS = {
     "large_writes": LargeWrites,
     "scaling": Scaling,
     "bindings": Bindings,
+    "interfaces": Interfaces,
 }
