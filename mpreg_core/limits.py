@@ -21,7 +21,7 @@ FRAME_BYTES_MAX = 1024 * 1024  # one frame on a stream, envelope included
 NAME_CHARACTERS_MAX = 256  # of any name or id in a frame; most may be no longer than 63 or 128
 """Refused: `InvalidInputError`."""
 ERROR_FIELDS_BYTES_MAX = 64 * 1024
-"""Largest JSON of the fields of a `ServiceError`. A larger one is refused, and the caller gets a `HandlerError`."""
+"""Refused: a `ServiceError` with more JSON in its fields reaches the caller as a `HandlerError` that says so."""
 
 ERROR_CHARACTERS_MAX = 4_096  # of a handler's error text, as the caller gets it
 """Harmless: the caller gets the error, without the end of its text."""

@@ -85,7 +85,7 @@ def cafe(module_tools, tmp_path_factory):
         try:
             for program in PROGRAMS:
                 cafe.start(program)
-            cafe.wait(lambda: "orders.placed" in hub.page("/api/queues"))
+            cafe.wait(lambda: "orders.placed" in str(hub.get("/api/queues")))
             yield cafe
         finally:
             for process in cafe.started:
