@@ -89,8 +89,11 @@ FALLS_BACK = node("features.requests plugins")
 """These may import the default balancer, which replaces one that fails."""
 
 IMPURE = {"anyio", "asyncio", "logging", "os", "random", "secrets", "socket", "threading", "time", "uuid"}
-# Machines are handed their random generator; only the modules that hand it on may name its type.
-PURE_EXCEPT = {"random.Random": {"mpreg_core.contracts", "mpreg_node.kernel", "mpreg_node.features.locks"}}
+# Machines are handed their random generator; only the modules that hand it on may name its type. A UUID is only named.
+PURE_EXCEPT = {
+    "uuid.UUID": {"mpreg_client.values"},
+    "random.Random": {"mpreg_core.contracts", "mpreg_node.kernel", "mpreg_node.features.locks"},
+}
 
 # The list of what is public is mpreg_core/__init__.pyi; this file has none of its own.
 PUBLIC_NAMES = {"__version__", *mpreg_core._HOME}

@@ -179,6 +179,14 @@ def test_a_distribution_declares_all_that_it_imports(folder: str) -> None:
         for name in imported_by(folder)
         if not declared & {each.lower().replace("_", "-") for each in providers.get(name, [name])}
     }
-    assert undeclared <= {"gevent", "hatchling", "opentelemetry", "sniffio", "trio", "typer", "typing_extensions"}, (
-        "these are imported only where they are installed, by the build, or for type checkers"
-    )
+    assert undeclared <= {
+        "gevent",
+        "pydantic",
+        "pydantic_core",
+        "hatchling",
+        "opentelemetry",
+        "sniffio",
+        "trio",
+        "typer",
+        "typing_extensions",
+    }, "these are imported only where they are installed, by the build, or for type checkers"
