@@ -6,6 +6,7 @@
 
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any, Self
 
 FRAMEWORK_PACKAGES = ("mpreg_core", "mpreg_client", "mpreg_node", "anyio", "trio")
@@ -183,7 +184,10 @@ class ServiceError(HandlerError):
 
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
-        for name in sorted(SERVICE_ERROR_ATTRIBUTES & {*cls.__annotations__, *vars(cls)}):
+        names = set(vars(cls))
+        with suppress(NameError):  # a forward reference in Python 3.14; the names are checked again when it is sent
+            names.update(cls.__annotations__)
+        for name in sorted(SERVICE_ERROR_ATTRIBUTES & names):
             raise TypeError(f"{cls.__name__}.{name}: each error of mpreg has this attribute; rename the field")
 
     def __new__(cls, *args: Any, **fields: Any) -> Self:

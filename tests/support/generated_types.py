@@ -48,7 +48,7 @@ LEAVES = [
     (frozenset[int], [frozenset(), frozenset({1, 2})]),
     (int | str, [1, "1"]),
     (Annotated[int, pydantic.Field(gt=0)], [1, 9]),
-    (Annotated[str, pydantic.AfterValidator(str.strip)], ["tea"]),
+    (Annotated[str, pydantic.AfterValidator(lambda it: it.strip())], ["tea"]),
     (Annotated[int, msgspec.Meta(ge=0)], [0]),
     (pydantic.HttpUrl, [pydantic.HttpUrl("https://example.org/")]),
 ]

@@ -185,6 +185,14 @@ def test_a_handler_with_a_type_that_cannot_be_validated_is_refused(kind, says):
         taking_requests(handler)
 
 
+def test_a_class_that_nobody_can_read_is_sent_without_a_warning():
+    @dataclass
+    class Unresolved:
+        value: "Missing"  # noqa: F821
+
+    assert encode_payload(Unresolved(1)) == b'{"value":1}'
+
+
 def test_an_unknown_class_may_stay_in_a_field_that_nobody_sends():
     assert carried(File(), File) == File()
 

@@ -139,7 +139,7 @@ def fields_of(kind: Any) -> tuple[Field, ...] | None:
     bindings = bindings_of(kind)
 
     def typed(it: Field) -> Field:
-        owner = next((base for base in cls.__mro__ if it.name in getattr(base, "__annotations__", ())), cls)
+        owner = next((base for base in cls.__mro__ if hints and it.name in getattr(base, "__annotations__", ())), cls)
         hint = hints.get(it.name, Any) if it.info is None else it.kind
         qualifier = getattr(get_origin(hint), "_name", None)  # a TypedDict does not see it in a string
         is_required = qualifier == "Required" or (it.is_required and qualifier != "NotRequired")

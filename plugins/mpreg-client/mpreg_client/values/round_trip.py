@@ -27,7 +27,7 @@ from mpreg_client.values.annotations import (
     reachable,
     type_variables,
 )
-from mpreg_client.values.decoding import is_native, read
+from mpreg_client.values.decoding import check_readable, is_native, read
 from mpreg_client.values.encoding import NOT_ENCODED, check_plain, encode_json, may_hold_nan
 from mpreg_client.values.hooks import hooks_of
 from mpreg_client.values.models import (
@@ -89,10 +89,12 @@ def quick_check(cls: Any) -> Callable[[Any, bytes], bool] | None:
     """
     if fields_of(cls) is None:
         return None
-    classes = _nested(cls)
-    decode = cls.model_validate_json if is_model(cls) else None
-    with suppress(TypeError, NameError):
-        decode = msgspec.json.Decoder(cls).decode if is_native(cls) else decode
+    try:
+        check_readable(cls)
+        classes = _nested(cls)
+    except (TypeError, RecursionError):  # no receiver has this class
+        return None
+    decode = msgspec.json.Decoder(cls).decode if is_native(cls) else getattr(cls, "model_validate_json", None)
     encode = methodcaller("model_dump_json", by_alias=True) if is_model(cls) else encode_json
 
     def by_reading(record: Any, text: bytes) -> bool:

@@ -17,7 +17,9 @@ def validate_record(kind: Any, members: dict[str, Any], *, is_whole: bool) -> An
     """Return the record with some members. It `is_whole` if they have each field, with its declared type."""
     cls, fields = class_of(kind), fields_of(kind) or ()
     if "__pydantic_validator__" not in vars(cls):
-        return adapter_of(kind).validate_python(members, by_name=True)
+        validate = adapter_of(kind).validate_python
+        has_by_name = "by_name" in (validate.__kwdefaults__ or ())  # since pydantic 2.11
+        return validate(members, by_name=True) if has_by_name else validate(members)
     kept = [it for it in fields if (is_whole and not hasattr(cls, "__post_init__")) or it.info.init is False]
     try:
         record = _construct(kind, members)
