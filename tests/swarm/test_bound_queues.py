@@ -124,6 +124,24 @@ def test_a_full_queue_is_reported_and_then_refuses_only_its_own_topics(federatio
     assert federation.wait(lambda: not any(map(spooled, federation.hubs)) and not stalled(top), 60)
 
 
+@pytest.mark.parametrize("settings", [{"plugins.options.queues.max_jobs": 1}])
+@pytest.mark.parametrize("who", ["hub of the pool", "hub elsewhere", "leaf"])
+def test_a_node_that_leaves_hands_over_what_waits_for_a_full_queue(federation, who):
+    top, us, us_1, *_ = federation.hubs
+    federation.leaves = [leaf := federation.node("leaf", "cluster", us_1.region, us_1)]
+    start(leaf)
+    bind(us, "region")
+    federation.world.run(20)
+    leaving = {"hub of the pool": us_1, "hub elsewhere": top, "leaf": leaf}[who]
+    for number in range(3):
+        publish(leaving, number)
+        federation.world.run(3)
+    leaving.stop()
+    assert federation.wait(lambda: not leaving.is_alive, 60)
+    assert federation.wait(lambda: any(stalled(it) for it in federation.hubs if it.is_alive), 60, 1)
+    assert take(us, "region", 3) == [0, 1, 2]
+
+
 def test_a_bind_outlasts_a_hub_that_freezes_and_that_hub_learns_of_it(federation):
     _, _, us_1, _, eu_1 = federation.hubs
     eu_1.process.pause()

@@ -8,7 +8,7 @@ A leaf chooses only among its own subscribers, and sends the message to its hub.
 leaves of the pool.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
 from msgspec import structs
@@ -17,13 +17,14 @@ from mpreg_client.wire.outcomes import too_old
 from mpreg_client.wire.payload import is_payload
 from mpreg_core.api.headers import decode_headers
 from mpreg_core.api.identity import Principal
-from mpreg_core.contracts.events import MemberChanged, Published
+from mpreg_core.contracts.events import MemberChanged, NodeStateChanged, Published
 from mpreg_core.contracts.gossip import Item
 from mpreg_core.errors import InvalidInputError, OverloadedError, PayloadTooLargeError, WrongVersionError
 from mpreg_core.ids import NodeId
 from mpreg_core.limits import MESSAGE_BYTES_MAX, UNCLAIMED_S_MAX
 from mpreg_core.names import is_topic
 from mpreg_core.units import NS_PER_S
+from mpreg_node.features.messages.bound_queues import BINDINGS
 from mpreg_node.features.messages.fanout import Fanout, GroupAssignment
 from mpreg_node.features.messages.queries import ReceiverLeases
 from mpreg_node.features.messages.records import (
@@ -72,7 +73,10 @@ class Messages(Feature):
         self._leases = ReceiverLeases(state, self.fanout.answer)
         recovery = InterestRecovery(state, self.fanout.propagation.table)
         self.timed = (self.custody.due, self._unclaimed, self._leases, recovery)
-        self.events = {MemberChanged: recovery.on_member}
+        self.events = {
+            MemberChanged: recovery.on_member,
+            NodeStateChanged: lambda _, event: self.custody.on_draining() if event.state == "draining" else None,
+        }
         self.at_end = self.custody.journaled.write
         self.items = {MESSAGE: Topic(self.on_gossip)}
         self.frames = {
@@ -211,8 +215,9 @@ class Messages(Feature):
     ) -> None:
         """Accept an at-least-once message. A full node does not acknowledge it, so the sender retransmits."""
         acknowledge = partial(self.custody.acknowledge, source, TookCustody(stack.pool, record.id, deliver.group))
-        if deliver.group and self.fanout.bound.enqueue(record, deliver.group, acknowledge):
-            return  # the sender keeps it until the job is committed, and tries other hubs meanwhile
+        if deliver.group and deliver.group.startswith(BINDINGS):
+            self._take_for_queue(source, record, deliver, acknowledge)
+            return
         if not self.custody.has_room(record.size):
             return
         if deliver.group:
@@ -222,6 +227,21 @@ class Messages(Feature):
             self.custody.take_from(record, source, deliver)
             self._deliver_locally(stack, record, ())
         acknowledge()
+
+    def _take_for_queue(
+        self, source: NodeId, record: MessageRecord, deliver: Deliver, acknowledge: Callable[[], None]
+    ) -> None:
+        """A hub of the queue's pool acknowledges the committed job, and the sender tries other hubs meanwhile.
+
+        A leaf or a draining hub cannot wait for a queue that is full, so its message is spooled if there is room.
+        """
+        enqueue = partial(self.fanout.bound.enqueue, record, deliver.group, acknowledge)
+        if not deliver.relay and enqueue():
+            return
+        if self.custody.take_for_queue(record, source, deliver):
+            acknowledge()
+        elif deliver.relay:
+            enqueue()
 
     def _is_new_everywhere(self, record: MessageRecord, item: Item) -> bool:
         """Mark a message as seen, by its stamp without the fields that an older node on another path drops."""

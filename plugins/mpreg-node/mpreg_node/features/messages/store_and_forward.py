@@ -10,7 +10,8 @@ node accepts it only if it has a member of the group or a further route to one. 
 
 A leaf passes its messages to its hub, which then acts as their first node, also for the other leaves of the pool.
 
-An entry for a bound queue (`bound_queues.py`) neither expires nor is evicted. Publishers are refused instead.
+An entry for a bound queue (`bound_queues.py`) neither expires nor is evicted. Publishers are refused instead. A hub
+that drains may never return, so it passes such entries to another hub, as a leaf does.
 """
 
 from collections import OrderedDict
@@ -22,6 +23,7 @@ from mpreg_core.ids import NodeId, PoolId
 from mpreg_core.limits import CUSTODY_MESSAGES_MAX, CUSTODY_S_MAX, RECENT_BYTES_MAX, RECENT_MESSAGES_MAX
 from mpreg_core.names import matches
 from mpreg_core.units import MS_PER_S, NS_PER_S
+from mpreg_node.compat.peers import BINDINGS_PROTOCOL
 from mpreg_node.features.messages.bound_queues import BINDINGS
 from mpreg_node.features.messages.fanout import Fanout
 from mpreg_node.features.messages.records import Deliver, MessageRecord, TookCustody, message_item
@@ -30,7 +32,7 @@ from mpreg_node.features.shared.bounded_cache import BoundedCache
 from mpreg_node.features.shared.journaled_store import CUSTODY_JOURNAL, JournaledStore
 from mpreg_node.features.shared.notices import Counts, is_expected, is_present
 from mpreg_node.kernel.pool_stack import PoolStack
-from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.state import NodeState, has_protocol
 from mpreg_node.kernel.timers import TimerQueue
 from mpreg_node.wire.channels import CONTROL_CHANNEL
 
@@ -57,6 +59,9 @@ CLIENT_NS = 60 * NS_PER_S
 """Acknowledgement time-out of a client. Then the message is redelivered within its queue group."""
 
 ASKED_MAX = 16_384
+
+HAND_OVER_BATCH, HAND_OVER_NS = 256, NS_PER_S // 2
+"""Pace of a draining node. A whole spool in one step would pause it, and overflow its outbox."""
 
 
 class StoreAndForward:
@@ -131,8 +136,6 @@ class StoreAndForward:
     def take_for_group(self, record: MessageRecord, source: NodeId, deliver: Deliver) -> bool:
         """Spool a received message for a queue group. Return False if the only route to it is back to the sender."""
         group, topic = deliver.group, record.topic
-        if group.startswith(BINDINGS):
-            return self._take_for_queue(record, source, deliver)
         if self._asked.get((record.id, group)) == source:
             return True  # a duplicate: the acknowledgement was lost
         came = "" if deliver.relay else deliver.pool
@@ -145,15 +148,17 @@ class StoreAndForward:
         self._add(SpoolEntry(self._kept(record, deliver.born_ms, group, came)), but)
         return True
 
-    def _take_for_queue(self, record: MessageRecord, source: NodeId, deliver: Deliver) -> bool:
+    def take_for_queue(self, record: MessageRecord, source: NodeId, deliver: Deliver) -> bool:
         """As `take_for_group`, for a bound queue. A duplicate goes on, because the queue deduplicates."""
         group, came = deliver.group, "" if deliver.relay else deliver.pool
+        route = self._fanout.serving(self._other_stacks(came), group, record.topic, source)
+        if self._state.draining and (route is None or (route[0].pool, route[1]) not in self._heirs()):
+            return False
         if (held := self.kept.get((record.id, group))) is not None:
             return all(node != source for _, node in held.waiting)  # else each would leave it to the other
         entry = SpoolEntry(self._kept(record, deliver.born_ms, group, came))
-        has_route = self._fanout.serving(self._other_stacks(came), group, record.topic, source) is not None
-        relieves_leaf = deliver.relay and self._is_bound(entry)  # a leaf may have no disk
-        if not (has_route or relieves_leaf) or not self.has_room(record.size, group):
+        relieves_sender = deliver.relay and self._is_bound(entry)  # it may have no disk, or be about to leave
+        if (route is None and not relieves_sender) or not self.has_room(record.size, group):
             return False
         self._add(entry, source)
         return True
@@ -195,6 +200,37 @@ class StoreAndForward:
                 entry.client_ns = 0
                 self.due.set(entry.kept.key, self._state.now_ns)
 
+    # draining
+
+    def on_draining(self) -> None:
+        """Pass on the messages for bound queues now: this node may stop before their next retransmission."""
+        entries = filter(self._is_bound, self.kept) if self._fanout.bound.by_key else ()
+        for number, entry in enumerate(entries):
+            if number < HAND_OVER_BATCH:
+                self._forward(entry)
+            else:
+                self.due.set(entry.kept.key, self._state.now_ns + number // HAND_OVER_BATCH * HAND_OVER_NS)
+
+    def _heirs(self) -> list[tuple[PoolId, NodeId]]:
+        """Return the hubs that can keep messages for bound queues in place of this node."""
+        return [
+            (stack.pool, it.id)
+            for stack in self._state.lowest_first()
+            for it in stack.table.present()
+            if it.tier != "cluster" and it.status == "alive" and not it.draining and has_protocol(it, BINDINGS_PROTOCOL)
+        ]
+
+    def _hands_over(self, entry: SpoolEntry) -> bool:
+        return self._state.draining and self._is_bound(entry)
+
+    def _choose_heir(self, entry: SpoolEntry, but: NodeId) -> None:
+        """Unless the entry's next hop can keep it, choose a hub that can, if possible one with a route to the queue."""
+        heirs, kept = self._heirs(), entry.kept
+        if heirs and entry.waiting.isdisjoint(heirs):
+            route = self._fanout.serving(self._state.lowest_first(), kept.group, kept.record.topic, but)
+            routed = [hop for hop in heirs if route is not None and hop[1] == route[1]]
+            entry.waiting = {self._state.rng.choice(routed or heirs)}
+
     # forwarding
 
     def _other_stacks(self, came: PoolId) -> list[PoolStack]:
@@ -204,6 +240,8 @@ class StoreAndForward:
         """Look up the next hops, and send to those that have not acknowledged. A group is never routed to `but`."""
         if entry.kept.group:
             self._choose_group_member(entry, but)
+            if self._hands_over(entry):
+                self._choose_heir(entry, but)
         else:
             self._update_next_hops(entry)
         if self.kept.get(entry.kept.key) is None:
@@ -282,7 +320,7 @@ class StoreAndForward:
             stack = self._state.stacks.get(pool)
             member = stack.table.member(node) if stack is not None else None
             if member is not None:
-                relay = self._fanout.is_gateway(node)
+                relay = self._fanout.is_gateway(node) or self._hands_over(entry)
                 deliver = Deliver(
                     pool, item.key, item.payload, item.born_ms, kept.served, kept.group, relay, entry.is_unconfirmed
                 )
