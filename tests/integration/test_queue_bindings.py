@@ -42,6 +42,8 @@ def test_a_message_waits_for_the_killed_hub_of_its_queue(tmp_path_factory):
             assert (job["topic"], job["payload"]) == ("orders.paid", {"id": 7})
             eu.wait_for_quorum()
             assert "orders.# (regional:eu)" in mpreg("unbind", "billing", "orders.#")
+            elsewhere = "queues", "unbind", "billing", "orders.#", "--api", top.api, "--output", "table"
+            assert "in the pools that this node uses" in HEAD.run(HEAD.mpreg, *elsewhere)
             unbound = mpreg("unbind", "billing", "orders.#", "--scope", "region", output="json")
             assert json.loads(unbound) == {"removed": True, "bindings": []}
             with pytest.raises(NoReceiversError):

@@ -90,7 +90,7 @@ def test_messages_wait_for_a_region_that_has_left_also_at_a_hub_that_restarts_al
         start(eu_1)
         publish(eu_1, number)
     federation.world.run(60)
-    assert "2 for 'billing' of regional:us-east" in stalled(eu_1)
+    assert "2 for 'billing' of regional:us-east (it is full or unreachable)" in stalled(eu_1)
     start(*others)
     assert take(us_1, "region", 2) == [0, 1]
     assert federation.wait(lambda: not stalled(eu_1), 60)

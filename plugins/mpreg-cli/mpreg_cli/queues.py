@@ -153,11 +153,12 @@ def unbind(
 
     if not show(remove, _draw_bindings, Asked(api, token, output))["removed"]:
         say(f"mpreg: the queue {queue!r} had no binding {pattern!r} in the scope {scope}")
+        say("mpreg: for a queue of a region or a local pool, pass its --scope, and the --api of a hub there")
 
 
 def _draw_bindings(answer: Answer) -> "RenderableType":
     left = ", ".join(f"{it['pattern']} ({it['pool']})" for it in answer["bindings"])
-    return facts({"still bound to": left or "nothing"})
+    return facts({"still bound to": left or "nothing in the pools that this node uses"})
 
 
 def _remove(verb: str, queue: str, id: str | None, scope: Scope, asked: Asked) -> None:

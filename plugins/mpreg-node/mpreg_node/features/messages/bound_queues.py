@@ -157,7 +157,7 @@ class BoundQueues:
         counts = Counter(it.kept.group for it in (spool if self.by_key else ()) if it.since_ns <= since_ns)
         bindings = {it.group: it for it in self.by_key.values()} if counts else {}
         stalled = [
-            f"{count} for {it.queue!r:.60} of {it.pool} ({self._errors.get(group, 'no hub of that pool takes them')})"
+            f"{count} for {it.queue!r:.60} of {it.pool} ({self._errors.get(group, 'it is full or unreachable')})"
             for group, count in counts.most_common()
             if (it := bindings.get(group)) is not None
         ]

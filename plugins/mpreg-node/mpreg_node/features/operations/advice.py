@@ -136,8 +136,8 @@ ADVICE: dict[str, tuple[str, str]] = {
     ),
     "binding_stalled": (
         "The messages are kept. If more come, publishing to their topics fails.",
-        "If the queue is full, start its workers, or run `mpreg queues unbind NAME PATTERN`. Else bring back the hubs "
-        "of its pool.",
+        "If the queue is full, start its workers, or run `mpreg queues unbind NAME PATTERN --scope SCOPE` at a hub of "
+        "its pool, which discards these messages. Else bring back the hubs of that pool.",
     ),
     "queue_without_worker": (
         "These jobs wait, and become dead letters after the `max_age` of queues. A full queue refuses new jobs.",
