@@ -158,6 +158,7 @@ class Remaining(Struct, frozen=True, omit_defaults=True):
     nodes: list[NodeId] = []
     clusters: list[str] = []
     leads: list[PoolId] = []
+    messages: int = 0
 
 
 class Reloaded(Struct, frozen=True):

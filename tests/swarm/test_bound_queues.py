@@ -126,7 +126,9 @@ def test_a_full_queue_is_reported_and_then_refuses_only_its_own_topics(federatio
 
 @pytest.mark.parametrize("settings", [{"plugins.options.queues.max_jobs": 1}])
 @pytest.mark.parametrize("who", ["hub of the pool", "hub elsewhere", "leaf"])
-def test_a_node_that_leaves_hands_over_what_waits_for_a_full_queue(federation, who):
+def test_a_node_that_leaves_hands_over_what_waits_for_a_full_queue(federation, who, monkeypatch):
+    monkeypatch.setattr(store_and_forward, "HAND_OVER_BATCH", 1)
+    monkeypatch.setattr(store_and_forward, "HAND_OVER_NS", 7 * 10**9)  # longer than the node would stay anyway
     top, us, us_1, *_ = federation.hubs
     federation.leaves = [leaf := federation.node("leaf", "cluster", us_1.region, us_1)]
     start(leaf)

@@ -36,6 +36,7 @@ def remaining(driver: Driver) -> Remaining:
         nodes=_movable(core),
         clusters=[*in_flight, *(instance.id for instance in core.handoff.left())],
         leads=[stack.pool for stack in state.lowest_first() if _could_hand_over(stack)],
+        messages=core.itself.messages.custody.to_hand_over(),
     )
 
 
@@ -95,6 +96,8 @@ async def finish(driver: Driver, within_s: float, spent_s: float = 0.0) -> None:
             if driver.under_way:
                 busy_at = anyio.current_time()
             await anyio.sleep(LOOK_S)
+        while core.itself.messages.custody.to_hand_over():
+            await anyio.sleep(QUIET_S)
     if driver.under_way and within_s:
         text = "requests that did not end within node.drain_timeout (%g s): %d"
         logger.warning(text, within_s, driver.under_way, extra={"event": "DrainTimedOut"})
@@ -125,6 +128,9 @@ async def leave(driver: Driver, grace_s: float = 0.0) -> None:
             "and start it again if `mpreg doctor` finds no quorum"
         )
         logger.warning(text, stack.pool, extra={"event": "DrainTimedOut"})
+    if waiting := core.itself.messages.custody.for_queues():
+        text = "messages that still wait here for bound queues: %d; start this node again with its data directory"
+        logger.warning(text, waiting, extra={"event": "DrainTimedOut"})
     await driver.outbox.flush(FLUSH_S)
 
 

@@ -72,8 +72,8 @@ class Deliver(Struct, frozen=True, array_like=True, tag=6):
     `served` are the queue groups that have it, or will have it by another route. A message that is to arrive at least
     once comes for the plain subscribers, or for one `group`.
 
-    `relay`: a leaf sends it by its default route, so the hub also routes it within the pool. `unconfirmed`: the leaf
-    took it from its publisher without knowing a receiver.
+    `relay`: a leaf sends it by its default route, or a draining hub hands it over, so the hub also routes it within the
+    pool. `unconfirmed`: the leaf took it from its publisher without knowing a receiver.
     """
 
     pool: Name

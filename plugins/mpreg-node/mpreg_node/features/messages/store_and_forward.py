@@ -211,6 +211,14 @@ class StoreAndForward:
             else:
                 self.due.set(entry.kept.key, self._state.now_ns + number // HAND_OVER_BATCH * HAND_OVER_NS)
 
+    def for_queues(self) -> int:
+        """Return the number of messages that wait here for bound queues."""
+        return sum(map(self._is_bound, self.kept)) if self._fanout.bound.by_key else 0
+
+    def to_hand_over(self) -> int:
+        """Return the number of those, unless there is no hub that could take them."""
+        return count if (count := self.for_queues()) and self._heirs() else 0
+
     def _heirs(self) -> list[tuple[PoolId, NodeId]]:
         """Return the hubs that can keep messages for bound queues in place of this node."""
         return [
