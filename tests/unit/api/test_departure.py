@@ -151,6 +151,7 @@ async def test_a_node_with_clients_stays_for_a_moment_after_its_last_request(mon
     class Driver:
         core = SimpleNamespace(drain=lambda now_ns: [], clients=["one"], handoff=SimpleNamespace(is_over=lambda: True))
         core.state = SimpleNamespace(settings=SimpleNamespace(tier="local"), lowest_first=tuple)
+        core.itself = SimpleNamespace(messages=SimpleNamespace(custody=SimpleNamespace(to_hand_over=int)))
         under_way = property(lambda self: time.now_s < 3)
 
         def carry_out(self, actions):
