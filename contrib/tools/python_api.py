@@ -162,7 +162,9 @@ def _with_twin(entry: Entry, known: Mapping[str, Entry]) -> Entry:
     twin = known.get(ASYNC_NAMES.get(owner, owner) + dot + member) if module == "sync" else None
     if twin is None:
         return entry
-    example = re.sub(r"\b(async |await |Async(?=Iterator))", "", _AWAITED_OPERAND.sub(r"\1", twin.doc.example))
+    example = re.sub(
+        r"\b(async |await |Async(?=Iterator)|a(?=next))", "", _AWAITED_OPERAND.sub(r"\1", twin.doc.example)
+    )
     if entry.doc == twin.doc or not entry.doc.prose:
         return replace(entry, doc=Doc(twin.doc.prose.partition("\n\n")[0], {}, example), twin=twin.name)
     return replace(entry, doc=replace(entry.doc, example=entry.doc.example or example), twin=twin.name)

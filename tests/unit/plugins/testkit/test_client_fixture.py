@@ -26,7 +26,7 @@ async def test_the_test_runs_where_the_backend_says(anyio_backend_name, mpreg_cl
 
 @pytest.mark.slow
 async def test_another_program_can_connect_itself(mpreg_hub, mpreg_client):
-    await mpreg_client.keys.base.put("limits/orders", 200)
+    await mpreg_client.state.put("limits/orders", 200)
     async with Client(mpreg_hub) as other:
         assert (await other.state.get("limits/orders")).value == 200
 
