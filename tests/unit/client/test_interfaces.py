@@ -155,3 +155,9 @@ def test_pyright_reports_the_mistakes_that_mypy_does():
     command = ["node", script, "--pythonpath", sys.executable, Path(__file__).parents[2] / "typing/interfaces.py"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.parametrize(("kind", "value"), [(dict, {"today": DAY}), (list, [DAY])])
+def test_a_collection_without_arguments_is_checked_too(kind, value):
+    with pytest.raises(InvalidInputError, match="is of type date, and would arrive as str"):
+        Client("127.0.0.1:1").stub(Store[kind]).echo(value).close()

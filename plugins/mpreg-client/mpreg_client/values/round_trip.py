@@ -56,7 +56,7 @@ def warn_of_change(objects: list[Any], *, keeps_marks: bool = True) -> None:
 
 def change_as(value: Any, kind: Any, name: str) -> str:
     """Say how a value would change at a receiver that reads it as a type, if it would. The text begins with `name`."""
-    if (cls := type(value)) in alternatives(kind):
+    if (cls := type(value)) in alternatives(kind) and cls not in (dict, list, tuple, set, frozenset):
         if (check := quick_check(cls)) is None or check(value, b""):
             return ""
     elif kind is Any or hooks_of(cls) or _keeps_values(kind):
