@@ -52,6 +52,7 @@ class Identity(Struct, frozen=True):
 
     `role` is its built-in role, or `none` if it has only roles with grants. `claimed` are the role names in its
     credential, known here or not. If that `is_token`, they also decide its built-in role after a reload.
+    `secret_id` stands for the node's secret that verified its token, if one did.
     """
 
     subject: str
@@ -62,6 +63,7 @@ class Identity(Struct, frozen=True):
     tier: str = ""
     claimed: tuple[str, ...] = ()
     is_token: bool = False
+    secret_id: str = ""
 
     @property
     def node(self) -> str:

@@ -127,7 +127,7 @@ async def _while_connected(
 ) -> object:
     """Await a handler. If the caller disconnects, cancel it: nobody would get the lock or the job that it waits for.
 
-    It is also cancelled if a reload takes away the grant for `call`.
+    It is also cancelled if the caller of `call` is revoked, or a reload takes away its grant.
     """
     outcome: object = UnavailableError("the caller has disconnected")
 

@@ -17,7 +17,16 @@ from starlette.types import Receive, Scope
 from mpreg_admin_http.backend import Backend
 from mpreg_admin_http.errors import HttpError
 from mpreg_admin_http.sse import EventStream, Source
-from mpreg_core import Identity, InvalidInputError, NodeApi, UnavailableError, did_you_mean, from_http, to_http
+from mpreg_core import (
+    Identity,
+    InvalidInputError,
+    NodeApi,
+    UnauthenticatedError,
+    UnavailableError,
+    did_you_mean,
+    from_http,
+    to_http,
+)
 from mpreg_node import Access
 from mpreg_node.api.visibility import Visible
 
@@ -71,8 +80,15 @@ class Call(Generic[QueryT, BodyT]):
         """The services that the caller may see."""
         return Visible(self.node, self.access)
 
+    def is_revoked(self) -> bool:
+        """True if the caller's token or certificate has been revoked since the call began."""
+        certificate = self.certificate if "authorization" not in self.headers else None
+        return self.backend.authentication.is_revoked(self.identity, certificate)
+
     async def authorize_again(self, on_change: Callable[[], None] = lambda: None) -> None:
-        """Raise `ForbiddenError` if a reload has taken away what this call needs. The view of viewers never changes."""
+        """Raise if the caller was revoked, or a reload has taken away a grant. The view of viewers never changes."""
+        if self.is_revoked():
+            raise UnauthenticatedError("the token was revoked; get another")
         view = self.access.view
         if self.authorize is not None and (view != self.view or self.access.has_role("viewer")):
             self.view = view
@@ -93,11 +109,9 @@ class Call(Generic[QueryT, BodyT]):
 
     def stream(self, source: Source, on_change: Callable[[], None] = lambda: None) -> EventStream:
         """Return an event stream that lasts while the caller's credentials and grants do. `on_change`: of grants."""
-        certificate = self.certificate if "authorization" not in self.headers else None
-        is_revoked = partial(self.backend.authentication.is_revoked, self.identity, certificate)
         backend = self.backend
         authorize = partial(self.authorize_again, on_change) if self.authorize is not None else None
-        return EventStream(source, backend.streams, self.identity.expires_ms, is_revoked, backend.turn, authorize)
+        return EventStream(source, backend.streams, self.identity.expires_ms, self.is_revoked, backend.turn, authorize)
 
     @property
     def last_event_id(self) -> str:

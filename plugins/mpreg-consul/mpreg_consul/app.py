@@ -81,6 +81,9 @@ BUILT_IN_ROLES = frozenset(get_args(Role))
 
 HEALTH_STATUSES = {"passing": 200, "warning": 429, "critical": 503, "maintenance": 503}
 
+CREDENTIALS_S = 2.0
+"""Interval between checks of the credentials of blocking queries."""
+
 _JSON = [(name.encode(), value.encode()) for name, value in {**HEADERS, "content-type": "application/json"}.items()]
 _TEXT = [*_JSON[:-1], (b"content-type", b"text/plain; charset=utf-8")]
 
@@ -120,6 +123,8 @@ class ConsulApi:
     def __init__(self, context: HttpContext) -> None:
         listener = context.listener
         self._context = context
+        self._blocked: dict[anyio.CancelScope, Scope] = {}
+        context.tasks.start_soon(self._end_invalid_queries)
         self._catalog = listener.catalog
         self._agent = Agent(context.node, listener)
         self._documents = Documents(self._catalog)
@@ -248,17 +253,26 @@ class ConsulApi:
     async def _wait(self, request: Request, result: Result, wait_s: float, deliver: Callable[[], None]) -> bool:
         """Wait for a change or the timeout. Return False if the client disconnects; waiting for that saves a task."""
         with anyio.move_on_after(wait_s) as waiter:
-            result.waiters[waiter] = deliver
+            result.waiters[waiter], self._blocked[waiter] = deliver, request.scope
             try:
                 while (await request.receive())["type"] != "http.disconnect":
                     pass
             finally:
                 result.waiters.pop(waiter, None)
+                del self._blocked[waiter]
         if not self._context.is_still_valid(request.scope):
             raise UnauthenticatedError(
                 "the credentials expired or were revoked, or their role was removed, while the query waited"
             )
         return waiter.cancelled_caught
+
+    async def _end_invalid_queries(self) -> None:
+        """Wake each blocking query whose credentials are no longer valid, until cancelled."""
+        while True:
+            await anyio.sleep(CREDENTIALS_S)
+            for waiter, scope in self._blocked.items():
+                if not self._context.is_still_valid(scope):
+                    waiter.cancel()
 
     def _deliver(self, scope: Scope, result: Result) -> None:
         """If this sends nothing, the request's own task responds."""

@@ -118,13 +118,15 @@ class Server:
                     has_expired = 0 < caller.expires_ms <= time.time() * 1000
                     if has_expired or self._authentication.is_revoked(caller, certificate):
                         scope.cancel()
-                self._renew_permits()
+                self._renew_permits(self._authentication)
 
-    def _renew_permits(self) -> None:
-        """Reset the connections whose request or tunnel has lost its grant."""
+    def _renew_permits(self, authentication: Authentication) -> None:
+        """Reset the connections whose request or tunnel has lost its grant, or whose caller was revoked."""
         for client, scope in self._clients.items():
             try:
-                if client.permit is not None:
+                if client.permit is not None and not scope.cancel_called:
+                    if authentication.is_revoked(client.permit.access.identity):
+                        raise RefusalError("unauthenticated", "the token was revoked")
                     client.permit.renew()
             except RefusalError as refusal:
                 self._counts[_errors(refusal.code)] += 1

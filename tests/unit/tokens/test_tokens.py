@@ -40,6 +40,7 @@ def test_what_was_issued_is_known_again(tokens):
         token_id=identity.token_id,
         claimed=("federation_admin",),
         is_token=True,
+        secret_id=identity.secret_id,
     )
     other = tokens.identify(tokens.issue("ops", "federation_admin", NOW, 60), NOW * 1000)
     assert identity.token_id != other.token_id, "each can be revoked alone"

@@ -16,6 +16,7 @@ from mpreg_node.kernel.bindings import part_of
 from mpreg_node.plan import Plan
 from mpreg_node.plugins.resolve import HANDED_ON
 from mpreg_node.runtime.driver import Driver
+from mpreg_node.security.secret_ids import secret_id
 
 KNOWN = "other nodes know this node by it"
 OPEN = "its ports are open"
@@ -118,6 +119,8 @@ def change(driver: Driver, before: Plan, after: Plan) -> None:
         core.clients.reauthorize()
         if _credentials(before) != _credentials(after):
             core.clients.reauthenticate()
+        elif dropped := _secrets(before) - _secrets(after):
+            core.clients.reauthenticate(tuple(sorted(map(secret_id, dropped))))
         state.parts_of = parts_of(after.resolved)
         core.balancers.refresh()
         for tier, strategies in after.resolved.pools.items():
@@ -134,16 +137,33 @@ def moves_services(before: Plan, after: Plan) -> bool:
     if _credentials(before) != _credentials(after):
         return True
     new = after.config.security  # gossip keys are of nodes alone, and services follow the roles as they run
-    security = structs.replace(before.config.security, gossip_keys=new.gossip_keys, authorization=new.authorization)
+    security = structs.replace(
+        before.config.security,
+        gossip_keys=new.gossip_keys,
+        authentication=new.authentication,
+        authorization=new.authorization,
+    )
     secured = security, before.services.http, before.services.metrics
     has_moved = secured != (after.config.security, after.services.http, after.services.metrics)
     return has_moved or not changed_services(before, after) <= after.listeners.keys()
 
 
 def _credentials(plan: Plan) -> object:
-    """The settings that turn a token into an identity. Open connections have the identities from before a change."""
-    security = plan.config.security
-    return security.authentication, security.authorization.roles_claim if security.authorization is not None else ()
+    """The settings that turn a token into an identity. Open connections have the identities from before a change.
+
+    Secrets and revocations are left out, because each open connection is checked against them.
+    """
+    settings, roles = plan.config.security.authentication, plan.config.security.authorization
+    if settings is not None:
+        url = settings.provider_url  # it depends on whether there is a secret
+        settings = structs.replace(settings, secret_key=None, previous_secret_keys=(), revoked=(), keys_url=url)
+    return settings, roles.roles_claim if roles is not None else ()
+
+
+def _secrets(plan: Plan) -> set[str]:
+    """The secrets that verify tokens."""
+    settings = plan.config.security.authentication
+    return {each for each in (settings.secret_key, *settings.previous_secret_keys) if each} if settings else set()
 
 
 def changed_services(before: Plan, after: Plan) -> set[str]:

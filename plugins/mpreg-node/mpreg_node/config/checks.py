@@ -186,12 +186,14 @@ def _security(config: NodeConfig, report: Report) -> None:
     authentication = security.authentication
     if authentication and authentication.method == "jwt":
         path = ("security", "authentication", "secret_key")
-        size = len((authentication.secret_key or "").encode())
-        if not size and authentication.keys_file is None and authentication.provider_url is None:
+        if not authentication.secret_key and authentication.keys_file is None and authentication.provider_url is None:
             report(path, "expected the key that signs tokens, because method is jwt; or set keys_file or keys_url")
-        elif 0 < size < _TOKEN_KEY_BYTES_MIN:
-            # RFC 7518, section 3.2
-            report(path, f"expected at least {_TOKEN_KEY_BYTES_MIN} bytes (`openssl rand -base64 32`), got {size}")
+        secrets: dict[Path, str] = {path: authentication.secret_key or ""}
+        for index, secret in enumerate(authentication.previous_secret_keys):
+            secrets[*path[:2], "previous_secret_keys", index] = secret
+        for at, secret in secrets.items():
+            if 0 < (size := len(secret.encode())) < _TOKEN_KEY_BYTES_MIN:  # RFC 7518, section 3.2
+                report(at, f"expected at least {_TOKEN_KEY_BYTES_MIN} bytes (`openssl rand -base64 32`), got {size}")
 
 
 def _provider(config: NodeConfig, report: Report) -> None:

@@ -39,6 +39,7 @@ Count = Annotated[int, Meta(ge=1, le=1_000_000)]
 Host = Annotated[str, Meta(min_length=1, max_length=253, pattern=r"^[^\s/@]+$", description="a host name or address")]
 File = Annotated[str, Meta(min_length=1, max_length=4096, description="a path")]
 Secret = Annotated[str, Meta(min_length=1, description="a non-empty string", extra=SECRET)]
+Revocation = Annotated[str, Meta(pattern=r"^(jti|sub) [\s\S]", description="`jti ID` or `sub NAME`")]
 Options: TypeAlias = Mapping[str, object]
 
 
@@ -282,12 +283,14 @@ class AuthenticationSection(Section, frozen=True, kw_only=True):
 
     - `method`: `jwt` requires a JWT bearer token. `none` accepts everybody.
     - `secret_key`: the secret that signs tokens, 32 bytes or more. A placeholder is refused.
+    - `previous_secret_keys`: secrets that verify tokens and sign none, during a rotation of `secret_key`.
     - `keys_file`: a JSON Web Key Set. Tokens that were signed with one of these public keys are accepted, too.
     - `token_expiry`: the lifetime of the tokens of `mpreg token issue`.
     - `issuer`: the required `iss` claim.
     - `audience`: the value required in the `aud` claim. By default, it is the name of the federation, and a token
       that was signed with `secret_key` may have no `aud`.
     - `revoked_file`: the tokens and clients that are refused, one a line: `jti ID` or `sub NAME`.
+    - `revoked`: a list of more such entries. All that follows the first space is the id or the name.
     - `keys_url`: the URL of an identity provider's key set, or of its OpenID Connect discovery document. By default, a
       node without `secret_key` and `keys_file` discovers it from `issuer`, if that is a URL.
     - `keys_refresh_interval`: how often the node fetches the provider's keys. A token with an unknown `kid` also causes
@@ -298,11 +301,13 @@ class AuthenticationSection(Section, frozen=True, kw_only=True):
 
     method: Literal["jwt", "none"] = "jwt"
     secret_key: Secret | None = None
+    previous_secret_keys: tuple[Secret, ...] = ()
     keys_file: File | None = None
     token_expiry: Seconds = 3600.0
     issuer: str = "mpreg-federation"
     audience: str | None = None
     revoked_file: File | None = None
+    revoked: tuple[Revocation, ...] = ()
     keys_url: str | None = None
     keys_refresh_interval: Annotated[float, Meta(ge=1, le=86_400)] = 300.0
 

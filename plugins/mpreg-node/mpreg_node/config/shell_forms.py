@@ -22,7 +22,7 @@ _UNEXPANDED = re.compile(r"\$(?P<name>[A-Z][A-Z0-9_]+)")
 _CARRIAGE_RETURN = re.compile(r"\r(?!\n.)", re.DOTALL)
 _QUOTED = re.compile(r"""\s*(?:"([^"]*)"|'([^']*)'|[\u201c\u201e\u2018](.*)[\u201d\u201c\u2019])\s*""")
 _FREE_SECTIONS = ("plugins", "tiers", *SECTION_OF.values())
-_SHARED_TEXTS = ("secret_key", "issuer", "audience")
+_SHARED_TEXTS = ("secret_key", "previous_secret_keys", "issuer", "audience")
 """Keys that all nodes must agree on, or they refuse each other's tokens."""
 
 _STRAY_SPACE = re.compile(f"^{NO_BREAK_SPACE}|{NO_BREAK_SPACE}(?:$|#)")

@@ -5,7 +5,6 @@ names, else that of its type. No keys or addresses of keys are taken out of a to
 Times have a little leeway.
 """
 
-import hashlib
 import logging
 import secrets
 import warnings
@@ -25,7 +24,9 @@ from mpreg_core.errors import ConfigError, ForbiddenError, UnauthenticatedError,
 from mpreg_node.access.authorization import built_in_role
 from mpreg_node.security.claims import role_names
 from mpreg_node.security.key_sets import ALGORITHMS, allows, named_by_certificate
-from mpreg_node.security.token_files import public_keys, read_revocations, revocations
+from mpreg_node.security.revoked_callers import RevokedCallers
+from mpreg_node.security.secret_ids import secret_id
+from mpreg_node.security.token_files import public_keys
 
 if TYPE_CHECKING:
     from mpreg_node.security.issuer_keys import IssuerKeys
@@ -58,7 +59,8 @@ class Tokens:
     the secret need no `aud`. Raises `ConfigError` if a file is no good.
 
     `roles_claim` names other claims with roles. `provider` has public keys beside those in `keys_file`.
-    `with_grants` are the names of the other roles that the node knows.
+    `with_grants` are the names of the other roles that the node knows. `previous_secrets` verify tokens, and sign
+    none. `revoked` has entries beside those in `revoked_file`.
     """
 
     def __init__(
@@ -75,12 +77,19 @@ class Tokens:
         roles_claim: Sequence[str] = (),
         provider: "IssuerKeys | None" = None,
         with_grants: Collection[str] = (),
+        previous_secrets: Sequence[str] = (),
+        revoked: Collection[str] = (),
     ) -> None:
         self._with_grants = frozenset(with_grants)
         self._issuer = issuer
         self._secret = OctKey.import_key(secret.encode()) if secret else None
-        self._crlf_secret = OctKey.import_key(f"{secret}\r".encode()) if secret else None
-        algorithms = [WITH_SECRET] * bool(secret) + [*ALGORITHMS] * bool(keys_file or provider)
+        accepted = [each for each in (secret, *previous_secrets) if each]
+        # Earlier releases kept the carriage return of an environment file in the secret. Their tokens stay valid.
+        self._secrets = [
+            (secret_id(each), OctKey.import_key(f"{each}{end}".encode())) for end in ("", "\r") for each in accepted
+        ]
+        self._secret_ids = frozenset(("", *map(secret_id, accepted)))
+        algorithms = [WITH_SECRET] * bool(accepted) + [*ALGORITHMS] * bool(keys_file or provider)
         self._registry = JWSRegistry(algorithms=algorithms, strict_check_header=False)  # RFC 7515, 4: but for `crit`
         self._registry.max_header_length = self._registry.max_signature_length = TOKEN_BYTES_MAX
         self._roles_claim = roles_claim
@@ -91,14 +100,11 @@ class Tokens:
         own: dict[str, Role] = {} if listed_roles_only else {role: role for role in ROLES}
         self._roles = None if roles is None else own | dict(roles)
         self._known: dict[str, Identity] = {}
-        self._files = keys_file, revoked_file
+        self._keys_file = keys_file
         self._looked_ms = 0
-        self._version = version_of(*self._files)
-        self._public, self._revoked = public_keys(keys_file), revocations(revoked_file)
-        self._digest = _digest_of(self._revoked)
-        self._errors = read_revocations(revoked_file)[1]
-        for each in self._errors:
-            logger.warning("a revocation may have no effect: %s", each, extra={"event": "TokenFileRefused"})
+        self._version = version_of(keys_file)
+        self._public, self._keys_error = public_keys(keys_file), ""
+        self._revoked = RevokedCallers(revoked_file, revoked)
 
     def _read_again(self, wall_ms: int) -> None:
         """If a file has changed, use it. Looks once a second.
@@ -113,27 +119,23 @@ class Tokens:
         self._looked_ms = wall_ms
         if self._provider is not None:
             self._provider.refresh_if_due()
-        version = version_of(*self._files)
+        self._revoked.read_again()
+        version = version_of(self._keys_file)
         if version == self._version:
             return
         self._version = version
-        keys_file, revoked_file = self._files
-        revoked, self._errors = read_revocations(revoked_file)
-        self._revoked = revoked | self._revoked if self._errors else revoked
-        self._digest = _digest_of(self._revoked)
         try:
-            self._public = public_keys(keys_file)
+            self._public, self._keys_error = public_keys(self._keys_file), ""
         except ConfigError as error:
-            self._errors.append(error)
-        for each in self._errors:
-            logger.error("a file has changed and was not fully loaded: %s", each, extra={"event": "TokenFileRefused"})
+            self._keys_error = str(error)
+            logger.error("a file has changed and was not fully loaded: %s", error, extra={"event": "TokenFileRefused"})
         self._known.clear()
 
     def problems(self, wall_ms: int) -> list[str]:
         """The errors in the two files as they are now, and the problem with the provider's keys."""
         self._read_again(wall_ms)
         of_provider = self._provider.problem() if self._provider is not None else ""
-        return [str(error) for error in (*self._errors, of_provider) if error]
+        return [str(error) for error in (*self._revoked.errors, self._keys_error, of_provider) if error]
 
     @property
     def is_fetching(self) -> bool:
@@ -162,30 +164,33 @@ class Tokens:
         self._read_again(wall_ms)
         identity = self._known.get(token)
         if identity is None:
-            claims, is_own = self._claims(token, wall_ms // MS_PER_S)
+            claims, signer = self._claims(token, wall_ms // MS_PER_S)
             subject = str(claims["sub"]).encode(errors="backslashreplace").decode()  # JSON allows lone surrogates
             expires_s = int(claims["exp"]) + LEEWAY_S
-            names, token_id = self._names(subject, claims, is_own=is_own), str(claims.get("jti", claims.get("uti", "")))
+            names = self._names(subject, claims, is_own=bool(signer))
+            token_id = str(claims.get("jti", claims.get("uti", "")))
             role = built_in_role(names, self._roles)
-            identity = Identity(subject, role, expires_s * MS_PER_S, token_id=token_id, claimed=names, is_token=True)
+            identity = Identity(
+                subject, role, expires_s * MS_PER_S, token_id=token_id, claimed=names, is_token=True, secret_id=signer
+            )
             if len(self._known) >= REMEMBERED_MAX:
                 self._known.clear()
             self._known[token] = identity
         if wall_ms >= identity.expires_ms:
             raise UnauthenticatedError("the token has expired; get another one")
-        if self.is_revoked(identity, wall_ms):
+        if identity in self._revoked:
             raise UnauthenticatedError("the token was revoked; ask the operator of this node")
         return identity
 
     def is_revoked(self, identity: Identity, wall_ms: int) -> bool:
-        """True if the token of a known caller was revoked in the meantime, or all that the caller has."""
+        """True if the token of a known caller has been revoked since, or all that it has, or its secret is gone."""
         self._read_again(wall_ms)
-        return not self._revoked.isdisjoint((("sub", identity.subject), ("jti", identity.token_id)))
+        return identity in self._revoked or identity.secret_id not in self._secret_ids
 
     def revocations_digest(self, wall_ms: int) -> str:
-        """Return a hash of the revocations. While it stays the same, so does the result of `is_revoked`."""
+        """Return a hash of the revocations. Only they, and a reload of the secrets, change `is_revoked`."""
         self._read_again(wall_ms)
-        return self._digest
+        return self._revoked.digest
 
     def _names(self, subject: str, claims: Mapping[str, Any], *, is_own: bool) -> tuple[str, ...]:
         """Return the role names in a token. Raises `ForbiddenError` if the node knows none of them."""
@@ -202,8 +207,8 @@ class Tokens:
             raise ForbiddenError(f"the token of {subject[:100]!r} has none of the roles {known}{hint}")
         return tuple(dict.fromkeys(names))
 
-    def _claims(self, token: str, now_s: int) -> tuple[dict[str, Any], bool]:
-        """Verify a token's signature and registered claims. Return its claims, and whether the secret signed it."""
+    def _claims(self, token: str, now_s: int) -> tuple[dict[str, Any], str]:
+        """Verify a token's signature and registered claims. Return its claims, and the id of its secret, if any."""
         if not token:
             raise UnauthenticatedError("expected a bearer token, got none; `mpreg token issue` makes one")
         if len(token) > TOKEN_BYTES_MAX or not token.isascii() or token.count(".") != 2:
@@ -213,41 +218,39 @@ class Tokens:
         try:
             with warnings.catch_warnings():
                 warnings.simplefilter("ignore", SecurityWarning)  # RFC 9864 has a new name for EdDSA; few use it yet
-                found = self._decode(token)
+                found, signer = self._decode(token)
             if str(found.header.get("typ", "jwt")).lower().removeprefix("application/") not in TYPES:
                 raise ValueError(f"expected an access token, got {found.header['typ']!r:.40}")
-            is_own = found.header["alg"] == WITH_SECRET
             jwt.JWTClaimsRegistry(
                 now=now_s,
                 leeway=LEEWAY_S,
                 iss={"essential": True, "value": self._issuer},
                 sub={"essential": True},
                 exp={"essential": True},
-                aud={"essential": not is_own or self._needs_audience, "value": self._audience},
+                aud={"essential": not signer or self._needs_audience, "value": self._audience},
             ).validate(found.claims)
         except ExpiredTokenError:
             raise UnauthenticatedError("the token has expired; get another one") from None
         except (JoseError, ValueError, TypeError, RecursionError, OverflowError) as error:
             # Untrusted input: any failure to parse it means only that the token is invalid.
             raise UnauthenticatedError(f"expected a token that {self._issuer} signed: {_reason(error)}") from None
-        return found.claims, is_own
+        return found.claims, signer
 
-    def _decode(self, token: str) -> jwt.Token:
+    def _decode(self, token: str) -> tuple[jwt.Token, str]:
         try:
-            return jwt.decode(token, self._key_of, registry=self._registry)
+            found = jwt.decode(token, self._key_of, registry=self._registry)
         except BadSignatureError:
-            # Earlier releases kept the carriage return of an environment file in the secret. Their tokens stay valid.
-            if self._crlf_secret is not None:
-                with suppress(JoseError):
-                    return jwt.decode(token, self._crlf_secret, algorithms=[WITH_SECRET])
+            for signer, key in self._secrets[1:]:
+                with suppress(JoseError):  # also if the token names the algorithm of a public key
+                    return jwt.decode(token, key, registry=self._registry), signer
             raise
+        return found, self._secrets[0][0] if found.header["alg"] == WITH_SECRET else ""
 
     def _key_of(self, token: GuestProtocol) -> Key:
         """The key that may have signed a token. The secret never checks what a public key should, nor the reverse."""
         head = token.headers()
         if head["alg"] == WITH_SECRET:
-            assert self._secret is not None, "else the algorithm is not allowed"
-            return self._secret
+            return self._secrets[0][1]  # without one, the algorithm is not allowed
         kid = head.get("kid")
         keys: list[Key] = [*self._public, *self._fetched]
         named = [key for key in keys if key.kid == kid or (kid is None and len(keys) == 1)]
@@ -276,7 +279,3 @@ def _reason(error: Exception) -> str:
     if isinstance(error, BadSignatureError):  # the library has no words for it
         return "bad_signature: another key signed it, or it was changed; get a token of this federation"
     return (str(error) or type(error).__name__)[:200]
-
-
-def _digest_of(revoked: Collection[tuple[str, str]]) -> str:
-    return hashlib.sha256(ascii(sorted(revoked)).encode()).hexdigest()

@@ -53,6 +53,8 @@ def tokens_of(config: NodeConfig) -> "Tokens | None":
         roles_claim=authorization.roles_claim if authorization is not None else (),
         provider=provider,
         with_grants=authorization.roles if authorization is not None else (),
+        previous_secrets=settings.previous_secret_keys,
+        revoked=settings.revoked,
     )
 
 

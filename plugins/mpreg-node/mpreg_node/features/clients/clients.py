@@ -337,11 +337,18 @@ class Clients(Feature):
                     refused = Ending(error.code, True, error.message)
                     self._requests.abort(pending, refused if action == "call" else INSTANCE_LOST)
 
-    def reauthenticate(self) -> None:
-        """Let the sessions without a certificate expire soon. A client with a valid token reconnects in time."""
+    def reauthenticate(self, secret_ids: tuple[str, ...] = ()) -> None:
+        """Let the sessions without a certificate expire soon. A client with a valid token reconnects in time.
+
+        With `secret_ids`, only those expire whose token one of these secrets has verified.
+        """
         end_ms = self._state.wall_ms + REAUTHENTICATE_MS
         for source, session in self.sessions.items():
             identity = session.identity
+            if secret_ids and identity.secret_id not in secret_ids:
+                continue
+            if identity.secret_id:  # else it would count as revoked before it has reconnected
+                identity = session.identity = structs.replace(identity, secret_id="")
             if (identity.is_token or identity == ANYBODY) and not 0 < identity.expires_ms <= end_ms:
                 session.identity, session.to_renew = structs.replace(identity, expires_ms=end_ms), True
                 apply_roles(session)
