@@ -72,6 +72,7 @@ from mpreg_core.api.traces import HopView as HopView
 from mpreg_core.api.traces import TraceView as TraceView
 from mpreg_core.backoff import Backoff as Backoff
 from mpreg_core.contracts.access import ANYBODY as ANYBODY
+from mpreg_core.contracts.access import AuthenticationSpec as AuthenticationSpec
 from mpreg_core.contracts.access import Authenticator as Authenticator
 from mpreg_core.contracts.balancer import Balancer as Balancer
 from mpreg_core.contracts.balancer import BalancerCandidate as BalancerCandidate

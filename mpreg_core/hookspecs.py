@@ -17,6 +17,7 @@ if TYPE_CHECKING:  # `mpreg --help` imports this module for `hookimpl`, and need
 
     from typer import Typer
 
+    from mpreg_core.contracts.access import AuthenticationSpec
     from mpreg_core.contracts.caller import CallerSpec
     from mpreg_core.contracts.command import CommandSpec
     from mpreg_core.contracts.events import Occurrence
@@ -90,6 +91,12 @@ def mpreg_merge_policies() -> Sequence[MergePolicySpec]:
 @hookspec
 def mpreg_callers() -> Sequence[CallerSpec]:
     """Provide callers: the protocol clients with which a hub calls registered applications. Called once at load."""
+    raise AssertionError
+
+
+@hookspec
+def mpreg_authentication_methods() -> Sequence[AuthenticationSpec[Any]]:
+    """Provide authentication methods, which turn a caller's token into an identity. Called once at load."""
     raise AssertionError
 
 

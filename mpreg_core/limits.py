@@ -235,6 +235,12 @@ RELAYS_MAX = 4  # regional hubs that share the traffic of a region
 """Harmless: further standby hubs only stand by."""
 
 # clients
+AUTHENTICATION_THREADS_MAX = 32
+"""Harmless: further calls of a plugin's authenticator wait. Checks of open connections have as many threads again."""
+
+AUTHENTICATIONS_WAITING_MAX = 1_024
+"""Refused: with so many tokens waiting for a plugin's authenticator, a new one gets `unavailable`."""
+
 CLIENTS_MAX = 4_096
 """Refused: `OverloadedError` at the client, which tries its other hubs."""
 CLIENT_SUBSCRIPTIONS_MAX = 1_024  # of one client

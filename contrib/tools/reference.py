@@ -26,6 +26,7 @@ import mpreg_node
 from mpreg_cli.program.option_docs import descriptions, rows
 from mpreg_core import hookspecs
 from mpreg_core.contracts import effects, events, failure_detector, machine, router, service
+from mpreg_core.contracts.access import AuthenticationSpec, Authenticator
 from mpreg_core.contracts.balancer import Balancer, BalancerCandidate, BalancerContext, BalancerRequest
 from mpreg_core.contracts.caller import Call, Caller, CallerSpec
 from mpreg_core.contracts.command import CommandSpec
@@ -97,13 +98,26 @@ HOOK_EXAMPLES = {
     "mpreg_services": "plugins/mpreg-admin-http/mpreg_admin_http/plugin.py",
     "mpreg_merge_policies": "contrib/examples/span.py",
     "mpreg_callers": "plugins/mpreg-applications/mpreg_applications/plugin.py",
+    "mpreg_authentication_methods": "contrib/examples/api_keys.py",
     "mpreg_features": "contrib/examples/arrivals.py",
     "mpreg_commands": "contrib/mpreg/demo/plugin.py",
     "mpreg_on_event": "contrib/examples/failures.py",
 }
 """Hook -> a plugin that works and has it. A hook without an example is a `KeyError` here."""
 
-BROUGHT = (CommandSpec, CallerSpec, Caller, Call, FeatureSpec, FeatureContext, FeatureAccess, Feature, Timed)
+BROUGHT = (
+    AuthenticationSpec,
+    Authenticator,
+    CommandSpec,
+    CallerSpec,
+    Caller,
+    Call,
+    FeatureSpec,
+    FeatureContext,
+    FeatureAccess,
+    Feature,
+    Timed,
+)
 """What the hooks name."""
 
 SYNTAX = """## Syntax

@@ -1,8 +1,14 @@
 """Authentication and role-based authorization. HTTP and the routing plane use the same rules."""
 
-from typing import Protocol
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Generic, Protocol, TypeVar
+
+from msgspec import Struct
 
 from mpreg_core.api.identity import Identity
+
+OptionsT = TypeVar("OptionsT", bound=Struct)
 
 ANYBODY = Identity("anybody", "admin")
 """The identity of every caller if authentication is off."""
@@ -20,3 +26,23 @@ class Authenticator(Protocol):
 
     def is_revoked(self, identity: Identity, wall_ms: int) -> bool:
         """True if the operator has since revoked this caller's token, or all of its credentials."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AuthenticationSpec(Generic[OptionsT]):
+    """An authentication method, which `security.authentication.method` selects by its `name`.
+
+    - `summary`: one line for `mpreg plugins list`.
+    - `options`: as those of a strategy. The configuration has them under `security.authentication.options`.
+    - `create`: gets the options and the node's configuration, and returns the authenticator. It runs at the start, in
+      `mpreg validate`, and at a reload that changes the options. It may raise `ConfigError`. Only a built-in method may
+      return None, which admits everybody.
+
+    The node calls a plugin's authenticator in several threads, so it may block. The `role` and `claimed` of its
+    identities count as the role names in a token do.
+    """
+
+    name: str
+    summary: str
+    options: type[OptionsT]
+    create: Callable[[OptionsT, Any], Authenticator | None]

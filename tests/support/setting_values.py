@@ -60,6 +60,8 @@ EXAMPLES: dict[str, list[Any]] = {
     f"{AUTHN}.issuer": ["${ISSUER}", "another"],
     f"{AUTHN}.audience": ["api://shop"],
     f"{AUTHN}.revoked_file": ["${FOLDER}/revoked.txt"],
+    f"{AUTHN}.method": ["none"],
+    f"{AUTHN}.options": [{}],  # the built-in methods have none
     f"{AUTHN}.revoked": [["sub nobody", "jti 1"]],
     f"{AUTHN}.previous_secret_keys": [["9f3b7c1d" * 4]],
     f"{AUTHZ}.admin_roles": [["root"]],

@@ -25,7 +25,10 @@ async def authenticate(
             None if certificate else connect.noted.get(b"authorization")
         )
     others = head.noted.get(b"authorization", ())
-    own = {value: identity for value in others if (identity := _owner(authentication, value)) is not None}
+    own: dict[bytes, Identity] = {}
+    for value in others:
+        if (owner := await _owner(authentication, value)) is not None:
+            own[value] = owner
     if own:
         head.lines = [line for line in head.lines if not _is_one_of(line, own)]
         if not shown:
@@ -46,11 +49,11 @@ async def authenticate(
     return identity
 
 
-def _owner(authentication: Authentication, value: bytes) -> Identity | None:
+async def _owner(authentication: Authentication, value: bytes) -> Identity | None:
     """Return the identity in an `Authorization` value, or None if it is the application's own."""
     if value[:7].lower() == b"bearer ":
         with suppress(MpregError):
-            return authentication.identify_nowait(bearer_token(value.decode("latin-1")))
+            return await authentication.verify(bearer_token(value.decode("latin-1")) or "")
     return None
 
 

@@ -29,7 +29,8 @@ from mpreg_node.plugins.resolve import Resolved, resolve, resolve_sockets
 from mpreg_node.runtime import clock
 from mpreg_node.runtime.addresses import is_assigned, loopback
 from mpreg_node.security.certificates import Certificates, certificates_of, own_certificate
-from mpreg_node.security.tokens import FileAuthenticator, tokens_of
+from mpreg_node.security.methods import authenticator_of
+from mpreg_node.security.tokens import FileAuthenticator
 from mpreg_node.storage.group_commit import JournalWriter
 
 ResultT = TypeVar("ResultT")
@@ -85,7 +86,7 @@ def plan_of(
     problems: list[Problem] = []
     tried = partial(_collect_problems, config, problems)
     tls = tried(lambda: certificates_of(config))
-    authenticator = tried(lambda: tokens_of(config))
+    authenticator = tried(lambda: authenticator_of(config, plugins))
     service_plan = _service_plan(config, backend)
     tried(lambda: _check_host(config))
     if is_traced(config):
@@ -240,7 +241,7 @@ def _service_plan(config: NodeConfig, backend: str) -> ServicePlan:
         http=Endpoint(host, config.network.listen_port),
         metrics=Endpoint(host, monitoring.metrics_port) if monitoring.metrics_enabled else None,
         config=cast("Mapping[str, Json]", msgspec.to_builtins(config.redacted())),
-        authenticated=authentication is not None and authentication.method == "jwt",  # also if its key is still missing
+        authenticated=authentication is not None and authentication.method != "none",  # also if its key is missing
         backend=backend,
     )
 

@@ -149,11 +149,13 @@ def look(file: str | None, specs: tuple[str, ...], sets: tuple[str, ...]) -> Ins
 
 def _find(plugins: "Plugins", name: str) -> "list[tuple[Loaded, Any]]":
     """Return the specs with this name, or else all that a plugin or distribution of this name provides."""
-    from mpreg_core import ServiceSpec, did_you_mean
+    from mpreg_core import AuthenticationSpec, ServiceSpec, did_you_mean
     from mpreg_node import FeatureSpec
 
     provided: list[tuple[Loaded, Any]] = [
-        (plugin, spec) for plugin in plugins.loaded for spec in (*plugin.strategies, *plugin.of(ServiceSpec))
+        (plugin, spec)
+        for plugin in plugins.loaded
+        for spec in (*plugin.strategies, *plugin.of(ServiceSpec), *plugin.of(AuthenticationSpec))
     ]
     provided += [(each, spec) for each in plugins.loaded for spec in each.of(FeatureSpec) if spec.options]
     by_name = [(plugin, spec) for plugin, spec in provided if spec.name == name]
@@ -181,9 +183,10 @@ def _names(found: "Found") -> tuple[str, str]:
 def _sheet(spec: Any, found: "Found", places: Places | None) -> dict[str, Any]:
     """Return the JSON Schema of the options, with extra keys that identify their owner."""
     from mpreg_cli.program.option_docs import schema
-    from mpreg_core import ServiceSpec
+    from mpreg_core import AuthenticationSpec, ServiceSpec
 
-    family = getattr(spec, "family", "service" if isinstance(spec, ServiceSpec) else "feature")
+    kinds = {ServiceSpec: "service", AuthenticationSpec: "authentication"}
+    family = getattr(spec, "family", kinds.get(type(spec), "feature"))
     about: dict[str, Any] = {
         "name": spec.name,
         "family": family,
@@ -236,6 +239,7 @@ def _provided(row: Any) -> str:
     families |= {"service": row["services"]} if row["services"] else {}
     families |= {"policy": row["policies"]} if row.get("policies") else {}
     families |= {"caller": row["callers"]} if row.get("callers") else {}
+    families |= {"authentication": row["authentication"]} if row.get("authentication") else {}
     families |= {"feature": row["features"]} if row.get("features") else {}
     provided = [f"{family}: {', '.join(names)}" for family, names in families.items()]
     return "; ".join([*provided, *(["commands"] if row.get("commands") else [])])

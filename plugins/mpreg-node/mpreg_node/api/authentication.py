@@ -13,6 +13,7 @@ from mpreg_core.errors import ForbiddenError, UnavailableError
 from mpreg_core.units import NS_PER_MS
 from mpreg_node.access.authorization import BUILT_IN
 from mpreg_node.access.enforcement import Access
+from mpreg_node.access.pending import VerificationPendingError
 from mpreg_node.api.running_node import RunningNode
 from mpreg_node.security.tokens import FileAuthenticator
 
@@ -20,6 +21,7 @@ KEYS_WAIT_S = 3.0
 """How long a request waits for a running fetch of the identity provider's keys."""
 
 KEYS_POLL_S = 0.02
+PLUGIN_POLL_S = 0.005
 
 
 class Authentication:
@@ -42,11 +44,13 @@ class Authentication:
     async def identify(self, token: str | None, certificate: Mapping[str, object] | None = None) -> Identity:
         """Return the caller by its token, or by its certificate if `token` is None.
 
-        It waits for a running fetch of keys, so the first token after a key rotation is accepted.
+        It waits for a plugin's method, and for a running fetch of keys, so the first token of a new key is accepted.
         Raises `UnauthenticatedError`, `ForbiddenError`, and `UnavailableError` if the token's key is not known yet.
         """
         try:
             return self.identify_nowait(token, certificate)
+        except VerificationPendingError:
+            return await self.verify(token or "")
         except UnavailableError:
             pass
         with anyio.move_on_after(KEYS_WAIT_S):
@@ -56,8 +60,16 @@ class Authentication:
             await self._fetch_ended()  # the first one may have begun before the rotation
         return self.identify_nowait(token)
 
+    async def verify(self, token: str) -> Identity:
+        """As `identify`, but it waits only for a plugin's method, and not for keys."""
+        while True:  # the method has a timeout
+            try:
+                return self.identify_nowait(token)
+            except VerificationPendingError:
+                await anyio.sleep(PLUGIN_POLL_S)
+
     def identify_nowait(self, token: str | None, certificate: Mapping[str, object] | None = None) -> Identity:
-        """As `identify`, with the keys that the node has now."""
+        """As `identify`, with the keys and the results of a plugin's method that the node has now."""
         if self._authenticator is None:
             return ANYBODY
         if certificate and token is None and self._tls is not None:

@@ -45,6 +45,7 @@ from mpreg_node.security.certificates import Certificates, renew
 
 if TYPE_CHECKING:
     from mpreg_node.observe.traces import Traces
+from mpreg_node.security.methods import BUILT_IN
 from mpreg_node.security.tokens import check_of_files
 
 logger = logging.getLogger("mpreg.node")
@@ -236,10 +237,12 @@ class Node:
         self._node.add_check("configuration", lambda _: check)
 
     def _watch_token_files(self) -> None:
-        """Add the health check `tokens`, if the node has `keys_file`, `revoked_file` or an identity provider."""
+        """Add the health check `tokens`, if authentication uses a file, an identity provider or a plugin."""
         assert self._node is not None
         settings = self._config.security.authentication
-        if settings is not None and (settings.keys_file or settings.revoked_file or settings.provider_url):
+        if settings is None:
+            return
+        if settings.keys_file or settings.revoked_file or settings.provider_url or settings.method not in BUILT_IN:
             self._node.add_check("tokens", lambda _: check_of_files(self._plan.authenticator, clock.wall_ms()))
             check_of_files(self._plan.authenticator, clock.wall_ms())  # starts the first fetch
 

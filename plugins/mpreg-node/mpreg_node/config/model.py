@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Annotated, Any, Literal, TypeAlias
 
 from msgspec import Meta, Struct, field
-from msgspec.structs import fields
+from msgspec.structs import fields, force_setattr
 
 from mpreg_core.api.clusters import Coordinates
 from mpreg_core.api.state import Scope
@@ -281,7 +281,8 @@ class LoggingSection(Section, frozen=True, kw_only=True):
 class AuthenticationSection(Section, frozen=True, kw_only=True):
     """Authentication of API callers. Without this section, a node serves only programs on its own machine.
 
-    - `method`: `jwt` requires a JWT bearer token. `none` accepts everybody.
+    - `method`: `jwt` requires a JWT bearer token. `none` accepts everybody. Plugins provide other methods.
+    - `options`: the options of a plugin's method. Of the keys below, only the revocations apply to such a method.
     - `secret_key`: the secret that signs tokens, 32 bytes or more. A placeholder is refused.
     - `previous_secret_keys`: secrets that verify tokens and sign none, during a rotation of `secret_key`.
     - `keys_file`: a JSON Web Key Set. Tokens that were signed with one of these public keys are accepted, too.
@@ -299,7 +300,8 @@ class AuthenticationSection(Section, frozen=True, kw_only=True):
     If `keys_file` or `revoked_file` changes, the node reads it again.
     """
 
-    method: Literal["jwt", "none"] = "jwt"
+    method: str = "jwt"
+    options: Annotated[dict[str, Any], Meta(extra=SECRET)] = {}
     secret_key: Secret | None = None
     previous_secret_keys: tuple[Secret, ...] = ()
     keys_file: File | None = None
@@ -310,6 +312,9 @@ class AuthenticationSection(Section, frozen=True, kw_only=True):
     revoked: tuple[Revocation, ...] = ()
     keys_url: str | None = None
     keys_refresh_interval: Annotated[float, Meta(ge=1, le=86_400)] = 300.0
+
+    def __post_init__(self) -> None:
+        force_setattr(self, "method", self.method.strip().strip("\"'").lower())  # as any other choice of words
 
     @property
     def provider_url(self) -> str | None:

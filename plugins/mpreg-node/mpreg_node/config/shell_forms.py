@@ -48,6 +48,8 @@ def _name(path: Path) -> str:
 
 def _is_free(path: Path) -> bool:
     """True if the core does not know the form of the key's value."""
+    if path[:3] == ("security", "authentication", "options"):
+        return True
     return bool(path) and (path[0] in _FREE_SECTIONS or path[:2] == ("node", "tags") or _name(path) in _SHARED_TEXTS)
 
 

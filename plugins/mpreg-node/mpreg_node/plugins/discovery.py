@@ -15,6 +15,7 @@ from typing import Any
 import pluggy
 
 from mpreg_core import hookspecs
+from mpreg_core.contracts.access import AuthenticationSpec
 from mpreg_core.contracts.caller import CallerSpec
 from mpreg_core.contracts.merge import MergePolicySpec
 from mpreg_core.contracts.service import ServiceSpec
@@ -62,6 +63,7 @@ _PROVIDES: dict[str, type[Provided]] = {
     "mpreg_services": ServiceSpec,
     "mpreg_merge_policies": MergePolicySpec,
     "mpreg_callers": CallerSpec,
+    "mpreg_authentication_methods": AuthenticationSpec,
     "mpreg_features": FeatureSpec,
 }
 HOOKS = (*_PROVIDES, "mpreg_commands", "mpreg_on_event")

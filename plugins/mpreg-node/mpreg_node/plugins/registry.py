@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, TypeVar
 from mpreg_balancer_nearest import __version__ as nearest_version
 from mpreg_balancer_nearest import plugin as nearest
 from mpreg_core.api.messages import Json
+from mpreg_core.contracts.access import AuthenticationSpec
 from mpreg_core.contracts.caller import CallerSpec
 from mpreg_core.contracts.events import Occurrence
 from mpreg_core.contracts.merge import MergePolicySpec
@@ -174,6 +175,8 @@ class Plugins:
                 "features": [spec.name for spec in plugin.of(FeatureSpec)],
                 "commands": plugin.commands is not None,
             }
+            if methods := plugin.of(AuthenticationSpec):
+                about["authentication"] = [spec.name for spec in methods]
             rows.append((plugin.found, {"status": "loaded", **about}))
         rows += [(failure.found, {"status": "failed", "error": str(failure.error)}) for failure in self.failures]
         rows += [(skipped.found, {"status": "skipped", "error": skipped.reason}) for skipped in self.skipped]

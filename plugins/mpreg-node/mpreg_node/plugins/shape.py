@@ -9,6 +9,7 @@ from typing import Any, TypeAlias
 import msgspec
 from msgspec import Struct
 
+from mpreg_core.contracts.access import AuthenticationSpec
 from mpreg_core.contracts.caller import CallerSpec
 from mpreg_core.contracts.merge import MergePolicySpec
 from mpreg_core.contracts.service import ServiceSpec
@@ -22,10 +23,18 @@ _WIRE_MAX = 65_535
 SAMPLES_MIN = 3
 
 
-Provided: TypeAlias = AnySpec | ServiceSpec[Any] | MergePolicySpec | CallerSpec | AnyFeatureSpec
+Provided: TypeAlias = (
+    AnySpec | ServiceSpec[Any] | MergePolicySpec | CallerSpec | AnyFeatureSpec | AuthenticationSpec[Any]
+)
 """A named spec that a plugin can provide."""
 
-_KINDS = {ServiceSpec: "service", MergePolicySpec: "merge policy", CallerSpec: "caller", FeatureSpec: "feature"}
+_KINDS = {
+    ServiceSpec: "service",
+    MergePolicySpec: "merge policy",
+    CallerSpec: "caller",
+    FeatureSpec: "feature",
+    AuthenticationSpec: "authentication method",
+}
 
 
 def title_of(spec: Provided) -> str:
@@ -55,6 +64,9 @@ def check_shape(spec: Provided) -> None:
             _expect(_is_plain(spec.api), "api to be a plain function", spec.api)
             if spec.options is not None:
                 _check_options(spec.options)
+        elif isinstance(spec, AuthenticationSpec):
+            _check_options(spec.options)
+            _expect(_is_plain(spec.create), "create to be a plain function", spec.create)
         elif isinstance(spec, ServiceSpec):
             _check_options(spec.options)
             _expect(callable(spec.run), "run to be an async function", spec.run)

@@ -1,4 +1,4 @@
-"""Ids of token secrets, so that an identity can name the secret that verified it."""
+"""Ids that stand for secrets and tokens in the node's state."""
 
 import hmac
 import secrets

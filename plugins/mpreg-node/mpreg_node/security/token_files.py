@@ -2,12 +2,13 @@
 
 import re
 import unicodedata
-
-from joserfc.jwk import KeySet
+from typing import TYPE_CHECKING
 
 from mpreg_core.errors import ConfigError
 from mpreg_core.text_files import NOT_DECODED, read_text_file
-from mpreg_node.security.key_sets import KEY_SET_BYTES_MAX, parse_key_set
+
+if TYPE_CHECKING:
+    from joserfc.jwk import KeySet
 
 REVOKED_BYTES_MAX = 64 * 1024 * 1024
 LINES_NAMED = 5
@@ -37,8 +38,12 @@ class DoubtfulNameError(ConfigError):
     """A line is applied as written, but probably revokes nothing."""
 
 
-def public_keys(file: str | None) -> KeySet:
+def public_keys(file: str | None) -> "KeySet":
     """The public keys in a JSON Web Key Set (RFC 7517). Raises `ConfigError`."""
+    from joserfc.jwk import KeySet  # revocations need no extra `jwt`
+
+    from mpreg_node.security.key_sets import KEY_SET_BYTES_MAX, parse_key_set
+
     if file is None:
         return KeySet([])
     where = "security.authentication.keys_file"

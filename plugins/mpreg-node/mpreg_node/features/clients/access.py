@@ -44,17 +44,23 @@ GRANTED_MAX = 4_096
 """Size of a session's cache of the services that it may call. It is cleared when full."""
 
 
-def admit(state: NodeState, source: Endpoint, hello: ClientHello, shown: Identity | None, connected: int) -> Identity:
+def admit(
+    state: NodeState, source: Endpoint, hello: ClientHello, shown: Identity | None, connected: int, ticket: str = ""
+) -> Identity:
     """Authenticate a hello and return the identity. `shown` is the identity in the client's certificate.
 
-    `connected` counts the existing sessions. Raises the `MpregError` to refuse the client with.
+    `connected` counts the existing sessions. Raises the `MpregError` to refuse the client with. After a
+    `VerificationPendingError`, its `ticket` takes the place of the token.
     """
     federation = state.settings.federation
     if hello.wire != WIRE_VERSION:
         raise WrongVersionError(f"expected wire version {WIRE_VERSION}, got {hello.wire}")
     if hello.federation not in ("", federation):
         raise WrongFederationError(f"this node is of federation {federation}, not {hello.federation}")
-    identity = shown if shown is not None and not hello.token else _identify(state, source, hello.token)
+    if ticket:
+        identity = _identify_pending(state, ticket)
+    else:
+        identity = shown if shown is not None and not hello.token else _identify(state, source, hello.token)
     if is_revoked(state, identity):
         raise revoked()
     if state.draining:
@@ -73,6 +79,12 @@ def _identify(state: NodeState, source: Endpoint, token: str) -> Identity:
     if not settings.open_to_all and not _is_loopback(source.host):
         raise ForbiddenError("this node accepts remote clients only if its security.authentication is configured")
     return ANYBODY
+
+
+def _identify_pending(state: NodeState, ticket: str) -> Identity:
+    authenticator: Any = state.settings.authenticator  # the one that gave the ticket, or its successor
+    identity: Identity = authenticator.identify_pending(ticket, state.wall_ms)
+    return identity
 
 
 def require(session: ClientSession, message: Struct, state: NodeState) -> None:
@@ -176,7 +188,7 @@ def revocations_digest(state: NodeState) -> str | None:
     authenticator = state.settings.authenticator
     if authenticator is None:
         return ""
-    digest: Callable[[int], str] | None = getattr(authenticator, "revocations_digest", None)
+    digest: Callable[[int], str | None] | None = getattr(authenticator, "revocations_digest", None)
     return digest(state.wall_ms) if digest is not None else None
 
 

@@ -36,13 +36,21 @@ from mpreg_client.wire.frames import (
 from mpreg_client.wire.outcomes import FULL, INSTANCE_LOST, Ending
 from mpreg_core.contracts.access import ANYBODY
 from mpreg_core.contracts.events import AccessRefused, Actor, NodeStateChanged, Published, ServingChanged
-from mpreg_core.errors import ForbiddenError, InvalidInputError, MpregError, RequestTimeoutError, UnauthenticatedError
+from mpreg_core.errors import (
+    ForbiddenError,
+    InvalidInputError,
+    MpregError,
+    RequestTimeoutError,
+    UnauthenticatedError,
+    UnavailableError,
+)
 from mpreg_core.frames.codec import CLIENT_CHANNEL, Envelope, MessageDecoder
 from mpreg_core.limits import FLOWS_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
 from mpreg_core.names import INTERNAL, Endpoint, is_id
 from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.access.authorization import Action, Authorization
 from mpreg_node.access.enforcement import Access
+from mpreg_node.access.pending import VerificationPendingError
 from mpreg_node.features.clients.access import (
     admit,
     apply_roles,
@@ -82,6 +90,9 @@ REAUTHENTICATE_MS = 3 * MS_PER_S
 CHECK_NS = NS_PER_S
 """Interval between checks for new revocations, and between those of a session that drains."""
 
+VERIFY_NS = 20 * NS_PER_MS
+"""Interval at which a hello looks for the result of a plugin's authentication method."""
+
 _OUT_OF_BOUNDS = f"expected a timeout of 1 ms to {REQUEST_TIMEOUT_S_MAX} s, up to {REQUEST_BYTES_MAX} bytes of payload"
 _sent = MessageDecoder(TO_CLIENT)
 
@@ -105,6 +116,7 @@ class Clients(Feature):
         self.offers = ShortcutOffers(state, requests.shortcuts)
         self._round = Round(state, lambda: CHECK_NS, self._check_changes)
         self._checks: TimerQueue[Endpoint] = TimerQueue(self._check_due)
+        self._hellos: dict[Endpoint, tuple[str, ClientHello, str]] = {}  # name, hello and ticket, while a plugin works
         self._checked_digest: str | None = None  # of the revocations that all sessions have passed
         self._checked_offset_ns = state.wall_offset_ns
         self.timed = (self._checks, self._round)
@@ -188,19 +200,25 @@ class Clients(Feature):
             refusal = ShortcutOffer(message.service, reason=f"its hub refuses the client: {error.code}")
         send_to_client(self._state, session.source, refusal)
 
-    def _on_hello(self, source: Endpoint, name: str, hello: ClientHello) -> None:
+    def _on_hello(self, source: Endpoint, name: str, hello: ClientHello, ticket: str = "") -> None:
         state = self._state
+        self._forget_hello(source)
         try:
             if name == state.id:
                 raise InvalidInputError("expected another name for the client, got the id of this node")
-            identity = admit(state, source, hello, state.shown, len(self.sessions))
+            identity = admit(state, source, hello, state.shown, len(self.sessions), ticket)
             access = Access(identity, "client", str(source), self.authorization, self.audit)
             access.require_any_role()
+        except VerificationPendingError as pending:
+            self.on_closed(source)  # so the timer of this endpoint is free
+            self._hellos[source] = name, structs.replace(hello, token=""), pending.ticket  # recordings hold this state
+            self._checks.set(source, state.now_ns + VERIFY_NS)
+            return
         except MpregError as error:
             if not hello.is_shortcut or isinstance(error, UnauthenticatedError):  # a bad token always counts
                 state.count("mpreg_clients_refused_total", code=error.code)
                 if isinstance(error, ForbiddenError | UnauthenticatedError):
-                    who = state.shown.subject if state.shown is not None and not hello.token else ""
+                    who = state.shown.subject if state.shown is not None and not (hello.token or ticket) else ""
                     needed = f"other credentials: {error.message!r}"
                     self.audit(AccessRefused(Actor(who, (), "", "client", str(source)), "connecting", needed))
             send_to_client(state, source, ClientWelcome(state.id, error.code, error.message))
@@ -224,6 +242,10 @@ class Clients(Feature):
             has_balancers=True,
         )
         send_to_client(state, source, welcome)
+
+    def _forget_hello(self, source: Endpoint) -> None:
+        if self._hellos.pop(source, None) is not None:
+            self._checks.cancel(source)
 
     def _on_request(self, name: str, source: Endpoint, request: ClientRequest) -> None:
         state, session = self._state, self.sessions.get(source)
@@ -342,6 +364,8 @@ class Clients(Feature):
 
         With `secret_ids`, only those expire whose token one of these secrets has verified.
         """
+        for source in () if secret_ids else tuple(self._hellos):
+            self._disconnect(source, UnavailableError("the authentication of this node has changed; retry"))
         end_ms = self._state.wall_ms + REAUTHENTICATE_MS
         for source, session in self.sessions.items():
             identity = session.identity
@@ -386,7 +410,10 @@ class Clients(Feature):
 
     def _check_due(self) -> None:
         for source in self._checks.pop_due(self._state.now_ns):
-            self._check(self.sessions[source])
+            if source in self._hellos:
+                self._on_hello(source, *self._hellos[source])
+            else:
+                self._check(self.sessions[source])
 
     def _check(self, session: ClientSession) -> None:
         """Close a session that is idle or whose token has expired, or ask for a renewal."""
@@ -425,6 +452,7 @@ class Clients(Feature):
 
     def on_closed(self, source: Endpoint) -> None:
         """End a session: cancel its requests, deregister its services and fail its calls."""
+        self._forget_hello(source)
         session = self.sessions.pop(source, None)
         if session is None:
             return
