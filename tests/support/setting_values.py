@@ -74,6 +74,7 @@ EXAMPLES: dict[str, list[Any]] = {
     f"{OPTIONS}.admin-http.audit_file": ["${FOLDER}/audit.jsonl"],
     f"{OPTIONS}.admin-http.allowed_hosts": [["proxy.test:8443"]],
     f"{OPTIONS}.admin-http.path_prefix": ["/mpreg", "/"],
+    f"{OPTIONS}.backup.directory": ["${FOLDER}/backups"],
     f"{OPTIONS}.consul.host": ["127.0.0.1"],
     f"{OPTIONS}.dns.host": ["127.0.0.1"],
     f"{OPTIONS}.dns.allow": [["10.0.0.0/8"]],
@@ -133,6 +134,7 @@ NEEDS: dict[str, dict[str, Any]] = {
     "transport:nats": {"security.tls_enabled": False},  # it has keys and tokens, but takes no certificates of nodes
     **{name: {"security.tls_enabled": True} for name in ("security.tls", "security.crl", f"{OPTIONS}.admin-http.tls")},
     "consensus:quorum.voting": {"consensus.voters_max": 99},  # so that several operators vote
+    f"{OPTIONS}.backup.": {f"{OPTIONS}.backup.directory": "${FOLDER}/backups"},
     "recorder.": {"plugins.block": []},
     "recorder.bytes_max": {"recorder.minutes": 60},
 }

@@ -279,6 +279,8 @@ class Node:
         self._config, self._plan = config, after
         self._node.plan, self._node.waits = after, waits
         self._watch_token_files()
+        for follow in self._node.after_reload:
+            follow()
         self._shown.clear()
         self._shown.update(after.services.config)
         restarted = changed_services(before, after)

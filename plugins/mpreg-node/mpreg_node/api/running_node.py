@@ -155,6 +155,8 @@ class RunningNode(Federation, NodeApi):
         reload: Callable[[], Awaitable[Reloaded]],
     ) -> None:
         self.plan = plan
+        self.after_reload: list[Callable[[], None]] = []
+        self.added_gauges: list[Callable[[], Mapping[CounterKey, float]]] = []
         self.waits: Mapping[str, str] = {}
         self.stopping = anyio.Event()
         self.step, self.perform = driver.step, driver.perform
@@ -314,7 +316,8 @@ class RunningNode(Federation, NodeApi):
                 listeners.update(msgspec.convert([*listener.counters().items()], list[tuple[CounterKey, float]]))
             except Exception as error:
                 self._core.state.core_errors.add(f"reading the counters of {name} as {{(name, labels): number}}", error)
-        return {**counters(self._driver, self._tls), **listeners}
+        added = {key: value for gauges in self.added_gauges for key, value in gauges().items()}
+        return {**counters(self._driver, self._tls), **listeners, **added}
 
     # requests and messages
 

@@ -6,7 +6,7 @@ lines before. `docs/backup.md` describes the format.
 
 import json
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from hashlib import sha256
@@ -61,7 +61,7 @@ class BackupApi:
 
     # backup
 
-    async def copy(self, pool: PoolId, on_begin: Callable[[], Awaitable[None]] = checkpoint) -> AsyncIterator[bytes]:
+    async def copy(self, pool: PoolId, on_begin: Callable[[], Awaitable[None]] = checkpoint) -> AsyncGenerator[bytes]:
         """Yield the lines of a point-in-time backup. The first one may come long after `on_begin`.
 
         Raises `UnavailableError` if the node has no keys and cannot tell whether the pool has any.
