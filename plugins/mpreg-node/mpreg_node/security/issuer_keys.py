@@ -28,6 +28,9 @@ from mpreg_node.security.key_sets import KEY_SET_BYTES_MAX, parse_key_set
 logger = logging.getLogger("mpreg.tokens")
 
 DISCOVERY_PATH = "/.well-known/openid-configuration"
+ACCEPT = "application/json, application/jwk-set+json, */*;q=0.1"
+"""Kubernetes offers its key set only as the second (RFC 7517, section 8.5.1). The content decides, not its type."""
+
 TIMEOUT_S = 5.0
 """Timeout of connecting, and of each read."""
 
@@ -166,7 +169,7 @@ class _Redirects(urllib.request.HTTPRedirectHandler):
 
 def _get(url: str) -> str:
     proxies = urllib.request.ProxyHandler({} if is_loopback(urlsplit(url).hostname or "") else None)
-    request = urllib.request.Request(url, headers={"accept": "application/json", "user-agent": f"mpreg/{__version__}"})
+    request = urllib.request.Request(url, headers={"accept": ACCEPT, "user-agent": f"mpreg/{__version__}"})
     try:
         with urllib.request.build_opener(proxies, _Redirects).open(request, timeout=TIMEOUT_S) as response:
             body: bytes = response.read(KEY_SET_BYTES_MAX + 1)
