@@ -2,6 +2,7 @@
 
 import pytest
 
+from mpreg_cli.program.validate import validate
 from mpreg_node import authorization_of
 from mpreg_node.config.load import read_config
 from mpreg_node.config.problems import ConfigProblems
@@ -91,11 +92,9 @@ def test_a_role_that_would_not_restrict_as_written_is_refused(read, given, line,
 @pytest.mark.parametrize(
     ("given", "prefixes"),
     [
-        ({"grant": "read:"}, ()),
-        ({"grant": "read: #"}, ()),
+        ({"grant": "read: []"}, ()),
         ({"grant": "enforce:"}, ()),
         ({"grant": "read: blog/"}, ("blog/",)),
-        ({"grant": "read: [1.10, 007]"}, ("007", "1.10")),
         ({"grant": "read: ['${TEAM}/',]"}, ("blog/",)),
         ({"grant": "read: ['']"}, ("",)),
         ({"grant": "read: [old/]", "env": {f"{VARIABLE}BLOG__READ": "a/, ,b/,"}}, ("a/", "b/")),
@@ -125,3 +124,19 @@ def test_a_role_that_may_do_more_than_it_seems_is_a_warning(read, given, line, w
     assert not problems
     assert warning.line == line
     assert words in warning.message
+
+
+@pytest.mark.parametrize("verb", ["read", "write", "lock", "count", "enqueue", "dequeue"])
+def test_a_prefix_without_a_separator_is_a_warning(read, verb):
+    config, problems = read(f"{verb}: [pay, 1.10, 007, a/, b., 'c:', d-, e_]")
+    assert not problems
+    assert [it.message.split("'")[1] for it in config.warnings] == ["pay", "1.10", "007"]
+
+
+@pytest.mark.parametrize("grant", ["call: #", "read:", "subscribe: ~"])
+def test_validate_refuses_an_empty_grant_with_which_a_node_still_starts(read, grant, tmp_path, capsys):
+    config, problems = read(grant)
+    assert (problems, [it.line for it in config.warnings]) == ([], [GRANT])
+    assert authorization_of(config).roles["blog"].by_verb[grant.partition(":")[0]].all == ()
+    assert not validate(str(tmp_path / "hub.yaml"))
+    assert capsys.readouterr().err.count("expected a grant") == 1

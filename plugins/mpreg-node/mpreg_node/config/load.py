@@ -19,6 +19,7 @@ from mpreg_node.config.environment import CONFIG_DIR, CONFIG_PATH, settings
 from mpreg_node.config.model import SECTION_OF, SECTIONS, Choice, NodeConfig
 from mpreg_node.config.problems import NOWHERE, ConfigProblems, Layer, Origin, Path, Problem, dotted
 from mpreg_node.config.references import substitute
+from mpreg_node.config.role_checks import empty_grants
 from mpreg_node.config.shell_forms import ShellForms, is_verbatim
 from mpreg_node.config.yaml import read_file, read_text
 
@@ -170,7 +171,9 @@ def _decode(layers: _Layers, warnings: tuple[Problem, ...]) -> tuple[NodeConfig,
         host_name = socket.gethostname().partition(".")[0]
         config = msgspec.structs.replace(config, node=msgspec.structs.replace(config.node, id=host_name))
     config = _with_listed_roles(config, layers.tree)
-    config = msgspec.structs.replace(config, warnings=(*warnings, *advise(config)))
+    config = msgspec.structs.replace(
+        config, warnings=(*warnings, *advise(config), *empty_grants(layers.tree, layers.origins))
+    )
     # Each key is reported once: a variable that is not set, then a wrong type, then a rule between keys.
     problems = layers.problems
     for found in (decoder.problems, check(config)):

@@ -56,6 +56,12 @@ class Problem(NamedTuple):
         return ": ".join(part for part in (place, self.path, self.message) if part)
 
 
+class ToleratedProblem(Problem):
+    """An error with which an earlier release has started. A node only warns of it, and `mpreg validate` refuses it."""
+
+    __slots__ = ()
+
+
 class ConfigProblems(ConfigError):
     """The configuration is wrong: every problem found, in the order of the file."""
 

@@ -1,7 +1,7 @@
 """Validation of roles with grants. A grant that cannot mean what its author wrote is refused."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from mpreg_core.api.identity import ROLES
 from mpreg_core.limits import NAME_CHARACTERS_MAX, STATE_KEY_BYTES_MAX
@@ -9,7 +9,7 @@ from mpreg_core.names import BODY, INTERNAL, PARTS, is_pattern
 from mpreg_node.access.grants import PATTERN_VERBS, VERBS, Verb, intersection
 from mpreg_node.config.decode import shown
 from mpreg_node.config.model import AuthorizationSection, NodeConfig
-from mpreg_node.config.problems import ROLES_PATH, Report
+from mpreg_node.config.problems import ROLES_PATH, Origins, Report, ToleratedProblem, problem_at
 
 _NAME = re.compile(r"[\w.:/@ -]{1,63}", re.ASCII)
 """A role's name. An identity provider has names such as `/teams/pay` and `write:payments`."""
@@ -71,6 +71,19 @@ def _why_no_grant(verb: Verb, grant: str) -> str:
     return ""
 
 
+def empty_grants(tree: object, origins: Origins) -> Iterator[ToleratedProblem]:
+    """Yield each verb without a value. It takes the data as written, because decoding makes that an empty list."""
+    for key in ROLES_PATH:
+        tree = tree.get(key) if isinstance(tree, Mapping) else None
+    for name, role in tree.items() if isinstance(tree, Mapping) else ():
+        for verb in VERBS:
+            if isinstance(role, Mapping) and role.get(verb, ()) is None:
+                everything = '["#"]' if verb in PATTERN_VERBS else '[""]'
+                do = f"write {everything} for all names, or [] for none"
+                message = f"expected a grant, got nothing (an unquoted # begins a comment): {do}"
+                yield ToleratedProblem(*problem_at((*ROLES_PATH, name, verb), message, origins))
+
+
 def advise_on_roles(config: NodeConfig, report: Report) -> None:
     """Warn of roles that may do more than their grants seem to say."""
     section = config.security.authorization
@@ -84,6 +97,11 @@ def advise_on_roles(config: NodeConfig, report: Report) -> None:
     for name, role in section.roles.items():
         if role.enforce is False:
             report((*ROLES_PATH, name, "enforce"), f"this role {why}")
+        for verb in VERBS:
+            for index, grant in enumerate(getattr(role, verb)):
+                if verb not in PATTERN_VERBS and grant[-1:].isalnum():
+                    covers = f"the prefix {shown(grant, False)} also covers {shown(f'{grant}2', False)}"
+                    report((*ROLES_PATH, name, verb, index), f"{covers}: end it with a separator, such as / or .")
         for index, grant in enumerate(role.serve):
             if grant != grant.lower() and (other := next(_same_but_for_case(section, name, grant), None)):
                 where = "DNS, Consul's API and the gateway ignore case"
