@@ -270,6 +270,10 @@ PROPOSED_BYTES_MAX = 16 * MIB  # of these writes, while they add little delay
 QUESTIONS_MAX = 4 * PROPOSALS_MAX  # that wait for the companion of one engine
 """Finding `limit_exceeded`."""
 
+# security
+SECURITY_RECORD_BYTES_MAX = 256 * 1024  # revoked tokens and roles may take three quarters of it
+"""Refused: `PayloadTooLargeError`."""
+
 # driver
 OUTBOX_PEERS_MAX = 20_000
 """Finding `limit_exceeded`."""

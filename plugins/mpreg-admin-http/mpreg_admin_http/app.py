@@ -63,7 +63,7 @@ def build_app(routes: Sequence[AnyRoute], backend: Backend) -> ASGIApp:
                     check_encoding(scope["raw_path"], "path")
                 route, path = router.find(scope["method"], scope["path"], scope.get("raw_path") or b"")
                 identity, access, raw = ANYBODY, backend.anybody, b""
-                if route.role != "none":  # a public route needs no permit, and reads no body
+                if route.role != "none":  # a public GET needs no permit, and reads no body
                     token = bearer_token(headers.get("authorization"))
                     identity = await backend.authentication.identify(token, certificate)
                     scope["user"] = identity  # for the audit log
@@ -71,6 +71,10 @@ def build_app(routes: Sequence[AnyRoute], backend: Backend) -> ASGIApp:
                         access = backend.authentication.access(identity, "http", (scope["client"] or ("",))[0])
                         _require_role(route, access)
                     permit = backend.limiter.acquire(_caller(identity, scope))
+                    raw = await read_body(scope, receive)
+                elif route.method == "POST":  # its body has the credential; all such callers share one fair share
+                    access = backend.authentication.access(ANYBODY, "http", (scope["client"] or ("",))[0])
+                    permit = backend.limiter.acquire("")
                     raw = await read_body(scope, receive)
                 query, body = decode_query(scope["query_string"], route.query), decode_body(raw, route.body)
                 if permit is not None and isinstance(body, RequestBody):

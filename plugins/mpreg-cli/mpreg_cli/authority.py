@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from mpreg_core import ConfigError
 from mpreg_core.durable_files import OWNER_ONLY, creating, replacing
 from mpreg_core.text_files import decode_text
-from mpreg_node.security.authority import Authority, key_pem, sign
+from mpreg_node.security.authority import Authority, has_signed, key_pem, renewed
 
 PEM_BYTES_MAX = 1024 * 1024
 
@@ -40,27 +40,33 @@ def renew(
     So the key file stays as it is, and always belongs to the certificate. Raises `OSError`, and `ConfigError` if the
     authority did not sign the old certificate: whoever wrote it may have chosen another name.
     """
-    old = _read(cert_file)
+    old, *above = _read(cert_file)
+    signer = next(
+        (it for it in above if _is_ca(it) and has_signed(authority.certificate, it) and has_signed(it, old)),
+        authority.certificate,
+    )
     try:
-        old.verify_directly_issued_by(authority.certificate)
+        old.verify_directly_issued_by(signer)
         names = old.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         (_,) = names.get_values_for_type(x509.UniformResourceIdentifier)
     except (InvalidSignature, ValueError, TypeError, x509.ExtensionNotFound):
         raise ConfigError(
             "expected the certificate of a node or client that this CA issued", where=str(cert_file)
         ) from None
-    key = old.public_key()
-    assert isinstance(key, ec.EllipticCurvePublicKey), "the CA signs no other certificates"
-    certificate = sign(authority, names, key, now, days)
+    certificate = renewed(authority, old, now, days)
     with replacing(cert_file) as file:
         record(certificate)
         file.write(certificate.public_bytes(serialization.Encoding.PEM))
     return certificate
 
 
-def _read(cert_file: Path) -> x509.Certificate:
+def _is_ca(certificate: x509.Certificate) -> bool:
+    return any(isinstance(it.value, x509.BasicConstraints) and it.value.ca for it in certificate.extensions)
+
+
+def _read(cert_file: Path) -> list[x509.Certificate]:
     try:
-        return x509.load_pem_x509_certificate(read_pem(cert_file))
+        return x509.load_pem_x509_certificates(read_pem(cert_file))
     except ValueError:
         raise ConfigError("expected a PEM certificate", where=str(cert_file)) from None
 

@@ -2,3 +2,4 @@
 
 CA_CERT, CA_KEY = "ca.pem", "ca.key"
 CA_DAYS, CERT_DAYS = 3650, 90
+ISSUER = "issuer.pem"

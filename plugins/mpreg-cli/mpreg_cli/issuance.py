@@ -6,11 +6,20 @@ from functools import partial
 from pathlib import Path
 
 from mpreg_cli.authority import load_authority, write
-from mpreg_cli.ca_defaults import CA_CERT, CA_KEY
+from mpreg_cli.ca_defaults import CA_CERT, CA_KEY, ISSUER
 from mpreg_cli.program.exits import fail, say
 from mpreg_cli.revocation import note, write_revoked
 from mpreg_core import ConfigError
-from mpreg_node.security.authority import Authority, create_authority, issue
+from mpreg_core.durable_files import OWNER_ONLY, creating, replacing
+from mpreg_node.security.authority import (
+    Authority,
+    allowing_intermediate,
+    certificate_pem,
+    create_authority,
+    create_intermediate,
+    issue,
+    key_pem,
+)
 
 
 def write_authority(directory: Path, federation: str, days: int) -> None:
@@ -21,7 +30,21 @@ def write_authority(directory: Path, federation: str, days: int) -> None:
     write_revoked(authority, directory, [], now)
 
 
-def signing_authority(directory: Path, days: int) -> Authority:
+def ensure_issuer(directory: Path) -> Path:
+    """Return the file with the hubs' intermediate CA and its key, and create it if it is missing. Raises `OSError`."""
+    if not (directory / ISSUER).exists():
+        root = signing_authority(directory, 0)
+        if (certificate := allowing_intermediate(root)) != root.certificate:
+            with replacing(directory / CA_CERT) as file:
+                file.write(certificate_pem(certificate))
+            say(f"{directory / CA_CERT} now allows an intermediate CA: give it to Go programs such as Prometheus")
+        issuer = create_intermediate(root, datetime.now(UTC))
+        with creating(directory / ISSUER, OWNER_ONLY) as file:
+            file.write(certificate_pem(issuer.certificate) + key_pem(issuer.key))
+    return directory / ISSUER
+
+
+def signing_authority(directory: Path, days: float) -> Authority:
     """Load the CA that is to sign for so many days. If it cannot sign, end the program."""
     try:
         authority = load_authority(directory / CA_CERT, directory / CA_KEY)
@@ -35,7 +58,7 @@ def signing_authority(directory: Path, days: int) -> Authority:
     return authority
 
 
-def issue_files(authority: Authority, directory: Path, uri: str, hosts: Sequence[str], days: int, file: Path) -> None:
+def issue_files(authority: Authority, directory: Path, uri: str, hosts: Sequence[str], days: float, file: Path) -> None:
     """Write a certificate and its `.key` file, and record it in the CA's `directory`. Raises `OSError`."""
     certificate, key = issue(authority, uri, datetime.now(UTC), days, hosts)
     write(certificate, key, file, file.with_suffix(".key"), partial(note, directory))

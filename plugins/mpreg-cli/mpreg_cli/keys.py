@@ -66,11 +66,11 @@ def _section(keys: Sequence[str]) -> str:
 
 
 def _keys_of(config: str | None) -> tuple[str, ...]:
+    from mpreg_cli.config_in_force import load_in_force
     from mpreg_core import ConfigError
-    from mpreg_node import load_config
 
     try:
-        keys = load_config(config).security.gossip_keys
+        keys = load_in_force(config).security.gossip_keys
     except ConfigError as error:
         fail(str(error), REFUSED)
     if not keys:

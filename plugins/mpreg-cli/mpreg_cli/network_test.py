@@ -172,25 +172,26 @@ def ask_secured(
 
 def _own_context(files: Files) -> ssl.SSLContext | None:
     """Return the TLS settings of a node with this configuration. None if it has no credentials, or with `cert`."""
+    from mpreg_cli.config_in_force import load_in_force
     from mpreg_core import ConfigError
-    from mpreg_node import certificates_of, load_config
+    from mpreg_node import certificates_of
 
     if files.cert:
         return None
     try:
-        certificates = certificates_of(load_config(files.config))
+        certificates = certificates_of(load_in_force(files.config))
     except ConfigError as error:
         fail(str(error), REFUSED)
     return certificates.outgoing() if certificates is not None else None
 
 
 def _own_seals(config: str | None) -> "DatagramCipher | None":
+    from mpreg_cli.config_in_force import load_in_force
     from mpreg_core import ConfigError
-    from mpreg_node import load_config
     from mpreg_node.assembly import seals_of
 
     try:
-        return seals_of(load_config(config))
+        return seals_of(load_in_force(config))
     except ConfigError as error:
         fail(str(error), REFUSED)
 

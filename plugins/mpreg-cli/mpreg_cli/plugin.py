@@ -34,6 +34,8 @@ COMMANDS = (
         "subscribe", "Subscribe to a topic pattern, and print its messages.", "mpreg_cli.subscribe:command", SERVE
     ),
     CommandSpec("init", "Write the files of a new, secured federation.", "mpreg_cli.init.command:command", OPERATE),
+    CommandSpec("invite", "Print the command with which a host joins.", "mpreg_cli.invite:command", OPERATE),
+    CommandSpec("join", "Join a federation with a token.", "mpreg_cli.join.command:command", OPERATE),
     CommandSpec("drain", "Stop a node from taking new requests.", "mpreg_cli.drain:command", OPERATE),
     CommandSpec("resume", "Undo a drain.", "mpreg_cli.resume:command", OPERATE),
     CommandSpec("shutdown", "Drain a node, and stop it.", "mpreg_cli.shutdown:command", OPERATE),
@@ -49,6 +51,7 @@ COMMANDS = (
     CommandSpec(
         "network-test", "Test TCP, UDP and TLS connectivity to a node.", "mpreg_cli.network_test:command", OPERATE
     ),
+    CommandSpec("security", "Revoke, set roles and rotate secrets at all nodes.", "mpreg_cli.security:app", OPERATE),
     CommandSpec("token", "Issue bearer tokens.", "mpreg_cli.token:app", OPERATE),
     CommandSpec("auth", "Check what a role may do.", "mpreg_cli.auth:app", OPERATE),
     CommandSpec("keys", "Generate and rotate encryption keys.", "mpreg_cli.keys:app", OPERATE),

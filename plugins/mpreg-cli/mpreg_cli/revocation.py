@@ -12,9 +12,10 @@ from mpreg_cli.authority import read_pem
 from mpreg_core import ConfigError
 from mpreg_core.durable_files import appending, replacing
 from mpreg_core.text_files import PEM_BYTES_MAX, read_text_file
-from mpreg_node.security.authority import Authority
+from mpreg_node.security.authority import Authority, lineage_of
 
 ISSUED, REVOKED = "issued.txt", "revoked.pem"
+JOINED = "a host from `mpreg join` needs `mpreg security revoke --node`"
 
 
 def note(directory: Path, certificate: x509.Certificate) -> None:
@@ -30,7 +31,7 @@ def check_good(directory: Path, cert_file: Path) -> None:
     crl_file = directory / REVOKED
     revoked = {entry.serial_number for entry in _read(crl_file)} if crl_file.exists() else set[int]()
     certificates = x509.load_pem_x509_certificates(read_pem(cert_file)) if revoked else []
-    if any(certificate.serial_number in revoked for certificate in certificates):
+    if any({it.serial_number, lineage_of(it).serial} & revoked for it in certificates):
         files = f"{cert_file} and {cert_file.with_suffix('.key')}"
         raise ConfigError(f"it is revoked, and its key may be stolen: remove {files}, then create new ones")
 
@@ -44,7 +45,7 @@ def revoke(authority: Authority, directory: Path, owner: str, now: datetime) -> 
     except ValueError:
         raise ConfigError("expected a serial number and a URI on each line", where=str(noted)) from None
     if not serials:
-        raise ConfigError(f"this CA has issued no certificate for {owner}", where=str(noted))
+        raise ConfigError(f"this CA has issued no certificate for {owner}; {JOINED}", where=str(noted))
     with noted.open("rb") as lock:  # two commands at once would each write the list without the other's entries
         with suppress(OSError):  # the file system has no locks
             fcntl.flock(lock, fcntl.LOCK_EX)

@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from mpreg_cli.auth import load_authorization, require_known
-from mpreg_cli.ca_defaults import CA_CERT, CA_DAYS, CA_KEY, CERT_DAYS
+from mpreg_cli.ca_defaults import CA_CERT, CA_DAYS, CA_KEY, CERT_DAYS, ISSUER
 from mpreg_cli.program.exits import NO, fail, say
 from mpreg_cli.program.groups import group
 from mpreg_cli.program.options import VerbCommand
@@ -167,7 +167,7 @@ def revoke_certs(
     from datetime import UTC, datetime
 
     from mpreg_cli.issuance import signing_authority
-    from mpreg_cli.revocation import REVOKED, revoke
+    from mpreg_cli.revocation import JOINED, REVOKED, revoke
     from mpreg_core import ConfigError, client_uri, node_uri
 
     if not (node or client) or (node and client):
@@ -181,6 +181,8 @@ def revoke_certs(
         fail(str(error))
     say(f"revoked {number} certificate{'s' if number > 1 else ''} of {owner}; copy this file to every node:")
     print(directory / REVOKED)
+    if node and (directory / ISSUER).exists():
+        say(JOINED)
 
 
 def _check_role(role: str, config: str | None, *, is_node: bool) -> None:

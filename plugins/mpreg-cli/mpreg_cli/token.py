@@ -48,13 +48,14 @@ def issue(
     """
     import time
 
+    from mpreg_cli.config_in_force import load_in_force
     from mpreg_core import ConfigError
-    from mpreg_node import load_config, tokens_of
+    from mpreg_node import tokens_of
 
     if not 0 < len(subject) <= SUBJECT_CHARS_MAX or not subject.isprintable():
         raise typer.BadParameter(f"expected 1 to {SUBJECT_CHARS_MAX} printable characters", param_hint="--subject")
     try:
-        settings = load_config(config, sets=sets or ())
+        settings = load_in_force(config, sets=sets or ())
     except ConfigError as error:
         fail(str(error), REFUSED)
     tokens, authentication = tokens_of(settings), settings.security.authentication

@@ -30,6 +30,8 @@ from mpreg_node.runtime import clock
 from mpreg_node.runtime.addresses import is_assigned, loopback
 from mpreg_node.security.certificates import Certificates, certificates_of, own_certificate
 from mpreg_node.security.methods import authenticator_of
+from mpreg_node.security.overlay import overlay
+from mpreg_node.security.record import EMPTY, Issuer, SecurityRecord
 from mpreg_node.security.tokens import FileAuthenticator
 from mpreg_node.storage.group_commit import JournalWriter
 
@@ -50,13 +52,15 @@ NO_HTTP = (
 class Plan:
     """The decisions made before a node binds a port or writes a file. `warnings` do not prevent the start.
 
+    `config` is the `written` configuration with the security record laid over it.
     `host` is where the node listens for other nodes and for clients. `transport` is the one over sockets, and `relays`
     are the other transports, by pool. `listeners` maps each service that is a listener to whether its port is on.
     `at_next_start` is the plan of the whole file, if some of its changes need a restart.
-    `dual_stack`: the host `0.0.0.0` stands for the IPv6 addresses, too.
+    `dual_stack`: the host `0.0.0.0` stands for the IPv6 addresses, too. `issuer` is from `security.issuer_file`.
     """
 
     config: NodeConfig
+    written: NodeConfig
     host: str
     resolved: Resolved
     transport: Chosen
@@ -69,6 +73,7 @@ class Plan:
     warnings: tuple[Problem, ...]
     at_next_start: "Plan | None" = None
     dual_stack: bool = False
+    issuer: Issuer | None = None
 
 
 def plan_of(
@@ -78,14 +83,17 @@ def plan_of(
     *,
     backend: str = "asyncio",
     services: bool = True,
+    record: SecurityRecord = EMPTY,
 ) -> Plan:
     """Decide what the node runs. `specs` are `--plugins` flags, `backend` is asyncio or trio.
 
     Raises `ConfigProblems` with all that is wrong; `StorageError` if the data directory cannot be used.
     """
+    written, config = config, overlay(config, record, clock.wall_ms())
     problems: list[Problem] = []
     tried = partial(_collect_problems, config, problems)
     tls = tried(lambda: certificates_of(config))
+    issuer = tried(lambda: _issuer(config))
     authenticator = tried(lambda: authenticator_of(config, plugins))
     service_plan = _service_plan(config, backend)
     tried(lambda: _check_host(config))
@@ -113,12 +121,14 @@ def plan_of(
     is_local = not _has_host(config) and not _may_meet_others(config)
     return Plan(
         config=config,
+        written=written,
         host=loopback() if is_local else config.network.listen_host,
         dual_stack=not _has_host(config) and is_assigned("::"),
         resolved=resolved,
         transport=transport,
         relays=relays,
         tls=tls,
+        issuer=issuer,
         authenticator=authenticator,
         services=service_plan,
         listeners=listeners,
@@ -144,6 +154,14 @@ def _collect_problems(config: NodeConfig, problems: list[Problem], step: Callabl
     except ConfigError as error:
         problems.append(problem_at(tuple(error.where.split(".")), error.message, config.origins))
     return None
+
+
+def _issuer(config: NodeConfig) -> Issuer | None:
+    if config.security.issuer_file is None:
+        return None
+    from mpreg_node.security.issuers import read_issuer  # it loads cryptography, which takes a while
+
+    return read_issuer(config.security.issuer_file)
 
 
 def is_traced(config: NodeConfig) -> bool:

@@ -44,7 +44,7 @@ def command(
 def _write(file: str, out: Path) -> list["Machine"]:
     """Write what is missing in `out`, and return the new machines."""
     from mpreg_cli.init import output
-    from mpreg_cli.init.inventory import Inventory, check_inventory
+    from mpreg_cli.init.inventory import DAY_S, Inventory, check_inventory
     from mpreg_cli.init.layout import assign, check_written, configuration
     from mpreg_cli.issuance import signing_authority
 
@@ -54,14 +54,15 @@ def _write(file: str, out: Path) -> list["Machine"]:
         output.write_ca(out, inventory.federation)
     if not (ca / CA_KEY).exists():
         fail(f"expected the CA of the earlier run, but {ca / CA_KEY} is missing: put it back, or choose another --out")
-    authority, security = signing_authority(ca, CERT_DAYS), output.read_security(out)
+    days = inventory.certificate_lifetime / DAY_S
+    authority, security = signing_authority(ca, days), output.read_security(out)
     if authority.federation != inventory.federation:
         got = f"expected {authority.federation!r}, as in {out}, got {inventory.federation!r}"
         fail(f"{file}: federation: {got}; for a new federation, choose another --out")
     added = assign(inventory, written)
     for machine in added:
         config = configuration(machine, [*written, *added], inventory)
-        output.write_machine(out, authority, machine, config | {"security": security})
+        output.write_machine(out, authority, machine, config | {"security": security}, days)
     return added
 
 

@@ -1,21 +1,20 @@
 """The inventory: the file that lists a federation's regions and hosts, and its validation."""
 
-import re
 from collections.abc import Iterator
-from ipaddress import ip_address, ip_network
-from typing import Literal, NamedTuple
+from ipaddress import ip_network
+from typing import Annotated, Literal, NamedTuple
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
+from mpreg_cli.ca_defaults import CA_DAYS, CERT_DAYS
 from mpreg_core import is_id
-from mpreg_node.config.endpoints import is_loopback
+from mpreg_node.config.endpoints import canonical_host, is_host, is_loopback
 from mpreg_node.config.problems import Path
 
+DAY_S = 86_400
 REGIONS_MIN = 3
 NAME_CHARACTERS_MAX = 50
 """A node's id has at most 63 characters, and begins with its region."""
-
-_HOST_NAME = re.compile(r"(?=.{1,253}$)(\w[\w-]{0,62}\.)*(?!\d+$)\w[\w-]{0,62}", re.ASCII)
 
 
 class Entry(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -41,27 +40,23 @@ class Inventory(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     - `regions`: the hosts of each region, by the names or addresses at which the others reach them.
     - `dns_allow`: the networks that may query DNS. Without any, it listens on loopback.
     - `consensus`: the engine of all pools.
+    - `certificate_lifetime`: of the certificates that this run writes. A renewed one lasts as long.
     """
 
     federation: str = "mpreg"
     regions: dict[str, tuple[Entry | str, ...]]
     dns_allow: tuple[str, ...] = ()
     consensus: Literal["quorum", "raft"] = "quorum"
+    certificate_lifetime: Annotated[float, Meta(ge=30, le=CA_DAYS * DAY_S, extra={"unit": "seconds"})] = (
+        CERT_DAYS * DAY_S
+    )
 
     def hosts(self) -> Iterator[Host]:
         """Yield the hosts in the order of the file."""
         for region, entries in self.regions.items():
             for index, written in enumerate(entries):
                 entry = Entry(host=written) if isinstance(written, str) else written
-                yield Host(canonical(entry.host), region, entry.zone, ("regions", region, index))
-
-
-def canonical(host: str) -> str:
-    """Return the one spelling of a host name or an address."""
-    try:
-        return str(ip_address(host))
-    except ValueError:
-        return "127.0.0.1" if host.lower() == "localhost" else host.lower().removesuffix(".")
+                yield Host(canonical_host(entry.host), region, entry.zone, ("regions", region, index))
 
 
 def check_inventory(inventory: Inventory) -> Iterator[tuple[Path, str]]:
@@ -93,10 +88,10 @@ def _check_name(path: Path, name: str) -> Iterator[tuple[Path, str]]:
 
 def _check_hosts(hosts: list[Host]) -> Iterator[tuple[Path, str]]:
     seen: dict[str, Host] = {}
-    has_remote = any(_is_host(it.address) and not is_loopback(it.address) for it in hosts)
+    has_remote = any(is_host(it.address) and not is_loopback(it.address) for it in hosts)
     for host in hosts:
         got = f"{host.address!r:.80}"
-        if not _is_host(host.address):
+        if not is_host(host.address):
             yield host.path, f"expected one machine's name or IP address, without a user or a port, got {got}"
         elif (first := seen.setdefault(host.address, host)) is not host:
             yield host.path, f"expected each host once, got {got}, which {first.region} lists already"
@@ -104,11 +99,3 @@ def _check_hosts(hosts: list[Host]) -> Iterator[tuple[Path, str]]:
             yield host.path, f"expected an address that the other hosts can reach, got the loopback address {got}"
         if host.zone:
             yield from _check_name((*host.path, "zone"), host.zone)
-
-
-def _is_host(text: str) -> bool:
-    try:
-        address = ip_address(text)
-    except ValueError:
-        return _HOST_NAME.fullmatch(text) is not None
-    return not (address.is_unspecified or address.is_multicast or "%" in text)

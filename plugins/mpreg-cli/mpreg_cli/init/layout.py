@@ -4,7 +4,7 @@ The hosts of a region become its global hub, its regional hub, that hub's standb
 later ones from its pools, so a further host changes no other configuration.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain, count
 from typing import Any, NamedTuple
 
@@ -16,6 +16,7 @@ from mpreg_node.config.environment import CONFIG_DIR
 from mpreg_node.config.model import Peer
 from mpreg_node.config.problems import Path
 
+DATA = "data"
 DNS_PORT, GATEWAY_PORT = 8600, 8090
 STANDBY_HOSTS_MIN = 4
 """A standby needs a local hub's vote to take over. Without it, it is cut off when its hub fails."""
@@ -85,21 +86,26 @@ def configuration(machine: Machine, machines: Sequence[Machine], inventory: Inve
         federation["peers"] = {it.id: it.host for it in hubs if it != machine}
     if machine.role == "standby":
         node["stands_by_for"] = f"{machine.region}-regional"
-    if machine.zone:
-        node["tags"] = {ZONE: machine.zone}
-    network = {"advertise_host": machine.host}
+    place = {"node": node, "federation": federation, "consensus": {"strategy": machine.engine}}
+    return on_host(place, machine.host, machine.zone, inventory.dns_allow)
+
+
+def on_host(config: Mapping[str, Any], host: str, zone: str, dns_allow: Sequence[str]) -> dict[str, Any]:
+    """Add a host's addresses, listeners and directories to a configuration."""
+    node = config["node"] | ({"tags": {ZONE: zone}} if zone else {}) | {"data_dir": beside_config(DATA)}
+    network = {"advertise_host": host}
     dns: dict[str, object] = {"port": DNS_PORT}
-    if is_loopback(machine.host):  # all nodes share one machine
-        network["listen_host"] = dns["host"] = machine.host
-    elif inventory.dns_allow:
-        dns |= {"host": "::" if is_ipv6(machine.host) else "0.0.0.0", "allow": list(inventory.dns_allow)}
-    return {
-        "node": node | {"data_dir": beside_config("data")},
-        "federation": federation,
-        "network": network,
-        "consensus": {"strategy": machine.engine},
-        "plugins": {"options": {"admin-http": {"tls": True}, "dns": dns, "gateway": {"port": GATEWAY_PORT}}},
+    if is_loopback(host):  # all nodes share one machine
+        network["listen_host"] = dns["host"] = host
+    elif dns_allow:
+        dns |= {"host": "::" if is_ipv6(host) else "0.0.0.0", "allow": list(dns_allow)}
+    options = {
+        "admin-http": {"tls": True},
+        "dns": dns,
+        "gateway": {"port": GATEWAY_PORT},
+        "backup": {"directory": beside_config("backups")},
     }
+    return {**config, "node": node, "network": network, "plugins": {"options": options}}
 
 
 def beside_config(name: str) -> str:

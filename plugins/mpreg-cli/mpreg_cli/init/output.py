@@ -3,6 +3,8 @@
     ca/    the CA, as `mpreg tls` keeps it, and `secrets.yaml` with the keys that all nodes share
     ID/    all that one machine needs: `node.yaml`, `node.pem`, `node.key`, `ca.pem` and `revoked.pem`
 
+The CA and the global hubs also have `issuer.pem`, the intermediate CA. `mpreg join` writes one machine's directory.
+
 Each directory appears whole or not at all, so an interrupted run can be repeated. Functions raise `OSError` and
 `ConfigError`.
 """
@@ -15,22 +17,29 @@ from pathlib import Path
 from typing import Any
 
 import yaml
+from cryptography.hazmat.primitives.asymmetric import ec
 
-from mpreg_cli.ca_defaults import CA_CERT, CA_DAYS, CERT_DAYS
-from mpreg_cli.init.inventory import canonical
-from mpreg_cli.init.layout import Machine, beside_config
-from mpreg_cli.issuance import issue_files, write_authority
+from mpreg_cli.ca_defaults import CA_CERT, CA_DAYS, CERT_DAYS, ISSUER
+from mpreg_cli.init.layout import DATA, Machine, beside_config, on_host
+from mpreg_cli.issuance import ensure_issuer, issue_files, write_authority
 from mpreg_cli.keys import new_key
 from mpreg_cli.revocation import REVOKED
+from mpreg_cli.secrets_file import COMMENT
 from mpreg_core import ConfigError, node_uri
-from mpreg_core.durable_files import OWNER_ONLY, creating, make_folder, rename
+from mpreg_core.durable_files import ANYBODY, OWNER_ONLY, creating, make_folder, rename
 from mpreg_core.ids import ZONE
+from mpreg_node.config.endpoints import canonical_host
 from mpreg_node.config.load import read_config
+from mpreg_node.config.model import NodeSection
 from mpreg_node.config.yaml import read_file
-from mpreg_node.security.authority import Authority
+from mpreg_node.security import secret_files
+from mpreg_node.security.authority import Authority, hub_hosts, key_pem
+from mpreg_node.security.joining import Admitted
 
 CA, SECRETS = "ca", "secrets.yaml"
 CONFIG, CERT, KEY = "node.yaml", "node.pem", "node.key"
+TLS_FILES = {"cert_file": CERT, "key_file": KEY, "ca_file": CA_CERT, "crl_file": REVOKED}
+TOKEN_FILES = {"keys_file": "token-keys.json", "revoked_file": "revoked-tokens.txt"}
 
 
 def read_machines(out: Path) -> list[Machine]:
@@ -43,17 +52,17 @@ def read_machines(out: Path) -> list[Machine]:
             expected = f"expected node.id {file.parent.name} and a network.advertise_host"
             raise ConfigError(f"{expected}: restore them, or move the directory out of {out}", where=str(file))
         engine = config.consensus.strategy or "quorum"
-        machines.append(Machine(node.id, canonical(host), node.region, node.tags.get(ZONE, ""), engine))
+        machines.append(Machine(node.id, canonical_host(host), node.region, node.tags.get(ZONE, ""), engine))
     return machines
 
 
 def write_ca(out: Path, federation: str) -> None:
     """Write a new CA and new shared keys."""
     security = {"gossip_keys": [new_key()], "authentication": {"method": "jwt", "secret_key": new_key()}}
-    with _new_directory(out / CA) as directory:
+    with new_directory(out / CA) as directory:
         write_authority(directory, federation, CA_DAYS)
-        comment = "`mpreg init` gives new machines this section `security`. Update it when you rotate a key."
-        _write_secret(directory / SECRETS, comment, {"federation": {"name": federation}, "security": security})
+        ensure_issuer(directory)
+        _write_secret(directory / SECRETS, COMMENT, {"federation": {"name": federation}, "security": security})
 
 
 def read_security(out: Path) -> dict[str, Any]:
@@ -63,24 +72,57 @@ def read_security(out: Path) -> dict[str, Any]:
     if not isinstance(shared, dict) or not (shared.get("gossip_keys") and shared.get("authentication")):
         expected = "expected security.gossip_keys and security.authentication"
         raise ConfigError(f"{expected}: copy them from a node's configuration", where=str(out / CA / SECRETS))
-    files = {"cert_file": CERT, "key_file": KEY, "ca_file": CA_CERT, "crl_file": REVOKED}
-    return shared | {"tls_enabled": True} | {key: beside_config(name) for key, name in files.items()}
+    return shared | {"tls_enabled": True} | {key: beside_config(name) for key, name in TLS_FILES.items()}
 
 
-def write_machine(out: Path, authority: Authority, machine: Machine, config: Mapping[str, object]) -> None:
-    """Write the directory of one machine."""
-    with _new_directory(out / machine.id) as directory:
-        for name in (CA_CERT, REVOKED):
-            with creating(directory / name) as copy:
-                copy.write((out / CA / name).read_bytes())
-        _write_secret(directory / CONFIG, f"The node on {machine.host}. This file has secrets.", config)
+def write_machine(
+    out: Path, authority: Authority, machine: Machine, config: Mapping[str, Any], days: float = CERT_DAYS
+) -> None:
+    """Write the directory of one machine, with a certificate for so many days."""
+    copied = [CA_CERT, REVOKED]
+    if machine.tier == "global" and (out / CA / ISSUER).exists():
+        copied.append(ISSUER)
+        config = {**config, "security": config["security"] | {"issuer_file": beside_config(ISSUER)}}
+    with new_directory(out / machine.id) as directory:
+        _write_node(directory, config, {name: (out / CA / name).read_bytes() for name in copied})
         uri = node_uri(authority.federation, machine.id, machine.tier)
-        hosts = list(dict.fromkeys((machine.id, machine.host, "localhost", "127.0.0.1")))
-        issue_files(authority, out / CA, uri, hosts, CERT_DAYS, directory / CERT)
+        issue_files(authority, out / CA, uri, hub_hosts(machine.id, machine.host), days, directory / CERT)
+
+
+def write_joined(directory: Path, admitted: Admitted, key: ec.EllipticCurvePrivateKey, zone: str) -> None:
+    """Fill the directory of a host that a hub has admitted. Raises `StorageError`, too."""
+    config, files = on_host(_escaped(admitted.config), admitted.host, zone, admitted.dns_allow), {}
+    security = config["security"] = config.get("security", {}) | {"tls_enabled": True}
+    contents = admitted.files | {"key_file": key_pem(key)}
+    for section, names in ((security, TLS_FILES), (security.get("authentication", {}), TOKEN_FILES)):
+        for setting, name in names.items():
+            if setting in contents:
+                section[setting], files[name] = beside_config(name), contents[setting]
+    _write_node(directory, config, files)
+    node = NodeSection(id=config["node"]["id"], data_dir=str(directory / DATA))
+    secret_files.store(node, secret_files.RECORD, admitted.record)
+
+
+def _write_node(directory: Path, config: Mapping[str, Any], files: Mapping[str, bytes]) -> None:
+    for name, content in files.items():
+        with creating(directory / name, OWNER_ONLY if name in (KEY, ISSUER) else ANYBODY) as file:
+            file.write(content)
+    _write_secret(
+        directory / CONFIG, f"The node on {config['network']['advertise_host']}. This file has secrets.", config
+    )
+
+
+def _escaped(value: Any) -> Any:
+    """The hub has expanded its variables already."""
+    if isinstance(value, dict):
+        return {key: _escaped(it) for key, it in value.items()}
+    if isinstance(value, list):
+        return [_escaped(it) for it in value]
+    return value.replace("${", "$${") if isinstance(value, str) else value
 
 
 @contextmanager
-def _new_directory(path: Path) -> Iterator[Path]:
+def new_directory(path: Path) -> Iterator[Path]:
     """Yield an owner-only directory, and then rename it to `path`. That fails if `path` has any contents."""
     make_folder(path.parent, 0o700)
     part = Path(tempfile.mkdtemp(prefix=f".{path.name}.", dir=path.parent))

@@ -30,6 +30,7 @@ def command(
 
 def validate(file: str, specs: tuple[str, ...] = (), sets: tuple[str, ...] = (), backend: str = "asyncio") -> bool:
     """Check one file as `mpreg run` does before it binds a port, and say what is wrong; True if nothing is."""
+    from mpreg_cli.config_in_force import stored_record
     from mpreg_core import MpregError
     from mpreg_node import ConfigProblems
     from mpreg_node.config.load import read_config
@@ -44,7 +45,7 @@ def validate(file: str, specs: tuple[str, ...] = (), sets: tuple[str, ...] = (),
         warnings = config.warnings
         plugins, missing = plugins_for(config)  # the rest of the file may have problems, too
         problems += [*found, *(f"{file}: {error}" for error in missing)]
-        warnings = plan_of(config, plugins, specs, backend=backend).warnings
+        warnings = plan_of(config, plugins, specs, backend=backend, record=stored_record(config)).warnings
     except ConfigProblems as error:
         problems += error.problems
     except MpregError as error:

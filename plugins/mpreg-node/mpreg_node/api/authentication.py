@@ -3,6 +3,7 @@
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 import anyio
 
@@ -16,6 +17,9 @@ from mpreg_node.access.enforcement import Access
 from mpreg_node.access.pending import VerificationPendingError
 from mpreg_node.api.running_node import RunningNode
 from mpreg_node.security.tokens import FileAuthenticator
+
+if TYPE_CHECKING:
+    from mpreg_node.security.revoked_callers import RevokedCallers
 
 KEYS_WAIT_S = 3.0
 """How long a request waits for a running fetch of the identity provider's keys."""
@@ -107,6 +111,10 @@ class CurrentAuthenticator:
 
     def problems(self, wall_ms: int) -> list[str]:
         return self._current().problems(wall_ms)
+
+    @property
+    def revoked(self) -> "RevokedCallers":
+        return self._current().revoked
 
     @property
     def is_fetching(self) -> bool:

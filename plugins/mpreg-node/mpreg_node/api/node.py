@@ -27,6 +27,8 @@ from mpreg_node.api.internal_services import handlers
 from mpreg_node.api.overflows import DriverOverflows
 from mpreg_node.api.reload import change, changed_services, moves_services, refusals, waiting
 from mpreg_node.api.running_node import RunningNode, starting_listeners
+from mpreg_node.api.security.replica import Replica
+from mpreg_node.api.security.service import Security
 from mpreg_node.api.service_access import ServiceAccess
 from mpreg_node.api.shutdown import finish, leave
 from mpreg_node.assembly import assemble
@@ -143,7 +145,9 @@ class Node:
 
     async def _start(self) -> RunningNode:
         self._backend = "trio" if running_asyncio_loop() is None else "asyncio"
+        self._security = Replica(self._config.node, self._apply_security_record)
         plan = self._plan = self._planned(self._config)
+        self._refuse_revoked()
         self._exit.callback(plan.journal.release)  # the start may fail before the driver runs
         driver, listen = assemble(plan, self._plugins, self._on_occurrences, seed=self._seed)
         for warning in plan.warnings:
@@ -164,6 +168,8 @@ class Node:
             with driver.step() as core:
                 core.puts.serve()
         open_features(node, driver, self._plugins.of(FeatureSpec), self._internal.serve)
+        security = node.features["security"] = Security(node, driver.core.itself.state, self._security)
+        tasks.start_soon(security.run)
         self._watch_token_files()
         tasks.start_soon(self._watch_health, node, plan.tls)
         self._exit.push_async_exit(_unless_failed(lambda: leave(driver, self._grace_left_s)))
@@ -206,8 +212,11 @@ class Node:
             message = "this node is embedded in a program, which owns its configuration: use `Node.change` there"
             raise InvalidInputError(message, where=self._config.node.id)
         try:
+            version = self._security.version
             after, waits = await anyio.to_thread.run_sync(self._read_again, self._read)
-            changed = [dotted(path) for path in differing(self._config, after.config)]
+            if version != self._security.version:  # the thread has planned with an older record
+                after = replace(self._planned(after.written), at_next_start=after.at_next_start)
+            changed = [dotted(path) for path in differing(self._plan.config, after.config)]
             self._apply(after, waits)
         except MpregError as error:
             text = "configuration reload failed, keeping the old one: %s"
@@ -276,7 +285,7 @@ class Node:
             self.grace_s = config.node.drain_timeout
         if config.logging != before.config.logging:
             self._write_log(config)
-        self._config, self._plan = config, after
+        self._config, self._plan = after.written, after
         self._node.plan, self._node.waits = after, waits
         self._watch_token_files()
         for follow in self._node.after_reload:
@@ -331,7 +340,19 @@ class Node:
         return max(self.grace_s, self._unused_s)
 
     def _planned(self, config: NodeConfig) -> Plan:
-        return plan_of(config, self._plugins, self._specs, backend=self._backend, services=self._services)
+        record = self._security.record
+        return plan_of(
+            config, self._plugins, self._specs, backend=self._backend, services=self._services, record=record
+        )
+
+    def _apply_security_record(self) -> None:
+        assert self._node is not None
+        self._refuse_revoked()
+        self._apply(replace(self._planned(self._config), at_next_start=self._plan.at_next_start), self._node.waits)
+
+    def _refuse_revoked(self) -> None:
+        if self._plan.tls is not None:
+            self._plan.tls.revoked_owners = self._security.record.revoked_owners
 
     def _traces(self) -> "Traces":
         from mpreg_node.observe import traces  # imported by the nodes that trace

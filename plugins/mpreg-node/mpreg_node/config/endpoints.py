@@ -1,4 +1,4 @@
-"""Parses `host:port` endpoints in a configuration."""
+"""Parses hosts and `host:port` endpoints in a configuration."""
 
 import ipaddress
 import re
@@ -6,6 +6,7 @@ import re
 from mpreg_core.names import Endpoint
 from mpreg_node.config.decode import shown
 
+_HOST_NAME = re.compile(r"(?=.{1,253}$)(\w[\w-]{0,62}\.)*(?!\d+$)\w[\w-]{0,62}", re.ASCII)
 _ENDPOINT = re.compile(r"(?:\[(?P<v6>.+)\]|(?P<host>[^\s/@\[\]:]+))(?::(?P<port>[^:]*))?")
 
 
@@ -34,3 +35,20 @@ def is_loopback(host: str) -> bool:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:
         return host == "localhost"
+
+
+def is_host(text: str) -> bool:
+    """True for the name or the address of one machine."""
+    try:
+        address = ipaddress.ip_address(text)
+    except ValueError:
+        return _HOST_NAME.fullmatch(text) is not None
+    return not (address.is_unspecified or address.is_multicast or "%" in text)
+
+
+def canonical_host(host: str) -> str:
+    """Return the one spelling of a host name or an address."""
+    try:
+        return str(ipaddress.ip_address(host))
+    except ValueError:
+        return "127.0.0.1" if host.lower() == "localhost" else host.lower().removesuffix(".")

@@ -387,6 +387,8 @@ class SecuritySection(Section, frozen=True, kw_only=True):
     - `cert_file`, `key_file`: this node's certificate, and its private key.
     - `ca_file`: the certificate of the CA that signs all certificates of the federation.
     - `crl_file`: the CA's certificate revocation list, from `mpreg tls cert revoke`.
+    - `issuer_file`: for global hubs: the certificate and the key of the intermediate CA that renews the nodes'
+      certificates. `mpreg init` writes it. The global hubs share the newest one.
     - `strangers_are_nodes`: whether the node accepts unauthenticated peers on other machines, without keys or
       certificates. Then anyone who reaches its ports counts as a node, and can read and change everything.
     - `authentication`, `authorization`: see below.
@@ -400,6 +402,7 @@ class SecuritySection(Section, frozen=True, kw_only=True):
     key_file: File | None = None
     ca_file: File | None = None
     crl_file: File | None = None
+    issuer_file: File | None = None
     strangers_are_nodes: bool = False
     authentication: AuthenticationSection | None = None
     authorization: AuthorizationSection | None = None

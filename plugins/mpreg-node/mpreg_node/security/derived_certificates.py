@@ -8,6 +8,7 @@ import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
+from functools import lru_cache
 from hashlib import blake2b
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -27,6 +28,7 @@ ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 IN_MEMORY = "/dev/shm"
 
 
+@lru_cache  # each signature differs, and a reload would take open connections for those of a removed CA
 def authority_of(key: bytes) -> Authority:
     """Derive the CA of a key. It is the same in every federation: certificates name theirs."""
     digest = blake2b(key=key, digest_size=64, person=b"mpreg authority").digest()

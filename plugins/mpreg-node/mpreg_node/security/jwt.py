@@ -104,7 +104,7 @@ class Tokens:
         self._looked_ms = 0
         self._version = version_of(keys_file)
         self._public, self._keys_error = public_keys(keys_file), ""
-        self._revoked = RevokedCallers(revoked_file, revoked)
+        self.revoked = RevokedCallers(revoked_file, revoked)
 
     def _read_again(self, wall_ms: int) -> None:
         """If a file has changed, use it. Looks once a second.
@@ -119,7 +119,7 @@ class Tokens:
         self._looked_ms = wall_ms
         if self._provider is not None:
             self._provider.refresh_if_due()
-        self._revoked.read_again()
+        self.revoked.read_again()
         version = version_of(self._keys_file)
         if version == self._version:
             return
@@ -135,7 +135,7 @@ class Tokens:
         """The errors in the two files as they are now, and the problem with the provider's keys."""
         self._read_again(wall_ms)
         of_provider = self._provider.problem() if self._provider is not None else ""
-        return [str(error) for error in (*self._revoked.errors, self._keys_error, of_provider) if error]
+        return [str(error) for error in (*self.revoked.errors, self._keys_error, of_provider) if error]
 
     @property
     def is_fetching(self) -> bool:
@@ -178,19 +178,19 @@ class Tokens:
             self._known[token] = identity
         if wall_ms >= identity.expires_ms:
             raise UnauthenticatedError("the token has expired; get another one")
-        if identity in self._revoked:
+        if identity in self.revoked:
             raise UnauthenticatedError("the token was revoked; ask the operator of this node")
         return identity
 
     def is_revoked(self, identity: Identity, wall_ms: int) -> bool:
         """True if the token of a known caller has been revoked since, or all that it has, or its secret is gone."""
         self._read_again(wall_ms)
-        return identity in self._revoked or identity.secret_id not in self._secret_ids
+        return identity in self.revoked or identity.secret_id not in self._secret_ids
 
     def revocations_digest(self, wall_ms: int) -> str:
         """Return a hash of the revocations. Only they, and a reload of the secrets, change `is_revoked`."""
         self._read_again(wall_ms)
-        return self._revoked.digest
+        return self.revoked.digest
 
     def _names(self, subject: str, claims: Mapping[str, Any], *, is_own: bool) -> tuple[str, ...]:
         """Return the role names in a token. Raises `ForbiddenError` if the node knows none of them."""

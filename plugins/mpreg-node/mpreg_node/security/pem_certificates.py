@@ -2,8 +2,11 @@
 
 import ssl
 from collections.abc import Mapping
+from types import MappingProxyType
+from typing import Any
 
 from mpreg_client.connection.files import Version
+from mpreg_client.connection.lineage import first_issued_ms
 from mpreg_client.connection.tls import context_of, reason_of
 from mpreg_core.api.identity import Identity, identify
 from mpreg_core.errors import ConfigError, ForbiddenError
@@ -29,17 +32,20 @@ class Certificates:
 
     `begins_ms` and `ends_ms` say when the node's own certificate is valid, in Unix milliseconds. Both are 0 if it
     follows from a key. `version` tells other files with the same names from those that were read. `refused` says why
-    the newest ones are not used.
+    the newest ones are not used. `own` is the node's verified certificate from a file, as `certificate_of` gives it.
+    `revoked_owners` is that of the security record. `become` keeps it.
     """
 
     optional = False
     plain_clients = False
+    revoked_owners: Mapping[str, int] = MappingProxyType({})
 
     def __init__(
         self, cert_file: str, key_file: str, ca_file: str | None, federation: str, crl_file: str | None = None
     ) -> None:
         self.begins_ms = self.ends_ms = 0
         self.refused = ""
+        self.own: Mapping[str, Any] = {}
         self.version: Version = ()
         self._federation = federation
         self._incoming = context_of(ssl.PROTOCOL_TLS_SERVER, cert_file, key_file, ca_file)
@@ -76,7 +82,17 @@ class Certificates:
         authority = certificate.get("authority") if certificate else None
         if authority is not None and authority not in self._authorities:
             raise ForbiddenError("the CA of its certificate is not trusted any more")
-        return identify(certificate, self._federation)
+        shown = identify(certificate, self._federation)
+        if certificate and shown is not None and self.revoked_owners:
+            revoked_ms = self.revoked_owners.get(shown.subject if shown.is_node else f"client {shown.subject}")
+            if revoked_ms is not None and first_issued_ms(certificate) <= revoked_ms:
+                raise ForbiddenError("its certificate was revoked")
+        return shown
+
+    @property
+    def crl_digest(self) -> bytes:
+        """A hash of the serial numbers in `crl_file`. It is empty if there are none."""
+        return self._revoked.digest if self._revoked is not None else b""
 
     def become(self, other: "Certificates") -> None:
         """Use another one's certificates for new connections. Transports end those whose certificate was revoked."""
@@ -113,4 +129,4 @@ def check_own(tls: Certificates, node: str, tier: Tier, cert_file: str) -> None:
         raise ConfigError(why, where="security.cert_file")
     assert certificate, "it named its owner"
     tls.begins_ms = int(ssl.cert_time_to_seconds(str(certificate["notBefore"])) * 1000)
-    tls.ends_ms = shown.expires_ms
+    tls.ends_ms, tls.own = shown.expires_ms, certificate

@@ -17,7 +17,7 @@ class PluginAuthenticator:
 
     def __init__(self, method: IsolatedMethod, revoked: RevokedCallers, authorization: Authorization) -> None:
         self._method = method
-        self._revoked = revoked
+        self.revoked = revoked
         self._authorization = authorization
         self._looked_ms = 0
 
@@ -52,5 +52,5 @@ class PluginAuthenticator:
     def _revoked_at(self, wall_ms: int) -> RevokedCallers:
         if abs(wall_ms - self._looked_ms) >= MS_PER_S:
             self._looked_ms = wall_ms
-            self._revoked.read_again()
-        return self._revoked
+            self.revoked.read_again()
+        return self.revoked

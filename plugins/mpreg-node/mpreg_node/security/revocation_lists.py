@@ -7,13 +7,15 @@ import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
+from hashlib import sha256
 
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature
 
+from mpreg_client.connection.lineage import stated_lineage
 from mpreg_client.connection.tls import reason_of
 from mpreg_core.errors import ConfigError
 from mpreg_core.text_files import PEM_BYTES_MAX, decode_text, read_file_bytes, read_text_file
+from mpreg_node.security.authority import has_signed
 
 _PEM = re.compile(r"-----BEGIN X509 CRL-----.+?-----END X509 CRL-----", re.DOTALL)
 
@@ -40,6 +42,7 @@ class RevokedCertificates:
         for each in lists:
             for entry in each:
                 self._issuers_of.setdefault(entry.serial_number, set()).add(each.issuer)
+        self.digest = sha256(str(sorted(self._issuers_of)).encode()).digest() if self._issuers_of else b""
         self._revoke_subordinates(authorities)
 
     def _revoke_subordinates(self, authorities: Sequence[x509.Certificate]) -> None:
@@ -57,7 +60,10 @@ class RevokedCertificates:
         return certificate.issuer in self._issuers_of.get(certificate.serial_number, ())
 
     def has(self, certificate: Mapping[str, object]) -> bool:
-        """True if a peer's certificate is revoked, or a CA in its chain. `certificate` is from `certificate_of`."""
+        """True if a peer's certificate from `certificate_of` is revoked, or the first of its lineage, or a CA."""
+        lineage = stated_lineage(certificate)
+        if lineage is not None and lineage.serial in self._issuers_of:  # our serial numbers are random
+            return True
         chain = certificate.get("chain")
         if isinstance(chain, tuple) and chain:
             with suppress(ValueError):  # OpenSSL accepts encodings that cryptography does not
@@ -73,13 +79,8 @@ def _issuer_and_serial(der: bytes) -> tuple[x509.Name, int]:
 
 
 def _has_issued(ca: x509.Certificate, certificate: x509.Certificate) -> bool:
-    if certificate.issuer == certificate.subject:  # a root, of which `ca` may be a cross-signed copy
-        return False
-    try:
-        certificate.verify_directly_issued_by(ca)
-    except (InvalidSignature, ValueError, TypeError):
-        return False
-    return True
+    """False for a root, of which `ca` may be a cross-signed copy."""
+    return has_signed(ca, certificate) and not has_signed(certificate, certificate)
 
 
 def _certificates(file: str) -> list[x509.Certificate]:

@@ -10,11 +10,16 @@ from mpreg_node.security.roles import aliases_of
 
 if TYPE_CHECKING:
     from mpreg_node.security.jwt import Tokens
+    from mpreg_node.security.revoked_callers import RevokedCallers
 
 
 @runtime_checkable
 class FileAuthenticator(Authenticator, Protocol):
     """An authenticator that reads files and fetches keys again while the node runs."""
+
+    @property
+    def revoked(self) -> "RevokedCallers":
+        """The revocations in force."""
 
     @property
     def is_fetching(self) -> bool:

@@ -1,0 +1,79 @@
+"""Anti-entropy of the security record, between the hubs that lead a pool and its members.
+
+A node exchanges records with a neighbour until that process has its current version. So a node that was away follows as
+it rejoins. Nothing is sent while the record is empty or unchanged.
+"""
+
+import anyio
+from anyio.abc import TaskGroup
+
+from mpreg_core.backoff import Backoff
+from mpreg_core.errors import MpregError
+from mpreg_core.ids import NodeId
+from mpreg_node.api.security.messages import KnownNode, Sync
+from mpreg_node.api.security.replica import Replica
+from mpreg_node.api.security.roster import CALLS_MAX, known_node
+from mpreg_node.api.security.tunnel import Peer, Tunnel
+from mpreg_node.kernel.state import NodeState
+from mpreg_node.security.record import SecurityRecord
+
+RETRY_S = Backoff(0.1, 10.0)
+
+
+class AntiEntropy:
+    """`_synced`: neighbour -> its process run, and the version of this replica that it has."""
+
+    def __init__(self, state: NodeState, replica: Replica, tunnel: Tunnel) -> None:
+        self._state = state
+        self._replica = replica
+        self._tunnel = tunnel
+        self._synced: dict[NodeId, tuple[int, int]] = {}
+        self._running: dict[tuple[NodeId, int], anyio.CancelScope] = {}
+        self._slots = anyio.Semaphore(CALLS_MAX)
+
+    def review(self, tasks: TaskGroup) -> None:
+        """Start an exchange with each neighbour that may lack something, and end those with nodes that are gone."""
+        neighbours = {
+            (member.id, member.started_ms): member
+            for stack in self._state.lowest_first()
+            for member in stack.table.present()
+            if member.id != self._state.id and stack.tier in (member.tier, self._state.settings.tier)
+        }
+        self._synced = {node: it for node, it in self._synced.items() if (node, it[0]) in neighbours}
+        for run in self._running.keys() - neighbours.keys():
+            self._running[run].cancel()
+        for run, member in neighbours.items():
+            if run not in self._running and self._is_behind(*run) and (node := known_node(member)).has_record:
+                self._running[run] = anyio.CancelScope()
+                tasks.start_soon(self._sync, node)
+
+    async def on_sync(self, peer: Peer, call: Sync) -> SecurityRecord:
+        """Merge a neighbour's record, and return this one."""
+        await self._replica.merge(call.record)
+        member = self._state.member(peer.identity.node)
+        return self._replica.record_for(peer, member.tier if member is not None else "")
+
+    def _is_behind(self, node: NodeId, started_ms: int) -> bool:
+        is_synced = self._synced.get(node) == (started_ms, self._replica.version)
+        return not is_synced and not self._replica.record.is_removed(node, started_ms)
+
+    async def _sync(self, node: KnownNode) -> None:
+        run, failures = (node.id, node.started_ms), 0
+        with self._running[run]:
+            while self._is_behind(*run):
+                try:
+                    await self._exchange(node)
+                except MpregError:  # `doctor` reports a node that goes on differing
+                    await anyio.sleep(RETRY_S.delay(failures))
+                    failures += 1
+        del self._running[run]
+
+    async def _exchange(self, node: KnownNode) -> None:
+        replica = self._replica
+        async with self._slots:
+            version = replica.version
+            theirs = await self._tunnel.call(
+                node.id, lambda it: Sync(replica.record_for(it, node.tier)), SecurityRecord
+            )
+        await replica.merge(theirs)
+        self._synced[node.id] = node.started_ms, version

@@ -1,0 +1,149 @@
+"""Runs the parts of this package at one node. It is the object behind `node.feature("security")`."""
+
+import logging
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import cached_property, partial
+from typing import TYPE_CHECKING
+
+import anyio
+
+from mpreg_client.wire.services import SECURITY_ISSUERS
+from mpreg_core.api.messages import Json, Request
+from mpreg_core.api.node import Check
+from mpreg_core.contracts.events import MemberChanged
+from mpreg_core.errors import ConflictError, NotFoundError, in_words
+from mpreg_node.api.running_node import RunningNode
+from mpreg_node.api.security.anti_entropy import AntiEntropy
+from mpreg_node.api.security.changes import Changes
+from mpreg_node.api.security.digests import digests_of
+from mpreg_node.api.security.messages import Call, Follow, Followed, Sync
+from mpreg_node.api.security.replica import Replica
+from mpreg_node.api.security.roster import known_nodes, visit_all
+from mpreg_node.api.security.tunnel import Peer, Tunnel
+from mpreg_node.features.spec import OPERATIONS
+from mpreg_node.kernel.state import NodeState
+from mpreg_node.security.record import EMPTY, SecurityRecord
+
+if TYPE_CHECKING:  # they load cryptography, which takes a while
+    from mpreg_node.api.security.admission import Admission
+    from mpreg_node.api.security.renewal import Renewal
+
+logger = logging.getLogger("mpreg.security")
+
+REVIEW_S = 2.0
+BATCH_S = 0.05
+"""Least time between two reviews, because many members may change at once."""
+
+RESTART_S = 10.0
+
+
+class Security:
+    """`changes` and `admission` are for the HTTP API."""
+
+    def __init__(self, node: RunningNode, state: NodeState, replica: Replica) -> None:
+        self._node = node
+        self._state = state
+        self._replica = replica
+        self._tunnel = Tunnel(node, self._answer)
+        self._anti_entropy = AntiEntropy(state, replica, self._tunnel)
+        self._visit_all = partial(visit_all, state, replica, self._tunnel)
+        self._renewal: Renewal | None = None
+        self._failure = ""
+        self._woken = anyio.Event()
+        self.changes = Changes(node, replica, self._visit_all)
+        replica.on_change = self.wake
+        node.after_reload.append(self.wake)
+        node.add_handler(SECURITY_ISSUERS, self._list_issuers)
+
+    @cached_property
+    def admission(self) -> "Admission":
+        from mpreg_node.api.security.admission import Admission
+
+        return Admission(self._node, self._replica, self._visit_all)
+
+    def wake(self) -> None:
+        """The record, the configuration or a member has changed."""
+        self._woken.set()
+
+    async def run(self) -> None:
+        """Keep the record in force and the certificate valid, until cancelled. Without a record, it only waits."""
+        while self._replica.record == EMPTY and self._node.plan.issuer is None:
+            await self._until_woken()
+        self._node.add_check("credentials", self._check)
+        while True:
+            try:
+                await self._run_parts()
+            except Exception as error:  # another node's record must not stop this node
+                self._failure = f"the security settings are not kept up to date: {in_words(error)}"
+                logger.exception("%s", self._failure, extra={"event": "SecurityFailed"})
+            await anyio.sleep(RESTART_S)
+            self._failure = ""
+
+    async def _run_parts(self) -> None:
+        self._anti_entropy = AntiEntropy(self._state, self._replica, self._tunnel)
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(self._watch_members)
+            tasks.start_soon(self._renew)
+            while True:
+                issuer = self._node.plan.issuer
+                if issuer is not None and issuer > self._replica.record.issuer:
+                    await self._replica.merge(SecurityRecord(issuer=issuer))
+                await self._replica.settle()
+                self._anti_entropy.review(tasks)
+                await anyio.sleep(BATCH_S)
+                with anyio.move_on_after(REVIEW_S):
+                    await self._until_woken()
+
+    async def _until_woken(self) -> None:
+        await self._woken.wait()
+        self._woken = anyio.Event()
+
+    async def _watch_members(self) -> None:
+        async with self._node.events(MemberChanged) as events:
+            async for _ in events:
+                self.wake()
+
+    async def _renew(self) -> None:
+        tls = self._node.plan.tls
+        if tls is None or not tls.own:
+            return
+        while not self._replica.record.issuer.certificate:
+            await anyio.sleep(REVIEW_S)
+        from mpreg_node.api.security.renewal import Renewal
+
+        self._renewal = Renewal(self._node, tls, self._replica, self._tunnel)
+        while self._state.phase != "stopped":
+            await self._renewal.review()
+            await anyio.sleep(self._renewal.interval_s)
+
+    def _check(self, others: Mapping[str, Check]) -> Check:
+        problems = self._failure, self._replica.problem, self._renewal.problem if self._renewal else ""
+        return Check("degraded", {"reasons": [*filter(None, problems)]}) if any(problems) else Check("healthy", {})
+
+    async def _list_issuers(self, _: Request) -> Json:
+        """Return the global hubs: this one, then those of its region, then the others."""
+        me = self._state.settings
+        hubs = {it.id: it.region for it in known_nodes(self._state) if it.tier == "global" and it.is_present}
+        return [*sorted(hubs, key=lambda hub: (hub != me.id, hubs[hub] != me.region))]
+
+    async def _answer(self, peer: Peer, call: Call) -> object:
+        if isinstance(call, Sync):
+            return await self._anti_entropy.on_sync(peer, call)
+        if isinstance(call, Follow):
+            return await self._follow(call)
+        from mpreg_node.api.security.renewal import renewed_chain
+
+        return renewed_chain(self._replica.record.issuer, peer)
+
+    async def _follow(self, call: Follow) -> Followed:
+        await self._replica.merge(call.record)
+        plan, is_hub = self._node.plan, self._state.settings.tier != "cluster"
+        if call.removes and is_hub:
+            with (
+                suppress(ConflictError, NotFoundError),
+                anyio.move_on_after(BATCH_S),
+            ):  # the voters change by themselves
+                await self._node.feature(OPERATIONS).force_leave(call.removes)
+        nodes = list(known_nodes(self._state)) if is_hub else []
+        return Followed(self._replica.problem, digests_of(plan), self._state.settings.durable, nodes)
