@@ -20,7 +20,7 @@ COMMENT = "The secrets that all nodes share. `mpreg security` updates this file 
 def read_secrets(file: Path, federation: str) -> dict[str, Any]:
     """Return the file's contents, or those of a new one. End the program if it is another kind of file."""
     try:
-        data = read_file(file)[0] if file.exists() else None
+        data: Any = read_file(file)[0] if file.exists() else None
     except ConfigError as error:
         fail(str(error), REFUSED)
     match data:

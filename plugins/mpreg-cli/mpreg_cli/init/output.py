@@ -91,7 +91,7 @@ def write_machine(
 
 def write_joined(directory: Path, admitted: Admitted, key: ec.EllipticCurvePrivateKey, zone: str) -> None:
     """Fill the directory of a host that a hub has admitted. Raises `StorageError`, too."""
-    config, files = on_host(_escaped(admitted.config), admitted.host, zone, admitted.dns_allow), {}
+    config, files = on_host(admitted.config, admitted.host, zone, admitted.dns_allow), {}
     security = config["security"] = config.get("security", {}) | {"tls_enabled": True}
     contents = admitted.files | {"key_file": key_pem(key)}
     for section, names in ((security, TLS_FILES), (security.get("authentication", {}), TOKEN_FILES)):
@@ -110,15 +110,6 @@ def _write_node(directory: Path, config: Mapping[str, Any], files: Mapping[str, 
     _write_secret(
         directory / CONFIG, f"The node on {config['network']['advertise_host']}. This file has secrets.", config
     )
-
-
-def _escaped(value: Any) -> Any:
-    """The hub has expanded its variables already."""
-    if isinstance(value, dict):
-        return {key: _escaped(it) for key, it in value.items()}
-    if isinstance(value, list):
-        return [_escaped(it) for it in value]
-    return value.replace("${", "$${") if isinstance(value, str) else value
 
 
 @contextmanager
