@@ -25,7 +25,8 @@ Answers go to stdout, and messages to stderr. In a terminal, an answer is a tabl
 for an answer, and one line for each event of a stream. `--output table` and `--output json` choose.
 
 Commands that ask a node go to `http://127.0.0.1:8080`, or to the address in `--api` or `MPREG_API`. They send the
-token in `--token` or `MPREG_TOKEN`. `--watch` repeats a command that reads, every 2 s or as often as you say, until
+token in `--token`, or use [the same variables as a client](environment.md).
+`--watch` repeats a command that reads, every 2 s or as often as you say, until
 Ctrl-C. `mpreg --install-completion` sets up completion for your shell, also of the names that the node knows.
 Nodes of other pools are completed if their hubs answer at once. Each `--help` has an example.
 

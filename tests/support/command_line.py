@@ -10,6 +10,7 @@ from typer.testing import CliRunner
 
 from mpreg_cli.program import plugin_commands as brought
 from mpreg_cli.program.main import app
+from mpreg_client.connection.environment import CLIENT_VARIABLES
 
 _spec = spec_from_file_location("cli_reference", Path(__file__).parents[2] / "contrib" / "tools" / "cli_reference.py")
 reference = module_from_spec(_spec)
@@ -27,7 +28,7 @@ def own_environment(monkeypatch):
     monkeypatch.setattr(
         brought, "speaks_of_commands", lambda module: (_known if module.startswith("mpreg_") else _speaks)(module)
     )
-    for name in ("MPREG_API", "MPREG_TOKEN", "MPREG_CONFIG_PATH", "MPREG_PLUGINS", "MPREG_PLUGINS_BLOCK"):
+    for name in ("MPREG_API", *CLIENT_VARIABLES, "MPREG_CONFIG_PATH", "MPREG_PLUGINS", "MPREG_PLUGINS_BLOCK"):
         monkeypatch.delenv(name, raising=False)
 
 

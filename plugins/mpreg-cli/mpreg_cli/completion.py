@@ -30,7 +30,7 @@ def names(read: Callable[[NodeHttp, typer.Context, str], Iterable[str]]) -> Comp
 
     def complete(ctx: typer.Context, incomplete: str) -> list[str]:
         api = ctx.params.get("api") or os.environ.get("MPREG_API") or API_URL
-        token = ctx.params.get("token") or os.environ.get("MPREG_TOKEN") or ""
+        token = ctx.params.get("token") or ""
         try:
             node = NodeHttp(api, token)
             try:

@@ -17,6 +17,8 @@ from mpreg_cli.program.text import clean
 if TYPE_CHECKING:
     import httpx2
 
+    from mpreg_cli.credentials import Credentials
+
 Answer: TypeAlias = Any
 """JSON as the API sent it."""
 
@@ -33,8 +35,8 @@ KEEPALIVE_S, SILENT_S = 1, 8.0
 EVENT_BYTES_MAX = 16 << 20
 """One event of a stream. A value or message of 1 MiB may need six times as much as JSON."""
 
-_REASON = re.compile(r"^\[[^]]*\] ?")
-_NOT_TLS = ("wrong version number", "record layer failure")
+_REASON = re.compile(r"^\[[^]]*\] ?|\.? \(_ssl\.c:\d+\)$")
+_NOT_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 """OpenSSL's errors for a plaintext response to a handshake. They differ by version."""
 _CHECK_URL = "check that --api or MPREG_API has the node's listen_port and the right scheme, http:// or https://"
 
@@ -51,27 +53,50 @@ class Unreachable(Exception):
         self.quiet = quiet
 
 
-class NodeHttp:
-    """One node's API at `url`. Raises `typer.BadParameter` when the URL or token cannot be one."""
+class Renewed(Unreachable):
+    """A stream has ended with its token or certificate, and the files have a newer one."""
 
-    def __init__(self, url: str, token: str) -> None:
-        import httpx2
+
+class NodeHttp:
+    """One node's API at `url`. Raises `typer.BadParameter` if the URL or a credential is invalid.
+
+    `token` and `tls_files` (CA, certificate, key) override the environment. Each call uses the files' current content.
+    """
+
+    def __init__(self, url: str, token: str, *tls_files: str) -> None:
+        from mpreg_cli.credentials import CredentialSource
 
         if url == API_URL and not _has_ipv4_loopback():
             url = API_URL_V6
         self.url = (url if "://" in url else f"http://{url}").rstrip("/")
-        host = _host(self.url)
-        token = token.strip()
-        if not (token.isascii() and token.isprintable()) or " " in token:
-            raise typer.BadParameter("expected printable ASCII without spaces", param_hint="--token")
+        self._is_local = _is_loopback(_host(self.url))
+        self._is_https = urlsplit(self.url).scheme == "https"
         self._has_responded = False
+        self._source = CredentialSource(token, *tls_files, is_https=self._is_https)
+        self._credentials = self._source.current()
+        self._client = self._new_client(self._credentials)
+
+    def _new_client(self, credentials: "Credentials") -> "httpx2.Client":
+        import httpx2
+
+        token, tls = credentials
+        try:
+            verify = (tls or httpx2.create_ssl_context()) if self._is_https else False
+        except OSError as error:
+            raise typer.BadParameter(f"expected a file with CAs: {error}", param_hint="SSL_CERT_FILE") from None
         headers = {"accept": "application/json", "user-agent": "mpreg-cli"}
-        self._client = httpx2.Client(
+        return httpx2.Client(
             headers=headers | ({"authorization": f"Bearer {token}"} if token else {}),
             timeout=ANSWER_S,
-            trust_env=not _is_loopback(host),  # no proxy stands between this machine and itself
-            verify=httpx2.create_ssl_context() if self.url.startswith("https:") else False,  # by SSL_CERT_FILE, if set
+            trust_env=not self._is_local,  # no proxy stands between this machine and itself
+            verify=verify,
         )
+
+    def _renew(self) -> None:
+        """Use new connections if the credentials have changed. An open one would keep the old certificate."""
+        if (credentials := self._source.current()) != self._credentials:
+            self._client.close()
+            self._credentials, self._client = credentials, self._new_client(credentials)
 
     def close(self) -> None:
         """Close the connections."""
@@ -94,6 +119,7 @@ class NodeHttp:
         """One call; gives the decoded answer. Raises `Refused` and `Unreachable`."""
         import httpx2
 
+        self._renew()
         content = None if body is None else json.dumps(body).encode()
         timeout = httpx2.Timeout(timeout_s, connect=min(timeout_s, CONNECT_S))
         with self._reaching(timeout_s, method):
@@ -123,6 +149,7 @@ class NodeHttp:
         headers = {"accept": "text/event-stream"} | ({"last-event-id": last_id} if last_id else {})
         timeout = httpx2.Timeout(ANSWER_S, connect=CONNECT_S)
         opened = False
+        self._renew()
         try:
             with (
                 self._reaching(ANSWER_S),
@@ -141,7 +168,7 @@ class NodeHttp:
                 with self._reaching(quiet_s):
                     for frame in httpx2.EventSource(response, EVENT_BYTES_MAX):
                         if frame.event == "error":
-                            raise Refused(error_text(json.loads(frame.data)["error"]))
+                            raise self._stream_error(json.loads(frame.data)["error"])
                         if frame.event == "drain":
                             break
                         yield frame
@@ -149,6 +176,11 @@ class NodeHttp:
             error.quiet = error.quiet and opened
             raise
         raise Unreachable(f"{self.url}: the node closed the stream")
+
+    def _stream_error(self, error: Answer) -> Exception:
+        if error["code"] == "unauthenticated" and self._source.current() != self._credentials:
+            return Renewed(f"{self.url}: the stream ended with the previous credentials; run the command again")
+        return Refused(error_text(error))
 
     def _answer(self, response: "httpx2.Response", also: Sequence[int]) -> Answer:
         if not (response.is_success or response.status_code in also):
@@ -182,17 +214,40 @@ class NodeHttp:
         except (httpx2.ConnectError, httpx2.ConnectTimeout) as error:
             reason = _REASON.sub("", str(error)).lower() or f"no connection within {CONNECT_S:.0f} s"
             advice = "check that a node with mpreg-admin-http runs there, or set --api or MPREG_API"
-            if "certificate verify failed" in reason:
-                advice = "set SSL_CERT_FILE to the CA certificate that signed the node's, such as ca.pem"
-            elif any(each in reason for each in _NOT_TLS):
-                reason, advice = "the port does not speak TLS", _CHECK_URL
-            raise Unreachable(f"cannot reach {self.url}: {reason}; {advice}") from None
+            trouble = _tls_trouble(error) or f"{reason}; {advice}"
+            raise Unreachable(f"cannot reach {self.url}: {trouble}") from None
         except httpx2.ReadTimeout:
             raise Unreachable(f"{self.url}: no response within {timeout_s:g} s{effect}", quiet=True) from None
         except (httpx2.TransportError, httpx2.DecodingError) as error:
-            reason = _REASON.sub("", str(error)) or type(error).__name__
-            advice = "" if self._has_responded else f"; {_CHECK_URL}"
-            raise Unreachable(f"{self.url}: the connection broke: {reason.rstrip('.')}{effect}{advice}") from None
+            if trouble := _tls_trouble(error):
+                raise Unreachable(f"cannot reach {self.url}: {trouble}") from None
+            reason = (_REASON.sub("", str(error)) or type(error).__name__).rstrip(".")
+            raise Unreachable(f"{self.url}: the connection broke: {reason}{effect}{self._advice()}") from None
+
+    def _advice(self) -> str:
+        """Return the likely cause of a broken connection. A server that refuses a certificate may send no alert."""
+        from mpreg_client.connection.remedies import REPLACE_OWN, invalid_period
+
+        cert_file = self._source.cert_file
+        if cert_file and (problem := invalid_period(cert_file)):
+            return f"; {problem}"
+        return "" if self._has_responded else f"; {REPLACE_OWN if cert_file else _CHECK_URL}"
+
+
+def _tls_trouble(error: BaseException | None) -> str:
+    """Return the reason and the remedy if a TLS handshake caused the error, and else an empty text."""
+    from ssl import SSLError
+
+    while error is not None and not isinstance(error, SSLError):
+        error = error.__cause__ or error.__context__
+    if error is None:
+        return ""
+    from mpreg_client.connection.remedies import remedy_of
+
+    if getattr(error, "reason", None) in _NOT_TLS:
+        return f"the port does not speak TLS; {_CHECK_URL}"
+    remedy = remedy_of(error)
+    return remedy and f"{_REASON.sub('', str(error)).lower()}; {remedy}"
 
 
 def _utf_8(text: str) -> str:
@@ -232,9 +287,9 @@ def error_text(error: Answer) -> str:
 
 
 @contextmanager
-def reaching(api: str, token: str) -> Iterator[NodeHttp]:
+def reaching(api: str, token: str, *tls_files: str) -> Iterator[NodeHttp]:
     """Open a node's API for a command. An error response exits with 1, and no response with 3."""
-    node = NodeHttp(api, token)
+    node = NodeHttp(api, token, *tls_files)
     try:
         yield node
     except Refused as error:

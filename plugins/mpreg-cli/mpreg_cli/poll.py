@@ -10,7 +10,7 @@ from contextlib import closing
 from math import inf
 from typing import TYPE_CHECKING
 
-from mpreg_cli.http import Answer, NodeHttp, Unreachable, reaching
+from mpreg_cli.http import Answer, NodeHttp, Renewed, Unreachable, reaching
 from mpreg_cli.output import Asked, Draw, console, drawn, print_drawn, write
 from mpreg_cli.program.exits import say
 from mpreg_cli.program.progress_bar import waiting
@@ -140,6 +140,8 @@ def follow(path: str, line: Callable[[Answer], str], asked: Asked, *, last_id: s
                     for frame in frames:
                         last_id = frame.id or last_id
                         print_event(frame.event, frame.data, line, asked)
+            except Renewed:
+                continue
             except Unreachable as error:
                 patience.lost(error)
 

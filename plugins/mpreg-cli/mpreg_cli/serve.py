@@ -18,8 +18,6 @@ from mpreg_cli.program.options import json_or_text
 from mpreg_cli.program.text import clean
 
 if TYPE_CHECKING:
-    from ssl import SSLContext
-
     import anyio
 
     from mpreg_client import Client
@@ -99,16 +97,16 @@ def command(
     token: TokenOption = "",
     ca_file: Annotated[
         str,
-        typer.Option(metavar="FILE", help="With TLS: the CA that signed the hub's certificate.", show_default=False),
+        typer.Option(metavar="FILE", help="The federation's CA. Default: MPREG_CA_FILE.", show_default=False),
     ] = "",
     cert_file: Annotated[
         str,
         typer.Option(
-            metavar="FILE", help="With TLS: the client's certificate, instead of a token.", show_default=False
+            metavar="FILE", help="A certificate, instead of a token. Default: MPREG_CERT_FILE.", show_default=False
         ),
     ] = "",
     key_file: Annotated[
-        str, typer.Option(metavar="FILE", help="With TLS: the certificate's key.", show_default=False)
+        str, typer.Option(metavar="FILE", help="Its key. Default: MPREG_KEY_FILE.", show_default=False)
     ] = "",
 ) -> None:
     """Serve a service with a command, until Ctrl-C or SIGTERM.
@@ -133,7 +131,8 @@ def command(
     import anyio
 
     from mpreg_client import Client
-    from mpreg_client.connection.environment import default_hubs
+    from mpreg_client.connection.environment import default_hubs, default_tls, default_token
+    from mpreg_core import ConfigError
 
     of_server = {"host": host, "check": check, "capacity": capacity, "concurrency": concurrency, "streams": streams}
     if port is None and (given := [option for option, value in of_server.items() if value]):
@@ -142,10 +141,13 @@ def command(
     own_tags = pairs(tags, "--tag")
     if shutil.which(program[0]) is None:
         fail(f"command not found: {clean(program[0])}")
-    tls = _tls(ca_file, cert_file, key_file) if ca_file else None
+    try:
+        tls, current_token = default_tls(ca_file, cert_file, key_file), token or default_token()
+    except ConfigError as error:
+        fail(clean(str(error)))
     source = ctx.get_parameter_source("api")
     names_api = source is not None and source.name == "COMMANDLINE"
-    hubs = hub or (() if names_api else default_hubs()) or [_routing_of(api, token)]
+    hubs = hub or (() if names_api else default_hubs()) or [_routing_of(api, token, ca_file, cert_file, key_file)]
 
     async def serve(client: Client) -> int:
         if port is None:
@@ -168,7 +170,7 @@ def command(
         ).run()
 
     try:
-        code = anyio.run(_connected, partial(Client, *hubs, name=name, token=token, tls=tls), serve)
+        code = anyio.run(_connected, partial(Client, *hubs, name=name, token=current_token, tls=tls), serve)
     except KeyboardInterrupt:
         code = DONE
     if code != DONE:
@@ -187,20 +189,10 @@ def _check_options(port: int | None, host: str, check: str, answers_bytes: bool)
         raise typer.BadParameter(f"expected a host name or an IP address, got {host!r}", param_hint="--host")
 
 
-def _routing_of(api: str, token: str) -> str:
-    with reaching(api, token) as node:
+def _routing_of(api: str, token: str, *tls_files: str) -> str:
+    with reaching(api, token, *tls_files) as node:
         routing: str = node.get("/api/status")["node"]["routing"]
     return routing
-
-
-def _tls(ca_file: str, cert_file: str, key_file: str) -> "SSLContext":
-    from mpreg_client import tls_context
-    from mpreg_core import ConfigError
-
-    try:
-        return tls_context(ca_file, cert_file, key_file)
-    except ConfigError as error:
-        fail(clean(str(error)))
 
 
 async def _connected(connect: Callable[[], "Client"], serve: Callable[["Client"], Awaitable[int]]) -> int:

@@ -1,6 +1,8 @@
 """Certificates that openssl, Vault or cert-manager issue: plain roots, intermediate CAs and their revocation lists."""
 
 import os
+import ssl
+from contextlib import nullcontext, suppress
 from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
 
@@ -38,9 +40,9 @@ def issued(name, by=None, *, serial, is_ca=False, usages=(), ends=NOW + DAY):
     return Issued(builder.sign(by.key if by else key, hashes.SHA256()), key)
 
 
-def revoking(ca, *serials, encoding=Encoding.PEM):
+def revoking(ca, *serials, encoding=Encoding.PEM, ends=NOW + DAY):
     entries = [x509.RevokedCertificateBuilder(serial, NOW).build() for serial in serials]
-    builder = x509.CertificateRevocationListBuilder(ca.certificate.subject, NOW, NOW + DAY, [], entries)
+    builder = x509.CertificateRevocationListBuilder(ca.certificate.subject, NOW - 2 * DAY, ends, [], entries)
     return builder.sign(ca.key, hashes.SHA256()).public_bytes(encoding)
 
 
@@ -129,6 +131,31 @@ def test_an_expired_root_counts_only_if_the_chain_ends_there(tmp_path):
     assert start(tmp_path, [leaf], [middle, root], b"").ends_ms
     with pytest.raises(ConfigError, match="certificate has expired"):
         start(tmp_path, [leaf, middle], [root], b"")
+
+
+@pytest.mark.slow_except_first
+@pytest.mark.parametrize(
+    ("crl", "cause"),
+    [
+        (revoking(ROOT, 7), ""),
+        (revoking(MIDDLE, 2), ""),
+        (revoking(ROOT, 2), "revoked"),
+        (revoking(ROOT) + revoking(MIDDLE, *range(7, 300)), "revoked"),
+        (revoking(SIBLING), "unable to get certificate CRL"),
+        (revoking(ROOT, ends=NOW - DAY), "CRL has expired"),
+    ],
+    ids=["only the root's", "only the middle's", "middle revoked", "leaf revoked", "other ca", "expired"],
+)
+def test_a_client_checks_the_whole_chain_against_the_lists_that_it_has(tmp_path, crl, cause):
+    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    server = start(tmp_path, [LEAF, MIDDLE], [ROOT], b"").incoming("routing").wrap_bio(up, down, server_side=True)
+    (tmp_path / "crl").write_bytes(crl)
+    client = tls_context(str(tmp_path / "ca"), crl_file=str(tmp_path / "crl")).wrap_bio(down, up)
+    for end in (client, server):
+        with suppress(ssl.SSLWantReadError):
+            end.do_handshake()
+    with pytest.raises(ssl.SSLCertVerificationError, match=cause) if cause else nullcontext():
+        client.do_handshake()
 
 
 @pytest.mark.parametrize("large", ["ca", "cert", "key", "crl"])

@@ -1,4 +1,4 @@
-"""The defaults of a client that come from its process: the `MPREG_*` variables, the host and the process id."""
+"""The defaults of clients and commands: the `MPREG_*` variables, the host and the process id."""
 
 import os
 import re
@@ -6,9 +6,8 @@ import socket
 from collections.abc import Callable
 from pathlib import Path
 from secrets import token_hex
-from ssl import SSLContext
 
-from mpreg_client.connection.tls import tls_context
+from mpreg_client.connection.reloading import ReloadingContext, TlsFiles
 from mpreg_core.errors import ConfigError
 from mpreg_core.text_files import read_text_file
 
@@ -40,21 +39,32 @@ def default_token() -> str | Callable[[], str]:
     token, file = _read("MPREG_TOKEN"), _read("MPREG_TOKEN_FILE")
     if token and file:
         raise ConfigError("expected MPREG_TOKEN or MPREG_TOKEN_FILE, got both: unset one")
+    if not file:
+        return token
     path = Path(file).absolute()
-    return (lambda: read_text_file(path, TOKEN_FILE_BYTES_MAX).strip()) if file else token
+    return lambda: read_text_file(path, TOKEN_FILE_BYTES_MAX).strip()
 
 
-def default_tls() -> SSLContext | None:
-    """Return the context for the files in `TLS_VARIABLES`, or None without any. Raises `ConfigError`."""
+def default_tls(
+    ca_file: str = "", cert_file: str = "", key_file: str = "", *, for_https: bool = False
+) -> ReloadingContext | None:
+    """Return a context that follows the files in `TLS_VARIABLES`, or None without any. Raises `ConfigError`.
+
+    The arguments override the variables. Another certificate does not get the key of the variables.
+    """
     given = ", ".join(filter(_read, TLS_VARIABLES))
-    if not given:
+    if not given and not ca_file:
         return None
-    if not _read("MPREG_CA_FILE"):
+    from mpreg_client.connection.tls import https_context, tls_context  # it imports anyio, which delays a command
+
+    ca, cert, key, crl = map(_read, TLS_VARIABLES)
+    files = TlsFiles(ca_file or ca, cert_file or cert, key_file or ("" if cert_file else key), crl)
+    if not files.ca:
         raise ConfigError(f"expected the federation's CA in MPREG_CA_FILE, got only {given}: set it too")
-    if _read("MPREG_KEY_FILE") and not _read("MPREG_CERT_FILE"):
+    if key and not files.cert:
         raise ConfigError(f"expected the key's certificate in MPREG_CERT_FILE, got only {given}: set it too")
     try:
-        return tls_context(*map(_read, TLS_VARIABLES))
+        return ReloadingContext(files, https_context if for_https else tls_context)
     except ConfigError as error:
         raise ConfigError(error.message, where=given) from None
 

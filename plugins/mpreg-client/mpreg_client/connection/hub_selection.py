@@ -7,7 +7,9 @@ from ssl import SSLContext
 import anyio
 from anyio.abc import TaskGroup
 
-from mpreg_client.connection.link import MAYBE_TLS, BrokenLinkError, Link
+from mpreg_client.connection.link import MAYBE_REVOKED, MAYBE_TLS, BrokenLinkError, Link
+from mpreg_client.connection.reloading import ReloadingContext
+from mpreg_client.connection.remedies import invalid_period
 from mpreg_core.errors import ConfigError, MpregError, UnauthenticatedError, UnavailableError, in_words
 from mpreg_core.names import Endpoint, is_id
 
@@ -47,7 +49,8 @@ class HubSelector:
         hubs = ", ".join(str(Endpoint(host, port)) for host, port in self._addresses)
         trouble = self.trouble or "expected the routing_port of a hub that can be reached from here"
         if not timeout_s:
-            return UnavailableError(f"no hub answers: {trouble.removesuffix(MAYBE_TLS)}", where=hubs)
+            trouble = trouble.removesuffix(MAYBE_TLS).removesuffix(MAYBE_REVOKED)
+            return UnavailableError(f"no hub answers: {trouble}", where=hubs)
         return UnavailableError(f"no hub answers in {timeout_s:g} s: {trouble}", where=hubs)
 
     async def nearest(self, timeout_s: float) -> Link | None:
@@ -85,6 +88,10 @@ class HubSelector:
                 await link.close()
             raise
         self.refusal = None if found else refusals[-1] if refusals else self.refusal
+        is_locked_out = isinstance(self.refusal, UnauthenticatedError) and not refusals
+        cert_file = self._tls.files.cert if isinstance(self._tls, ReloadingContext) else ""
+        if is_locked_out and cert_file and (problem := invalid_period(cert_file)):
+            self.refusal = UnauthenticatedError(problem)  # the hub that ended the session blames a token
         lasting = [refusal for refusal in refusals if not refusal.retryable]
         self.refused_for_good = len(lasting) == len(self._addresses)
         return found[0] if found else None

@@ -18,6 +18,7 @@ from anyio.abc import TaskGroup
 from msgspec import Struct
 
 from mpreg_client.connection.clock_offset import ClockOffset
+from mpreg_client.connection.remedies import explain, remedy_of
 from mpreg_client.keys.write_order import HubClock
 from mpreg_client.wire.frames import (
     PADDING_BYTES,
@@ -69,8 +70,11 @@ KEEPALIVE_S, GIVE_UP_S = 15, 60.0
 """For the kernel, which keeps the connection alive while this program is blocked. A hub keeps a session as long."""
 
 CLOSED = "the hub closed the connection"
-MAYBE_TLS = "; if it speaks TLS, name its authority by ca_file"
+MAYBE_TLS = "; if it speaks TLS, name its authority by ca_file or MPREG_CA_FILE"
 """Added if a hub hangs up on a client that does not speak TLS."""
+
+MAYBE_REVOKED = "; if the client's certificate is revoked or of another federation, create another: see the hub's log"
+"""Added if a hub hangs up after the TLS handshake."""
 
 OTHER_FEDERATION = "; correct the client's option `federation`, or name hubs of your own federation"
 
@@ -127,8 +131,8 @@ class Link:
         try:
             connected = await _connect(Endpoint(host, port), federation, tls)
         except (OSError, ValueError) as error:
-            raise BrokenLinkError(reason_of(error)) from error
-        link, hint = cls(connected, FrameEncoder(CLIENT_CHANNEL, name)), MAYBE_TLS if tls is None else ""
+            raise BrokenLinkError(explain(error)) from error
+        link, hint = cls(connected, FrameEncoder(CLIENT_CHANNEL, name)), MAYBE_TLS if tls is None else MAYBE_REVOKED
         link.name = name
         try:
             padding = bytes(PADDING_BYTES if shortcut_to else 0)
@@ -158,7 +162,7 @@ class Link:
             except WOULD_BLOCK:
                 continue
             except OSError as error:
-                raise BrokenLinkError(reason_of(error) + hint) from error
+                raise BrokenLinkError(explain(error) + ("" if remedy_of(error) else hint)) from error
             if not is_on:
                 raise BrokenLinkError(self._broken + hint if self._broken == CLOSED else self._broken)
         self.rtt_ns = time.monotonic_ns() - sent_ns

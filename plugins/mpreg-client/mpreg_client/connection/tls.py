@@ -1,9 +1,11 @@
 """TLS 1.3 contexts for clients and nodes."""
 
+import os
 import ssl
 from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from contextlib import suppress
 
+from mpreg_client.connection.revocation import refuse_revoked
 from mpreg_core.errors import ConfigError
 from mpreg_core.sockets import check_pem_sizes
 
@@ -14,7 +16,7 @@ def tls_context(ca_file: str, cert_file: str = "", key_file: str = "", crl_file:
     :param ca_file: the PEM file of the federation's CA.
     :param cert_file: a client certificate, for mutual TLS. With it, the client needs no token.
     :param key_file: its private key, without a passphrase. The default is `cert_file`.
-    :param crl_file: the CA's revocation list. With it, the client refuses a hub whose certificate is revoked.
+    :param crl_file: the CA's revocation list. With it, the client refuses a hub whose certificate or CA is revoked.
     :returns: an `SSLContext` for the option `tls` of `Client`.
     :raises ConfigError: a file cannot be loaded.
 
@@ -24,12 +26,25 @@ def tls_context(ca_file: str, cert_file: str = "", key_file: str = "", crl_file:
     """
     context = context_of(ssl.PROTOCOL_TLS_CLIENT, cert_file, key_file or cert_file, ca_file)
     if crl_file:
-        context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
         try:
-            check_pem_sizes(crl_file)
-            context.load_verify_locations(crl_file)
-        except (OSError, ssl.SSLError) as error:
+            refuse_revoked(context, crl_file)
+        except (OSError, ValueError) as error:
             raise ConfigError(f"cannot load {crl_file} as a certificate revocation list: {reason_of(error)}") from None
+    return context
+
+
+def https_context(ca_file: str, cert_file: str, key_file: str, crl_file: str) -> ssl.SSLContext:
+    """Build the context for the HTTP API, which checks the host's name. Raises `ConfigError`.
+
+    A reverse proxy may be in front of it. So TLS 1.2 is enough, and the CAs of `SSL_CERT_FILE` or the system count too.
+    """
+    context = tls_context(ca_file, cert_file, key_file, crl_file)
+    context.minimum_version, context.check_hostname = ssl.TLSVersion.TLSv1_2, True
+    with suppress(OSError):  # `ca_file` may be enough
+        if others := os.environ.get("SSL_CERT_FILE"):
+            context.load_verify_locations(others)
+        else:
+            context.load_default_certs()
     return context
 
 

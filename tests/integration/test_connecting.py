@@ -1,0 +1,140 @@
+"""Commands and clients read the same variables, follow their files, and explain a refused certificate."""
+
+import shutil
+import subprocess
+import sys
+import time
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from certificates import files, others
+from joserfc import jwk, jwt
+
+from mpreg_cli.http import NodeHttp, Refused, Unreachable
+from mpreg_client import UnavailableError, sync
+from mpreg_client.connection.environment import default_tls
+
+__all__ = ["files", "others"]
+
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
+
+SECRET, LEEWAY_S = "0123456789abcdef" * 3, 30
+
+
+@pytest.fixture(scope="module")
+def hub(module_tools, files, tmp_path_factory):
+    config = {
+        "node": {"id": "hub", "region": "eu", "hub_tier": "global"},
+        "network": {"listen_host": "127.0.0.1"},
+        "security": files.security() | {"authentication": {"method": "jwt", "secret_key": SECRET}},
+        "plugins": {"options": {"admin-http": {"tls": True}}},
+    }
+    return module_tools.node(tmp_path_factory.mktemp("hub"), config, ports=module_tools.free_ports()).start()
+
+
+@pytest.fixture
+def put(tmp_path, monkeypatch):
+    """Copy files to those that the variables name."""
+
+    def copy(**sources):
+        for name, source in sources.items():
+            monkeypatch.setenv(f"MPREG_{name.upper()}_FILE", str(shutil.copy(source, tmp_path / name)))
+
+    return copy
+
+
+@pytest.fixture
+def url(hub, tools, files, put, monkeypatch):
+    url, (cert, key) = f"https://127.0.0.1:{hub.ports['listen_port']}", files.client("ada", "admin")
+    monkeypatch.setenv("MPREG_HUBS", f"127.0.0.1:{hub.ports['routing_port']}")
+    put(ca=files.ca, cert=cert, key=key)
+    with closing(NodeHttp(url, "")) as node:
+        tools.until(lambda: not trouble(node), 40, lambda: trouble(node))
+    return url
+
+
+def trouble(node):
+    try:
+        node.get("/api/status")
+    except (Refused, Unreachable) as error:
+        return str(error)
+    return ""
+
+
+@pytest.mark.parametrize("fault", ["ca", "revoked", "other crl", "expired", "early", "foreign"])
+def test_a_certificate_error_names_its_remedy_and_ends_with_the_right_files(url, files, others, put, tmp_path, fault):
+    def pair(both):
+        return dict(zip(("cert", "key"), both, strict=True))
+
+    wrong, remedy = {
+        "ca": lambda: ({"ca": others.ca}, "set MPREG_CA_FILE"),
+        "revoked": lambda: ({"crl": files.revoked(tmp_path, "hub")}, "use another node"),
+        "other crl": lambda: ({"crl": others.revoked(tmp_path)}, "into MPREG_CRL_FILE"),
+        "expired": lambda: (pair(files.expired()), "renew the client's certificate"),
+        "early": lambda: (pair(files.early()), "check the clocks"),
+        "foreign": lambda: (pair(others.client("ada", "admin")), "come from a CA in the node's"),
+    }[fault]()
+    put(**wrong)
+    with pytest.raises(UnavailableError, match=remedy), sync.Client(connect_timeout=3):
+        pass
+    client = sync.Client()
+    with closing(NodeHttp(url, "")) as node:
+        assert remedy in trouble(node)
+        put(ca=files.ca, crl=files.revoked(tmp_path), **pair(files.client("ada", "admin")))
+        assert not trouble(node)
+    with client:
+        assert client.request("mpreg.echo", 1).payload == 1
+
+
+def test_a_hub_that_hangs_up_after_the_handshake_is_explained(url, files, put):
+    cert, key = files.named("stranger", "spiffe://other/client/ada/admin")
+    put(cert=cert, key=key)
+    with pytest.raises(UnavailableError, match="of another federation"), sync.Client(connect_timeout=3):
+        pass
+
+
+def test_a_host_that_the_certificate_lacks_is_not_blamed_on_the_ca(url, monkeypatch):
+    monkeypatch.setenv("no_proxy", "*")
+    with closing(NodeHttp(url.replace("127.0.0.1", "127.1"), "")) as node:
+        assert "connect by a name in the node's certificate" in trouble(node)
+
+
+def test_the_ca_of_ssl_cert_file_still_counts(url, files, others, put, monkeypatch, tmp_path):
+    put(ca=others.ca, crl=others.revoked(tmp_path))
+    monkeypatch.setenv("SSL_CERT_FILE", files.ca)
+    with closing(NodeHttp(url, "")) as node:
+        assert not trouble(node)
+
+
+def test_a_new_certificate_is_used_once_its_key_is_there(url, files, put):
+    tls, (cert, key) = default_tls(), files.client("eye", "viewer")
+    first = tls.current()
+    put(cert=cert)
+    assert tls.current() is first
+    put(key=key)
+    assert tls.current() is not first
+
+
+def test_a_stream_outlives_its_first_token(url, tools, tmp_path, monkeypatch):
+    def rotate(ends):
+        claims = {"iss": "mpreg-federation", "sub": "web", "role": "viewer", "exp": ends - LEEWAY_S}
+        Path("token").write_text(jwt.encode({"alg": "HS256"}, claims, jwk.OctKey.import_key(SECRET)))
+
+    def arrives(text):
+        client.publish("news", text)
+        return text in Path("out").read_text()
+
+    monkeypatch.chdir(tmp_path)
+    command = sys.executable, "-m", "mpreg_cli", "subscribe", "news", "--api", url
+    with sync.Client() as client, open("out", "wb") as out:
+        monkeypatch.setenv("MPREG_TOKEN_FILE", "token")
+        rotate(ends := int(time.time()) + 12)
+        with subprocess.Popen(command, stdout=out) as follower:
+            try:
+                tools.until(lambda: arrives("before"), 12, "the stream is open")
+                rotate(ends + 600)
+                tools.until(lambda: time.time() > ends + 1 and arrives("after"), 30, "the stream goes on")
+                assert follower.poll() is None
+            finally:
+                follower.kill()
