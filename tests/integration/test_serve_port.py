@@ -3,6 +3,7 @@
 import os
 import signal
 import socket
+import struct
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -58,7 +59,7 @@ class Site:
         self.gateway.base_url = f"http://127.0.0.1:{gateway}"
         self.until(lambda: is_open(gateway) and self.gateway.get("/").is_success, 30, "its gateway finds the service")
 
-    def start(self, *options, program=(), port=0):
+    def start(self, *options, program=(), port=0, under=(), stdin=None):
         port = port or free_ports(1)[0]
         if not program:
             pytest.importorskip("gunicorn")
@@ -67,7 +68,9 @@ class Site:
         env = {**os.environ, "MPREG_HUBS": f"127.0.0.1:{self.hub.ports['routing_port']}", "HOME": str(self.folder)}
         log = self.folder / f"{port}.log"
         with log.open("w") as file:
-            wrapper = subprocess.Popen(command, cwd=self.folder, env=env, stderr=file, process_group=0)
+            wrapper = subprocess.Popen(
+                (*under, *command), stdin=stdin, cwd=self.folder, env=env, stderr=file, process_group=0
+            )
         wrapper.port, wrapper.log = port, log.read_text
         self.wrappers.append(wrapper)
         return wrapper
@@ -178,6 +181,52 @@ server.serve_forever()
     wrapper.terminate()
     assert wrapper.wait(20) == 137
     assert not is_open(wrapper.port)
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="needs SO_PASSCRED")
+def test_a_supervisor_hears_the_server_from_the_main_process_and_may_signal_twice(site, monkeypatch):
+    program = """
+import http.server, os, signal
+from mpreg_cli.program.systemd import notify
+notify("READY=1", "MAINPID=1", "STATUS=booted")
+signal.signal(signal.SIGWINCH, lambda *_: notify("WATCHDOG=1"))
+http.server.HTTPServer(("127.0.0.1", int(os.environ["PORT"])), http.server.SimpleHTTPRequestHandler).serve_forever()
+"""
+
+    def heard():
+        text, ancillary, _, _ = manager.recvmsg(4096, 256)
+        assert struct.unpack("3i", ancillary[0][2])[0] == wrapper.pid
+        return text.decode()
+
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
+        manager.bind("")
+        manager.settimeout(30)
+        monkeypatch.setenv("NOTIFY_SOCKET", f"@{manager.getsockname()[1:].decode()}")
+        wrapper = site.start(program=(sys.executable, "-c", program))
+        assert (heard(), heard(), len(site.instances())) == ("STATUS=booted", "READY=1", 1)
+        wrapper.send_signal(signal.SIGWINCH)
+        assert heard() == "WATCHDOG=1"
+        for number in (signal.SIGSTOP, signal.SIGINT, signal.SIGTERM, signal.SIGCONT):  # both arrive at once
+            wrapper.send_signal(number)
+        assert (heard(), wrapper.wait(30)) == ("STOPPING=1", 0)
+
+
+@pytest.mark.slow
+def test_a_socket_of_the_supervisor_reaches_the_server(site):
+    program = """
+import http.server, os, socket
+assert os.environ["LISTEN_PID"] == str(os.getpid())
+server = http.server.HTTPServer(("", 0), http.server.SimpleHTTPRequestHandler, bind_and_activate=False)
+server.socket = socket.socket(fileno=3)
+server.serve_forever()
+"""
+    supervisor = "sh", "-c", 'export LISTEN_FDS=1 LISTEN_PID=$$; exec "$@" 3<&0 </dev/null', "sh"
+    with socket.create_server(("127.0.0.1", free_ports(1)[0])) as listener:
+        port = listener.getsockname()[1]
+        site.serve(program=(sys.executable, "-c", program), port=port, under=supervisor, stdin=listener)
+    assert site.gateway.get("/app.py").text == APPLICATION
 
 
 @pytest.mark.slow

@@ -12,17 +12,34 @@ from anyio.abc import Process
 
 from mpreg_core import InvalidInputError
 
-WATCHDOG = 'read -r _; kill -s TERM -- "-$0"'
+WATCHDOG = 'trap "" HUP INT QUIT TERM USR1 USR2; read -r _; kill -s TERM -- "-$0"'
 """Terminates a process group when its input closes. The kernel closes that pipe even if the parent gets SIGKILL."""
 
 POLL_S = 0.1
+
+REPEAT_S = 0.4
+"""Stop signals within this time count as one. `uv run` forwards a signal that its group got too, SIGINT after 0.2 s."""
+
+FIRST_SOCKET = 3
+AS_LISTENER = "/bin/sh", "-c", 'export LISTEN_PID=$$; exec "$@"', "sh"
+
+
+def activated_sockets() -> range:
+    """Return the descriptors of the sockets that a supervisor has opened for the server: sd_listen_fds(3)."""
+    count = os.environ.get("LISTEN_FDS", "")
+    is_ours = count.isdecimal() and os.environ.get("LISTEN_PID") == str(os.getpid())
+    return range(FIRST_SOCKET, FIRST_SOCKET + (int(count) if is_ours else 0))
 
 
 @asynccontextmanager
 async def supervised(program: Sequence[str], env: Mapping[str, str]) -> AsyncIterator[Process]:
     """Run a program in its own session, out of the reach of Ctrl-C. At the end, terminate what is left of its group."""
+    sockets = activated_sockets()
+    command = (*AS_LISTENER, *program) if sockets else program
     try:
-        child = await anyio.open_process(program, stdin=None, stdout=None, stderr=None, env=env, start_new_session=True)
+        child = await anyio.open_process(
+            command, pass_fds=sockets, stdin=None, stdout=None, stderr=None, env=env, start_new_session=True
+        )
     except OSError as error:
         raise InvalidInputError(f"{program[0]} cannot be run: {error.strerror}") from None
     watchdog = "/bin/sh", "-c", WATCHDOG, str(child.pid)

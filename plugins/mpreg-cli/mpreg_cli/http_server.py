@@ -4,19 +4,20 @@ The order of a shutdown loses no request: deregister, wait until callers know it
 connections in its backlog, and only then send SIGTERM. The server itself finishes the requests that it has accepted.
 """
 
-import os
 import re
 import signal
 from collections.abc import AsyncIterator, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from ipaddress import ip_address
 
 import anyio
-from anyio.abc import Process
+from anyio.abc import Process, TaskGroup
 
-from mpreg_cli.child import end_group, send, supervised
+from mpreg_cli.child import REPEAT_S, activated_sockets, end_group, send, supervised
+from mpreg_cli.notify_relay import NotifyRelay
 from mpreg_cli.program.exits import DONE, say
+from mpreg_cli.program.systemd import notify
 from mpreg_cli.program.text import clean
 from mpreg_client import Client
 from mpreg_core import Cluster, Endpoint, ExistsError, HealthCheck, MpregError, NotFoundError
@@ -34,7 +35,17 @@ SLOW_START_S = 10.0
 
 LOOPBACK = ("127.0.0.1", "::1")
 STOPPING = (signal.SIGINT, signal.SIGTERM)
-FORWARDED = (signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2, signal.SIGTTIN, signal.SIGTTOU)
+FORWARDED = (
+    signal.SIGHUP,
+    signal.SIGQUIT,
+    signal.SIGUSR1,
+    signal.SIGUSR2,
+    signal.SIGTTIN,
+    signal.SIGTTOU,
+    signal.SIGWINCH,
+    signal.SIGALRM,
+    signal.SIGABRT,
+)
 
 
 def own_hosts(hubs: Sequence[str]) -> list[str]:
@@ -69,23 +80,26 @@ class HttpServer:
         self._refusal: MpregError | None = None
         self._serving = anyio.CancelScope()
         self._is_killed = False
+        self._repeats_until = 0.0  # until then, a stop signal is a copy of the first
 
     async def run(self) -> int:
         """Run the server until it exits, and return its exit code. If the hubs refuse it, stop it and raise that."""
         hosts = [self.host] if self.host else await anyio.to_thread.run_sync(own_hosts, self.hubs)
         addresses = [Endpoint(host, self.port) for host in hosts]
         for address in addresses:
-            if await _is_open(address):
+            if not activated_sockets() and await _is_open(address):
                 raise ExistsError(f"{address} is in use: stop that server, or choose another --port")
-        env = {"MPREG_HUBS": ",".join(self.hubs), **os.environ, "PORT": str(self.port)}
-        with anyio.open_signal_receiver(*STOPPING, *FORWARDED) as signals:
+        with anyio.open_signal_receiver(*STOPPING, *FORWARDED) as signals, closing(NotifyRelay()) as relay:
+            env = {"MPREG_HUBS": ",".join(self.hubs), **relay.env, "PORT": str(self.port)}
             async with supervised(self.program, env) as child:
                 async with anyio.create_task_group() as tasks:
-                    tasks.start_soon(self._handle_signals, signals, child)
-                    tasks.start_soon(self._serve, child, addresses)
+                    tasks.start_soon(self._handle_signals, signals, child, tasks)
+                    tasks.start_soon(relay.run, child.pid)
+                    tasks.start_soon(self._serve, child, addresses, relay)
                     code = await child.wait()
                     if self._serving.cancel_called:
                         await end_group(child)
+                        await anyio.sleep_until(self._repeats_until)
                     if self._is_killed:
                         code = -signal.SIGKILL
                     tasks.cancel_scope.cancel()
@@ -97,21 +111,27 @@ class HttpServer:
         say(f"mpreg: {clean(self.program[0])} {f'was killed by signal {-code}' if code < 0 else f'exited with {code}'}")
         return 128 - code if code < 0 else code
 
-    async def _handle_signals(self, signals: AsyncIterator[signal.Signals], child: Process) -> None:
+    async def _handle_signals(self, signals: AsyncIterator[signal.Signals], child: Process, tasks: TaskGroup) -> None:
         async for number in signals:
             if number in FORWARDED:
                 send(child, number)
-            elif self._serving.cancel_called:
+            elif not self._serving.cancel_called:
+                self._repeats_until = anyio.current_time() + REPEAT_S
+                self._serving.cancel()
+                notify("STOPPING=1")
+                tasks.start_soon(self._offer_kill)
+            elif anyio.current_time() >= self._repeats_until:
                 self._is_killed = True
                 send(child, signal.SIGKILL)
-            else:
-                say("draining; a second signal kills the server")
-                self._serving.cancel()
 
-    async def _serve(self, child: Process, addresses: Sequence[Endpoint]) -> None:
+    async def _offer_kill(self) -> None:
+        await anyio.sleep_until(self._repeats_until)
+        say("draining; a second signal kills the server")
+
+    async def _serve(self, child: Process, addresses: Sequence[Endpoint], relay: NotifyRelay) -> None:
         with self._serving:
             self._address = await self._until_ready(addresses)
-            await self._keep_registered(self._instance(self._address))
+            await self._keep_registered(self._instance(self._address), relay)
         if (address := self._address) is not None:
             await self._deregister()
             await anyio.sleep(PROPAGATION_S)
@@ -157,7 +177,7 @@ class HttpServer:
             checks=[check],
         )
 
-    async def _keep_registered(self, instance: Cluster) -> None:
+    async def _keep_registered(self, instance: Cluster, relay: NotifyRelay) -> None:
         """Register, send heartbeats, and report each change, until the hubs refuse for good."""
         registered, reported = None, ""
         while True:
@@ -165,6 +185,7 @@ class HttpServer:
                 registered = await (
                     self.client.heartbeat(instance.id) if registered else self.client.register(instance)
                 )
+                relay.ready()
                 state = _describe(registered)
             except MpregError as error:
                 if not (error.retryable or isinstance(error, NotFoundError)):

@@ -15,6 +15,7 @@ from mpreg_cli.http import reaching
 from mpreg_cli.options import API_URL, ApiOption, ServiceArgument, TokenOption, pairs
 from mpreg_cli.program.exits import DONE, NO, UNREACHABLE, fail, say
 from mpreg_cli.program.options import json_or_text
+from mpreg_cli.program.systemd import live, notify
 from mpreg_cli.program.text import clean
 
 if TYPE_CHECKING:
@@ -210,11 +211,11 @@ async def _serve_requests(
 ) -> None:
     import anyio
 
-    from mpreg_client import until_stopped
+    from mpreg_cli.child import REPEAT_S
+    from mpreg_client.runtime.signals import SIGNAL_POLL_S, noting_signals
 
     handler = partial(_run, program, answers_bytes, anyio.CapacityLimiter(RUNNING_MAX))
     await client.serve(service, handler, concurrency=RUNNING_MAX, tags=tags)
-    say(f"serving {service} at {client.hub}; Ctrl-C to stop")
     refusals: list[MpregError] = []
     async with anyio.create_task_group() as tasks:
 
@@ -223,7 +224,14 @@ async def _serve_requests(
             tasks.cancel_scope.cancel()
 
         tasks.start_soon(watch)
-        await until_stopped()
+        tasks.start_soon(live)
+        with noting_signals() as received:
+            say(f"serving {service} at {client.hub}; Ctrl-C to stop")
+            notify("READY=1")
+            while not received:
+                await anyio.sleep(SIGNAL_POLL_S)
+            notify("STOPPING=1")
+            await anyio.sleep(REPEAT_S)
         tasks.cancel_scope.cancel()
     if refusals:
         raise refusals[0]
