@@ -17,6 +17,7 @@ from typing import Any, NoReturn
 
 from msgspec import msgpack
 
+from mpreg_recorder.descriptors import close_all_but
 from mpreg_recorder.seccomp import WRITES, refuse_all_but_reading
 
 READS = frozenset(("os.listdir", "os.scandir", "os.walk", "os.fwalk", "os.getxattr", "os.listxattr"))
@@ -89,8 +90,7 @@ def _confine(sending: int) -> None:
     nothing = os.open(os.devnull, os.O_RDWR)
     for standard in range(3):
         os.dup2(nothing, standard)
-    os.closerange(3, sending)
-    os.closerange(sending + 1, os.sysconf("SC_OPEN_MAX"))
+    close_all_but(sending)
     if not refuse_all_but_reading():
         sys.stderr.write(WEAK)
     sys.addaudithook(_hook)

@@ -22,6 +22,7 @@ from types import MappingProxyType
 from typing import Any
 
 from mpreg_core.sockets.forks import fork_undetached
+from mpreg_recorder.descriptors import close_all_but
 from mpreg_recorder.serialization import Freezer
 
 CHILD_S = 120
@@ -32,9 +33,6 @@ CLOSE_S = 0.5
 
 DEPTH_MAX = 50_000
 """Maximum nesting depth of a node's objects."""
-
-FIRST_FILE = 3
-"""The first file descriptor after standard input, output and error."""
 
 
 class Snapshot:
@@ -97,14 +95,6 @@ class Snapshot:
                 os.waitpid(self._child, 0)
 
 
-def _close_all_but(*kept: int) -> None:
-    begin = FIRST_FILE
-    for end in (*sorted(kept), os.sysconf("SC_OPEN_MAX")):
-        if end >= begin:
-            os.closerange(begin, end)
-            begin = end + 1
-
-
 def _write(node: object, more: Mapping[str, Any], file: int, to_parent: int) -> None:
     """In the child: write the node, and end. The parent waits until `to_parent` is closed."""
     code = 1
@@ -112,7 +102,7 @@ def _write(node: object, more: Mapping[str, Any], file: int, to_parent: int) -> 
         gc.disable()
         signal.signal(signal.SIGALRM, signal.SIG_DFL)
         signal.alarm(CHILD_S)
-        _close_all_but(file, to_parent)
+        close_all_but(file, to_parent)
         os.close(to_parent)
         sys.setrecursionlimit(DEPTH_MAX)
         for name, value in more.items():
