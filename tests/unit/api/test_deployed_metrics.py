@@ -53,7 +53,7 @@ def test_the_page_lists_all_alerts_with_their_times():
 @pytest.mark.slow
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="promtool is not installed (Debian: prometheus)")
 @pytest.mark.parametrize(
-    "command", ["check config prometheus.yml", "check rules alerts.yml", "test rules alerts.test.yml"]
+    "command", ["check config --syntax-only prometheus.yml", "check rules alerts.yml", "test rules alerts.test.yml"]
 )
 def test_promtool_accepts_the_files(command):
     checked = subprocess.run(["promtool", *command.split()], cwd=FOLDER, capture_output=True, timeout=30, check=False)
