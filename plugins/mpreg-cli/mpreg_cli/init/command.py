@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from mpreg_cli.ca_defaults import CA_CERT, CA_KEY, CERT_DAYS
+from mpreg_cli.ca_defaults import CA_KEY, CERT_DAYS
 from mpreg_cli.program.exits import fail, say
 from mpreg_cli.program.files import read_record
 
@@ -23,33 +23,39 @@ def command(
 
     FILE lists three regions or more: `regions: {us: [10.0.1.1], eu: [10.0.2.1], ap: [10.0.3.1]}`. The hosts of a region
     become its global hub, its regional hub, a standby (with four hosts or more), and local hubs. To add a host, list it
-    and run this again. Nothing is overwritten.
+    and run this again. Nothing is overwritten. The directory `operator` gets an environment file for commands and
+    clients, and a configuration for Prometheus.
 
     Example: mpreg init hosts.yaml --out federation
     """
     from mpreg_core import ConfigError
 
     try:
-        added = _write(file, out)
+        added, has_operator_files = _write(file, out)
     except ConfigError as error:
         fail(str(error))
     except OSError as error:
         fail(f"cannot write to {out}: {error.filename2 or error.filename or out}: {(error.strerror or '').lower()}")
     if added:
         _print_steps(added, out)
+    elif has_operator_files:
+        _print_operator_steps(out)
     else:
         say(f"nothing to add: each host of {file} has its directory in {out}")
 
 
-def _write(file: str, out: Path) -> list["Machine"]:
-    """Write what is missing in `out`, and return the new machines."""
+def _write(file: str, out: Path) -> tuple[list["Machine"], bool]:
+    """Write what is missing in `out`. Return the new machines, and whether the operator has new files."""
     from mpreg_cli.init import output
     from mpreg_cli.init.inventory import DAY_S, Inventory, check_inventory
     from mpreg_cli.init.layout import assign, check_written, configuration
+    from mpreg_cli.init.operator import write_operator
     from mpreg_cli.issuance import signing_authority
 
     written, ca = output.read_machines(out), out / output.CA
-    inventory = read_record(file, Inventory, lambda it: list(check_inventory(it)) or check_written(it, written))
+    inventory = read_record(
+        file, Inventory, lambda it: list(check_inventory(it, is_new=not ca.exists())) or check_written(it, written)
+    )
     if not written and not ca.exists():
         output.write_ca(out, inventory.federation)
     if not (ca / CA_KEY).exists():
@@ -63,25 +69,31 @@ def _write(file: str, out: Path) -> list["Machine"]:
     for machine in added:
         config = configuration(machine, [*written, *added], inventory)
         output.write_machine(out, authority, machine, config | {"security": security}, days)
-    return added
+    hubs = [it.host for it in (*written, *added) if it.role == "global"]
+    return added, write_operator(out, ca, authority, hubs or [it.host for it in written])
+
+
+def _print_operator_steps(out: Path) -> None:
+    from mpreg_cli.init.operator import ENV, OPERATOR, PROMETHEUS
+
+    directory = quote(str(out / OPERATOR))
+    print(f"""Check and monitor the running federation:
+
+  . {directory}/{ENV}
+  mpreg doctor
+  prometheus --config.file {directory}/{PROMETHEUS}""")
 
 
 def _print_steps(added: Sequence["Machine"], out: Path) -> None:
-    from mpreg_cli.init.output import CA, CERT, CONFIG, SECRETS
-    from mpreg_core import Endpoint
-    from mpreg_node.config.model import Peer
+    from mpreg_cli.init.output import CA, CERT, CONFIG
 
     root, width = quote(str(out)), max(len(it.host) for it in added)
     print("Copy each directory to its host, to any path. Start the nodes there, in any order:\n")
     for machine in added:
         print(f"  {machine.host:{width}}  mpreg run --config {root}/{machine.id}/{CONFIG}")
+    print()
+    _print_operator_steps(out)
     print(f"""
-Then check the federation:
-
-  export MPREG_API={quote(f"https://{Endpoint(added[0].host, Peer().listen_port)}")}
-  export MPREG_TOKEN=$(mpreg token issue --role admin --config {root}/{CA}/{SECRETS})
-  SSL_CERT_FILE={root}/{CA}/{CA_CERT} mpreg doctor
-
 Keep {root} secret, and keep it for adding hosts. Within {CERT_DAYS} days, renew the certificates and copy them:
 
   mpreg tls cert renew {root}/*/{CERT} --dir {root}/{CA}""")

@@ -2,12 +2,13 @@
 
 import errno
 import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
 import yaml
 
-from mpreg_cli.init import output
+from mpreg_cli.init import operator, output
 from mpreg_node import load_config
 
 THREE = "regions:\n  us: [10.0.1.1]\n  eu: [10.0.2.1]\n  ap: [10.0.3.1]\n"
@@ -68,7 +69,7 @@ def test_only_the_owner_reads_secrets_and_none_is_printed(init):
     printed, security = init(THREE).output, config_of("us-global").security
     secrets = ("PRIVATE KEY", security.gossip_keys[0], security.authentication.secret_key)
     holders = [name for name, data in files().items() if any(secret.encode() in data for secret in secrets)]
-    assert [(OUT / name).stat().st_mode & 0o777 for name in holders] == [0o600] * 8
+    assert [(OUT / name).stat().st_mode & 0o777 for name in holders] == [0o600] * 10
     assert not any(secret in printed for secret in secrets)
 
 
@@ -136,6 +137,8 @@ def test_a_region_that_looks_like_a_number_or_a_boolean_keeps_its_name(init, nam
         ("eu:", "../eu:", "3: regions.../eu: expected a name"),
         ("10.0.2.1", "{host: a, zone: b c}", "3: regions.eu[0].zone: expected a name"),
         ("10.0.2.1", "{host: a, zon: b}", "3: regions.eu[0].zon: unknown key"),
+        ("regions", "federation: a.\nregions", "1: federation: expected a name without '..' or a final '.'"),
+        ("regions", "federation: a..b\nregions", "1: federation: expected a name without '..' or a final '.'"),
         ("regions", "dns_allow: [10.0.0.1/8]\nregions", "1: dns_allow[0]: expected a network"),
         *(
             ("10.0.2.1", host, "3: regions.eu[0]: expected one machine's name or IP address")
@@ -165,6 +168,37 @@ def test_a_list_that_contradicts_the_first_run_changes_nothing(init, old, new, e
     before, refused = files(), init(THREE.replace(old, new) + "  sa: [10.0.4.1]")
     assert f"hosts.yaml:{error}" in refused.stderr
     assert (refused.exit_code, files()) == (1, before)
+
+
+@pytest.mark.slow
+def test_a_federation_with_a_name_that_go_refuses_still_gets_hosts(init):
+    output.write_ca(OUT, "a.")
+    assert init(THREE + "federation: a.").exit_code == 0
+
+
+@pytest.mark.slow
+def test_the_operator_gets_missing_files_and_is_told_of_outdated_ones(init):
+    init(THREE)
+    shutil.rmtree(OUT / "operator")
+    assert ". federation/operator/env" in init(THREE).stdout
+    assert "kept" not in init(THREE).stderr
+    assert "kept federation/operator/prometheus.yml" in init(THREE + "  sa: [10.0.4.1]").stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("shell", "place"), [("sh", "federation/operator"), ("bash", "it's moved")])
+def test_the_environment_file_has_absolute_paths(init, shell, place):
+    init(THREE)
+    directory = (OUT / "operator").rename(place).resolve()
+    script = 'MPREG_TOKEN=old; . "../$1/env"; echo "$MPREG_KEY_FILE${MPREG_TOKEN:-}"'
+    printed = subprocess.check_output([shell, "-euc", script, shell, place], cwd=OUT, text=True)
+    assert printed == f"{directory}/admin.key\n"
+
+
+def test_the_shipped_prometheus_configuration_is_that_of_init():
+    shipped = Path(__file__).parents[4] / "contrib/deploy/prometheus/prometheus.yml"
+    assert shipped.read_text().endswith(operator._prometheus(["us-global", "eu-global", "ap-global"]))
+    assert shipped.with_name("alerts.yml").read_text() == Path(operator.__file__).with_name("alerts.yml").read_text()
 
 
 def test_a_missing_ca_is_not_replaced(init):
