@@ -8,7 +8,7 @@ from pathlib import Path
 from mpreg_cli.authority import load_authority, write
 from mpreg_cli.ca_defaults import CA_CERT, CA_KEY, ISSUER
 from mpreg_cli.program.exits import fail, say
-from mpreg_cli.revocation import note, write_revoked
+from mpreg_cli.revocation import note, rewrite_revoked, write_revoked
 from mpreg_core import ConfigError
 from mpreg_core.durable_files import OWNER_ONLY, creating, replacing
 from mpreg_node.security.authority import (
@@ -31,16 +31,19 @@ def write_authority(directory: Path, federation: str, days: int) -> None:
 
 
 def ensure_issuer(directory: Path) -> Path:
-    """Return the file with the hubs' intermediate CA and its key, and create it if it is missing. Raises `OSError`."""
+    """Return the file with the hubs' intermediate CA and its key, and create it if it is missing.
+
+    The root's certificate and its CRL then change to allow for it. Raises `ConfigError` and `OSError`.
+    """
     if not (directory / ISSUER).exists():
         root = signing_authority(directory, 0)
         if (certificate := allowing_intermediate(root)) != root.certificate:
             with replacing(directory / CA_CERT) as file:
                 file.write(certificate_pem(certificate))
-            say(f"{directory / CA_CERT} now allows an intermediate CA: give it to Go programs such as Prometheus")
         issuer = create_intermediate(root, datetime.now(UTC))
         with creating(directory / ISSUER, OWNER_ONLY) as file:
             file.write(certificate_pem(issuer.certificate) + key_pem(issuer.key))
+        rewrite_revoked(root, directory, datetime.now(UTC))
     return directory / ISSUER
 
 

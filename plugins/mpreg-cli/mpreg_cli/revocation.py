@@ -8,7 +8,8 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
-from mpreg_cli.authority import read_pem
+from mpreg_cli.authority import load_authority, read_pem
+from mpreg_cli.ca_defaults import ISSUER
 from mpreg_core import ConfigError
 from mpreg_core.durable_files import appending, replacing
 from mpreg_core.text_files import PEM_BYTES_MAX, read_text_file
@@ -77,7 +78,24 @@ def _read(crl_file: Path) -> x509.CertificateRevocationList:
 
 
 def write_revoked(authority: Authority, directory: Path, entries: list[x509.RevokedCertificate], now: datetime) -> None:
-    """Write the CRL. It expires with the CA, so that a stale copy does not reject valid certificates."""
+    """Write the CRL. It expires with the CA, so that a stale copy does not reject valid certificates.
+
+    An empty list of the hubs' intermediate CA follows it, because OpenSSL demands one of a certificate's direct issuer.
+    """
+    lists = [_crl_pem(authority, entries, now)]
+    if (file := directory / ISSUER).exists():
+        lists.append(_crl_pem(load_authority(file, file), [], now))
+    with replacing(directory / REVOKED) as opened:
+        opened.writelines(lists)
+
+
+def rewrite_revoked(authority: Authority, directory: Path, now: datetime) -> None:
+    """Write the CRL again with the same entries. Raises `ConfigError`, `OSError`."""
+    crl_file = directory / REVOKED
+    write_revoked(authority, directory, list(_read(crl_file)) if crl_file.exists() else [], now)
+
+
+def _crl_pem(authority: Authority, entries: list[x509.RevokedCertificate], now: datetime) -> bytes:
     issuer = authority.certificate
     identifier = issuer.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
     builder = (
@@ -88,5 +106,4 @@ def write_revoked(authority: Authority, directory: Path, entries: list[x509.Revo
         .add_extension(x509.CRLNumber(int(now.timestamp() * 1000)), critical=False)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(identifier), critical=False)
     )
-    with replacing(directory / REVOKED) as file:
-        file.write(builder.sign(authority.key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
+    return builder.sign(authority.key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)

@@ -149,17 +149,38 @@ def enable_renewal(
 
     Example: mpreg security enable-renewal --dir federation/ca
     """
-    from mpreg_cli.issuance import ensure_issuer
 
     def send(node: NodeHttp) -> Answer:
         _require_privacy(node)
-        try:
-            pem = ensure_issuer(directory).read_text(errors="replace")
-        except OSError as error:
-            fail(f"cannot use {error.filename or directory}: {(error.strerror or '').lower()}")
-        return _call(node, "PUT", "/issuer", {"pem": pem})
+        return _call(node, "PUT", "/issuer", {"pem": _read_issuer(directory)})
 
     _report(send, Asked(api, token, output))
+
+
+def _read_issuer(directory: Path) -> str:
+    """If the intermediate CA is new, update the copies of the CA's files that `mpreg init` gave the operator."""
+    from mpreg_cli.ca_defaults import CA_CERT
+    from mpreg_cli.init.operator import OPERATOR
+    from mpreg_cli.issuance import ensure_issuer
+    from mpreg_cli.revocation import REVOKED
+    from mpreg_core import ConfigError
+    from mpreg_core.durable_files import replacing
+
+    readers = {directory / CA_CERT: "Go programs such as Prometheus", directory / REVOKED: "clients with a crl_file"}
+    try:
+        before = {file: file.read_bytes() for file in readers if file.exists()}
+        pem = ensure_issuer(directory).read_text(errors="replace")
+        for file, old in before.items():
+            if (new := file.read_bytes()) != old:
+                say(f"{file} has changed for the intermediate CA: give it to {readers[file]}")
+                if (copy := directory.resolve().parent / OPERATOR / file.name).exists() and copy.read_bytes() == old:
+                    with replacing(copy) as opened:
+                        opened.write(new)
+    except ConfigError as error:
+        fail(str(error))
+    except OSError as error:
+        fail(f"cannot use {error.filename or directory}: {(error.strerror or '').lower()}")
+    return pem
 
 
 def _read_roles(file: str) -> object:

@@ -10,12 +10,13 @@ from functools import partial
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
 from real_nodes import lasting_ports, port_of, until
 
 from mpreg_cli.authority import renew, write
 from mpreg_cli.issuance import ensure_issuer, signing_authority, write_authority
 from mpreg_cli.keys import new_key
-from mpreg_cli.revocation import check_good, note, revoke
+from mpreg_cli.revocation import check_good, note, revoke, write_revoked
 from mpreg_client import Client, tls_context
 from mpreg_client.wire.services import SECURITY_TUNNEL
 from mpreg_core import (
@@ -36,7 +37,7 @@ from mpreg_node import certificates_of, tokens_of
 from mpreg_node.api.security import changes, service
 from mpreg_node.api.security.messages import Renew
 from mpreg_node.config.model import AuthorizationSection, RoleSection
-from mpreg_node.security.authority import certificate_pem, issue, lifetime_days
+from mpreg_node.security.authority import Authority, certificate_pem, issue, lifetime_days
 from mpreg_node.security.keyring import fingerprint
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.timeout(90)]
@@ -229,7 +230,12 @@ async def test_no_secret_passes_through_a_kernel_or_into_a_journal_or_a_log(tree
     assert not [it for it in (*secrets, issuer_key) if it.encode() in rest or base64.b64decode(it) in rest]
 
 
-async def test_a_renewal_keeps_name_key_and_lifetime_and_the_offline_ca_still_controls_it(tree):
+@pytest.mark.parametrize("client_has_cryptography", [True, False])
+async def test_a_renewal_keeps_name_key_and_lifetime_and_the_offline_ca_still_controls_it(
+    tree, monkeypatch, client_has_cryptography
+):
+    if not client_has_cryptography:
+        monkeypatch.setattr("mpreg_client.connection.revocation.find_spec", lambda _: None)
     (before,) = tree.chain("l")
     with (tree.folder / "l.pem").open("ab") as both:
         both.write((tree.folder / "l.key").read_bytes())
@@ -304,6 +310,18 @@ async def test_a_client_is_admitted_again_with_a_certificate_from_after_its_revo
             await connect(old).__aenter__()
         async with connect(tree.certify("new", client_uri("mpreg", "bill", "operator"))) as client:
             assert (await client.request("mpreg.echo", 1)).payload == 1
+
+
+async def test_a_client_refuses_a_revocation_list_that_another_key_has_signed(tree):
+    async with tree:
+        await tree.start("g")
+        (forged := tree.folder / "forged").mkdir()
+        write_revoked(
+            Authority(tree.ca.certificate, ec.generate_private_key(ec.SECP256R1())), forged, [], datetime.now(UTC)
+        )
+        tls = tls_context(str(tree.folder / "ca.pem"), crl_file=str(forged / "revoked.pem"))
+        with pytest.raises(MpregError, match="signature failure"):
+            await Client(port_of(tree.hubs["g"]), token=tree.token(), tls=tls, connect_timeout=1).__aenter__()
 
 
 async def test_a_change_that_would_do_harm_is_refused(tree):

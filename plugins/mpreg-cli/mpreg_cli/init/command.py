@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from mpreg_cli.ca_defaults import CA_KEY, CERT_DAYS
+from mpreg_cli.ca_defaults import CA_KEY, ISSUER
 from mpreg_cli.program.exits import fail, say
 from mpreg_cli.program.files import read_record
 
@@ -85,7 +85,7 @@ def _print_operator_steps(out: Path) -> None:
 
 
 def _print_steps(added: Sequence["Machine"], out: Path) -> None:
-    from mpreg_cli.init.output import CA, CERT, CONFIG
+    from mpreg_cli.init.output import CA, CONFIG
 
     root, width = quote(str(out)), max(len(it.host) for it in added)
     print("Copy each directory to its host, to any path. Start the nodes there, in any order:\n")
@@ -93,7 +93,8 @@ def _print_steps(added: Sequence["Machine"], out: Path) -> None:
         print(f"  {machine.host:{width}}  mpreg run --config {root}/{machine.id}/{CONFIG}")
     print()
     _print_operator_steps(out)
-    print(f"""
-Keep {root} secret, and keep it for adding hosts. Within {CERT_DAYS} days, renew the certificates and copy them:
-
-  mpreg tls cert renew {root}/*/{CERT} --dir {root}/{CA}""")
+    print(f"\nKeep {root} secret. No node needs {root}/{CA}/{CA_KEY}, so keep that offline.")
+    if (out / CA / ISSUER).exists():
+        print("The nodes renew their certificates and take backups. To add a host later, run `mpreg invite`.")
+    else:
+        print(f"To have the nodes renew their certificates, run: mpreg security enable-renewal --dir {root}/{CA}")

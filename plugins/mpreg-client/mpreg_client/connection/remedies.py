@@ -4,7 +4,7 @@ import ssl
 from contextlib import suppress
 from datetime import UTC, datetime
 
-from mpreg_client.connection.revocation import CRL_EXPIRED, NO_CRL, REVOKED
+from mpreg_client.connection.revocation import CRL_EXPIRED, CRL_INVALID, NO_CRL, REVOKED
 from mpreg_client.connection.x509 import parse_certificate, read_blocks
 from mpreg_core.sockets import reason_of
 
@@ -22,7 +22,9 @@ _OTHER_HOST = "connect by a name in the node's certificate, or add this one with
 
 _BY_CODE = {
     **dict.fromkeys((2, 7, 18, 19, 20, 21), _OTHER_CA),
-    **dict.fromkeys((NO_CRL, CRL_EXPIRED), "put the current list of the node's CA into MPREG_CRL_FILE or crl_file"),
+    **dict.fromkeys(
+        (NO_CRL, CRL_INVALID, CRL_EXPIRED), "put the current list of the node's CA into MPREG_CRL_FILE or crl_file"
+    ),
     **dict.fromkeys((62, 64), _OTHER_HOST),
     9: CHECK_CLOCKS,
     10: "renew the node's certificate, as with `mpreg tls cert renew`; if it is valid, check its CA's and this clock",

@@ -1,18 +1,21 @@
 """Checks a server's chain against revocation lists, at the end of each TLS handshake.
 
 OpenSSL's own check demands a list of the CA that signed the server's certificate. An intermediate CA may publish none.
-Here, the list of any CA in the chain is enough, and each certificate of the chain is checked.
+Here, the list of any CA in the chain is enough, and each certificate of the chain is checked. Without the package
+`cryptography`, only OpenSSL can verify a list's signature, so its check applies too.
 """
 
 import ssl
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
+from importlib.util import find_spec
 from typing import cast
 
+from mpreg_client.connection.lineage import stated_lineage
 from mpreg_client.connection.x509 import RevocationList, parse_certificate, parse_revocation_list, read_blocks
 from mpreg_core.sockets import certificate_of, check_pem_sizes
 
-UNSPECIFIED, NO_CRL, CRL_EXPIRED, REVOKED = 1, 3, 12, 23
+UNSPECIFIED, NO_CRL, CRL_INVALID, CRL_EXPIRED, REVOKED = 1, 3, 8, 12, 23
 """Codes of OpenSSL's X509_verify_cert(3)."""
 
 
@@ -23,12 +26,18 @@ def refuse_revoked(context: ssl.SSLContext, crl_file: str) -> None:
     """
     check_pem_sizes(crl_file)
     context.load_verify_locations(crl_file)  # OpenSSL checks the syntax
-    lists = [parse_revocation_list(it) for it in read_blocks(crl_file, "X509 CRL")]
+    lists = {it: parse_revocation_list(it) for it in read_blocks(crl_file, "X509 CRL")}
+    if not (can_verify := find_spec("cryptography") is not None):
+        context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
     authorities = frozenset(context.get_ca_certs(binary_form=True))
 
     def check(secured: ssl.SSLSocket | ssl.SSLObject) -> None:
-        chain = cast("Sequence[bytes]", (certificate_of(secured) or {}).get("chain", ()))
-        _check_chain(chain, lists, needs_list=not chain or chain[-1] in authorities)
+        certificate = certificate_of(secured) or {}
+        chain = cast("Sequence[bytes]", certificate.get("chain", ()))
+        _check_chain(chain, lists, needs_list=not chain or chain[-1] in authorities, verifies=can_verify)
+        lineage = stated_lineage(certificate)
+        if lineage is not None and any(lineage.serial in crl.serials for crl in lists.values()):
+            raise _refusal(REVOKED, "certificate revoked")
 
     class CheckedSocket(ssl.SSLSocket):
         def do_handshake(self, block: bool = False) -> None:
@@ -43,19 +52,40 @@ def refuse_revoked(context: ssl.SSLContext, crl_file: str) -> None:
     context.sslsocket_class, context.sslobject_class = CheckedSocket, CheckedObject
 
 
-def _check_chain(chain: Sequence[bytes], lists: Sequence[RevocationList], *, needs_list: bool) -> None:
+def _check_chain(
+    chain: Sequence[bytes], lists: Mapping[bytes, RevocationList], *, needs_list: bool, verifies: bool
+) -> None:
     try:
         certificates = [parse_certificate(der) for der in chain[:-1] or chain]  # the last is the trust anchor
     except ValueError as error:
         raise _refusal(UNSPECIFIED, str(error)) from None
-    covered = {it: found for it in certificates if (found := [crl for crl in lists if crl.issuer.matches(it.issuer)])}
+    covered = {
+        it: found for it in certificates if (found := [crl for crl in lists.values() if crl.issuer.matches(it.issuer)])
+    }
     if needs_list and not covered:
         raise _refusal(NO_CRL, "unable to get certificate CRL")
+    for der, crl in lists.items() if verifies else ():
+        if any(crl in found for found in covered.values()) and not _is_signed(der, chain):
+            raise _refusal(CRL_INVALID, "CRL signature failure, or it is not yet valid")
     for certificate, of_issuer in covered.items():
         if any(certificate.serial in crl.serials for crl in of_issuer):
             raise _refusal(REVOKED, "certificate revoked")
         if all(crl.ends is not None and crl.ends < datetime.now(UTC) for crl in of_issuer):
             raise _refusal(CRL_EXPIRED, "CRL has expired")
+
+
+def _is_signed(crl: bytes, chain: Sequence[bytes]) -> bool:
+    """True if a CA of the chain has signed a list, and not for a later time."""
+    from cryptography import x509
+
+    try:
+        parsed, keys = (
+            x509.load_der_x509_crl(crl),
+            (x509.load_der_x509_certificate(it).public_key() for it in chain[1:] or chain),
+        )
+        return parsed.last_update_utc <= datetime.now(UTC) and any(map(parsed.is_signature_valid, keys))  # type: ignore[arg-type]
+    except (ValueError, TypeError, x509.InvalidVersion):
+        return False
 
 
 def _refusal(code: int, message: str) -> ssl.SSLCertVerificationError:

@@ -1,4 +1,4 @@
-"""Reads a few fields of certificates and revocation lists (RFC 5280), because a client lacks `cryptography`.
+"""Reads a few fields of certificates and revocation lists (RFC 5280), because a client may lack `cryptography`.
 
 It gets only what OpenSSL has accepted before, and verifies no signature. Functions raise `ValueError`.
 """
@@ -32,7 +32,7 @@ class Certificate(NamedTuple):
     """A certificate's CA, serial number and validity period."""
 
     issuer: Issuer
-    serial: bytes
+    serial: int
     begins: datetime
     ends: datetime
 
@@ -41,7 +41,7 @@ class RevocationList(NamedTuple):
     """The serial numbers that a CA has revoked. `ends` is the list's `nextUpdate`."""
 
     issuer: Issuer
-    serials: frozenset[bytes]
+    serials: frozenset[int]
     ends: datetime | None
 
 
@@ -55,7 +55,7 @@ def parse_certificate(der: bytes) -> Certificate:
     """RFC 5280, section 4.1."""
     (_, serial), _, (_, name), (_, validity), *rest = _signed_fields(der, VERSION)
     begins, ends = (_time(*it) for it in _elements(validity))
-    return Certificate(_issuer(name, dict(rest).get(EXTENSIONS, b"")), serial, begins, ends)
+    return Certificate(_issuer(name, dict(rest).get(EXTENSIONS, b"")), int.from_bytes(serial), begins, ends)
 
 
 def parse_revocation_list(der: bytes) -> RevocationList:
@@ -63,7 +63,7 @@ def parse_revocation_list(der: bytes) -> RevocationList:
     _, (_, name), _, *rest = _signed_fields(der, INTEGER)
     optional = dict(rest)
     ends = next((_time(tag, text) for tag, text in rest if tag in (UTC_TIME, GENERALIZED_TIME)), None)
-    serials = frozenset(map(_first, _contents(optional.get(SEQUENCE, b""))))
+    serials = frozenset(int.from_bytes(_first(it)) for it in _contents(optional.get(SEQUENCE, b"")))
     return RevocationList(_issuer(name, optional.get(CRL_EXTENSIONS, b"")), serials, ends)
 
 

@@ -23,16 +23,17 @@ _PEM = re.compile(r"-----BEGIN X509 CRL-----.+?-----END X509 CRL-----", re.DOTAL
 class RevokedCertificates:
     """The certificates in `crl_file`: PEM lists of several CAs, or one DER list. Raises `ConfigError`.
 
-    The CA of each list must be in `ca_file`, or among the intermediate CAs in `cert_file`.
+    The CA of each list must be in `ca_file`, or among the intermediate CAs in `cert_file`. An empty list may also
+    be of an unknown CA with the name of a known one, as that of the hubs' intermediate CA is.
     """
 
     def __init__(self, crl_file: str, ca_file: str, cert_file: str) -> None:
         try:
             authorities = [*_certificates(ca_file), *_certificates(cert_file)[1:]]
             lists = _lists(crl_file)
+            signed = [each for each in lists if _is_signed(each, authorities)]
             for each in lists:
-                signers = [ca.public_key() for ca in authorities if ca.subject == each.issuer]
-                if not any(each.is_signature_valid(key) for key in signers):  # type: ignore[arg-type]
+                if each not in signed and (len(each) or all(each.issuer != other.issuer for other in signed)):
                     issuer = each.issuer.rfc4514_string()
                     raise ValueError(f"no CA in {ca_file} has signed it; add the certificate of {issuer} there")
         except (OSError, ValueError) as error:
@@ -76,6 +77,11 @@ class RevokedCertificates:
 def _issuer_and_serial(der: bytes) -> tuple[x509.Name, int]:
     certificate = x509.load_der_x509_certificate(der)
     return certificate.issuer, certificate.serial_number
+
+
+def _is_signed(crl: x509.CertificateRevocationList, authorities: Sequence[x509.Certificate]) -> bool:
+    signers = [ca.public_key() for ca in authorities if ca.subject == crl.issuer]
+    return any(crl.is_signature_valid(key) for key in signers)  # type: ignore[arg-type]
 
 
 def _has_issued(ca: x509.Certificate, certificate: x509.Certificate) -> bool:

@@ -69,7 +69,7 @@ def test_only_the_owner_reads_secrets_and_none_is_printed(init):
     printed, security = init(THREE).output, config_of("us-global").security
     secrets = ("PRIVATE KEY", security.gossip_keys[0], security.authentication.secret_key)
     holders = [name for name, data in files().items() if any(secret.encode() in data for secret in secrets)]
-    assert [(OUT / name).stat().st_mode & 0o777 for name in holders] == [0o600] * 10
+    assert [(OUT / name).stat().st_mode & 0o777 for name in holders] == [0o600] * 14
     assert not any(secret in printed for secret in secrets)
 
 
