@@ -39,7 +39,7 @@ Count = Annotated[int, Meta(ge=1, le=1_000_000)]
 Host = Annotated[str, Meta(min_length=1, max_length=253, pattern=r"^[^\s/@]+$", description="a host name or address")]
 File = Annotated[str, Meta(min_length=1, max_length=4096, description="a path")]
 Secret = Annotated[str, Meta(min_length=1, description="a non-empty string", extra=SECRET)]
-Revocation = Annotated[str, Meta(pattern=r"^(jti|sub) [\s\S]", description="`jti ID` or `sub NAME`")]
+Revocation = Annotated[str, Meta(pattern=r"^(jti|sub)\x20[\s\S]", description="`jti ID` or `sub NAME`")]
 Options: TypeAlias = Mapping[str, object]
 
 
