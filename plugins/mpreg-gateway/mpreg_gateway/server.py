@@ -125,7 +125,7 @@ class Server:
         for client, scope in self._clients.items():
             try:
                 if client.permit is not None and not scope.cancel_called:
-                    if authentication.is_revoked(client.permit.access.identity):
+                    if client in self._busy and authentication.is_revoked(client.permit.access.identity):
                         raise RefusalError("unauthenticated", "the token was revoked")
                     client.permit.renew()
             except RefusalError as refusal:
