@@ -16,6 +16,9 @@ from mpreg_core.names import TIERS, is_id
 
 SCHEME = "spiffe"
 
+CERTIFICATE_EXPIRED = "its certificate has expired"
+"""The `detail` with which a transport reports a peer whose certificate has expired."""
+
 
 def node_uri(federation: str, node: str, tier: str = "") -> str:
     """The URI that names a node in its certificate. Without `tier`, the certificate is good for all tiers."""

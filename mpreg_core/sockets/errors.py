@@ -6,6 +6,7 @@ import socket
 import ssl
 from typing import Literal, TypeAlias
 
+from mpreg_core.api.identity import CERTIFICATE_EXPIRED
 from mpreg_core.errors import ForbiddenError
 
 Evidence: TypeAlias = Literal["refused", "reset", "unreachable"]
@@ -15,7 +16,7 @@ UNREACHABLE = frozenset((errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EHOSTDOWN,
 
 _CERTIFICATE_TROUBLE = {
     9: "its certificate is not valid yet",
-    10: "its certificate has expired",
+    10: CERTIFICATE_EXPIRED,
     23: "its certificate was revoked",
     **dict.fromkeys((2, 7, 18, 19, 20, 21), "another authority or key signed its certificate"),
 }

@@ -4,7 +4,8 @@ import pytest
 from diagnosis import health_of
 
 from mpreg_core.contracts.members import Address
-from mpreg_node.features.operations.advice import advise, findings_of
+from mpreg_node.features.operations.advice import advise
+from mpreg_node.features.operations.failed_checks import Evidence, Undecided, findings_of
 from mpreg_testkit.sim.world import PORTS
 
 HUBS = ("g1", "g2", "g3")
@@ -128,5 +129,7 @@ def test_the_advice_for_hubs_that_wait_for_others_is_to_start_those(fleet):
     fed.world.network.names["hubs"] = HUBS
     started(fed, HUBS[:2], bootstrap_expect=3).world.run(5)
     why = fed.world.nodes["g1"].core.state.stacks["global"].undecided()
-    (found,) = findings_of(health_of(fed.world, "g1"), "g1", 0, {"global": (why, True)})
+    (found,) = findings_of(
+        health_of(fed.world, "g1"), "g1", 0, Evidence({"global": Undecided(why, True, awaits_hubs=True)})
+    )
     assert advise(found).do.startswith("Start the other global hubs")

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from mpreg_admin_http.zeros import LABELLED
-from mpreg_node.features.operations.advice import ADVICE
+from mpreg_node.features.operations import kinds
 from mpreg_node.features.operations.overflows import COUNTER, LOST
 
 ROOT = Path(__file__).parents[2]
@@ -54,7 +54,7 @@ def test_each_bound_says_what_happens_when_it_is_crossed():
 
 
 def test_each_finding_that_a_bound_names_exists():
-    assert {name: kind for name, kind in KINDS.items() if kind not in ADVICE} == {}
+    assert {name: kind for name, kind in KINDS.items() if kind not in kinds.KINDS} == {}
 
 
 @pytest.mark.slow

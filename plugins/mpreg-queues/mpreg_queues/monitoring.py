@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from mpreg_client.wire.jobs import DEAD_LETTER_SUFFIX, QueueSeen
 from mpreg_core import NS_PER_S
 from mpreg_node.features.messages.bound_queues import Binding
-from mpreg_node.features.operations.findings import listed
+from mpreg_node.features.operations.finding import listed
 from mpreg_node.kernel.feature import Problem
 from mpreg_queues.broker import QueueBroker
 from mpreg_queues.job_index import JobIndex, QueueIndex

@@ -16,7 +16,7 @@ from typing import Any
 import anyio
 
 from mpreg_core import MpregError, ns
-from mpreg_node.features.operations.advice import ADVICE
+from mpreg_node.features.operations.kinds import KINDS
 from swarm import goodput, liveness, slow_pool, system, tables
 from swarm.faults import FAULTS, shorten
 from swarm.federation import CLEANUP_S, Federation, Host, NodeHost, Violation
@@ -289,7 +289,7 @@ class Run:
                         found.append(f"{hub.name} says: {each.what}")
                     if each.kind in ("partition", "link_down", "one_way_link") and not self.trouble.active:
                         found.append(f"{hub.name} says, although the network is mended: {each.what}")
-                    if each.kind not in ADVICE:
+                    if each.kind not in KINDS:
                         found.append(f"{hub.name} has no advice for: {each.what}")
                     if each.kind == "mtu_black_hole":
                         found.append(f"{hub.name} says, although no link has that fault: {each.what}")

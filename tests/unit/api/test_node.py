@@ -25,7 +25,6 @@ from mpreg_core.errors import (
 )
 from mpreg_core.limits import REQUEST_BYTES_MAX
 from mpreg_core.units import NS_PER_S
-from mpreg_node.api import vitals
 from mpreg_node.api.linearizable import StateCall
 from mpreg_node.features.locks.leases import RENEW_NS
 from mpreg_node.plugins.discovery import load_plugins
@@ -176,7 +175,7 @@ async def test_a_hub_refuses_a_cluster_if_a_plugin_is_missing_that_speaks_to_it(
 
 @pytest.mark.slow
 async def test_health_names_a_member_that_speaks_another_protocol_until_it_leaves(node, monkeypatch):
-    monkeypatch.setattr(vitals, "FOLLOWS_NS", 0)
+    monkeypatch.setattr("mpreg_node.features.probes.strategies.FOLLOWS_NS", 0)
     async with (top := node("g", "global", "us")) as g:
         async with node("r", "regional", "us", top, membership={"strategy": "phi"}) as r:
             await until(r.ready)

@@ -8,10 +8,11 @@ from fleets import formed
 from mpreg_core.units import NS_PER_S
 from mpreg_node import topology
 from mpreg_node.api.views import NodeViews
-from mpreg_node.api.vitals import _incompatible, _quorum, counters, health
+from mpreg_node.api.vitals import _quorum, counters, health
 from mpreg_node.builtin.operations.plugin import mpreg_features
 from mpreg_node.features.operations.census import count_known as _nodes
 from mpreg_node.features.probes.health import Quorum
+from mpreg_node.features.probes.strategies import incompatible, mismatches
 from mpreg_node.runtime import clock
 
 
@@ -136,7 +137,7 @@ def test_a_node_tells_its_numbers_as_of_now(federation):
         outbox=SimpleNamespace(waiting_bytes=9),
         transport=SimpleNamespace(stats=lambda: {"connections_open": 2, "dials": 3}),
     )
-    told = counters(driver, SimpleNamespace(ends_ms=5_000))
+    told = counters(driver, SimpleNamespace(begins_ms=0, ends_ms=5_000, refused=""))
     numbers = {(name, *(value for _, value in labels)): number for (name, labels), number in told.items()}
     expected = {
         ("federation_nodes_total",): 4.0,
@@ -166,14 +167,15 @@ def test_members_that_speak_another_protocol_are_told_as_long_as_they_are_there(
     fed.grow(regions=("us",), hubs=1, clusters=2)
     fed.world.run(20)
     (pool, _) = fed.world.nodes["l-us-1"].core.state.lowest_first()
-    pool.refused = {("c-us-1-2", "gossip"): "b speaks x", ("c-us-1-1", "gossip"): "a speaks x"}
-    assert _incompatible([pool]) == {"gossip": ["local:l-us-1: a speaks x", "local:l-us-1: b speaks x"]}
+    a, b = (f"local:l-us-1: c-us-1-{number} runs x, this node y" for number in (1, 2))
+    pool.refused = {("c-us-1-2", "gossip"): ("y", "x"), ("c-us-1-1", "gossip"): ("y", "x")}
+    assert incompatible(mismatches([pool])) == {"gossip": [a, b]}
     fed.world.crash("c-us-1-1")
     fed.world.run(20)
-    assert _incompatible([pool]) == {"gossip": ["local:l-us-1: b speaks x"]}
+    assert incompatible(mismatches([pool])) == {"gossip": [b]}
     fed.world.start("c-us-1-1")
     fed.world.run(5)
-    pool.refused["c-us-1-1", "gossip"] = "a speaks x"
-    assert _incompatible([pool]) == {"gossip": ["local:l-us-1: b speaks x"]}, "it may follow the others"
+    pool.refused["c-us-1-1", "gossip"] = ("y", "x")
+    assert incompatible(mismatches([pool])) == {"gossip": [b]}, "it may follow the others"
     fed.world.run(10)
-    assert len(_incompatible([pool])["gossip"]) == 2
+    assert len(incompatible(mismatches([pool]))["gossip"]) == 2

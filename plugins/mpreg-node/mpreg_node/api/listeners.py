@@ -59,7 +59,7 @@ class Listener:
             return Check("unhealthy", {**details, "reasons": [f"the catalog is stale: {catalog.error}"]})
         if catalog.unreachable:
             reason = f"the catalog is incomplete: no response from {', '.join(catalog.unreachable[:8])}"
-            return Check("degraded", {**details, "reasons": [reason]})
+            return Check("degraded", {**details, "reasons": [reason], "nodes": list(catalog.unreachable[:8])})
         return Check("healthy", details)
 
 

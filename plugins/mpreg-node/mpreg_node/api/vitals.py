@@ -1,14 +1,14 @@
 """Collects the inputs of a node's health checks, and its metrics."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 
 from mpreg_core.api.node import AddedCheck, HealthReport, Status
-from mpreg_core.ids import Family
-from mpreg_core.units import MS_PER_S, NS_PER_S, seconds
+from mpreg_core.units import MS_PER_S, seconds
 from mpreg_node.features.node_core import NodeCore
-from mpreg_node.features.operations.findings import OTHER_SERVICES
+from mpreg_node.features.operations.finding import OTHER_SERVICES
 from mpreg_node.features.probes.health import Observed, Quorum, assess
+from mpreg_node.features.probes.strategies import incompatible, mismatches, stopped
 from mpreg_node.features.requests.demand import demand_by_service
 from mpreg_node.kernel.context import CounterKey
 from mpreg_node.kernel.pool_stack import PoolStack
@@ -18,8 +18,6 @@ from mpreg_node.security.certificates import Certificates, own_certificate
 
 TRANSPORT_GAUGES = frozenset(("connections_open", "partial_bytes"))
 """The transport statistics that are gauges. All others are counters."""
-
-FOLLOWS_NS = 10 * NS_PER_S
 
 
 def health(driver: Driver, tls: Certificates | None, status: Status, added: Mapping[str, AddedCheck]) -> HealthReport:
@@ -48,8 +46,8 @@ def observed_in(core: NodeCore, status: Status, now_ns: int) -> Observed:
             for stack in stacks
             if (why := stack.undecided() or core.rollback.problem(stack.pool, now_ns))
         },
-        incompatible=_incompatible(stacks),
-        stopped={} if core.state.phase == "stopped" else _stopped(stacks),  # by itself
+        incompatible=incompatible(mismatches(stacks)),
+        stopped=stopped(stacks),
         is_stranded=core.uplink.is_stranded(),
         cut_off=core.state.cut_off,
         alone=core.joining.alone(),
@@ -112,28 +110,3 @@ def counters(driver: Driver, tls: Certificates | None) -> Mapping[CounterKey, fl
         suffix = "" if name in TRANSPORT_GAUGES else "_total"
         numbers[f"mpreg_transport_{name}{suffix}", ()] = float(count)
     return numbers
-
-
-def _stopped(stacks: Iterable[PoolStack]) -> Mapping[Family, list[str]]:
-    """The strategies that broke too often, by family."""
-    found: dict[Family, list[str]] = {}
-    for stack in stacks:
-        for hosted in stack.hosted:
-            if hosted.stopped:
-                found.setdefault(hosted.part.family, []).append(f"{stack.pool}: {hosted.part.strategy}")
-    return found
-
-
-def _incompatible(stacks: Iterable[PoolStack]) -> Mapping[Family, list[str]]:
-    """Return the members with an incompatible protocol, by family.
-
-    A member that has just joined is left out: it may still adopt the strategy that its pool has decided on.
-    """
-    found: dict[Family, list[str]] = {}
-    for stack in stacks:
-        came_ns = {entry.member.id: entry.since_ns for entry in stack.table}
-        present = {each.id for each in stack.table.present() if stack.state.now_ns - came_ns[each.id] >= FOLLOWS_NS}
-        for (node, family), words in sorted(stack.refused.items()):
-            if node in present:
-                found.setdefault(family, []).append(f"{stack.pool}: {words}")
-    return found

@@ -88,7 +88,7 @@ class PoolStack:
     - `hosted`: the strategy runners. The first four are the active `detector`, `gossip`, `consensus` and `router`.
     - `voters`: the voters last passed to the engine. Their epoch grows with each change.
     - `absent`: the voters of this node's last run that the pool has not heard of since, each with a failed record.
-    - `refused`: (member, family) -> description of a protocol mismatch.
+    - `refused`: (member, family) -> our protocol and theirs, if they do not match.
     - `summaries`: the newest summary of each known hub. `hub` is the next hop towards the pool above.
     - `told`: topic -> member -> a feature's decoded form of the item `<topic>/<member>`.
     - `unverified`: bounds the items of nodes that never sent this node a frame.
@@ -121,7 +121,7 @@ class PoolStack:
         self.table = MemberTable(state.id, lambda: state.wall_ms)
         self.table.set_own(state.now_ns, state.own_record(tier))
         self.hosted: tuple[StrategyRunner, ...] = ()
-        self.refused: dict[tuple[NodeId, Family], str] = {}
+        self.refused: dict[tuple[NodeId, Family], tuple[str, str]] = {}
         self.capture: Callable[[], bytes] = bytes
         self.view_dirty = True
         self.is_left = self.is_leaving = False
@@ -371,7 +371,7 @@ class PoolStack:
             self.refused.pop((member.id, family), None)
         for family, (ours, theirs) in strange.items():
             if (member.id, family) not in self.refused:
-                self.refused[member.id, family] = f"{member.id} runs {theirs}, this node {ours}"
+                self.refused[member.id, family] = ours, theirs
                 self.state.emit(self, ChannelRefused(member.id, family, ours, theirs))
 
     def review_protocols(self) -> None:

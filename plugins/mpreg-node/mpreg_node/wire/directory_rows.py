@@ -57,6 +57,7 @@ class InstanceGroup(Struct, frozen=True, array_like=True, omit_defaults=True, gc
     - `labels`: what its instances have in common, in a breakdown. A dimension that is missing is not known yet.
     - `is_opaque`: they are behind a node that is too old for breakdowns. They count as having no tags.
     - `load`, `tags`: what the healthy ones report, and the tags that all of those have.
+    - `failed_node`: the node or hub whose failure is the `reason`.
     """
 
     region: Name
@@ -75,6 +76,7 @@ class InstanceGroup(Struct, frozen=True, array_like=True, omit_defaults=True, gc
     is_opaque: bool = False
     load: MeanLoad = ()
     tags: Tags = ()
+    failed_node: Name = ""
 
     @property
     def live(self) -> int:
@@ -177,7 +179,7 @@ def total(groups: Iterable[InstanceGroup]) -> InstanceGroup:
     weight = min(CAPACITY_MAX, sum(part.weight for part in parts))
     summed = InstanceGroup(
         best.region, healthy, capacity, weight, best.sample, best.hub, best.zone,
-        degraded, unhealthy, ejected, lost, best.reason,
+        degraded, unhealthy, ejected, lost, best.reason, failed_node=best.failed_node,
     )  # fmt: skip
     return _with_reports(summed, parts)
 
@@ -198,13 +200,21 @@ def _with_reports(group: InstanceGroup, parts: Sequence[InstanceGroup]) -> Insta
 
 
 def down(
-    group: InstanceGroup, reason: str, *, degraded: int = 0, unhealthy: int = 0, ejected: int = 0, lost: int = 0
+    group: InstanceGroup,
+    reason: str,
+    *,
+    degraded: int = 0,
+    unhealthy: int = 0,
+    ejected: int = 0,
+    lost: int = 0,
+    failed_node: str = "",
 ) -> InstanceGroup:
     """A group in the same place, none of whose instances is healthy."""
     capacity = group.capacity if degraded or unhealthy or ejected else 0.0
     return InstanceGroup(
         group.region, 0, capacity, 0.0, group.sample, group.hub, group.zone,
         degraded, unhealthy, ejected, lost, reason[:REASON_CHARACTERS_MAX], group.labels, group.is_opaque,
+        failed_node=failed_node,
     )  # fmt: skip
 
 

@@ -7,7 +7,7 @@ import pytest
 from real_nodes import anyio_backend, node, plugins, pytest_generate_tests
 
 from mpreg_node.builtin.operations.plugin import mpreg_features
-from mpreg_node.features.operations import advice
+from mpreg_node.features.operations import advice, kinds
 
 __all__ = ["anyio_backend", "node", "plugins", "pytest_generate_tests"]
 
@@ -23,11 +23,10 @@ def _each_finding_has_advice():
     """Whatever the doctor finds in any of these tests, it has a remedy. `own_check` stands for a program's check."""
     asked = set()
 
-    class Watched(dict):
-        def get(self, kind, default):
-            asked.add(kind)
-            return super().get(kind, default)
+    def kind_of(finding):
+        asked.add(finding.kind)
+        return kinds.kind_of(finding)
 
-    with patch.object(advice, "ADVICE", Watched(advice.ADVICE)):
+    with patch.object(advice, "kind_of", kind_of):
         yield
-    assert asked - {*advice.ADVICE, "own_check"} == set(), "add it to `ADVICE`"
+    assert asked - {*kinds.KINDS, "own_check"} == set(), "add it to `KINDS`"

@@ -3,10 +3,13 @@
 import pytest
 
 from mpreg_core.api.node import Check, HealthReport, NodeStatus, Status
-from mpreg_node.features.operations.advice import ADVICE, advise, findings_of
+from mpreg_node.features.operations.advice import advise
 from mpreg_node.features.operations.causes import LINK_KINDS
-from mpreg_node.features.operations.findings import shortened
+from mpreg_node.features.operations.failed_checks import Evidence, Undecided, findings_of
+from mpreg_node.features.operations.finding import shortened
+from mpreg_node.features.operations.kinds import KINDS
 from mpreg_node.features.probes.health import _CHECKS, Observed, assess
+from mpreg_node.features.probes.strategies import Mismatch, incompatible
 
 
 @pytest.mark.slow
@@ -16,7 +19,9 @@ def test_a_pool_with_too_few_voters_is_one_finding_whoever_tells_of_it():
     def found(*reasons):
         check = Check("degraded", {"regional:eu": quorum, "reasons": list(reasons)})
         report = HealthReport("degraded", {"consensus_manager": check})
-        return [(each.kind, each.where, each.what, each.is_critical) for each in findings_of(report, "r-eu", 0)]
+        return [
+            (each.kind, each.where, each.what, each.is_critical) for each in findings_of(report, "r-eu", 0, Evidence())
+        ]
 
     of_the_pool = ("no_quorum", "regional:eu", f"pool {reason}", True)
     assert found(reason) == [of_the_pool]
@@ -25,21 +30,22 @@ def test_a_pool_with_too_few_voters_is_one_finding_whoever_tells_of_it():
 
 def test_members_with_different_strategies_are_one_finding_about_their_pool():
     seen = Status(NodeStatus("r-eu", "eu", "regional", 1, 1.0, "0", "ready", "f", None), [], None, [])
-    words = [f"regional:eu: c-{number} speaks phi/1-1, this node swim/1-1" for number in range(6)]
-    report = assess(Observed(status=seen, incompatible={"failure_detector": words, "routing": words[:1]}))
-    found = {each.kind: each for each in findings_of(report, "r-eu", 0)}
+    members = [Mismatch("regional:eu", f"c-{number}", "failure_detector", "swim/1-1", "phi/1-1") for number in range(6)]
+    members.append(members[0]._replace(family="routing"))
+    report = assess(Observed(status=seen, incompatible=incompatible(members)))
+    found = {each.kind: each for each in findings_of(report, "r-eu", 0, Evidence(mismatches=members))}
     assert found.keys() == {"hub", "mixed_strategies"}
-    assert (found["hub"].where, "speaks" in found["hub"].what) == ("r-eu", False)
+    assert (found["hub"].where, "runs" in found["hub"].what) == ("r-eu", False)
     mixed = found["mixed_strategies"]
     assert mixed.where == "regional:eu"
-    assert mixed.what.startswith("pool regional:eu: c-0 speaks phi/1-1, r-eu swim/1-1; c-1 speaks phi/1-1, r-eu")
+    assert mixed.what.startswith("pool regional:eu: c-0 runs phi/1-1, r-eu swim/1-1; c-1 runs phi/1-1, r-eu")
     assert "mpreg strategy swap" in advise(mixed).do
 
 
 def test_a_strategy_that_stopped_after_errors_is_found_with_what_helps():
     seen = Status(NodeStatus("r-eu", "eu", "regional", 1, 1.0, "0", "ready", "f", None), [], "g", [])
     stopped = {"failure_detector": ["regional:eu: mine"], "routing": ["regional:eu: ours", "global: ours"]}
-    (found,) = findings_of(assess(Observed(status=seen, stopped=stopped)), "r-eu", 0)
+    (found,) = findings_of(assess(Observed(status=seen, stopped=stopped)), "r-eu", 0, Evidence(stopped=stopped))
     assert (found.kind, found.where, found.is_critical) == ("broken_strategy", "r-eu", True)
     strategies = "regional:eu: mine, regional:eu: ours, global: ours"
     assert found.what == f"r-eu: a strategy stopped after errors: {strategies}"
@@ -50,7 +56,7 @@ def test_a_pool_whose_engine_is_outside_and_silent_is_one_critical_finding():
     why = "etcd at http://10.0.0.9:2379: it does not answer"
     check = Check("degraded", {"reasons": [f"regional:eu: {why}"]})
     report = HealthReport("degraded", {"consensus_manager": check})
-    (found,) = findings_of(report, "r-eu", 0, {"regional:eu": (why, True)})
+    (found,) = findings_of(report, "r-eu", 0, Evidence({"regional:eu": Undecided(why, True)}))
     assert (found.where, found.is_critical) == ("regional:eu", True)
     assert found.what == f"pool regional:eu cannot commit at r-eu: {why}"
 
@@ -64,8 +70,8 @@ def test_a_long_text_is_cut_after_a_word():
 @pytest.mark.parametrize("name", [*_CHECKS, "admin-http", "consul", "dns", "gateway"])
 def test_a_health_check_that_fails_has_advice(name):
     report = HealthReport("degraded", {name: Check("degraded", {"reasons": ["it fails"]})})
-    assert {each.kind for each in findings_of(report, "r-eu", 0)} <= ADVICE.keys()
+    assert {each.kind for each in findings_of(report, "r-eu", 0, Evidence())} <= KINDS.keys()
 
 
 def test_each_fault_of_a_link_has_advice():
-    assert {*LINK_KINDS.values()} <= ADVICE.keys()
+    assert {*LINK_KINDS.values()} <= KINDS.keys()

@@ -9,8 +9,9 @@ from mpreg_core import HealthReport
 from mpreg_core.frames.codec import FrameError, MessageDecoder, decode_frame
 from mpreg_core.units import MS_PER_S
 from mpreg_node.features.operations.checkups import APART_MS, CheckupResponse
+from mpreg_node.features.probes.messages import ProbeAck
 from mpreg_node.kernel.events import Examined
-from mpreg_node.wire.channels import CHECKUP_CHANNEL
+from mpreg_node.wire.channels import CHECKUP_CHANNEL, PROBE_CHANNEL
 from mpreg_testkit.sim.world import PORTS
 
 pytestmark = pytest.mark.slow
@@ -26,7 +27,10 @@ def found(fed):
     return {
         (each.where, each.what)
         for node in fed.world.nodes.values()
-        for each in node.core.plugin_features["operations"].checkups.found()
+        for each in (
+            *node.core.plugin_features["operations"].checkups.found(),
+            *node.core.probes.reachability.failures(),
+        )
     }
 
 
@@ -34,7 +38,8 @@ def is_answer(frame):
     """Answers take the connection of the question, which comes from within."""
     envelope = decode_frame(frame)
     try:
-        return envelope.channel == CHECKUP_CHANNEL and bool(MessageDecoder((CheckupResponse,)).decode(envelope.body))
+        answer = {CHECKUP_CHANNEL: CheckupResponse, PROBE_CHANNEL: ProbeAck}.get(envelope.channel)
+        return answer is not None and bool(MessageDecoder((answer,)).decode(envelope.body))
     except FrameError:
         return False
 
@@ -51,7 +56,8 @@ def test_a_port_that_nobody_reaches_is_found_within_a_minute_until_it_is_open(fe
         firewall.setattr(fed.world, "_transmit", filtered)
         fed.world.run(60)
         port = f"c-us-1-2:{PORTS[plane]} ({plane})"
-        assert found(fed) == {("c-us-1-2", f"c-us-1-{near} cannot reach node c-us-1-2 at {port}") for near in (1, 3)}
+        assert {where for where, _ in found(fed)} == {"c-us-1-2"}
+        assert found(fed) >= {("c-us-1-2", f"c-us-1-{near} cannot reach node c-us-1-2 at {port}") for near in (1, 3)}
     fed.world.run(15)
     assert found(fed) == set()
 

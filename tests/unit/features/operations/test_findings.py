@@ -7,7 +7,8 @@ from msgspec.structs import replace
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.units import NS_PER_S
 from mpreg_node.features.operations.advice import advise
-from mpreg_node.features.operations.findings import FINDING, FINDINGS_PER_NOTICE_MAX, REWORD_NS, Finding, FindingsNotice
+from mpreg_node.features.operations.finding import Finding
+from mpreg_node.features.operations.findings import FINDING, FINDINGS_PER_NOTICE_MAX, REWORD_NS, FindingsNotice
 from mpreg_node.features.operations.remote_diagnosis import FindingsResponse
 from mpreg_node.features.registry.instances import LocalInstance
 from mpreg_node.features.shared.notices import notice_item

@@ -10,8 +10,7 @@ from real_nodes import until
 
 from mpreg_core.api.identity import node_uri
 from mpreg_core.units import NS_PER_S
-from mpreg_node.api import vitals
-from mpreg_node.features.operations.findings import Finding
+from mpreg_node.features.operations.finding import Finding
 from mpreg_node.kernel.pool_stack import PoolStack
 
 __all__ = ["files"]
@@ -96,7 +95,7 @@ async def test_a_certificate_that_ends_soon_is_known_elsewhere(node, files):
 
 @pytest.mark.slow
 async def test_members_with_different_strategies_are_known_elsewhere(node, monkeypatch):
-    monkeypatch.setattr(vitals, "FOLLOWS_NS", 0)
+    monkeypatch.setattr("mpreg_node.features.probes.strategies.FOLLOWS_NS", 0)
     async with (
         (top := node("g", "global", "world")) as g,
         (middle := node("r", "regional", "us", above=top)),

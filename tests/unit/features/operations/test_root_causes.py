@@ -1,10 +1,14 @@
 """Causes that the simulator cannot inject, and findings that a cause must not absorb."""
 
 import pytest
+from fleets import formed
+from msgspec import msgpack
+from msgspec.structs import replace
 
-from mpreg_core import Address
-from mpreg_node.features.operations.causes import NO_REGION_SCOPE, Viewpoint, diagnose
-from mpreg_node.features.operations.findings import OTHER_SERVICES, Finding
+from mpreg_core import Address, Cluster
+from mpreg_node.features.operations.causes import Viewpoint, diagnose
+from mpreg_node.features.operations.compat import NO_REGION_SCOPE
+from mpreg_node.features.operations.finding import OTHER_SERVICES, Finding
 from mpreg_node.features.probes.links import LinkReport
 from mpreg_node.wire.hub_summary import HubSummary
 
@@ -72,3 +76,31 @@ def test_a_summary_of_further_services_explains_no_other_summary():
 
     assert of("pay") == [("service_failing", "pay", ["breaker_open"])]
     assert [symptoms for _, _, symptoms in of(OTHER_SERVICES)] == [[], []]
+
+
+def as_of_an_earlier_release(finding):
+    return msgpack.decode(msgpack.encode(msgpack.decode(msgpack.encode(finding))[:8]), type=Finding)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["shop", "service", "healthy"])
+def test_a_dead_node_explains_the_services_that_it_served_whatever_its_name(federation, name):
+    fed = formed(federation, regions=("us",), hubs=1, clusters=3)
+    fed.add(name, "cluster", "us", "l-us-1")
+    shop = Cluster(id="shop-1", services=("shop",), endpoints=("http://127.0.0.1/shop",), status="unhealthy")
+    fed.world.command("l-us-1", lambda core: core.registrations.register(shop))
+    fed.world.run(5)
+    fed.world.command(name, lambda core: core.registry.serve("pay"))
+    fed.world.run(5)
+    fed.world.crash(name)
+    fed.world.run(20)
+    known = fed.world.nodes["g"].core.plugin_features["operations"].findings.known()
+    known = [it for it in known if it.kind != "quorum_at_risk"]
+    for findings in (known, [replace(it, what="") for it in known], list(map(as_of_an_earlier_release, known))):
+        found = {(it.kind, it.where): [each.where for each in below] for it, below in diagnose(findings, (), SEEN)}
+        assert found == {("dead_node", name): ["pay"], ("no_healthy_instance", "shop"): []}
+
+
+def test_a_service_with_the_name_of_a_pool_is_no_symptom_of_a_dead_hub():
+    outage = Finding("no_healthy_instance", "global", "service global has no healthy instance", 1)
+    assert causes([dead("g-us"), outage]) == [("dead_hub", "g-us", []), ("no_healthy_instance", "global", [])]

@@ -14,7 +14,7 @@ from mpreg_node.builtin.operations.tracing import RequestResult
 from mpreg_node.crdt.keys import full_key
 from mpreg_node.crdt.store import StateStore
 from mpreg_node.crdt.value import encode_value
-from mpreg_node.features.operations.findings import Finding
+from mpreg_node.features.operations.finding import Finding
 from mpreg_node.features.requests.frames import ReplyFrame
 from mpreg_node.features.swap.record import Pick
 from mpreg_node.kernel.item_store import make_item

@@ -3,7 +3,8 @@
 from collections.abc import Iterator, Sequence
 
 from mpreg_core import Member
-from mpreg_node.features.operations.findings import Finding, shortened
+from mpreg_node.features.operations.finding import Finding, subjects
+from mpreg_node.features.operations.kinds import finding_of
 from mpreg_node.kernel.admission import children
 from mpreg_node.kernel.known_hubs import hubs_in
 from mpreg_node.kernel.overcommit import is_guest, room_for_orphans
@@ -24,11 +25,12 @@ def _over_limit(state: NodeState, below: Sequence[Member]) -> Iterator[Finding]:
     """A hub that stands by is admitted also to a full pool, so it does not count."""
     capacity, count = state.settings.capacity, sum(each.stands_by_for is None for each in below)
     if capacity and count > capacity:
-        what = f"{state.id} has {count} child nodes, and {LIMIT_KEYS[state.settings.tier]} is {capacity}"
         homes = [each.home for each in below if each.home is not None and is_guest(state, each)]
-        if homes:
-            what += f"; {len(homes)} of them belong to {', '.join(sorted({*homes}))}"
-        yield Finding("over_limit", state.id, shortened(what), state.wall_ms)
+        guests = f"; {len(homes)} of them belong to {', '.join(sorted({*homes}))}" if homes else ""
+        also, key = subjects("node", homes), LIMIT_KEYS[state.settings.tier]
+        yield finding_of(
+            "over_limit", state.id, state.wall_ms, also, count=count, key=key, limit=capacity, guests=guests
+        )
 
 
 def _no_failover_room(state: NodeState, below: Sequence[Member]) -> Iterator[Finding]:
@@ -43,8 +45,7 @@ def _no_failover_room(state: NodeState, below: Sequence[Member]) -> Iterator[Fin
     siblings = [hub for hub in hubs_in(upper).values() if hub.tier == tier and hub.is_usable and hub.hub != state.id]
     room = sum(map(room_for_orphans, siblings))
     if siblings and all(hub.capacity for hub in siblings) and room < len(below):
-        what = (
-            f"if {state.id} fails, the other {tier} hubs of pool {upper.pool} take at most {room} of its "
-            f"{len(below)} nodes ({LIMIT_KEYS[tier]})"
+        count, key = len(below), LIMIT_KEYS[tier]
+        yield finding_of(
+            "no_failover_room", state.id, state.wall_ms, tier=tier, pool=upper.pool, room=room, count=count, key=key
         )
-        yield Finding("no_failover_room", state.id, shortened(what), state.wall_ms)

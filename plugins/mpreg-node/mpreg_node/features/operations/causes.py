@@ -9,10 +9,9 @@ The rules run in this order, and a finding belongs to the first cause that expla
 | a partition | all top hubs of a region are unreachable, and none of its nodes has appeared elsewhere |
 | a node, a port, an instance | a finding of its own |
 
-A symptom is matched by the names in its text, which is all that nodes of older releases send.
+`kinds.py` says which causes a kind can follow from. A cause and its symptom must also share a subject.
 """
 
-import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from statistics import median_low
@@ -21,26 +20,16 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from mpreg_core import NodeId
-from mpreg_node.features.operations.findings import LOST, OF_SERVICES, OTHER_SERVICES, Finding, listed, shortened
+from mpreg_node.features.operations.compat import with_subjects
+from mpreg_node.features.operations.finding import OTHER_SERVICES, Finding, Subject, listed, subjects
+from mpreg_node.features.operations.kinds import UNSEEN, Cause, finding_of, kind_of
 from mpreg_node.features.probes.links import LinkReport
 from mpreg_node.wire.hub_summary import HubSummary
 
 LINK_KINDS = {"outbound": "one_way_link", "silent": "link_down", "loss": "packet_loss", "mtu": "mtu_black_hole"}
 
-DEAD = frozenset({"dead_hub", "dead_node"})
-OF_PATHS = frozenset({"closed_port", "udp_blocked", "unresponsive_node", "gossip_protocol", "outdated_directory"})
-OF_POOLS = frozenset({"no_quorum", "quorum_at_risk", "undecided"})
-OF_ISOLATION = frozenset({"hub", "membership_protocol", "consensus_manager", "transport"})
-OF_INSTANCES = frozenset({"no_healthy_instance", "served_from_far_away", "service_degraded"})
-OF_TRAFFIC = frozenset(OF_SERVICES) - OF_INSTANCES
-OF_OUTAGE = OF_PATHS | OF_POOLS | OF_ISOLATION | OF_INSTANCES | {*LOST, "breaker_open", "over_limit", "dns", "consul"}
-
-UNSEEN = "cannot be seen from here"
-
-NO_REGION_SCOPE = "; the region has no consensus for scope `region`"
-"""Nodes of earlier releases append this to the finding about a dead regional hub."""
-
-_EXPIRED = re.compile(r"(\S+): its certificate has expired")
+OF_FINDINGS: tuple[Cause, ...] = ("dead", "port", "latency", "instances", "errors")
+"""The causes that have a finding of their own, in order."""
 
 
 class Viewpoint(NamedTuple):
@@ -68,97 +57,86 @@ class Diagnosis(NamedTuple):
 
 
 class Candidate(NamedTuple):
-    """A cause. It explains the findings of `kinds` that have one of its `names`, or whose subject is in `places`."""
+    """A cause, and the subjects that are at `fault`. It also explains findings whose own subject is `affected`."""
 
     finding: Finding
-    kinds: Collection[str]
-    names: set[str]
-    places: Collection[str] = ()
+    fault: Collection[Subject]
+    affected: Collection[Subject] = ()
 
-    def explains(self, finding: Finding, names: set[str]) -> bool:
-        if finding.kind not in self.kinds:
+    def explains(self, finding: Finding) -> bool:
+        kind, cause, own = kind_of(finding), kind_of(self.finding).cause, finding.subjects[0]
+        if cause not in kind.follows:
             return False
-        if finding.kind in DEAD or finding.kind in LOST:
-            return finding.where in self.names
-        if finding.kind in OF_PATHS and self.finding.kind in LINK_KINDS.values():
-            return len(names & self.names) > 1
-        if finding.lacking:  # it names the voters
-            return not names.isdisjoint(self.names)
-        return (finding.where in self.places and finding.kind not in OF_PATHS) or not names.isdisjoint(self.names)
+        if kind.match == "subject":
+            return own in self.fault
+        shared = {*finding.subjects}.intersection(self.fault)
+        if kind.match == "path":
+            return len(shared) >= (2 if cause == "link" else 1)
+        return bool(shared) or (own in self.affected and not finding.lacking)  # with `lacking`, it names the voters
 
 
 def diagnose(findings: Sequence[Finding], links: Sequence[LinkReport], seen: Viewpoint) -> list[Diagnosis]:
     """Return the causes, the critical ones first. Each finding appears once, as a cause or as a symptom."""
-    left = {each: {each.where, *re.findall(r"[^\s,;:()]+", each.what)} for each in findings}
+    left = dict.fromkeys(each if each.subjects else with_subjects(each) for each in findings)
 
     def candidates() -> Iterator[Candidate]:  # each rule sees what the earlier ones have left
         yield from _certificates(list(left), seen)
         yield from _links(links, seen)
         yield from _partitions(list(left), links, seen)
-        for kinds in (DEAD, ("closed_port",), ("unresponsive_node",), OF_INSTANCES, ("service_failing",)):
-            yield from (_of_finding(each, seen) for each in findings if each.kind in kinds and each in left)
+        for cause in OF_FINDINGS:
+            yield from (_of_finding(each, seen) for each in _of_cause(cause, left) if each in left)
 
     found = []
     for candidate in candidates():
         cause = candidate.finding
         left.pop(cause, None)
-        symptoms = [each for each, names in left.items() if candidate.explains(each, names)]
+        symptoms = list(filter(candidate.explains, left))
         for each in symptoms:
             del left[each]
-        if cause.kind == "partition" or cause.kind in LINK_KINDS.values():
-            symptoms = [_as_far_as_known(each) for each in symptoms]
+        if kind_of(cause).cause in ("partition", "link"):
+            symptoms = [replace(each, what=each.unseen or each.what) for each in symptoms]
         is_critical = any(each.is_critical for each in (cause, *symptoms))
         found.append(Diagnosis(replace(cause, is_critical=is_critical), tuple(symptoms)))
     found += (Diagnosis(each, ()) for each in left)
     return sorted(found, key=lambda each: not each.cause.is_critical)
 
 
-def _as_far_as_known(symptom: Finding) -> Finding:
-    """Reword a finding that takes the other side of a broken network for dead."""
-    what = symptom.what
-    if symptom.kind in DEAD:
-        what = what.removesuffix(NO_REGION_SCOPE).replace(" is unreachable at ", f" {UNSEEN}, at ")
-    elif symptom.kind == "lost_clusters":
-        what = f"the clusters that were registered with {symptom.where} {UNSEEN}: {what.partition(': ')[2]}"
-    elif symptom.kind in OF_POOLS or symptom.kind in OF_INSTANCES:
-        what = f"on this side, {what.replace(' has failed', f' {UNSEEN}')}"
-    return replace(symptom, what=shortened(what))
+def _of_cause(cause: Cause, findings: Iterable[Finding]) -> list[Finding]:
+    return [each for each in findings if kind_of(each).cause == cause]
 
 
-def _pools_of(nodes: Iterable[NodeId], seen: Viewpoint) -> set[str]:
+def _pools_of(nodes: Iterable[NodeId], seen: Viewpoint) -> list[Subject]:
     pools = set()
     for hub in (seen.hubs[node] for node in nodes if node in seen.hubs):
         pools.add(f"local:{hub.hub}" if hub.tier == "local" else "global")
         if hub.tier != "global":
             pools.add(f"regional:{hub.region}")
-    return pools
+    return subjects("pool", pools)
 
 
 def _of_finding(finding: Finding, seen: Viewpoint) -> Candidate:
-    where = finding.where
-    if finding.kind in OF_SERVICES:
-        return Candidate(finding, OF_TRAFFIC, set(), {where} - {OTHER_SERVICES})
-    if finding.kind in DEAD:
-        return Candidate(finding, OF_OUTAGE, {where}, _pools_of([where], seen))
-    return Candidate(finding, ("gossip_protocol", "outdated_directory", "breaker_open"), {where})
+    pools = _pools_of([finding.where], seen) if kind_of(finding).cause == "dead" else []
+    return Candidate(finding, {finding.subjects[0]} - {Subject("service", OTHER_SERVICES)}, pools)
 
 
 def _certificates(findings: Sequence[Finding], seen: Viewpoint) -> Iterator[Candidate]:
     """A node whose certificate is refused may be unable to report that. The others know only its host."""
-    invalid = {each.where: each for each in findings if each.kind == "certificates" and each.is_critical}
+    own, dead = _of_cause("certificate", findings), _of_cause("dead", findings)
+    invalid = {each.where: each for each in own if each.is_critical}
     hosts = {hub.hub: hub.address.host for hub in seen.hubs.values()}
-    dead = (each for each in findings if each.kind in DEAD)
-    hosts |= {each.where: each.what.removesuffix(NO_REGION_SCOPE).rpartition(" ")[2] for each in dead}
-    troubled = {each.where for each in findings if each.kind in {*DEAD, *OF_PATHS, "certificates"}}
-    for refusal in (each for each in findings if each.kind == "different_keys"):
-        for host in _EXPIRED.findall(refusal.what):
-            nodes = [node for node, at in hosts.items() if at == host.strip("[]")]
-            if len(nodes) == 1 and nodes[0] in troubled:
-                what = shortened(f"the certificate of {nodes[0]} at {host} has expired, and {refusal.where} refuses it")
-                invalid.setdefault(nodes[0], Finding("certificates", nodes[0], what, refusal.since_ms, True))
-    kinds = OF_OUTAGE | DEAD | {"different_keys", "certificates"}
+    hosts |= {each.where: host for each in dead for host in each.names("host")}
+    troubled = {each.where for each in (*own, *dead, *(it for it in findings if kind_of(it).match == "path"))}
+    for refusal in findings:
+        for host in refusal.names("expired_host"):
+            nodes = [node for node, at in hosts.items() if at == host]
+            if len(nodes) == 1 and (node := nodes[0]) in troubled and node not in invalid:
+                invalid[node] = finding_of(
+                    "certificates", node, refusal.since_ms, is_critical=True, host=host, at=refusal.where
+                )
     for node, finding in invalid.items():
-        yield Candidate(finding, kinds, {node, hosts.get(node, node)}, _pools_of([node], seen))
+        host = hosts.get(node, node)
+        fault = Subject("node", node), Subject("host", host), Subject("expired_host", host)
+        yield Candidate(finding, fault, _pools_of([node], seen))
 
 
 # links
@@ -172,10 +150,11 @@ def _links(links: Iterable[LinkReport], seen: Viewpoint) -> Iterator[Candidate]:
     top = seen.top_hubs()
     for fault, kind in LINK_KINDS.items():
         for group in _connected(it for it in proved if it.fault == fault):
-            where, what = _describe(group, top)
+            where, between = _describe(group, top)
             nodes = {node for it in group for node in (it.node, it.peer)}
-            finding = Finding(kind, where, shortened(what), min(it.since_ms for it in group))
-            yield Candidate(finding, OF_OUTAGE | DEAD, nodes, _pools_of(nodes, seen))
+            since_ms, percent = min(it.since_ms for it in group), median_low(it.loss_percent for it in group)
+            finding = finding_of(kind, where, since_ms, between=between, percent=percent)
+            yield Candidate(finding, subjects("node", nodes), _pools_of(nodes, seen))
 
 
 def _connected(reports: Iterable[LinkReport]) -> list[list[LinkReport]]:
@@ -192,33 +171,28 @@ def _connected(reports: Iterable[LinkReport]) -> list[list[LinkReport]]:
     return [members for _, members in groups]
 
 
-def _describe(group: Sequence[LinkReport], top: Mapping[str, set[NodeId]]) -> tuple[str, str]:
-    """Return the end that most links share, and the text. An end is a region if all its top hubs are affected."""
+def _describe(group: Sequence[LinkReport], top: Mapping[str, set[NodeId]]) -> tuple[Subject, str]:
+    """Return the end that most links share, and all ends. An end is a region if all its top hubs are affected."""
     fault = group[0].fault
     regions = {it.node: it.region for it in group} | {it.peer: it.peer_region for it in group}
     whole = {region for region, hubs in top.items() if hubs <= regions.keys()}
     whole -= {it.region for it in group if it.region == it.peer_region}
     ends = {
-        node: (region, f"region {region}") if region in whole else (node, f"{node} ({region})")
+        node: (region, f"region {region}", "region") if region in whole else (node, f"{node} ({region})", "node")
         for node, region in regions.items()
     }
     pairs = {(ends[it.node], ends[it.peer]) for it in group}
     if fault != "outbound":
         pairs = {(min(pair), max(pair)) for pair in pairs}
     common, count = Counter(end for pair in sorted(pairs) for end in pair).most_common(1)[0]
+    where = Subject(common[2], common[0])
     if fault == "outbound":
-        ways = listed([f"from {a[1]} to {b[1]}" for a, b in sorted(pairs)])
-        return common[0], f"packets {ways} are lost; the other direction works"
+        return where, listed([f"from {a[1]} to {b[1]}" for a, b in sorted(pairs)])
     others = sorted({end[1] for pair in pairs for end in pair if end != common})
     between = listed([f"between {a[1]} and {b[1]}" for a, b in sorted(pairs)])
     if count == len(pairs) > 1:
         between = f"between {common[1]} and each of {listed(others)}"
-    percent = median_low(it.loss_percent for it in group)
-    return common[0], {
-        "silent": f"the link {between} is down: both ends run, but cannot reach each other",
-        "loss": f"packet loss {between}: about {percent} % of the round trips fail",
-        "mtu": f"large packets are lost {between}, and small ones arrive",
-    }[fault]
+    return where, between
 
 
 # partitions
@@ -229,20 +203,22 @@ def _partitions(findings: Sequence[Finding], links: Sequence[LinkReport], seen: 
 
     The detector of a node that reaches nobody slows down (Lifeguard), so on that side the link reports count, too.
     """
-    dead = {each.where: each.since_ms for each in findings if each.kind in DEAD and not each.has_survivors}
+    dead = {each.where: each.since_ms for each in _of_cause("dead", findings) if not each.has_survivors}
     reporters = {it.node for it in links}
     silent = {it.peer: it.since_ms for it in links if it.fault == "silent" and it.peer not in reporters} | dead
     others = dict(sorted(seen.top_hubs().items()))
     near = others.pop(seen.region, set())
     far = {hub for hubs in others.values() for hub in hubs}
 
-    def candidate(where: str, what: str, nodes: Collection[NodeId]) -> Candidate:
-        finding = Finding("partition", where, shortened(what), min(silent[node] for node in nodes))
-        return Candidate(finding, OF_OUTAGE | DEAD, {*nodes}, {seen.node, *near, *_pools_of(nodes, seen)})
+    def candidate(where: str | Subject, what: str, nodes: Collection[NodeId]) -> Candidate:
+        finding = finding_of("partition", where, min(silent[node] for node in nodes), why=what)
+        return Candidate(
+            finding, subjects("node", nodes), subjects("node", (seen.node, *near)) + _pools_of(nodes, seen)
+        )
 
     if len(seen.peers) > 1 and {*seen.peers} <= silent.keys() and not far.issuperset(seen.peers):
         what = f"{seen.node} of region {seen.region} reaches no other node: {listed(sorted(seen.peers))} {UNSEEN}"
-        yield candidate(seen.node, what, seen.peers)
+        yield candidate(Subject("node", seen.node), what, seen.peers)
     elif len(others) > 1 and far <= silent.keys():
         yield candidate(seen.region, f"region {seen.region} reaches no other: {listed(list(others))} {UNSEEN}", far)
     else:

@@ -8,7 +8,8 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from mpreg_core import PARTS
-from mpreg_node.features.operations.findings import Finding, shortened
+from mpreg_node.features.operations.finding import Finding
+from mpreg_node.features.operations.kinds import finding_of
 from mpreg_node.features.spec import FeatureContext
 
 REQUESTS_MIN, SHARE_MIN = 20, 0.5
@@ -64,9 +65,9 @@ class FailingServices:
         if failures and not is_working:
             self.instances[service] = len(failures)
         if goes_on and requests >= REQUESTS_MIN and errors > SHARE_MIN * requests:
-            what = f"service {service} fails {100 * errors / requests:.0f} % of its requests at {state.id}"
+            share, why = f"{100 * errors / requests:.0f} % of", ""
         elif service in self.instances:
-            what = f"service {service} fails all its requests at {state.id}: {': '.join(min(failures.items()))}"
+            share, why = "all", f": {': '.join(min(failures.items()))}"
         else:
             return None
-        return Finding("service_failing", service, shortened(what), state.wall_ms)
+        return finding_of("service_failing", service, state.wall_ms, share=share, at=state.id, why=why)

@@ -5,12 +5,15 @@ from collections.abc import Iterator, Mapping
 from msgspec.structs import replace
 
 from mpreg_core import NS_PER_MS, FindingView
-from mpreg_node.features.operations.advice import advise_all, findings_of
+from mpreg_node.features.operations.advice import advise_all
 from mpreg_node.features.operations.capacity import capacity_findings
 from mpreg_node.features.operations.causes import Viewpoint, diagnose
 from mpreg_node.features.operations.census import Census
 from mpreg_node.features.operations.checkups import CHECKUPS, Checkups
-from mpreg_node.features.operations.findings import Finding, Findings, listed, shortened
+from mpreg_node.features.operations.failed_checks import Evidence, Undecided, findings_of
+from mpreg_node.features.operations.finding import Finding, listed, subjects
+from mpreg_node.features.operations.findings import Findings
+from mpreg_node.features.operations.kinds import finding_of
 from mpreg_node.features.operations.layout import pool_layout
 from mpreg_node.features.operations.overflows import Overflows
 from mpreg_node.features.operations.queue_groups import truncated_groups
@@ -22,6 +25,7 @@ from mpreg_node.features.operations.scheduling_lag import SchedulingLag
 from mpreg_node.features.operations.service_findings import ServiceFindings
 from mpreg_node.features.operations.spread import GossipTest
 from mpreg_node.features.operations.tolerance import tolerated
+from mpreg_node.features.probes.strategies import mismatches, stopped
 from mpreg_node.features.shared.notices import is_present
 from mpreg_node.features.spec import FeatureContext
 from mpreg_node.kernel.context import CounterKey
@@ -68,12 +72,7 @@ class Operations(Feature):
 
     def on_examined(self, event: Examined) -> None:
         """Turn the node's health report into findings, which are published to the federation."""
-        undecided = {
-            stack.pool: (why, self.findings.is_reported_by_most("undecided", stack))
-            for stack in self.state.lowest_first()
-            if (why := stack.undecided()) and not _is_changing(stack)
-        }
-        own = findings_of(event.report, self.state.id, self.state.wall_ms, undecided)
+        own = findings_of(event.report, self.state.id, self.state.wall_ms, self._evidence())
         found = [*own, *self._paths(), *self.checkups.found(), *self.refusals.found(), *self.lateness.found()]
         found += capacity_findings(self.state)
         found += lost_region_scope(self.state, self.findings)
@@ -85,18 +84,33 @@ class Operations(Feature):
         ahead_ms = min(ahead_ms, AHEAD_MS_MAX)
         self.findings.say(replace(each, since_ms=max(0, each.since_ms + ahead_ms)) for each in found)
 
+    def _evidence(self) -> Evidence:
+        state, stacks = self.state, self.state.lowest_first()
+        undecided = {
+            stack.pool: Undecided(why, self.findings.is_reported_by_most("undecided", stack), stack.awaited() > 0)
+            for stack in stacks
+            if (why := stack.undecided()) and not _is_changing(stack)
+        }
+        peers = {
+            "hub": [state.parent, state.home_hub],
+            "gossip_protocol": [probe.lagging() for probe in self.context.probes.gossip.values()],
+            "consensus_manager": [state.home_hub] if state.home_hub != state.parent else [],
+        }
+        return Evidence(undecided, stopped(stacks), list(mismatches(stacks)), peers)
+
     def _of_plugins(self) -> list[Finding]:
         state, found = self.state, [*self.context.balancers.problems(), *self.context.messages.problems()]
         for name, feature in self.context.plugin_features.items():
             state.core_errors.attempt(f"the checks of feature {name}", lambda it: found.extend(it.problems()), feature)
-        return [Finding(kind, where, shortened(what), state.wall_ms) for kind, where, what in found]
+        return [finding_of(kind, where, state.wall_ms, what=what) for kind, where, what in found]
 
     def _unenforced_roles(self) -> Iterator[Finding]:
         """All nodes report the same subject, so that the federation has one such finding, not one for each node."""
         state = self.state
         if names := sorted(name for name, it in state.settings.authorization.roles.items() if not it.is_enforced):
-            what = shortened(f"roles are not enforced at {state.id}: {listed(names)}")
-            yield Finding("unenforced_roles", "security.authorization", what, state.wall_ms)
+            yield finding_of(
+                "unenforced_roles", "security.authorization", state.wall_ms, at=state.id, names=listed(names)
+            )
 
     def _paths(self) -> Iterator[Finding]:
         """Yield the path probes' failures. Unlike the health check `reachability`, each names the node at fault."""
@@ -104,7 +118,8 @@ class Operations(Feature):
         found = [("udp_blocked" if each.lane == "datagram" else "closed_port", each) for each in probed.failures()]
         for kind, each in (*found, *(("unresponsive_node", each) for each in probed.unresponsive())):
             since_ms = max(0, (each.since_ns + self.state.wall_offset_ns) // NS_PER_MS)
-            yield Finding(kind, each.where, shortened(each.what), since_ms)
+            also = subjects("node", each.peers) + subjects("port", map(str, each.ports))
+            yield finding_of(kind, each.where, since_ms, also, why=each.what)
 
     def views(self) -> list[FindingView]:
         """Return the causes of all findings with their advice, the worst first."""

@@ -12,12 +12,25 @@ from functools import partial
 from itertools import chain, islice, zip_longest
 from typing import Annotated, NamedTuple, TypeAlias
 
-from msgspec import Meta, Struct, structs
+from msgspec import Meta, structs
 from msgspec.structs import replace
 
 from mpreg_core import NS_PER_MS, NS_PER_S, ClusterId, Member, NodeId
-from mpreg_core.frames.numbers import Natural
 from mpreg_core.names import Name
+from mpreg_node.features.operations.finding import (
+    FORGETFUL,
+    FULL,
+    MOVED,
+    OTHER_SERVICES,
+    SHUT_DOWN,
+    SILENT,
+    WHAT_CHARACTERS_MAX,
+    Finding,
+    Subject,
+    listed,
+    subjects,
+)
+from mpreg_node.features.operations.kinds import OF_SERVICES, finding_of
 from mpreg_node.features.operations.layout import quorum_of
 from mpreg_node.features.operations.moved_nodes import (
     NO_RUN,
@@ -60,51 +73,10 @@ ROLES_GRACE_NS = 10 * NS_PER_S
 LINKS_MAX = 64
 """Most link reports in a notice."""
 
-SILENT, MOVED = "unreachable", "running, but attached to another hub"
-SHUT_DOWN = "shut down"
-FULL, FORGETFUL = "running, but with a full or failed disk", "running, but without their state"
-AWAITED = "not joined yet"
-"""Why voters do not vote."""
-
 LOST = ("lost_nodes", "lost_clusters")
 
 MovedInstances: TypeAlias = dict[str, set[str]]
 """For each failed hub, the keys of its instances that another hub has advertised since."""
-
-LACKING_MAX = 8
-
-WHAT_CHARACTERS_MAX = 300
-LOST_NAMED_MAX = 5
-
-OTHER_SERVICES = "mpreg.other"
-"""Stands for the services that are summed up, in findings and metrics. No service can have this name."""
-
-OF_SERVICES = {
-    "no_healthy_instance": (8, "without a healthy instance"),
-    "served_from_far_away": (3, "served only from other regions"),
-    "service_degraded": (3, "degraded"),
-    "service_failing": (3, "failing most requests"),
-    "service_overloaded": (3, "overloaded"),
-    "breaker_open": (3, "with an open circuit breaker"),
-}
-"""The kinds whose `where` is a service: how many have a finding of their own, and the words for the rest."""
-
-
-class Finding(Struct, frozen=True, array_like=True):
-    """A problem. `kind` is the rule that found it; `where` is a node, a pool or a service.
-
-    `life` is the process run and incarnation of a dead node, which a later `Sighting` supersedes. `lacking` says why
-    voters do not vote. A dead regional hub `has_survivors` if nodes of its pool have joined another region.
-    """
-
-    kind: Name
-    where: Name
-    what: Annotated[str, Meta(max_length=WHAT_CHARACTERS_MAX)]
-    since_ms: Natural
-    is_critical: bool = False
-    life: RunVersion = NO_RUN
-    lacking: Annotated[tuple[Name, ...], Meta(max_length=LACKING_MAX)] = ()
-    has_survivors: bool = False
 
 
 class FindingsNotice(Notice, frozen=True, array_like=True):
@@ -158,7 +130,7 @@ class Findings(Feature):
         """Replace this node's own findings. A continuing one keeps its start time and, for a while, its text."""
         held, now_ns = {(each.kind, each.where): each for each in self.own}, self._state.now_ns
         found = list(found)
-        has_news = any(_words(held.get((each.kind, each.where), each)) != _words(each) for each in found)
+        has_news = any(_gist(held.get((each.kind, each.where), each)) != _gist(each) for each in found)
         is_due = now_ns - self._worded_ns >= (NEW_CAUSE_NS if has_news else REWORD_NS)
         if is_due:
             self._worded_ns = now_ns
@@ -255,8 +227,8 @@ class Findings(Feature):
             return
         ordered = sorted((len(nodes), listed(sorted(nodes)), digest) for digest, nodes in groups.items())
         each = (f"{names} ({digest[:8] or 'none, or an earlier release'})" for _, names, digest in ordered)
-        what = shortened(f"the roles differ in pool {stack.pool}: {'; '.join(each)}")
-        yield Finding("different_roles", stack.pool, what, self._roles_differ_ms.setdefault(stack.pool, state.wall_ms))
+        since_ms = self._roles_differ_ms.setdefault(stack.pool, state.wall_ms)
+        yield finding_of("different_roles", stack.pool, since_ms, groups="; ".join(each))
 
     def _full(self, stack: PoolStack) -> dict[NodeId, int]:
         """The members whose disk takes nothing, and since when: their votes do not count."""
@@ -306,8 +278,9 @@ class Findings(Feature):
         )
 
 
-def _words(finding: Finding) -> str:
-    return re.sub(r"[\d.]+", "", finding.what)
+def _gist(finding: Finding) -> object:
+    """What must change for an early update. A check's reasons are free text, which counts without its numbers."""
+    return finding.subjects, re.sub(r"[\d.]+", "", finding.what)
 
 
 def _continued(held: Finding | None, found: Finding, *, reword: bool) -> Finding:
@@ -372,7 +345,7 @@ def summed_up(found: Iterable[Finding]) -> list[Finding]:
         if rest and not any((each.kind, each.where) == (kind, OTHER_SERVICES) for each in kept):
             names = ", ".join(each.where for each in rest[:WHAT_CHARACTERS_MAX])
             what = f"at least {len(rest)} more {'service' if len(rest) == 1 else 'services'} {words}: {names}"
-            kept.append(Finding(kind, OTHER_SERVICES, shortened(what), rest[0].since_ms, rest[0].is_critical))
+            kept.append(finding_of(kind, OTHER_SERVICES, rest[0].since_ms, is_critical=rest[0].is_critical, what=what))
     return kept
 
 
@@ -394,13 +367,13 @@ def _dead(state: NodeState, stack: PoolStack) -> Iterator[Finding]:
         member = entry.member
         if member.status == "failed":
             kind = "dead_node" if member.tier == "cluster" else "dead_hub"
-            what = f"{_named(member)} is unreachable at {member.address.host}"
+            title, host = "node" if member.tier == "cluster" else f"{member.tier} hub", member.address.host
             has_survivors = member.leads("regional") and member.region not in led_regions and _have_moved(state, member)
             since_ms = _wall_ms(state, entry.since_ns)
             is_critical = member.leads(stack.tier) and not is_led
-            yield Finding(
-                kind, member.id, shortened(what), since_ms, is_critical, run_version_of(member), (), has_survivors
-            )
+            also = Subject("host", host), Subject("pool", stack.pool)
+            found = finding_of(kind, member.id, since_ms, also, title=title, region=member.region, host=host)
+            yield replace(found, is_critical=is_critical, life=run_version_of(member), has_survivors=has_survivors)
 
 
 def _have_moved(state: NodeState, hub: Member) -> bool:
@@ -430,14 +403,12 @@ def _lost(context: FeatureContext, stack: PoolStack, moved: MovedInstances) -> I
         known_below = sorted({*summary.ids, *summary.failed})
         gone = [node for node in known_below if node not in nodes and not _is_here(state, node)]
         unclaimed_ids = _unclaimed_registrations(context, stack, entry.member, moved.setdefault(name, set()))
-        for kind, what, lost in (
-            ("lost_nodes", f"the state of the nodes below {name} is unknown", gone),
-            ("lost_clusters", f"no hub has the clusters that were registered with {name}", unclaimed_ids),
-        ):
+        for kind, lost in (("lost_nodes", gone), ("lost_clusters", unclaimed_ids)):
             if lost:
-                text = shortened(f"{what}: {listed(lost)}")
                 is_critical = not {*lost} <= {*summary.failed}
-                yield Finding(kind, name, text, _wall_ms(state, entry.since_ns), is_critical)
+                yield finding_of(
+                    kind, name, _wall_ms(state, entry.since_ns), is_critical=is_critical, lost=listed(lost)
+                )
 
 
 def _unclaimed_registrations(
@@ -462,20 +433,6 @@ def _unclaimed_registrations(
     return sorted({key.removeprefix(INSTANCE) for key in keys}.difference(context.clusters.held_keys()))
 
 
-def shortened(text: str) -> str:
-    """Truncate a text to fit a finding. It is cut after a word, and ends with `...`."""
-    if len(text) <= WHAT_CHARACTERS_MAX:
-        return text
-    start = text[: WHAT_CHARACTERS_MAX - 3]
-    return (start[: start.rfind(" ") + 1] or start) + "..."
-
-
-def listed(names: Sequence[str]) -> str:
-    """The first few names, and how many more there are."""
-    more = len(names) - LOST_NAMED_MAX
-    return ", ".join(names[:LOST_NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
-
-
 def _is_here(state: NodeState, node: NodeId) -> bool:
     return any(is_present(stack, node) for stack in state.lowest_first())
 
@@ -485,11 +442,6 @@ def _is_elsewhere(state: NodeState, stack: PoolStack, node: NodeId) -> bool:
     leaders = {entry.member.id for entry in stack.table if entry.member.leads(stack.tier)}
     others = (hub for hub in state.summaries().values() if hub.is_present and hub.hub not in leaders)
     return _is_here(state, node) or any(node in hub.ids for hub in others)
-
-
-def _named(member: Member) -> str:
-    kind = "node" if member.tier == "cluster" else f"{member.tier} hub"
-    return f"{kind} {member.id} of region {member.region}"
 
 
 def _votes(state: NodeState, stack: PoolStack, full: Mapping[NodeId, int]) -> Iterator[Finding]:
@@ -519,12 +471,13 @@ def _votes(state: NodeState, stack: PoolStack, full: Mapping[NodeId, int]) -> It
             FORGETFUL: lost,
             "with their state": {*voters} - silent.keys() if lost else set[NodeId](),
         }
-        what = f"pool {stack.pool}: {left} of {len(voters)} voters can vote, and the quorum is {needed}"
-        what += "".join(f"; {how}: {listed(sorted(nodes))}" for how, nodes in named.items() if nodes)
+        why = f"{left} of {len(voters)} voters can vote, and the quorum is {needed}"
+        why += "".join(f"; {how}: {listed(sorted(nodes))}" for how, nodes in named.items() if nodes)
         kind = "no_quorum" if left < needed else "quorum_at_risk"
         lacking = tuple(how for how in (SILENT, SHUT_DOWN, MOVED, FULL, FORGETFUL) if named[how])
         since_ms = _wall_ms(state, max(silent.values()))
-        yield Finding(kind, stack.pool, shortened(what), since_ms, left < needed, lacking=lacking)
+        also = subjects("node", silent)
+        yield finding_of(kind, stack.pool, since_ms, also, is_critical=left < needed, lacking=lacking, why=why)
 
 
 def _silent_ns(state: NodeState, stack: PoolStack, voter: NodeId, forgetful: Collection[NodeId]) -> int | None:
@@ -550,5 +503,4 @@ def _versions(state: NodeState, stack: PoolStack) -> Iterator[Finding]:
         (usual, many), *others = versions.most_common()
         found = ", ".join(f"{count} run {version}" for version, count in others[:3])
         since_ms = _wall_ms(state, min(entry.since_ns for entry in present if entry.member.version != usual))
-        what = f"pool {stack.pool}: {many} members run {usual}, {found}"
-        yield Finding("mixed_versions", stack.pool, shortened(what), since_ms)
+        yield finding_of("mixed_versions", stack.pool, since_ms, many=many, usual=usual, others=found)

@@ -8,7 +8,8 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from mpreg_core import MEMBERS_PER_POOL_MAX, NS_PER_S
-from mpreg_node.features.operations.findings import Finding, shortened
+from mpreg_node.features.operations.finding import Finding, listed
+from mpreg_node.features.operations.kinds import finding_of
 from mpreg_node.kernel.admission import children
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.wire.hub_summary import listed_nodes, nodes_below
@@ -17,8 +18,6 @@ COUNTER = "mpreg_limit_exceeded_total"
 
 LATELY_NS = 300 * NS_PER_S
 """Time that a finding stays after the last drop."""
-
-NAMED_MAX = 5
 
 LOST = {
     "BREAKDOWN_BYTES_MAX": "a service has too many instances to tell apart, so a key may reach several of them",
@@ -87,7 +86,7 @@ class Overflows:
         if texts:
             what = "; ".join(f"{LOST.get(limit, 'data was dropped')} ({limit}{more})" for limit, more in texts.items())
             since_ms = min((each.since_ms for each in self._recent.values()), default=state.wall_ms)
-            yield Finding("limit_exceeded", state.id, shortened(f"{state.id}: {what}"), since_ms)
+            yield finding_of("limit_exceeded", state.id, since_ms, why=what)
 
     def _look(self) -> None:
         state = self._state
@@ -115,8 +114,6 @@ def _unlisted(state: NodeState) -> Iterator[Finding]:
         return
     present, _ = nodes_below(hub for hub in lower.summaries.values() if hub.tier != state.settings.tier)
     present.update(member.id for member in children(state))
-    listed = len(listed_nodes(sorted(present)))
-    if rest := sorted(present)[listed:]:
-        named = ", ".join(rest[:NAMED_MAX]) + (f" and {len(rest) - NAMED_MAX} more" if len(rest) > NAMED_MAX else "")
-        what = f"{state.id} has {len(present)} nodes below it, and advertises only {listed} to other hubs; not {named}"
-        yield Finding("unlisted_nodes", state.id, shortened(what), state.wall_ms)
+    limit = len(listed_nodes(sorted(present)))
+    if rest := sorted(present)[limit:]:
+        yield finding_of("unlisted_nodes", state.id, state.wall_ms, count=len(present), limit=limit, names=listed(rest))

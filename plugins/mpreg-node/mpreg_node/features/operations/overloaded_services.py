@@ -6,7 +6,8 @@ from heapq import nsmallest
 from mpreg_core import BODY, PARTS
 from mpreg_core.api.catalog import Concurrency, sum_traffic
 from mpreg_core.units import MS_PER_S
-from mpreg_node.features.operations.findings import OTHER_SERVICES, Finding, shortened
+from mpreg_node.features.operations.finding import OTHER_SERVICES, Finding
+from mpreg_node.features.operations.kinds import finding_of
 from mpreg_node.features.operations.service_index import LABELLED_MAX
 from mpreg_node.features.requests.breakers import Backend, CircuitBreakers
 from mpreg_node.features.requests.overload_counts import SHED_OUTCOMES, OverloadCounts
@@ -21,8 +22,7 @@ def overload_findings(state: NodeState, overload: OverloadCounts) -> Iterator[Fi
             refused, left = counts.rate(state.now_ns, "refused"), counts.rate(state.now_ns, "cross_region")
             rates = {"are refused": refused, "go to another region": left}
             how = " and ".join(f"{rate:.1f}/s {words}" for words, rate in rates.items() if rate)
-            what = f"service {service} is overloaded: of the requests from {state.id}, {how}"
-            yield Finding("service_overloaded", service, shortened(what), state.wall_ms)
+            yield finding_of("service_overloaded", service, state.wall_ms, at=state.id, how=how)
 
 
 def overload_metrics(now_ns: int, breakers: CircuitBreakers) -> Iterator[tuple[CounterKey, float]]:

@@ -7,7 +7,9 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from mpreg_core import NS_PER_S, FrameDropped
-from mpreg_node.features.operations.findings import Finding, shortened
+from mpreg_core.api.identity import CERTIFICATE_EXPIRED
+from mpreg_node.features.operations.finding import Finding, Subject
+from mpreg_node.features.operations.kinds import finding_of
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.state import NodeState
 
@@ -50,5 +52,9 @@ class Refusals(Feature):
         self._seen = seen
         if seen:
             hosts = "; ".join(f"{host}: {each.why}" for host, each in reversed(seen.items()))
-            what = shortened(f"{self._state.id} has no connection with {hosts}")
-            yield Finding("different_keys", self._state.id, what, min(each.since_ms for each in seen.values()))
+            also = [
+                Subject("expired_host" if each.why == CERTIFICATE_EXPIRED else "host", host.strip("[]"))
+                for host, each in reversed(seen.items())
+            ]
+            since_ms = min(each.since_ms for each in seen.values())
+            yield finding_of("different_keys", self._state.id, since_ms, also, hosts=hosts)

@@ -2,7 +2,9 @@
 
 from collections.abc import Iterator
 
-from mpreg_node.features.operations.findings import SILENT, Finding, Findings, listed, shortened
+from mpreg_node.features.operations.finding import SILENT, Finding, listed, subjects
+from mpreg_node.features.operations.findings import Findings
+from mpreg_node.features.operations.kinds import finding_of
 from mpreg_node.features.operations.layout import gone_since_retained, pool_layout
 from mpreg_node.kernel.state import NodeState
 
@@ -21,5 +23,8 @@ def lost_region_scope(state: NodeState, findings: Findings) -> Iterator[Finding]
         if len(layout.voters) >= layout.quorum:
             return
         missing |= {*state.retained.counted()} - {*layout.voters}
-    what = f"pool {pool} cannot commit at {state.id}: scope `region` is unavailable without {listed(sorted(missing))}"
-    yield Finding("undecided", pool, shortened(what), state.wall_ms, lacking=(SILENT,))
+    why, also = (
+        f"scope `region` is unavailable without {listed(sorted(missing))}",
+        subjects("node", {state.id, *missing}),
+    )
+    yield finding_of("undecided", pool, state.wall_ms, also, lacking=(SILENT,), at=state.id, why=why)

@@ -11,7 +11,9 @@ from msgspec import Meta, Struct
 
 from mpreg_core import NS_PER_S, Endpoint, NodeId
 from mpreg_core.frames.numbers import Natural
-from mpreg_node.features.operations.findings import FINDINGS_PER_NOTICE_MAX, LOST, Finding, Findings
+from mpreg_node.features.operations.finding import Finding
+from mpreg_node.features.operations.findings import FINDINGS_PER_NOTICE_MAX, LOST, Findings
+from mpreg_node.features.operations.kinds import kind_of
 from mpreg_node.features.shared.notices import is_present
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Round
@@ -97,7 +99,7 @@ class RemoteDiagnosis:
             self._findings.remote = tuple(
                 each
                 for each in answer.findings
-                if each.where not in state.stacks
-                and state.member(each.where) is None
+                if not (kind_of(each).about == "pool" and each.where in state.stacks)
+                and not (kind_of(each).about == "node" and state.member(each.where) is not None)
                 and not (each.kind in LOST and each.where in above)
             )

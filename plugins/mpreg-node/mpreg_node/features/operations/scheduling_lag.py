@@ -8,7 +8,8 @@ from collections import deque
 from collections.abc import Iterator
 
 from mpreg_core import NS_PER_MS, NS_PER_S
-from mpreg_node.features.operations.findings import Finding
+from mpreg_node.features.operations.finding import Finding
+from mpreg_node.features.operations.kinds import finding_of
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Timer
@@ -40,5 +41,4 @@ class SchedulingLag(Feature, Timer):
     def found(self) -> Iterator[Finding]:
         """Report lag if more than a third of the samples were late. A single pause is ignored."""
         if 3 * sum(late_ns > LATE_NS for late_ns in self._late_ns) > SAMPLES:
-            what = f"the event loop of {self._state.id} lags by up to {max(self._late_ns) / NS_PER_S:.1f} s"
-            yield Finding("late_work", self._state.id, what, self._state.wall_ms)
+            yield finding_of("late_work", self._state.id, self._state.wall_ms, seconds=max(self._late_ns) / NS_PER_S)

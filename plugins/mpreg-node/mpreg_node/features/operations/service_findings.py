@@ -6,18 +6,21 @@ node reports its own circuit breakers and errors, because no other node may have
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
 from mpreg_core import NS_PER_MS, NS_PER_S, PARTS
 from mpreg_core.api.clusters import NODE_SERVICE
+from mpreg_node.features.operations.compat import failed_node_in
 from mpreg_node.features.operations.failing_services import FailingServices
-from mpreg_node.features.operations.findings import Finding, listed, shortened, summed_up
+from mpreg_node.features.operations.finding import Finding, listed, subjects
+from mpreg_node.features.operations.findings import summed_up
+from mpreg_node.features.operations.kinds import UNSEEN, finding_of
 from mpreg_node.features.operations.overloaded_services import overload_findings, overload_metrics
 from mpreg_node.features.operations.service_index import ServiceIndex, counts_of
 from mpreg_node.features.operations.service_reports import ServiceReport, merged
-from mpreg_node.features.requests.breakers import Backend
+from mpreg_node.features.requests.breakers import FAULTS, Backend
 from mpreg_node.features.requests.demand import Backlog, backlogs
 from mpreg_node.features.requests.overload_counts import SHED_OUTCOMES
 from mpreg_node.features.spec import FeatureContext
@@ -36,9 +39,6 @@ REPORT_NS = 2 * NS_PER_S
 LAGGING_NS = 15 * NS_PER_S
 CUT_NS = 300 * NS_PER_S
 """Time for which a truncated record is reported."""
-
-REASONS = ("errors", "rejections", "slow", "timeouts", "unreachable")
-"""The first word of a circuit breaker's reason."""
 
 
 class PendingFinding(NamedTuple):
@@ -127,30 +127,28 @@ class ServiceFindings:
         for service, backends in by_service.items():
             names, held = listed(sorted({it.name for it in backends})), self._published.get(("breaker_open", service))
             state, reason = "open" if any(it.state == "open" for it in backends) else "half-open", backends[0].reason
-            what = f"service {service}: the circuit breaker of {names} is {state} at {self._state.id}: {reason}"
-            yield Finding("breaker_open", service, shortened(what), held.since_ms if held else self._state.wall_ms)
+            at, since_ms = self._state.id, held.since_ms if held else self._state.wall_ms
+            nodes = subjects("node", (at, *(it.name for it in backends if it.windows is None)))  # the others are local
+            yield finding_of("breaker_open", service, since_ms, nodes, names=names, state=state, at=at, why=reason)
 
     def _outdated(self) -> Iterator[Finding]:
         """Other nodes do not know all that this node serves."""
         state = self._state
         if lagging := self._tables.lagging(LAGGING_NS):
-            what = (
-                f"the service directory of {listed(lagging)} is stale: the changes of {state.id} are not acknowledged"
-            )
-            yield Finding("outdated_directory", state.id, shortened(what), state.wall_ms)
+            nodes = subjects("node", lagging)
+            yield finding_of("outdated_directory", state.id, state.wall_ms, nodes, names=listed(lagging))
         cuts = state.counters.get(("mpreg_service_records_cut_total", ()), 0)
         if cuts > self._cuts:
             self._cuts, self._cut_until_ns = cuts, state.now_ns + CUT_NS
         if state.now_ns < self._cut_until_ns:
-            what = f"{state.id} has more clients and services than fit into the record that it sends to its hub"
-            yield Finding("service_record_cut", state.id, what, state.wall_ms)
+            yield finding_of("service_record_cut", state.id, state.wall_ms)
 
     def gauges(self, reports: Sequence[ServiceReport]) -> Iterator[tuple[CounterKey, float]]:
         """Those of the index and of overload, and this node's open circuit breakers."""
         yield from self.index.gauges(reports)
         yield from overload_metrics(self._state.now_ns, self._breakers)
-        by_reason = Counter(backend.reason.partition(":")[0] for backend in self._ejected())
-        for reason in REASONS:
+        by_reason = Counter(it.failure.fault for it in self._ejected() if it.failure is not None)
+        for reason in FAULTS:
             yield ("mpreg_breakers_open", (("reason", reason),)), by_reason[reason]
 
 
@@ -160,30 +158,28 @@ def _judge(service: str, groups: Sequence[InstanceGroup], wall_ms: int) -> Findi
     if counts.status == "healthy" or service == NODE_SERVICE:  # the services of those nodes report it
         return None
     if counts.status == "unhealthy":
-        what = f"service {service} has no healthy instance{_reasons(groups)}"
-        return Finding("no_healthy_instance", service, shortened(what), wall_ms, is_critical=True)
+        return _of_instances("no_healthy_instance", service, wall_ms, groups, is_critical=True)
     serving = sorted({group.region for group in groups if group.healthy})
     down = [group for group in groups if group.region not in serving]
     if serving and down:
         regions = listed(sorted({group.region for group in down}))
-        what = f"service {service} is served only from {listed(serving)}, with no healthy instance in {regions}"
-        return Finding("served_from_far_away", service, shortened(what + _reasons(down)), wall_ms)
+        return _of_instances("served_from_far_away", service, wall_ms, down, up=listed(serving), down=regions)
     if counts.healthy + counts.ejected == sum(counts):
         return None
     rest = ", ".join(f"{count} {status}" for status, count in zip(counts._fields, counts, strict=True) if count)
-    what = f"service {service} is degraded, its instances are {rest}{_reasons(groups)}"
-    return Finding("service_degraded", service, shortened(what), wall_ms)
+    return _of_instances("service_degraded", service, wall_ms, groups, counts=rest)
 
 
-def _reasons(groups: Sequence[InstanceGroup]) -> str:
+def _of_instances(kind: str, service: str, wall_ms: int, groups: Sequence[InstanceGroup], **values: Any) -> Finding:
     """A row names one instance, and only if none of its group is healthy."""
     served = {group.region for group in groups if group.instances}
-    counted = (it for it in groups if not it.healthy and it.reason and (it.instances or it.region not in served))
-    reasons = sorted({f"{_named(group)}: {group.reason}" for group in counted})
-    return f": {'; '.join(reasons)}" if reasons else ""
-
-
-def _named(group: InstanceGroup) -> str:
-    """The node that lost an instance. If that has failed, the reason names it."""
-    is_lost = not group.instances and group.hub and not group.reason.endswith(" has failed")
-    return f"{group.sample}, lost at {group.hub}" if is_lost else group.sample
+    nodes, reasons, unseen = set[str](), set[str](), set[str]()
+    for it in groups:
+        if not it.healthy and it.reason and (it.instances or it.region not in served):
+            failed = it.failed_node or failed_node_in(it.reason)
+            name = f"{it.sample}, lost at {it.hub}" if it.hub and not (it.instances or failed) else it.sample
+            nodes.add(failed or it.hub)
+            reasons.add(f"{name}: {it.reason}")
+            unseen.add(f"{name}: {failed} {UNSEEN}" if failed else f"{name}: {it.reason}")
+    why, why_unseen = (f": {'; '.join(sorted(texts))}" if texts else "" for texts in (reasons, unseen))
+    return finding_of(kind, service, wall_ms, subjects("node", nodes), why=why, why_unseen=why_unseen, **values)

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from mpreg_core import BODY, NS_PER_MS, PARTS
 from mpreg_core.units import NEVER_NS
-from mpreg_node.features.operations.findings import OTHER_SERVICES
+from mpreg_node.features.operations.finding import OTHER_SERVICES
 from mpreg_node.features.operations.service_reports import ServiceReport
 from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.requests.breakers import Backend

@@ -124,6 +124,10 @@ class GossipProbe:
         if not pending.item.kept:  # gossip does not repair a lost message for long
             pending.item = self._message()
 
+    def lagging(self) -> NodeId | None:
+        """Return the member that the `failure` is about."""
+        return self._pending.member.id if self._pending is not None and self.failure() else None
+
     def failure(self) -> str:
         """Describe a gossip failure, or return an empty string if none is known."""
         pending = self._pending

@@ -50,6 +50,10 @@ class Quorum(NamedTuple):
     needed: int
     reachable: int
 
+    def describe(self) -> str:
+        """Give both numbers."""
+        return f"{self.reachable} of the voters can be reached, the quorum is {self.needed}"
+
 
 class Certificate(NamedTuple):
     """This node's own: valid for `age_s` already and `left_s` more. `refused`: why newer files are not used."""
@@ -135,19 +139,25 @@ def _added(check: AddedCheck, checks: Mapping[str, Check]) -> Check:
 def _check(observed: Observed, name: str) -> Check:
     """Run one check; its status is that of its worst problem. A stopped or mismatched strategy counts too."""
     details, found = _CHECKS[name](observed)
-    if name in _STRATEGIES:
-        family, effect = _STRATEGIES[name]
-        stopped, incompatible = observed.stopped.get(family, ()), observed.incompatible.get(family, ())
-        found = [
-            *(("unhealthy", f"{text} {STOPPED}") for text in stopped),
-            *found,
-            *(("degraded", f"{words}: {effect}; {ONE_STRATEGY}") for words in incompatible[:MISMATCHES_NAMED]),
-        ]
-        if len(incompatible) > MISMATCHES_NAMED:
-            found.append(("degraded", f"and {len(incompatible) - MISMATCHES_NAMED} more"))
+    broken, mixed = strategy_reasons(name, observed.stopped, observed.incompatible)
+    found = [*(("unhealthy", why) for why in broken), *found, *(("degraded", why) for why in mixed)]
     if found:
         details["reasons"] = [reason for _, reason in found]
     return Check(max((status for status, _ in found), key=_GRAVITY.index, default="healthy"), details)
+
+
+def strategy_reasons(
+    check: str, stopped: Mapping[Family, Sequence[str]], incompatible: Mapping[Family, Sequence[str]]
+) -> tuple[list[str], list[str]]:
+    """Return the reasons that a check gives for stopped strategies, and those for mismatched ones."""
+    if check not in _STRATEGIES:
+        return [], []
+    family, effect = _STRATEGIES[check]
+    members = incompatible.get(family, ())
+    mixed = [f"{words}: {effect}; {ONE_STRATEGY}" for words in members[:MISMATCHES_NAMED]]
+    if len(members) > MISMATCHES_NAMED:
+        mixed.append(f"and {len(members) - MISMATCHES_NAMED} more")
+    return [f"{text} {STOPPED}" for text in stopped.get(family, ())], mixed
 
 
 def _peers(pool: PoolStatus) -> int:
@@ -191,7 +201,7 @@ def _consensus(observed: Observed) -> CheckResult:
 
 def lacking(pool: PoolId, reachable: int, needed: int) -> str:
     """The reason if a pool has too few voters."""
-    return f"{pool}: {reachable} of the voters can be reached, the quorum is {needed}"
+    return f"{pool}: {Quorum(needed, reachable).describe()}"
 
 
 def _transport(observed: Observed) -> CheckResult:

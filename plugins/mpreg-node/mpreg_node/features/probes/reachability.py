@@ -9,7 +9,7 @@ answered several control probes in turn, and too few on the path. So a member th
 path. A UDP probe needs both directions, and both ends test, so both fall back if one direction is blocked.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from typing import NamedTuple
@@ -70,12 +70,17 @@ NAMED_MAX = 3
 
 
 class PathFailure(NamedTuple):
-    """Blocked UDP (`datagram`) at this node, or a TCP failure (`stream`) with the node `where`."""
+    """Blocked UDP (`datagram`) at this node, or a TCP failure (`stream`) with the node `where`.
+
+    `peers` are the other ends of the paths, and `ports` are those that do not answer.
+    """
 
     lane: Lane
     where: NodeId
     what: str
     since_ns: int
+    peers: Sequence[NodeId]
+    ports: Sequence[Endpoint] = ()
 
 
 @dataclass(slots=True)
@@ -320,12 +325,9 @@ class Reachability(Timer):
                 blocked.append(path)
         found = [self._closed(node, paths) for node, paths in closed.items()]
         if self._reported_closed:
-            own, planes = state.settings.address, sorted({path.plane for path in self._reported_closed})
-            ports = ", ".join(f"{Endpoint(own.host, own.port(plane))} ({plane})" for plane in planes)
-            what = f"{_listed(path.node for path in self._reported_closed)} cannot reach node {state.id} at {ports}"
-            found.append(
-                PathFailure("stream", state.id, what, min(since_ns for since_ns, _ in self._reported_closed.values()))
-            )
+            own, since_ns = state.settings.address, min(since_ns for since_ns, _ in self._reported_closed.values())
+            by_plane = {path.plane: Endpoint(own.host, own.port(path.plane)) for path in self._reported_closed}
+            found.append(_closed_ports(state.id, by_plane, [path.node for path in self._reported_closed], since_ns))
         if blocked:
             ports = ", ".join(
                 sorted({f"{self._broken[path].port.port} ({path.plane})" for path in blocked})[:NAMED_MAX]
@@ -333,18 +335,26 @@ class Reachability(Timer):
             between = f"between {state.id} and {_listed(path.node for path in blocked)}"
             fault = "gets no response" if all(self._broken[it].is_silent for it in blocked) else "loses datagrams"
             what = f"UDP {fault} {between} on port {ports}; TCP works, and is used instead"
-            found.append(PathFailure("datagram", state.id, what, min(self._broken[it].begun_ns for it in blocked)))
+            tests, peers = [self._broken[it] for it in blocked], [it.node for it in blocked]
+            since_ns = min(it.begun_ns for it in tests)
+            found.append(PathFailure("datagram", state.id, what, since_ns, peers, [it.port for it in tests]))
         return found
 
     def unresponsive(self) -> list[PathFailure]:
         """Some of the members that answer late or not at all, although no port of theirs is closed."""
         late = (each for each in self.latency.late() if Path(each[0], "membership", "stream") not in self._broken)
-        return [PathFailure("stream", *each) for each in islice(late, NAMED_MAX)]
+        return [PathFailure("stream", *each, [self._state.id]) for each in islice(late, NAMED_MAX)]
 
     def _closed(self, node: NodeId, paths: list[Path]) -> PathFailure:
-        ports = ", ".join(f"{self._broken[path].port} ({path.plane})" for path in paths)
+        ports = {path.plane: self._broken[path].port for path in paths}
         since_ns = min(self._broken[path].begun_ns for path in paths)
-        return PathFailure("stream", node, f"{self._state.id} cannot reach node {node} at {ports}", since_ns)
+        return _closed_ports(node, ports, [self._state.id], since_ns)
+
+
+def _closed_ports(node: NodeId, ports: dict[Plane, Endpoint], peers: Sequence[NodeId], since_ns: int) -> PathFailure:
+    named = ", ".join(f"{port} ({plane})" for plane, port in sorted(ports.items()))
+    what = f"{_listed(peers)} cannot reach node {node} at {named}"
+    return PathFailure("stream", node, what, since_ns, peers, list(ports.values()))
 
 
 def _listed(nodes: Iterable[NodeId]) -> str:

@@ -532,7 +532,9 @@ def _as_member_is(member: Member, groups: Groups) -> Groups:
     """Instances are lost with a member that has failed. A hub that drains says so itself; a node's record does not."""
     if member.status == "failed":
         reason = f"{'its node' if member.tier == 'cluster' else 'its hub'} {member.id} has failed"
-        return tuple(down(it, reason, lost=min(COUNT_MAX, it.instances + it.lost)) for it in groups)
+        return tuple(
+            down(it, reason, lost=min(COUNT_MAX, it.instances + it.lost), failed_node=member.id) for it in groups
+        )
     if member.draining and (member.tier == "cluster" or member.tier == "global"):
         reason = f"{member.id} is draining"
         return tuple(down(it, reason, degraded=it.live, lost=it.lost) if it.live else it for it in groups)

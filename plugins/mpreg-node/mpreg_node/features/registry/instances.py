@@ -61,6 +61,7 @@ class LocalInstance(Struct, frozen=True):
     tags: Mapping[str, str] = {}
     streams: int = 0
     reported: Load = ()
+    failed_node: str = ""
 
     @property
     def named_load(self) -> Load:
@@ -190,7 +191,7 @@ class Instances:
         group = InstanceGroup(state.settings.region, 1, float(capacity), float(weight), first.id, state.id, first.zone)
         reason = first.reason or f"it reports that it is {first.status}"
         if first.status != "healthy":
-            return down(group, reason, **{first.status: 1})
+            return down(group, reason, failed_node=first.failed_node, **{first.status: 1})
         return down(group, "its circuit breaker is open", ejected=1) if capacity and not weight else group
 
     # changes
@@ -285,6 +286,7 @@ def _entries(instance: Cluster | None) -> Iterable[tuple[tuple[str, str], LocalI
             capacity=instance.capacity / len(endpoints),
             load=instance.load,
             reason=instance.check_error,
+            failed_node=instance.owner if any(it.id == NODE_FAILED for it in instance.checks) else "",
             concurrency=instance.concurrency or 0,
             is_adaptive=instance.concurrency is None,
             streams=instance.streams or 0,

@@ -16,7 +16,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from math import floor, inf, log2
-from typing import Literal, TypeAlias
+from typing import Literal, NamedTuple, TypeAlias, get_args
 
 from msgspec import Struct, field, structs
 
@@ -70,7 +70,9 @@ With little traffic, the evidence for an ejection and the probes after it would 
 FAILURES_MIN, FAILING_FOR_NS = 3, 3 * NS_PER_S
 """A backend is failing after so many failures in a row. One that has worked before gets this time to succeed."""
 
-REJECTIONS = "rejections"
+Fault: TypeAlias = Literal["errors", "rejections", "slow", "timeouts", "unreachable"]
+FAULTS: tuple[Fault, ...] = get_args(Fault)
+"""Why a circuit breaker opens: the label `reason` of its metrics."""
 
 SLOW_TIMES, SLOW_MARGIN_NS = 3, 5 * NS_PER_MS
 SLOW_FOR_NS = 500 * NS_PER_MS
@@ -92,6 +94,13 @@ QUIET_MAX = 8
 LATENCY_SMOOTHING = 0.125
 LATENCIES_MAX = 64
 REASON_CHARACTERS_MAX = 200
+
+
+class Failure(NamedTuple):
+    """A bad outcome. `text` begins with the fault, by which a recording finds the error messages to pseudonymize."""
+
+    fault: Fault
+    text: str
 
 
 class TrafficWindow(Struct):
@@ -158,7 +167,8 @@ class Backend:
     """When `state` was entered."""
     ejections: int = 0
     """Recent ejections. Each doubles the next ejection time, up to `EJECT_NS.limit`."""
-    reason: str = ""
+    failure: Failure | None = None
+    """Why it is ejected."""
     is_probed: bool = False
     """True while the probe request of the half-open state is in flight."""
     is_gone: bool = False
@@ -183,6 +193,11 @@ class Backend:
         if self.state == "recovering":
             return ramp(now_ns - self.changed_ns)
         return 0.0 if self.is_ejected else 1.0
+
+    @property
+    def reason(self) -> str:
+        """The `failure`, for people. Empty if there is none."""
+        return self.failure.text if self.failure is not None else ""
 
     def on_failure(self, now_ns: int, reason: str) -> None:
         run = self.failures
@@ -454,59 +469,62 @@ class CircuitBreakers:
         elif caller is not None and backend.progress_ns <= sent_ns and took_ns > SLOW_TIMES * backend.latency_ns:
             backend.silences += 1
             backend.skips, backend.skipped_until_ns = SKIPPED_TURNS, now_ns + SKIPPED_NS
-        reason = _reason(result, message, took_ns, peers_ns) if is_failed or is_slow else ""
+        failure = _failure(result, message, took_ns, peers_ns) if is_failed or is_slow else None
         score = 1.0 if result == "error" else min(SCORE_PER_OUTCOME_MAX, 1 + took_ns / SCORED_NS)
         if backend.is_ejected:
-            is_unchanged = result == "rejected" and backend.reason.startswith(REJECTIONS)
+            is_unchanged = result == "rejected" and backend.failure and backend.failure.fault == "rejections"
             if is_unchanged and not health.rejecting.is_bad_elsewhere(caller):
-                reason = backend.reason
-            self._on_probe(backend, sent_ns, reason, took_ns if is_timed else 0)
+                failure = backend.failure
+            self._on_probe(backend, sent_ns, failure, took_ns if is_timed else 0)
         elif result == "refused":
             backend.refusals += 1
             if backend.refusals >= REFUSALS_TO_EJECT:
-                self._eject(backend, reason)
+                self._eject(backend, failure)
         elif caller is None or (is_late and backend.progress_ns > sent_ns and backend.limiter.is_saturated):
             return  # an overloaded backend needs fewer requests, and its peers need its capacity
         elif is_failed or is_late:
-            backend.on_failure(now_ns, reason)
+            backend.on_failure(now_ns, failure.text if failure else "")
             self._failed[health] = None
             if health.failing.bad(backend, caller, now_ns, sent_ns, score) is not None:
-                self._eject(backend, reason)
+                self._eject(backend, failure)
         elif result == "rejected":
             health.failing.good(backend, caller)
             since_ns = health.rejecting.bad(backend, caller, now_ns, sent_ns, 1.0) if len(health.backends) > 1 else None
-            self._eject_if_spare(backend, since_ns, f"{REJECTIONS}: {message or 'its peers accept such requests'}")
+            self._eject_if_spare(
+                backend, since_ns, _described("rejections", message or "its peers accept such requests")
+            )
         else:
             health.failing.good(backend, caller)
             health.rejecting.good(backend, caller)
             if is_slow:
                 censored = sum(it.active for it in health.peers(backend) if not it.is_ejected)
                 since_ns = health.waiting.bad(backend, caller, now_ns, sent_ns, score, censored)
-                self._eject_if_spare(backend, since_ns, reason)
+                self._eject_if_spare(backend, since_ns, failure)
             elif is_timed:
                 health.waiting.good(backend, caller)
 
-    def _eject_if_spare(self, backend: Backend, since_ns: int | None, reason: str) -> None:
+    def _eject_if_spare(self, backend: Backend, since_ns: int | None, failure: Failure | None) -> None:
         """Eject a backend that still replies, if it has been an outlier for a while and enough peers remain."""
         if since_ns is not None and self._state.now_ns - since_ns >= SLOW_FOR_NS and backend.service.can_spare(backend):
-            self._eject(backend, reason)
+            self._eject(backend, failure)
 
-    def _on_probe(self, backend: Backend, sent_ns: int, reason: str, latency_ns: int) -> None:
+    def _on_probe(self, backend: Backend, sent_ns: int, failure: Failure | None, latency_ns: int) -> None:
         """Handle an outcome of an ejected backend. Attempts from before its last transition are ignored."""
         if sent_ns < backend.changed_ns:
             return
-        if not reason:
+        if failure is None:
             backend.latency_ns = float(latency_ns)
             self._enter(backend, "recovering", SLOW_START_NS)
         elif backend.state == "half_open":
-            self._eject(backend, reason)
+            self._eject(backend, failure)
 
-    def _eject(self, backend: Backend, reason: str) -> None:
+    def _eject(self, backend: Backend, failure: Failure | None) -> None:
+        assert failure is not None, "only a bad outcome ejects"
         if backend.state == "closed" and self._state.now_ns - backend.changed_ns > FORGET_NS:
             backend.ejections = 0
         backend.service.forget(backend)
-        backend.reason, backend.refusals = reason[:REASON_CHARACTERS_MAX], 0
-        self._state.count("mpreg_breaker_ejections_total", reason=reason.partition(":")[0])
+        backend.failure, backend.refusals = failure, 0
+        self._state.count("mpreg_breaker_ejections_total", reason=failure.fault)
         self._enter(backend, "open", EJECT_NS.delay(backend.ejections))
         backend.ejections += 1
 
@@ -517,7 +535,7 @@ class CircuitBreakers:
             self._tripped[backend] = None
         else:
             self._tripped.pop(backend, None)
-            backend.reason = ""
+            backend.failure = None
         self._state.emit(None, BreakerChanged(backend.service.name, backend.name, state, backend.reason))
         self._on_change(backend)
 
@@ -562,12 +580,15 @@ class CircuitBreakers:
         self._failed = {health: None for health in self._failed if health.failing}
 
 
-def _reason(result: Result, message: str, took_ns: int, baseline_ns: float) -> str:
-    """Describe a bad outcome. The word before the colon is the metric's label."""
+def _failure(result: Result, message: str, took_ns: int, baseline_ns: float) -> Failure:
     if result == "error":
-        return f"errors: {message or 'its handler fails'}"
+        return _described("errors", message or "its handler fails")
     if result == "refused":
-        return f"unreachable: {message or 'it accepts no connection'}"
+        return _described("unreachable", message or "it accepts no connection")
     if result == "timeout" or (result == "abandoned" and took_ns >= SLOW_FOR_NS):
-        return f"timeouts: no reply within {took_ns / NS_PER_MS:.0f} ms"
-    return f"slow: {took_ns / NS_PER_MS:.0f} ms, where its peers take {baseline_ns / NS_PER_MS:.1f} ms"
+        return _described("timeouts", f"no reply within {took_ns / NS_PER_MS:.0f} ms")
+    return _described("slow", f"{took_ns / NS_PER_MS:.0f} ms, where its peers take {baseline_ns / NS_PER_MS:.1f} ms")
+
+
+def _described(fault: Fault, detail: str) -> Failure:
+    return Failure(fault, f"{fault}: {detail}"[:REASON_CHARACTERS_MAX])
