@@ -9,7 +9,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.timeout(240
 REGIONS = {"a": "us", "b": "us", "c": "eu"}
 
 
-def test_a_small_federation_is_told_what_a_region_costs_and_then_loses_it(tools, tmp_path):
+def three_hubs(tools, tmp_path):
     ports, nodes = {name: tools.free_ports() for name in REGIONS}, {}
     for name, region in REGIONS.items():
         seeds = [f"127.0.0.1:{ports[other]['membership_port']}" for other in REGIONS if other != name]
@@ -19,6 +19,11 @@ def test_a_small_federation_is_told_what_a_region_costs_and_then_loses_it(tools,
             "federation": {"seeds": seeds, "bootstrap_expect": 3},
         }
         nodes[name] = tools.node(tmp_path, config, ports=ports[name]).start()
+    return nodes
+
+
+def test_a_small_federation_is_told_what_a_region_costs_and_then_loses_it(tools, tmp_path):
+    nodes = three_hubs(tools, tmp_path)
     c = nodes["c"]
 
     def doctor(*more):
@@ -42,3 +47,19 @@ def test_a_small_federation_is_told_what_a_region_costs_and_then_loses_it(tools,
     tools.until(lambda: causes()[:1] == [("partition", "critical")], 60, lambda: str(causes()))
     code, out, _ = doctor("--output", "table")
     assert (code, "Symptom: on this side, pool global" in out) == (1, True), out
+
+
+def test_a_hub_that_is_shut_down_is_reported_until_it_is_removed(tools, tmp_path):
+    a, _, c = three_hubs(tools, tmp_path).values()
+
+    def found():
+        return {(it["kind"], it["where"]) for it in c.get("/api/doctor")["findings"]}
+
+    tools.until(c.answers, 60, "c runs")
+    tools.until(lambda: c.get("/api/doctor/tolerance")["tolerated"].get("node") == 1, 60, "all vote")
+    a.stop()
+    tools.until(lambda: found() == {("missing_hub", "a"), ("quorum_at_risk", "global")}, 60, "a is missed")
+    assert c.metric("mpreg_hub_missing") == 1
+    tools.mpreg("force-leave", "a", "--api", c.address("listen_port"))
+    tools.until(lambda: not found(), 60, "nothing is wrong")
+    assert c.metric("mpreg_hub_missing") == 0

@@ -46,7 +46,8 @@ def test_doctor_says_that_it_was_shut_down():
     pool = VotingPool("quorum")
     pool.shut_down("c")
     pool.world.run(10)
-    (found,) = pool.world.nodes["a"].core.plugin_features["operations"].findings.known()
+    missing, found = pool.world.nodes["a"].core.plugin_features["operations"].findings.known()
+    assert (missing.kind, missing.where) == ("missing_hub", "c")
     assert found.what == "pool global: 2 of 3 voters can vote, and the quorum is 2; shut down: c"
     assert "mpreg force-leave" in advise(found).do
 

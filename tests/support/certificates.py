@@ -22,11 +22,12 @@ class Files:
         self.ca = str(folder / "ca.pem")
         write(self._authority.certificate, self._authority.key, folder / "ca.pem", folder / "ca.key")
 
-    def named(self, file, uri, days=30):
+    def named(self, file, uri, days=30, age_days=0):
         """Certificate and key for a name. HTTPS finds it on this machine."""
         cert, key = self.folder / f"{file}.pem", self.folder / f"{file}.key"
         if not cert.exists():
-            write(*issue(self._authority, uri, self._now, days, ["localhost", "127.0.0.1"]), cert, key)
+            issued = self._now - timedelta(days=age_days)
+            write(*issue(self._authority, uri, issued, days, ["localhost", "127.0.0.1"]), cert, key)
         return str(cert), str(key)
 
     def node(self, node="hub"):

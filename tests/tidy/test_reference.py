@@ -71,7 +71,6 @@ def test_every_counter_begins_with_0_and_has_its_labels_then():
     pool = SimpleNamespace(id="p", strategies=DEFAULT_STRATEGIES)
     begun = {name: {label for label, _ in pairs} for name, pairs in zeros([pool], ["custom:highest"])}
     counted = {name: labels for name, labels in writer("surface_reference").counted().items() if "_" in name}
-    del counted["mpreg_frames_dropped_total"]
     assert begun == counted, "add it to `mpreg_admin_http/zeros.py`"
     outcomes = LABELLED["mpreg_requests_total", "outcome"]
     assert set(outcomes) == {"ok", "cancelled", *ERRORS}

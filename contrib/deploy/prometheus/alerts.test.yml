@@ -139,8 +139,8 @@ tests:
   - name: somebody knocks who does not belong here, and members are suspected
     interval: 1m
     input_series:
-      - {series: 'mpreg_frames_dropped_total{instance="a", reason="certificate"}', values: 0x10 1x20}
-      - {series: 'mpreg_frames_dropped_total{instance="a", reason="forged"}', values: 0x10 1x20}
+      - {series: 'mpreg_frames_dropped_total{instance="a", reason="certificate"}', values: 0+9x30}
+      - {series: 'mpreg_frames_dropped_total{instance="a", reason="forged"}', values: 0+9x30}
       - {series: 'mpreg_frames_dropped_total{instance="a", reason="impostor"}', values: 0x10 1x20}
       - {series: 'mpreg_member_changes_total{instance="a", pool="global", change="refuted"}', values: 0+6x30}
     alert_rule_test:
@@ -224,3 +224,51 @@ tests:
           - exp_labels: {severity: warning, service: pay}
             exp_annotations: {summary: "pay is overloaded: 3 requests a second are refused or leave their region"}
       - {eval_time: 30m, alertname: MpregServiceOverloaded}
+
+  - name: hub c stops and is removed later; a and b are only cut off from each other
+    interval: 1m
+    input_series:
+      - {series: 'mpreg_hub_missing{job="mpreg", instance="a", hub="a"}', values: 0x30}
+      - {series: 'mpreg_hub_missing{job="mpreg", instance="b", hub="b"}', values: 0x30}
+      - {series: 'mpreg_hub_missing{job="mpreg", instance="a", hub="b", pool="global"}', values: 1x20 stale}
+      - {series: 'mpreg_hub_missing{job="mpreg", instance="a", hub="c", pool="global"}', values: 1x20 stale}
+      - {series: 'mpreg_failures_tolerated{job="mpreg", instance="a", domain="node", pool="global"}', values: 0x30}
+      - {series: 'mpreg_failures_tolerated{job="mpreg", instance="b", domain="node", pool="local:b"}', values: 0x30}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: MpregHubMissing
+        exp_alerts:
+          - exp_labels: {severity: warning, job: mpreg, hub: c}
+            exp_annotations: {summary: "hub c is down: start it, or remove it with `mpreg force-leave`"}
+      - eval_time: 20m
+        alertname: MpregQuorumAtRisk
+        exp_alerts:
+          - exp_labels: {severity: critical, job: mpreg, pool: global}
+            exp_annotations: {summary: "pool global misses a hub, and tolerates no further failure"}
+      - {eval_time: 22m, alertname: MpregHubMissing}
+      - {eval_time: 22m, alertname: MpregQuorumAtRisk}
+
+  - name: nothing is scraped
+    interval: 1m
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: MpregNoTargets
+        exp_alerts:
+          - exp_labels: {severity: critical, job: mpreg}
+            exp_annotations: {summary: "Prometheus has no target in the job mpreg, so other alerts cannot fire"}
+
+  - name: a burst of a minute, and a short-lived certificate that is renewed, fire nothing
+    interval: 30s
+    input_series:
+      - {series: 'up{job="mpreg", instance="a"}', values: 1x60}
+      - {series: 'mpreg_certificate_expiry_timestamp_seconds{instance="a"}', values: 50+30x60}
+      - {series: 'mpreg_certificate_renewal_overdue{instance="a"}', values: 0x60}
+      - {series: 'mpreg_frames_out_dropped_total{instance="a"}', values: 0x9 50 100 150x50}
+      - {series: 'mpreg_frames_dropped_total{reason="certificate"}', values: 0x9 50 100 150x50}
+      - {series: 'mpreg_frames_dropped_total{reason="forged"}', values: 0x9 50 100 150x50}
+      - {series: 'mpreg_member_changes_total{change="refuted"}', values: 0x9 50 100 150x50}
+      - {series: 'mpreg_requests_total{outcome="timeout"}', values: 0x9 50 100 150x50}
+      - {series: 'mpreg_service_requests_total{service="pay"}', values: 0x9 50 100 150x50}
+      - {series: 'mpreg_service_errors_total{service="pay"}', values: 0x9 50 100 150x50}
+    promql_expr_test:
+      - {expr: 'count_over_time(ALERTS{alertstate="firing"}[30m])', eval_time: 30m}

@@ -61,6 +61,8 @@ OF_POOLS = (
 )
 DOORS = ("client", "consul", "gateway", "http")
 UNSENT = ("outbox_full", "outbox_peers", "unreachable")
+ALERTED = ("certificate", "forged", "impostor", "unsealed")
+"""Reasons of inbound drops that have an alert. `increase` misses the first count of a series that begins with it."""
 ENDS = ("committed", "rejected", "timeout")
 
 
@@ -79,6 +81,8 @@ def _keys(pools: Iterable[PoolStatus], policies: Iterable[str]) -> Iterator[Coun
         for enforced in ("false", "true"):
             yield "mpreg_access_refused_total", (("door", door), ("enforced", enforced))
     for plane in PLANES:
+        for reason in ALERTED:
+            yield "mpreg_frames_dropped_total", (("plane", plane), ("reason", reason))
         for reason in UNSENT:
             yield "mpreg_frames_out_dropped_total", (("plane", plane), ("reason", reason))
     for policy in policies:

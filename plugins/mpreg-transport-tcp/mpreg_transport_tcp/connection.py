@@ -273,13 +273,16 @@ class Connection:
         self.end()
 
     def identify_again(self, tls: Tls) -> None:
-        """Close the connection if the peer's certificate or its CA was revoked."""
+        """Close the connection if the peer's certificate or its CA was revoked.
+
+        That is no refusal: the peer may have a new certificate by now. The next handshake tells.
+        """
         if not isinstance(self._socket, ssl.SSLSocket) or self._socket.fileno() < 0:  # it is plain, or has just ended
             return
         try:
             tls.identify(certificate_of(self._socket))
         except ForbiddenError as error:
-            self._reports.failed(self.plane, self.to or self.remote, error)
+            self._reports.dropped(self.plane, "distrusted", self.to or self.remote, detail=error.message)
             self.end()
 
     async def finish(self) -> None:

@@ -284,7 +284,7 @@ class Run:
             for hub in hubs:
                 findings = hub.look(_faults)
                 for each in findings:
-                    is_alive = each.kind in ("dead_hub", "dead_node") and each.where in running
+                    is_alive = each.kind in ("dead_hub", "dead_node", "missing_hub") and each.where in running
                     if is_alive or (decides and (each.kind, each.where) == ("no_quorum", federation.pool)):
                         found.append(f"{hub.name} says: {each.what}")
                     if each.kind in ("partition", "link_down", "one_way_link") and not self.trouble.active:
@@ -295,6 +295,10 @@ class Run:
                         found.append(f"{hub.name} says, although no link has that fault: {each.what}")
                 said = " ".join(f"{each.where} {each.what}" for each in findings)
                 found += [f"{hub.name} does not name {name}" for name in dead if name not in said]
+                gauges = hub.look(lambda node: node.counters()).items()
+                alerted = {dict(key[1])["hub"] for key, value in gauges if key[0] == "mpreg_hub_missing" and value}
+                away = {each.where for each in findings if each.kind in ("dead_hub", "missing_hub")}
+                found += [f"{hub.name} has no metric for {name}" for name in away - alerted]
                 if not decides and not findings and not liveness.has_quorum(federation, hubs):
                     found.append(f"{hub.name} finds nothing, but its pool does not decide")
             return found

@@ -19,14 +19,14 @@ FOLDER = ROOT / "contrib" / "deploy" / "prometheus"
 RULES = yaml.safe_load((FOLDER / "alerts.yml").read_text())["groups"][0]["rules"]
 PANELS = json.loads((FOLDER / "dashboard.json").read_text())["panels"]
 
-LATER = {"mpreg_frames_dropped_total", "mpreg_certificate_expiry_timestamp_seconds"}
-"""These come with the first dropped frame, and with TLS."""
+LATER = {"mpreg_certificate_renewal_overdue", "mpreg_certificate_expiry_timestamp_seconds"}
+"""These come with TLS."""
 
 
 def names(expression):
     """The metrics in an expression: names outside of braces that are neither functions nor labels."""
-    bare = re.sub(r"\{[^}]*\}|\[[^]]*\]|\b(by|without)\s*\([^)]*\)", "", expression)
-    return {name for name in re.findall(r"\b[a-z_]{3,}\b(?!\s*\()", bare) if name not in ("bool", "sum", "min", "max")}
+    bare = re.sub(r"\{[^}]*\}|\[[^]]*\]|\b(by|without|on)\s*\([^)]*\)", "", expression)
+    return {*re.findall(r"\b[a-z_]{3,}\b(?!\s*\()", bare)} - {"bool", "sum", "min", "max", "and", "unless"}
 
 
 @pytest.mark.slow

@@ -26,7 +26,7 @@ async def test_the_health_of_a_node_says_when_its_certificate_ends(node, files, 
         ends_s = hub.counters()["mpreg_certificate_expiry_timestamp_seconds", ()]
         assert 29.9 * DAY_MS < ends_s * 1000 - now_ms <= 30 * DAY_MS
         told = []
-        for day in (-1, 1, 17, 31):
+        for day in (-1, 21, 26, 31):
             monkeypatch.setattr(clock, "wall_ms", lambda day=day: now_ms + day * DAY_MS)
             told.append(hub.health().checks["certificates"].status)
         assert told == ["unhealthy", "healthy", "degraded", "unhealthy"]
@@ -46,7 +46,7 @@ async def test_a_running_node_takes_a_renewed_certificate(node, files, tmp_path,
         for source, target in zip(pair, own.values(), strict=True):
             shutil.copy(source, target)
 
-    write(files.named("g-short", node_uri("mpreg", "g"), 5))
+    write(files.named("g-short", node_uri("mpreg", "g"), 90, age_days=85))
     runner = node("g", "global", "us", security=files.security("g", **own), monitoring={"health_check_interval": 0.01})
     async with runner as hub:
         assert "this node's certificate expires in 5.0 days: renew it" in caplog.text

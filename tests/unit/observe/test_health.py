@@ -75,8 +75,10 @@ ROWS = [
     (observed(incompatible={"consensus": ["b speaks raft"]}), "consensus_manager", "degraded", "degraded"),
     (observed(incompatible={"routing": ["b speaks graph"]}), "hub", "degraded", "degraded"),
     (observed(clock_ahead_s=-60.0, clock_reference="g"), "clock", "degraded", "degraded"),
-    (observed(certificate=Certificate(1, 14.1 * DAY_S)), "certificates", "healthy", "healthy"),
-    (observed(certificate=Certificate(1, 13.9 * DAY_S)), "certificates", "degraded", "degraded"),
+    (observed(certificate=Certificate(76 * DAY_S, 14.1 * DAY_S)), "certificates", "healthy", "healthy"),
+    (observed(certificate=Certificate(45, 15)), "certificates", "healthy", "healthy"),
+    (observed(certificate=Certificate(51, 9)), "certificates", "degraded", "degraded"),
+    (observed(certificate=Certificate(76 * DAY_S, 13.9 * DAY_S)), "certificates", "degraded", "degraded"),
     (observed(certificate=Certificate(1, 90 * DAY_S, "no such file")), "certificates", "degraded", "degraded"),
     (observed(certificate=Certificate(1, 0)), "certificates", "unhealthy", "unhealthy"),
     (observed(certificate=Certificate(1, -1, "no such file")), "certificates", "unhealthy", "unhealthy"),
@@ -161,7 +163,7 @@ def test_a_programs_own_checks_count_and_one_that_raises_is_the_worst():
     ],
 )
 def test_a_check_says_how_long_a_certificate_is_good(left, days, says):
-    details = assess(observed(certificate=Certificate(1, left * DAY_S))).checks["certificates"].details
+    details = assess(observed(certificate=Certificate(80 * DAY_S, left * DAY_S))).checks["certificates"].details
     assert (str(details["days_left"]), details["reasons"]) == (days, [f"this node's certificate {says}"])
 
 

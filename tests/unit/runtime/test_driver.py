@@ -46,6 +46,7 @@ class Core:
     def __init__(self):
         self.itself, self.state = self, SimpleNamespace(phase="ready", id="a", system_offset_ns=0, lag_ns=0)
         self.state.core_errors, self.balancers = CoreErrors(self.state), SimpleNamespace()
+        self.state.members_at = lambda endpoint: [(None, SimpleNamespace(status="alive"))]
         self.deadline = clock.now_ns() + 3600 * NS_PER_S
         self.woken, self.puts = anyio.Event(), SimpleNamespace(disk_failure="")
 
@@ -482,3 +483,12 @@ async def test_a_transport_may_report_until_it_is_closed():
     async with running([]) as driver:
         pass
     driver.on_evidence(PEER, "reset")
+
+
+@pytest.mark.parametrize("statuses", [(), ("failed",), ("left",)])
+async def test_frames_to_a_stale_seed_or_a_dead_member_do_not_count_as_dropped(statuses):
+    async with running([]) as driver:
+        driver.core.state.members_at = lambda endpoint: [(None, SimpleNamespace(status=it)) for it in statuses]
+        driver.carry_out([Transmit((OTHER,), "membership", "stream", b"hello")])
+        await driver.outbox.flush(10)
+        assert (driver.outbox.troubles, driver.core.heard) == ({OTHER: "refused"}, [])

@@ -153,6 +153,8 @@ def _kind(event: FrameDropped) -> tuple[str, str]:
 def _dropped(pool: str, event: FrameDropped) -> Line:
     if event.reason == "certificate":
         return WARNING, f"no connection with {event.source} on the {event.plane} port: {event.detail}"
+    if event.reason == "distrusted":
+        return WARNING, f"closed the connection with {event.source} on the {event.plane} port: {event.detail}"
     level = DEBUG if event.reason == "unknown_channel" else WARNING  # usual while a node joins or leaves
     why = event.reason + _because(event.detail)
     return level, f"dropped {event.count} frames on the {event.plane} port from {event.source}: {why}"

@@ -47,7 +47,7 @@ def observed_in(core: NodeCore, status: Status, now_ns: int) -> Observed:
             if (why := stack.undecided() or core.rollback.problem(stack.pool, now_ns))
         },
         incompatible=incompatible(mismatches(stacks)),
-        stopped=stopped(stacks),
+        stopped=stopped(core.state),
         is_stranded=core.uplink.is_stranded(),
         cut_off=core.state.cut_off,
         alone=core.joining.alone(),
@@ -103,6 +103,8 @@ def counters(driver: Driver, tls: Certificates | None) -> Mapping[CounterKey, fl
     numbers["mpreg_state_bytes", ()] = float(core.replication.store.bytes)
     if tls is not None and tls.ends_ms:
         numbers["mpreg_certificate_expiry_timestamp_seconds", ()] = tls.ends_ms / MS_PER_S
+        own = own_certificate(tls, clock.wall_ms())
+        numbers["mpreg_certificate_renewal_overdue", ()] = float(own is not None and own.is_overdue)
     for stack in state.stacks.values():
         numbers["mpreg_gossip_items", (("pool", stack.pool),)] = float(len(stack.items))
         numbers["mpreg_records_rejected_total", (("pool", stack.pool),)] = float(stack.table.rejected)

@@ -132,7 +132,9 @@ def _groups(line: ServiceLine, region: Region, zone: str) -> tuple[InstanceGroup
     for best, count in ((first, healthy), *((best, 1) for best in others)):
         group = InstanceGroup(best.region, count, capacity * count, capacity * count, best.cluster, best.hub, zone)
         is_healthy = best.status == "healthy"
-        groups.append(group if is_healthy else down(group, f"it is {best.status}", **{best.status: count}))
+        groups.append(
+            group if is_healthy else down(group, f"it is {best.status}", failed_node="", **{best.status: count})
+        )
     return tuple(groups)
 
 

@@ -111,6 +111,18 @@ class FailedMember(Struct, frozen=True, array_like=True):
     member: Member
 
 
+class ExpectedHub(Struct, frozen=True, array_like=True):
+    """A hub of a pool's roster, as it was last seen. `incarnation` and the wall time `gone_s` are 0 if it ran then."""
+
+    id: NodeId
+    tier: Tier
+    region: Region
+    host: str
+    started_ms: int
+    incarnation: int = 0
+    gone_s: int = 0
+
+
 class PersistentState(Struct, frozen=True, array_like=True):
     """The record of the node's own journal: the state that survives a restart, beside that of engines and features.
 
@@ -122,6 +134,7 @@ class PersistentState(Struct, frozen=True, array_like=True):
     - `data_scope`: the default scope of the earlier release that wrote this journal, or None.
     - `hub_scope`: the default scope that the node's hub named last, or None.
     - `voters`: pool -> its other voters. One that dies together with this node is never seen to fail.
+    - `rosters`: pool -> the hubs that it expects (`roster.py`).
     """
 
     incarnation: int = 0
@@ -132,6 +145,7 @@ class PersistentState(Struct, frozen=True, array_like=True):
     data_scope: Scope | None = None
     hub_scope: Scope | None = None
     voters: dict[PoolId, tuple[Member, ...]] = {}
+    rosters: dict[PoolId, tuple[ExpectedHub, ...]] = {}
 
 
 _remembered = msgpack.Decoder(PersistentState)

@@ -26,6 +26,7 @@ class NodeContext(Protocol):
     id: NodeId
     settings: NodeSettings
     now_ns: int
+    wall_offset_ns: int
     sender: Endpoint | None
     stands_by: bool
     is_remembered: bool

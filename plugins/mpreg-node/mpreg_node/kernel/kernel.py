@@ -116,10 +116,16 @@ class Kernel:
         self.witness.on_member(stack)
         if not self._remembered.has_peers:
             self._persist_round.hurry()
-        if event.change == "failed" or (event.previous, event.change) == ("failed", "left"):
+        is_hub_news = event.member.tier != "cluster" and {event.previous, event.member.status} & {
+            None,
+            "failed",
+            "left",
+        }
+        if is_hub_news or event.change == "failed" or (event.previous, event.change) == ("failed", "left"):
             self._persist_round.hurry(self.state.now_ns + FAILED_NS)
         if event.change in ("joined", "left") and len(stack.table) <= VOTERS_REMEMBERED:
-            self._remember(structs.replace(self._remembered, voters=self.pools.voters(), failed=self.pools.failed()))
+            voters, failed, rosters = self.pools.voters(), self.pools.failed(), self.pools.rosters()
+            self._remember(structs.replace(self._remembered, voters=voters, failed=failed, rosters=rosters))
 
     def _own_frames(self) -> Mapping[type[Struct], OnFrame]:
         """Return the kernel's handlers of control messages."""
@@ -379,7 +385,8 @@ class Kernel:
         hubs, failed = self.joining.book.remember(), self.pools.failed()
         scopes = self.state.remembered.data_scope, self.state.hub_scope
         has_peers, voters = self.state.has_peers(), self.pools.voters()
-        self._remember(PersistentState(self.state.incarnation, hubs, keys, failed, has_peers, *scopes, voters))
+        known = PersistentState(self.state.incarnation, hubs, keys, failed, has_peers, *scopes, voters)
+        self._remember(structs.replace(known, rosters=self.pools.rosters()))
 
     def _remember(self, known: PersistentState) -> None:
         if known != self._remembered:

@@ -25,6 +25,7 @@ from mpreg_node.kernel.frames import Goodbye, Welcome
 from mpreg_node.kernel.item_store import ItemStore, make_item
 from mpreg_node.kernel.member_table import MemberEntry, MemberTable, MergeResult
 from mpreg_node.kernel.record_trust import ProofChain
+from mpreg_node.kernel.roster import Roster
 from mpreg_node.kernel.strategy_runner import StrategyRunner
 from mpreg_node.kernel.unverified_quota import UnverifiedQuota
 from mpreg_node.wire.hub_summary import HubSummary
@@ -88,6 +89,7 @@ class PoolStack:
     - `hosted`: the strategy runners. The first four are the active `detector`, `gossip`, `consensus` and `router`.
     - `voters`: the voters last passed to the engine. Their epoch grows with each change.
     - `absent`: the voters of this node's last run that the pool has not heard of since, each with a failed record.
+    - `roster`: the hubs that the pool expects.
     - `refused`: (member, family) -> our protocol and theirs, if they do not match.
     - `summaries`: the newest summary of each known hub. `hub` is the next hop towards the pool above.
     - `told`: topic -> member -> a feature's decoded form of the item `<topic>/<member>`.
@@ -127,6 +129,7 @@ class PoolStack:
         self.is_left = self.is_leaving = False
         self.voters = Voters(0, ())
         self.absent: dict[NodeId, Member] = {}
+        self.roster = Roster(state, tier)
         self._voters_ns = 0  # when they were set last
         self._has_had_voters = False
         self._domains: dict[NodeId, str | None] = {}  # of the desired voters
@@ -345,6 +348,8 @@ class PoolStack:
     def _changed(self, change: MemberChanged) -> None:
         """Pass a membership change to the machines, then to the rest of the node."""
         member = change.member
+        if (entry := self.table.get(member.id)) is not None:
+            self.roster.on_member(entry)
         self._check_protocols(member)
         self.invalidate_view()
         if member.id in self.summaries:

@@ -11,10 +11,10 @@ from msgspec import structs
 
 from mpreg_core.contracts.events import PoolJoined, PoolLeft
 from mpreg_core.contracts.members import Member
-from mpreg_core.ids import NodeId, PoolId, PoolTier
+from mpreg_core.ids import NodeId, PoolId, PoolTier, is_pool_id
 from mpreg_core.limits import FAILED_REMEMBERED_MAX, POOLS_MAX, REAP_AFTER_NS
 from mpreg_core.units import NS_PER_S
-from mpreg_node.kernel.bindings import FailedMember
+from mpreg_node.kernel.bindings import ExpectedHub, FailedMember
 from mpreg_node.kernel.journal import Journal
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
@@ -45,6 +45,7 @@ class Pools:
         self._unsynced: dict[PoolId, Journal] = {}
         self._failed = list(state.remembered.failed)
         self._voters = dict(state.remembered.voters)
+        self._rosters = dict(state.remembered.rosters)
 
     def enter(self, pool: PoolId, tier: PoolTier, via: NodeId = "", keys: tuple[bytes, ...] = ()) -> PoolStack:
         """Enter a pool. `keys` authenticate its datagrams; a pool that this node creates gets a new key."""
@@ -56,6 +57,8 @@ class Pools:
         state.set_stacks((*state.stacks.values(), stack))
         self.channels.update((hosted.channel, (stack, hosted)) for hosted in stack.hosted)
         stack.absent = {member.id: member for member in self._voters.pop(pool, ())}
+        stack.roster.restore(self._rosters.get(pool, ()))
+        self._rosters = {other: hubs for other, hubs in self._rosters.items() if not is_pool_id(other, tier)}
         stack.introduce()
         self._entered(stack)
         state.emit(stack, PoolJoined(via, len(stack.table)))
@@ -126,6 +129,11 @@ class Pools:
                     if member is not None and (member.status != "left" or stack.keeps_vote(member))
                 )
         return found
+
+    def rosters(self) -> dict[PoolId, tuple[ExpectedHub, ...]]:
+        """The hubs that each pool expects, also if this node has not entered it since its restart."""
+        stacks = self._state.lowest_first()
+        return self._rosters | {it.pool: tuple(it.roster.hubs.values()) for it in stacks if it.roster.hubs}
 
     def _failed_in(self, stack: PoolStack) -> Iterator[FailedMember]:
         offset_ns = self._state.wall_offset_ns

@@ -47,7 +47,7 @@ class PoolContext(Protocol):
     keys: tuple[bytes, ...]
     items: ItemStore
     table: MemberTable
-    refused: dict[tuple[NodeId, Family], str]
+    refused: dict[tuple[NodeId, Family], tuple[str, str]]
     capture: Callable[[], bytes]
     is_left: bool
 

@@ -149,7 +149,7 @@ class Driver:
             bound = await tasks.start(self.transport.serve, listen, self)
             self.core, self._has_core = self._make_core(bound), True
             self.core.state.cut_off, self.core.state.troubles = self.cut_off, self.outbox.troubles
-            self.outbox.is_optional = lambda to: self.core.itself.requests.shortcuts.paths.is_unproven(to)
+            self.outbox.is_optional = self._is_optional
             self.core.itself.balancers.on_guarded = partial(self._watch_balancers)  # snapshots omit such a partial
             stack.callback(self._watch_balancers, False)
             await tasks.start(self.journal.run, self._on_persisted, self._on_storage_failed, self._on_refused)
@@ -334,6 +334,13 @@ class Driver:
         path = self.handlers.path_of(part.call) if part.is_for_handler else self.paths.get(part.call)
         if path is not None:
             path.receive(part.payload, part.has_items)
+
+    def _is_optional(self, to: Endpoint, plane: Plane) -> bool:
+        """True for a member that is known to be gone, for a seed or former hub, and for a shortcut under test."""
+        core = self.core.itself
+        if members := core.state.members_at(to):
+            return all(member.status in ("failed", "left") for _, member in members)
+        return plane != "routing" or core.requests.shortcuts.paths.is_unproven(to)
 
     def _on_outbox_dropped(self, plane: Plane, reason: str, count: int) -> None:
         self.core.state.count("mpreg_frames_out_dropped_total", count, plane=plane, reason=reason)

@@ -59,7 +59,7 @@ class Outbox:
 
     The frames of a step are written at its end if the transport can do that without waiting. Only the rest is queued.
     `troubles` is endpoint -> why the last attempt to reach it failed. `is_optional` is true for an endpoint whose
-    frames are only probes, so that their loss is not counted.
+    frames need not arrive, so that their loss is not counted.
     """
 
     def __init__(
@@ -73,7 +73,7 @@ class Outbox:
         self._writing = False
         self._queues: dict[Destination, Queue] = {}
         self.troubles: dict[Endpoint, str] = {}
-        self.is_optional: Callable[[Endpoint], bool] = lambda to: False
+        self.is_optional: Callable[[Endpoint, Plane], bool] = lambda to, plane: False
 
     @property
     def waiting_bytes(self) -> int:
@@ -148,7 +148,7 @@ class Outbox:
             self.troubles[to] = error.message if isinstance(error, MpregError) else in_words(error)
             # The queued frames have the same destination. Requests can take another route; all else is lost.
             unsent = [*(batch if isinstance(error, MpregError) and error.definite else ()), *queue.frames]
-            if plane != "routing" or not self.is_optional(to):
+            if not self.is_optional(to, plane):
                 self._dropped(plane, "unreachable", len(batch) + len(queue.frames))
             queue.frames.clear()
             for frame in unsent if plane == "routing" else ():

@@ -81,7 +81,7 @@ async def test_if_one_member_alone_does_not_reach_etcd_its_pool_is_no_critical_f
 
 @pytest.mark.slow
 async def test_a_certificate_that_ends_soon_is_known_elsewhere(node, files):
-    cert, key = files.named("r-short", node_uri("mpreg", "r"), 5)
+    cert, key = files.named("r-short", node_uri("mpreg", "r"), 90, age_days=85)
     short = files.security("r", cert_file=cert, key_file=key)
     async with (
         (top := node("g", "global", "world", security=files.security("g"))) as g,

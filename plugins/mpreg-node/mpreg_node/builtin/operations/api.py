@@ -29,7 +29,6 @@ from mpreg_node.builtin.operations.survey import LayoutCall, Survey
 from mpreg_node.builtin.operations.tracing import ENDED, ResultQuery, TraceCollector, trace_of
 from mpreg_node.config.model import SECTION_OF
 from mpreg_node.features.operations.feature import Operations
-from mpreg_node.features.operations.force_leave import force_leave
 from mpreg_node.features.requests.request_log import LoggedRequest
 from mpreg_node.features.requests.request_state import Outcome
 from mpreg_node.kernel.events import Examined
@@ -80,7 +79,7 @@ class Api(OperationsApi):
         The node is still among the voters if a pool could not decide within `REMOVAL_S`.
         """
         with self._access.step():
-            stacks = force_leave(self._operations.state, node)
+            stacks = self._operations.force_leave(node)
         with anyio.move_on_after(REMOVAL_S):
             while any(node in stack.counted() for stack in stacks):
                 await anyio.sleep(LOOK_S)

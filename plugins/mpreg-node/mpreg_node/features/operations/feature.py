@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 
 from msgspec.structs import replace
 
-from mpreg_core import NS_PER_MS, FindingView
+from mpreg_core import NS_PER_MS, FindingView, NodeId
 from mpreg_node.features.operations.advice import advise_all
 from mpreg_node.features.operations.capacity import capacity_findings
 from mpreg_node.features.operations.causes import Viewpoint, diagnose
@@ -13,8 +13,10 @@ from mpreg_node.features.operations.checkups import CHECKUPS, Checkups
 from mpreg_node.features.operations.failed_checks import Evidence, Undecided, findings_of
 from mpreg_node.features.operations.finding import Finding, listed, subjects
 from mpreg_node.features.operations.findings import Findings
+from mpreg_node.features.operations.force_leave import force_leave
 from mpreg_node.features.operations.kinds import finding_of
 from mpreg_node.features.operations.layout import pool_layout
+from mpreg_node.features.operations.missing_hubs import AWAY
 from mpreg_node.features.operations.overflows import Overflows
 from mpreg_node.features.operations.queue_groups import truncated_groups
 from mpreg_node.features.operations.refusals import Refusals
@@ -96,7 +98,7 @@ class Operations(Feature):
             "gossip_protocol": [probe.lagging() for probe in self.context.probes.gossip.values()],
             "consensus_manager": [state.home_hub] if state.home_hub != state.parent else [],
         }
-        return Evidence(undecided, stopped(stacks), list(mismatches(stacks)), peers)
+        return Evidence(undecided, stopped(state), list(mismatches(stacks)), peers)
 
     def _of_plugins(self) -> list[Finding]:
         state, found = self.state, [*self.context.balancers.problems(), *self.context.messages.problems()]
@@ -121,6 +123,24 @@ class Operations(Feature):
             also = subjects("node", each.peers) + subjects("port", map(str, each.ports))
             yield finding_of(kind, each.where, since_ms, also, why=each.what)
 
+    def force_leave(self, node: NodeId) -> list[PoolStack]:
+        """Remove a dead or stopped node, as `force_leave` does. A missing hub may be in no pool of this node."""
+        member = self.state.member(node)
+        is_missing = any((it.kind, it.where) == ("missing_hub", node) for it in self.findings.known())
+        if member.status in ("failed", "left") if member is not None else is_missing:
+            self.findings.remove_hub(node)
+        return [] if member is None and is_missing else force_leave(self.state, node)
+
+    def _missing_hubs(self) -> dict[CounterKey, float]:
+        """A hub gives 0 for itself. So the minimum over all hubs blames none that is only cut off from some."""
+        if self.state.settings.tier == "cluster":
+            return {}
+        away = {it.where: min(it.names("pool"), default="") for it in self.findings.known() if it.kind in AWAY}
+        return {
+            ("mpreg_hub_missing", (("hub", hub), ("pool", pool))): float(hub != self.state.id)
+            for hub, pool in (away | {self.state.id: ""}).items()
+        }
+
     def views(self) -> list[FindingView]:
         """Return the causes of all findings with their advice, the worst first."""
         state, stacks = self.state, self.state.lowest_first()
@@ -130,7 +150,7 @@ class Operations(Feature):
         return advise_all(diagnose(self.findings.known(), self.findings.links(), seen))
 
     def gauges(self) -> Mapping[CounterKey, float]:
-        """Return the counts of nodes and services by health, and the failures that each pool tolerates."""
+        """Return the counts of nodes and services by health, the failures that pools tolerate, and missing hubs."""
         nodes, healthy = self.census.count()
         census = {("federation_nodes_total", ()): float(nodes), ("federation_nodes_healthy", ()): float(healthy)}
         spare = {
@@ -138,7 +158,7 @@ class Operations(Feature):
             for stack in self.state.lowest_first()
             for domain, count in tolerated(pool_layout(stack)).items()
         }
-        return dict(self.services.gauges(self.findings.reports())) | census | spare
+        return dict(self.services.gauges(self.findings.reports())) | census | spare | self._missing_hubs()
 
 
 def _is_changing(stack: PoolStack) -> bool:

@@ -6,7 +6,7 @@ node's digest of its roles once.
 """
 
 import re
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain, islice, zip_longest
@@ -16,6 +16,7 @@ from msgspec import Meta, structs
 from msgspec.structs import replace
 
 from mpreg_core import NS_PER_MS, NS_PER_S, ClusterId, Member, NodeId
+from mpreg_core.limits import INCARNATION_MAX
 from mpreg_core.names import Name
 from mpreg_node.features.operations.finding import (
     FORGETFUL,
@@ -32,6 +33,7 @@ from mpreg_node.features.operations.finding import (
 )
 from mpreg_node.features.operations.kinds import OF_SERVICES, finding_of
 from mpreg_node.features.operations.layout import quorum_of
+from mpreg_node.features.operations.missing_hubs import AWAY, missing_hubs, stop_expecting
 from mpreg_node.features.operations.moved_nodes import (
     NO_RUN,
     RunVersion,
@@ -119,6 +121,7 @@ class Findings(Feature):
         self.own: tuple[Finding, ...] = ()
         self.remote: tuple[Finding, ...] = ()
         self._worded_ns = 0
+        self._removed: deque[Sighting] = deque(maxlen=FINDINGS_PER_NOTICE_MAX)
         self._confirmed: tuple[LinkReport, ...] = ()
         self._moved: dict[str, MovedInstances] = {}  # by pool
         self._roles_differ_ms: dict[str, int] = {}  # since when, by pool
@@ -140,6 +143,14 @@ class Findings(Feature):
         """Clear an own finding before the next health check."""
         self.own = tuple(each for each in self.own if (each.kind, each.where) != (kind, self._state.id))
 
+    def remove_hub(self, hub: NodeId) -> None:
+        """End the findings about a hub's absence at all nodes. They learn of it as of a hub that has moved."""
+        stacks = self._state.lowest_first()
+        reported = (notice.findings for stack in stacks for notice in self._received(stack))
+        if lives := [it.life for it in chain(self._in_pools(stacks), *reported) if it.kind in AWAY and it.where == hub]:
+            started_ms, incarnation = max(lives)
+            self._removed.append(Sighting(hub, (started_ms, min(incarnation + 1, INCARNATION_MAX))))
+
     def is_reported_by_most(self, kind: str, stack: PoolStack) -> bool:
         """Whether most members of a pool, this node included, find the same wrong with it."""
         present = {member.id for member in stack.table.present()} - {self._state.id}
@@ -159,6 +170,8 @@ class Findings(Feature):
         found = _deduplicated(seen, reported)
         for pool in [where for kind, where in found if kind == "no_quorum"]:
             found.pop(("quorum_at_risk", pool), None)  # it may count the voters of an earlier configuration
+        for hub in [where for kind, where in found if kind == "dead_hub"]:
+            found.pop(("missing_hub", hub), None)  # members forget it at different times
         return _causes_first(found)
 
     def reports(self) -> tuple[ServiceReport, ...]:
@@ -205,6 +218,7 @@ class Findings(Feature):
     def _in_pools(self, stacks: Iterable[PoolStack]) -> Iterator[Finding]:
         for stack in stacks:
             yield from _dead(self._state, stack)
+            yield from missing_hubs(stack)
             yield from _votes(self._state, stack, self._full(stack))
             yield from _versions(self._state, stack)
             yield from self._roles(stack)
@@ -252,8 +266,9 @@ class Findings(Feature):
         for stack in stacks:
             others = [other for other in stacks if other is not stack]
             mark_as_left(stack, self._seen(failed_in(stack), others, stacks))
+            stop_expecting(stack, self._seen({it.where: it.life for it in missing_hubs(stack)}, others, stacks))
             beyond = [received.record for received in self._notices.beyond(stack, is_present)]
-            here = [*self._lost(), *self._in_pools(others), *self.own, *self._of_services]
+            here = [*self._lost(), *self._in_pools(others), *missing_hubs(stack), *self.own, *self._of_services]
             found = _fair_selection(here, [self.remote, *(notice.findings for notice in beyond)])
             seen = self._seen(self._called_dead(stack), others, others)[:FINDINGS_PER_NOTICE_MAX]
             reports, links = self._with_own(beyond), self._links(beyond)
@@ -263,19 +278,15 @@ class Findings(Feature):
     def _called_dead(self, stack: PoolStack) -> dict[NodeId, RunVersion]:
         """Return the nodes that any member of a pool reports as dead."""
         reported = (finding for notice in self._received(stack) for finding in notice.findings)
-        return failed_in(stack) | {finding.where: finding.life for finding in reported if finding.life != NO_RUN}
+        found = chain(missing_hubs(stack), reported)
+        return failed_in(stack) | {finding.where: finding.life for finding in found if finding.life != NO_RUN}
 
     def _seen(
         self, dead: Mapping[NodeId, RunVersion], pools: Iterable[PoolStack], reported_in: Iterable[PoolStack]
     ) -> tuple[Sighting, ...]:
-        """Return the dead nodes that were seen later in `pools`, or by members of the pools `reported_in`."""
-        return (
-            seen_later(
-                dead, pools, (seen for stack in reported_in for notice in self._received(stack) for seen in notice.seen)
-            )
-            if dead
-            else ()
-        )
+        """Return the dead nodes that were removed here, or seen later in `pools` or by members of `reported_in`."""
+        reported = (seen for stack in reported_in for notice in self._received(stack) for seen in notice.seen)
+        return seen_later(dead, pools, chain(self._removed, reported)) if dead else ()
 
 
 def _gist(finding: Finding) -> object:
@@ -456,10 +467,11 @@ def _votes(state: NodeState, stack: PoolStack, full: Mapping[NodeId, int]) -> It
     silent = {node: since_ns for node in voters if (since_ns := _silent_ns(state, stack, node, forgetful)) is not None}
     full = {node: full[node] for node in voters if node in full and node not in silent}
     silent |= full
-    if not silent:
+    missing = {it.where: it.since_ms for it in missing_hubs(stack) if it.where not in voters}
+    if not silent and not missing:
         return
     left, needed = len(voters) - len(silent), quorum_of(stack, len(voters))
-    if left < needed or (left == needed and stack.counted()):
+    if (silent and left < needed) or (left == needed and stack.counted()):
         lost = {node for node in silent if node in forgetful and is_present(stack, node)}
         moved = {node for node in silent if not is_present(stack, node) and _is_elsewhere(state, stack, node)}
         stopped = {node for node in silent if (it := stack.table.member(node)) and stack.keeps_vote(it)}
@@ -469,13 +481,14 @@ def _votes(state: NodeState, stack: PoolStack, full: Mapping[NodeId, int]) -> It
             MOVED: moved - stopped,
             FULL: full.keys(),
             FORGETFUL: lost,
+            "stopped, and no longer voting": missing.keys(),
             "with their state": {*voters} - silent.keys() if lost else set[NodeId](),
         }
         why = f"{left} of {len(voters)} voters can vote, and the quorum is {needed}"
         why += "".join(f"; {how}: {listed(sorted(nodes))}" for how, nodes in named.items() if nodes)
         kind = "no_quorum" if left < needed else "quorum_at_risk"
         lacking = tuple(how for how in (SILENT, SHUT_DOWN, MOVED, FULL, FORGETFUL) if named[how])
-        since_ms = _wall_ms(state, max(silent.values()))
+        since_ms = _wall_ms(state, max(silent.values())) if silent else max(missing.values())
         also = subjects("node", silent)
         yield finding_of(kind, stack.pool, since_ms, also, is_critical=left < needed, lacking=lacking, why=why)
 

@@ -105,6 +105,15 @@ KINDS: dict[str, Kind] = {
         match="subject",
         unseen="{title} {where} of region {region} cannot be seen from here, at {host}",
     ),
+    "missing_hub": Kind(
+        "{tier} hub {where} of region {region} at {host} has stopped, and has not returned",
+        "The federation runs with one hub fewer, so it tolerates fewer failures.",
+        "Start it, or a new hub with the same id. If it is gone for good, or a hub with another id replaces it, run "
+        "`mpreg force-leave ID`.",
+        follows=NETWORK,
+        match="subject",
+        unseen="{tier} hub {where} of region {region} cannot be seen from here, at {host}",
+    ),
     "balancer_failed": Kind(
         "{why}",
         "Requests are served, but this node chooses their instances with the default balancer.",

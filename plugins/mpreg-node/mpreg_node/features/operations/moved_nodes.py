@@ -12,9 +12,9 @@ from msgspec import Struct, structs
 
 from mpreg_core import Member, NodeId
 from mpreg_core.frames.numbers import Natural
-from mpreg_core.ids import UPPER_POOL
 from mpreg_core.names import Name
 from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.roster import has_joined
 
 RunVersion: TypeAlias = tuple[Natural, Natural]
 """Start time of a process run by its own clock, and its incarnation. The higher one is later."""
@@ -48,7 +48,7 @@ def seen_later(
 def _seen_in(pool: PoolStack, node: NodeId) -> RunVersion:
     """Return the run version of a node in a pool. A hub's presence in the pool that it leads does not count."""
     member = pool.table.member(node)
-    is_seen = member is not None and member.status != "failed" and pool.tier == UPPER_POOL[member.tier]
+    is_seen = member is not None and member.status != "failed" and has_joined(member, pool.tier)
     return run_version_of(member) if member is not None and is_seen else NO_RUN
 
 

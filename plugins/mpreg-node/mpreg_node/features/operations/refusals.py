@@ -16,6 +16,9 @@ from mpreg_node.kernel.state import NodeState
 OVER_NS = 60 * NS_PER_S
 """Silence after which a refused node has given up or joined. Otherwise it retries within a few seconds."""
 
+MENDED_NS = 7 * NS_PER_S
+"""A shorter silence is enough if a member at the host is heard after it."""
+
 HOSTS_MAX = 32
 
 
@@ -46,9 +49,15 @@ class Refusals(Feature):
         if len(self._seen) > HOSTS_MAX:
             del self._seen[next(iter(self._seen))]
 
+    def _is_over(self, host: str, refusal: Refusal) -> bool:
+        state = self._state
+        there = (it for stack in state.lowest_first() for it in stack.table if it.member.address.host == host)
+        is_mended = any(it.member.status == "alive" and it.heard_ns > refusal.last_ns + MENDED_NS for it in there)
+        return is_mended or state.now_ns - refusal.last_ns > OVER_NS
+
     def found(self) -> Iterator[Finding]:
         """One finding for all hosts."""
-        seen = {host: each for host, each in self._seen.items() if self._state.now_ns - each.last_ns <= OVER_NS}
+        seen = {host: each for host, each in self._seen.items() if not self._is_over(host.strip("[]"), each)}
         self._seen = seen
         if seen:
             hosts = "; ".join(f"{host}: {each.why}" for host, each in reversed(seen.items()))

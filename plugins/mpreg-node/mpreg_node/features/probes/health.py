@@ -32,7 +32,8 @@ LOCKED_OUT_S = 10.0
 """If others have the same keys, some datagram can be opened in this time."""
 
 CERTIFICATE_DAYS_MIN = 14
-"""A node whose certificate ends sooner is degraded."""
+CERTIFICATE_SHARE_MIN = 1 / 6
+"""Renewal is overdue if less than both is left of a certificate's life. It is due when a third is left."""
 
 MIB = 1 << 20
 DISK_FREE_BYTES_MIN = 1024 * MIB
@@ -61,6 +62,11 @@ class Certificate(NamedTuple):
     age_s: float
     left_s: float
     refused: str = ""
+
+    @property
+    def is_overdue(self) -> bool:
+        """True if it should have been renewed by now."""
+        return self.left_s <= min(CERTIFICATE_DAYS_MIN * DAY_S, CERTIFICATE_SHARE_MIN * (self.age_s + self.left_s))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -264,7 +270,7 @@ def _certificates(observed: Observed) -> CheckResult:
     own = observed.certificate
     if own is None:
         return {}, []
-    found = [finding] if (finding := judge(own)) else []
+    found = [finding] if (own.is_overdue or own.age_s < 0) and (finding := judge(own)) else []
     if own.refused:
         found.append(("degraded", f"the files have changed and were not loaded: {own.refused}"))
     return {"days_left": round(own.left_s / DAY_S, 1) + 0.0}, found  # never -0.0
@@ -274,6 +280,8 @@ def judge(own: Certificate) -> Finding | None:
     """Check the validity period of the node's certificate."""
     days = own.left_s / DAY_S
     span = f"{abs(days):.1f} days" if abs(days) >= 1 else f"{24 * abs(days):.1f} hours"
+    if abs(own.left_s) < 600:
+        span = f"{abs(own.left_s):.0f} s"
     if days <= 0:
         return "unhealthy", f"this node's certificate expired {span} ago, and other nodes refuse it: renew it"
     if own.age_s < 0:

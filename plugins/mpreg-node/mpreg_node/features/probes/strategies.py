@@ -6,6 +6,7 @@ from typing import NamedTuple
 from mpreg_core.ids import Family, NodeId, PoolId
 from mpreg_core.units import NS_PER_S
 from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.state import NodeState
 
 FOLLOWS_NS = 10 * NS_PER_S
 """Time in which a new member may still adopt the strategy that its pool has decided on."""
@@ -46,11 +47,11 @@ def incompatible(mismatched: Iterable[Mismatch]) -> Mapping[Family, list[str]]:
     return found
 
 
-def stopped(stacks: Iterable[PoolStack]) -> Mapping[Family, list[str]]:
-    """The strategies that broke too often, by family."""
+def stopped(state: NodeState) -> Mapping[Family, list[str]]:
+    """The strategies that broke too often, by family. Those of a stopped node have ended with it."""
     found: dict[Family, list[str]] = {}
-    for stack in stacks:
+    for stack in state.lowest_first() if state.phase != "stopped" else ():
         for hosted in stack.hosted:
-            if hosted.stopped and stack.state.phase != "stopped":
+            if hosted.stopped:
                 found.setdefault(hosted.part.family, []).append(f"{stack.pool}: {hosted.part.strategy}")
     return found
