@@ -3,6 +3,8 @@
 import json
 import os
 import ssl
+import subprocess
+import sys
 import time
 from contextlib import contextmanager
 from itertools import pairwise
@@ -22,12 +24,13 @@ IS_MEASURED = bool(os.environ.get("GAME_DAY_MEASURED"))
 
 
 @contextmanager
-def deployed(tools, folder, layout):
+def deployed(tools, folder, layout, spare=(), **inventory):
     """Yield a `Deployment` whose workload runs. Skips the test if there can be no namespaces or firewalls."""
     roles = LAYOUTS[layout]
-    with network_of([f"{region}-{role}" for region in REGIONS for role in (*roles, "app")], firewalls=True) as hosts:
+    names = [f"{region}-{role}" for region in REGIONS for role in (*roles, "app")]
+    with network_of([*names, *spare], firewalls=True) as hosts:
         try:
-            deployment = Deployment(tools, folder, hosts, roles)
+            deployment = Deployment(tools, folder, hosts, roles, inventory)
             deployment.start()
             yield deployment
         finally:
@@ -35,21 +38,53 @@ def deployed(tools, folder, layout):
 
 
 class Deployment:
-    def __init__(self, tools, folder, hosts, roles):
+    def __init__(self, tools, folder, hosts, roles, inventory):
         self.tools, self.folder, self.hosts = tools, folder, hosts
         self.hubs = {region: [f"{region}-{role}" for role in roles] for region in REGIONS}
         self.kinds = [kind for kind in PERIODS_S if kind != "regional" or "regional" in roles]
         self.nodes, self._samples, self._offsets = {}, [], dict.fromkeys(REGIONS, 0)
         regions = {region: [hosts.address(hub) for hub in hubs] for region, hubs in self.hubs.items()}
-        (folder / "hosts.yaml").write_text(yaml.safe_dump({"regions": regions, "dns_allow": ["10.0.0.0/8"]}))
+        (folder / "hosts.yaml").write_text(
+            yaml.safe_dump({"regions": regions, "dns_allow": ["10.0.0.0/8"], **inventory})
+        )
         code, _, errors = tools.mpreg("init", folder / "hosts.yaml", "--out", folder)
         assert code == 0, errors
-        token = tools.mpreg("token", "issue", "--role", "admin", "--config", folder / "ca/secrets.yaml")[1].strip()
-        self._env = os.environ | {"MPREG_TOKEN": token, "SSL_CERT_FILE": str(folder / "ca/ca.pem")}
-        tls = ssl.create_default_context(cafile=folder / "ca/ca.pem")
+        self._env = os.environ | {"MPREG_TOKEN_FILE": str(folder / "token"), "SSL_CERT_FILE": str(folder / "ca/ca.pem")}
+        self.host_of = {}
+        self.renew_token()
         for hub in (hub for hubs in self.hubs.values() for hub in hubs):
-            config, api = yaml.safe_load((folder / hub / "node.yaml").read_text()), ApiInside(hosts.of[hub], tls, token)
-            self.nodes[hub] = tools.node(folder / hub, config, namespace=hosts.of[hub], api=api, is_daemon=IS_MEASURED)
+            self.add_node(hub)
+
+    def add_node(self, host):
+        """Return the node whose directory has the name of its host."""
+        config = yaml.safe_load((self.folder / host / "node.yaml").read_text())
+        where = {"namespace": self.hosts.of[host], "api": self.api_of(host, self._token)}
+        node = self.tools.node(self.folder / host, config, is_daemon=IS_MEASURED, **where)
+        self.nodes[node.id], self.host_of[node.id] = node, host
+        return node
+
+    def api_of(self, host, token):
+        return ApiInside(self.hosts.of[host], ssl.create_default_context(cafile=self.folder / "ca/ca.pem"), token)
+
+    def issue_token(self, *flags):
+        secrets = self.folder / "ca/secrets.yaml"
+        return self.tools.mpreg("token", "issue", "--role", "admin", "--config", secrets, *flags)[1].strip()
+
+    def renew_token(self):
+        """Give all programs a new token."""
+        self._token = self.issue_token()
+        (self.folder / "token.new").write_text(self._token)
+        (self.folder / "token.new").replace(self.folder / "token")
+        for hub, node in self.nodes.items():
+            node.api = self.api_of(self.host_of[hub], self._token)
+
+    def command(self, host, line, code=0):
+        """Run a line of the shell at a host, without credentials in its environment."""
+        shell = "ip", "netns", "exec", self.hosts.of[host], "sh", "-c", line
+        env = {"PATH": f"{os.path.dirname(sys.executable)}:{os.environ['PATH']}"}
+        done = subprocess.run(shell, cwd=self.folder, env=env, capture_output=True, text=True, check=False)
+        assert done.returncode == code, done
+        return done
 
     def start(self):
         for node in self.nodes.values():
@@ -99,11 +134,11 @@ class Deployment:
         """Return the findings of `mpreg doctor` at the lowest hub of a region."""
         return self.nodes[self.hubs[region][-1]].get("/api/doctor")["findings"]
 
-    def until_none(self, what, find):
+    def until_none(self, what, find, patience_s=PATIENCE_S):
         """Wait until `find` returns nothing. It is called once a second, so that it adds little load."""
-        ends_s = time.monotonic() + PATIENCE_S
+        ends_s = time.monotonic() + patience_s
         while found := find():
-            assert time.monotonic() < ends_s, f"{what} after {PATIENCE_S} s: {found}"
+            assert time.monotonic() < ends_s, f"{what} after {patience_s} s: {found}"
             time.sleep(1)
 
     def until_ready(self):

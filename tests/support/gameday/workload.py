@@ -15,6 +15,7 @@ import time
 from contextlib import closing, suppress
 from functools import partial
 from http.server import BaseHTTPRequestHandler
+from pathlib import Path
 from socketserver import ThreadingTCPServer
 from typing import NamedTuple
 
@@ -120,7 +121,7 @@ class Workload:
         return await in_thread(get, http.client.HTTPConnection(address, WEB_PORT, timeout=TIMEOUT_S), {})
 
     def get_by_gateway(self, hub):
-        headers = {"host": "web.service.mpreg", "proxy-authorization": f"Bearer {os.environ['MPREG_TOKEN']}"}
+        headers = {"host": "web.service.mpreg", "proxy-authorization": f"Bearer {token()}"}
         return get(http.client.HTTPSConnection(hub, 8090, timeout=2, context=self.tls), headers)
 
     async def at_two_hubs(self, call):
@@ -130,6 +131,10 @@ class Workload:
 
 
 in_thread = partial(anyio.to_thread.run_sync, abandon_on_cancel=True)
+
+
+def token():
+    return Path(os.environ["MPREG_TOKEN_FILE"]).read_text()
 
 
 def resolve(hub):
@@ -163,7 +168,7 @@ async def main(region, kinds, address, *hubs):
     async def where(request):
         return region
 
-    tls, token = tls_context(os.environ["SSL_CERT_FILE"]), os.environ["MPREG_TOKEN"]
+    tls = tls_context(os.environ["SSL_CERT_FILE"])
     connect = partial(Client, *(f"{hub}:8084" for hub in hubs), tls=tls, token=token)
     async with connect() as caller, connect() as server:
         if region in SERVING:

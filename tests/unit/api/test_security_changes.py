@@ -195,7 +195,8 @@ async def test_old_tokens_last_for_the_overlap_also_at_a_node_without_keys(tree,
         assert tree.accepts("g", tree.token())
 
 
-async def test_a_revocation_in_one_file_counts_there_and_shows_as_a_difference(tree):
+async def test_a_revocation_in_one_file_counts_there_and_shows_as_a_difference(tree, monkeypatch):
+    monkeypatch.setattr("mpreg_node.features.operations.checkups.ROUND_NS", 500_000_000)
     async with tree:
         await tree.start("g", "r")
         await tree.start("l", authentication={"secret_key": SECRET, "revoked": ["sub bob"]})
@@ -207,6 +208,7 @@ async def test_a_revocation_in_one_file_counts_there_and_shows_as_a_difference(t
             False,
         ]
         assert states(await tree.changes("l").status()) == "followed followed behind"
+        await until(lambda: "l and r have different revoked tokens" in [it.what for it in tree.api["g"].findings()], 30)
 
 
 async def test_no_secret_passes_through_a_kernel_or_into_a_journal_or_a_log(tree, caplog, monkeypatch):

@@ -1,12 +1,31 @@
 # Alerting rules. docs/MONITORING.md has the same list, with the first step for each.
+# A range is shorter than its `for`, so that a short burst does not fire after it has ended.
 groups:
   - name: mpreg
     rules:
       - alert: MpregNodeDown
-        expr: up{job="mpreg"} == 0
+        # Prometheus keeps the last targets of a hub that is gone. They do not count while all known nodes are up.
+        expr: >-
+          up{job="mpreg"} == 0 unless (up{hub_tier!=""} and on (job)
+          count by (job) (max by (job, node) (up) == 1) >= max by (job) (federation_nodes_total))
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "{{ $labels.instance }}: the process or the machine is down"}
+      - alert: MpregNoTargets
+        expr: absent(up{job="mpreg"})
+        for: 5m
+        labels: {severity: critical}
+        annotations: {summary: "Prometheus has no target in the job mpreg, so other alerts cannot fire"}
+      - alert: MpregHubMissing
+        expr: min by (job, hub) (mpreg_hub_missing) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations: {summary: "hub {{ $labels.hub }} is down: start it, or remove it with `mpreg force-leave`"}
+      - alert: MpregQuorumAtRisk
+        expr: max by (job, pool) (mpreg_failures_tolerated{domain="node"}) == 0 and on (job, pool) mpreg_hub_missing == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations: {summary: "pool {{ $labels.pool }} misses a hub, and tolerates no further failure"}
       - alert: MpregNotReady
         expr: mpreg_ready == 0
         for: 2m
@@ -27,16 +46,23 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }}: the health check {{ $labels.check }} is not healthy"}
+      - alert: MpregBackupTooOld
+        expr: mpreg_backup_overdue == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }}: the newest backup of pool {{ $labels.pool }} is too old"}
       - alert: MpregCertificateEnds
-        expr: mpreg_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        expr: mpreg_certificate_expiry_timestamp_seconds - time() < 14 * 86400 unless mpreg_certificate_renewal_overdue == 0
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }}: the certificate expires in {{ $value | humanizeDuration }}"}
       - alert: MpregCertificateRefused
-        expr: increase(mpreg_frames_dropped_total{reason="certificate"}[10m]) > 0
+        expr: increase(mpreg_frames_dropped_total{reason="certificate"}[2m]) > 0
+        for: 3m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }}: a connection was refused because of a certificate or key"}
       - alert: MpregOtherKey
-        expr: increase(mpreg_frames_dropped_total{reason=~"forged|unsealed"}[10m]) > 0
+        expr: increase(mpreg_frames_dropped_total{reason=~"forged|unsealed"}[2m]) > 0
+        for: 3m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} receives traffic from a node with another gossip key, or none"}
       - alert: MpregImpostor
@@ -44,7 +70,7 @@ groups:
         labels: {severity: critical}
         annotations: {summary: "{{ $labels.instance }}: a node used the id of another node"}
       - alert: MpregSuspicions
-        expr: rate(mpreg_member_changes_total{change="refuted"}[10m]) > 0.01
+        expr: rate(mpreg_member_changes_total{change="refuted"}[5m]) > 0.01
         for: 10m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }}: live members of {{ $labels.pool }} are suspected"}
@@ -64,7 +90,7 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }}: {{ $value }} circuit breakers are open ({{ $labels.reason }})"}
       - alert: MpregServiceErrors
-        expr: sum by (service) (rate(mpreg_service_errors_total[5m])) / sum by (service) (rate(mpreg_service_requests_total[5m])) > 0.05
+        expr: sum by (service) (rate(mpreg_service_errors_total[2m])) / sum by (service) (rate(mpreg_service_requests_total[2m])) > 0.05
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.service }} fail"}
@@ -79,12 +105,12 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} refuses retries: too many requests fail"}
       - alert: MpregRequestsFail
-        expr: sum(rate(mpreg_requests_total{outcome!="ok"}[5m])) / sum(rate(mpreg_requests_total[5m])) > 0.01
+        expr: sum(rate(mpreg_requests_total{outcome!="ok"}[2m])) / sum(rate(mpreg_requests_total[2m])) > 0.01
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $value | humanizePercentage }} of the requests fail"}
       - alert: MpregRequestsSlow
-        expr: histogram_quantile(0.99, sum by (le) (rate(mpreg_request_seconds_bucket[5m]))) > 1
+        expr: histogram_quantile(0.99, sum by (le) (rate(mpreg_request_seconds_bucket[2m]))) > 1
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "p99 request latency is {{ $value | humanizeDuration }}"}
@@ -99,12 +125,12 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "{{ $value }} jobs in pool {{ $labels.pool }} have no worker: see `mpreg doctor`"}
       - alert: MpregBusy
-        expr: mpreg_event_loop_lag_seconds > 0.2
+        expr: avg_over_time(mpreg_event_loop_lag_seconds[2m]) > 0.2
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} has a lagging event loop: it is short of CPU"}
       - alert: MpregSlowPeer
-        expr: increase(mpreg_frames_out_dropped_total[5m]) > 0
+        expr: increase(mpreg_frames_out_dropped_total[2m]) > 0
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }}: a peer reads too slowly, or is unreachable"}

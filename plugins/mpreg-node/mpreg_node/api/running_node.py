@@ -103,6 +103,7 @@ from mpreg_node.api.event_streams import Broadcast
 from mpreg_node.api.instance_fetch import GatherCall, Gathered, InstanceFetcher
 from mpreg_node.api.key_access import RoleHistory
 from mpreg_node.api.registration import Registrations
+from mpreg_node.api.security_digests import digests_of
 from mpreg_node.api.shutdown import remaining
 from mpreg_node.api.state import Keys
 from mpreg_node.api.topology import registry_status, topology
@@ -273,7 +274,7 @@ class RunningNode(Federation, NodeApi):
         """Run the health checks, and pass the report to the features."""
         report = self.health()
         with self._driver.step() as core:
-            core.state.emit(None, Examined(report))
+            core.state.emit(None, Examined(report, digests_of(self.plan)))
         return report
 
     def feature(self, name: str) -> Any:

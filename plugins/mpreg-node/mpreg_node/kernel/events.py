@@ -16,6 +16,7 @@ class Examined(KernelEvent, frozen=True):
     """The node has run its health checks, as it does every few seconds."""
 
     report: HealthReport
+    security: dict[str, int] | None = None  # hashes of the security settings in force
 
 
 class HubRecovered(KernelEvent, frozen=True):

@@ -12,6 +12,7 @@ from mpreg_core.contracts.members import Member
 from mpreg_core.errors import MpregError
 from mpreg_core.ids import NodeId
 from mpreg_node.api.security.messages import Follow, Followed, KnownNode
+from mpreg_node.api.security.placement import default_address
 from mpreg_node.api.security.replica import Replica
 from mpreg_node.api.security.tunnel import Peer, Tunnel
 from mpreg_node.kernel.state import NodeState, has_protocol
@@ -48,9 +49,12 @@ def known_nodes(state: NodeState) -> Iterator[KnownNode]:
     """Yield this node, the members of its pools, and the hubs that these miss."""
     yield known_node(state.own_record(state.upper))
     for stack in state.lowest_first():
-        yield from (
-            known_node(it.member) for it in stack.table if it.member.status != "left" or it.member.tier != "cluster"
-        )
+        yield from (known_node(it.member) for it in stack.table if it.member.status != "left")
+        for hub in stack.roster.hubs.values():
+            if (member := stack.table.member(hub.id)) is None:
+                yield KnownNode(hub.id, hub.tier, hub.region, default_address(hub.host), started_ms=hub.started_ms)
+            elif member.status == "left":
+                yield known_node(member)
 
 
 async def visit_all(state: NodeState, replica: Replica, tunnel: Tunnel, removes: NodeId = "") -> dict[NodeId, Visit]:

@@ -1,7 +1,8 @@
-"""Periodic comparison of this node's clock with those of its neighbours.
+"""Periodic comparison of this node's clock and security settings with those of its neighbours.
 
 The members of a pool form a ring by id. Each node asks its predecessor and its successor for their wall time. A node
-that differs from most of its neighbours reports its own clock as wrong.
+that differs from most of its neighbours reports its own clock as wrong. If any two nodes differ in their keys, roles or
+revocations, then so do two neighbours.
 
 Each round uses another port, so that idle ports have traffic. As with any traffic, a missing answer only puts the path
 in doubt: `features/probes/reachability.py` probes and judges it.
@@ -15,7 +16,7 @@ from msgspec import Struct
 from mpreg_core import NS_PER_MS, NS_PER_S, PLANES, Endpoint, Member, NodeId, Plane
 from mpreg_core.frames.numbers import Natural
 from mpreg_core.units import MS_PER_S
-from mpreg_node.features.operations.finding import Finding
+from mpreg_node.features.operations.finding import Finding, Subject
 from mpreg_node.features.operations.kinds import finding_of
 from mpreg_node.kernel.feature import Channel, Feature
 from mpreg_node.kernel.pool_stack import PoolStack
@@ -39,11 +40,12 @@ class CheckupRequest(Struct, frozen=True, array_like=True, tag=1):
     plane: Plane
 
 
-class CheckupResponse(Struct, frozen=True, array_like=True, tag=2):
-    """Response with the node's wall clock."""
+class CheckupResponse(Struct, frozen=True, array_like=True, omit_defaults=True, tag=2):
+    """Response with the node's wall clock, and a hash of each part of its security settings."""
 
     token: Natural
     wall_ms: Natural
+    security: dict[str, Natural] = {}
 
 
 class PendingCheckup(NamedTuple):
@@ -55,7 +57,10 @@ class PendingCheckup(NamedTuple):
 
 
 class Checkups(Feature):
-    """`_ahead_ms`: by how much the clock of a neighbour is ahead."""
+    """`_ahead_ms`: by how much the clock of a neighbour is ahead.
+
+    `_differs`: the parts of `security` that differed in a neighbour's last response, and in the last two.
+    """
 
     def __init__(self, state: NodeState) -> None:
         self._state = state
@@ -63,6 +68,8 @@ class Checkups(Feature):
         self._turn = 0
         self._asked: dict[int, PendingCheckup] = {}
         self._ahead_ms: dict[NodeId, int] = {}
+        self.security: dict[str, int] = {}
+        self._differs: dict[NodeId, tuple[set[str], set[str]]] = {}
         self.timed = (Round(state, lambda: round(ROUND_NS * self._rng.uniform(0.9, 1.1)), self._run_round),)
         self.frames = {
             CHECKUPS: {
@@ -79,6 +86,7 @@ class Checkups(Feature):
         for stack in self._state.lowest_first():
             near |= _neighbours(stack, self._state.id)
         self._ahead_ms = {node: ahead_ms for node, ahead_ms in self._ahead_ms.items() if node in near}
+        self._differs = {node: parts for node, parts in self._differs.items() if node in near}
         self._turn += 1
         for member in near.values():
             self._send(member, PLANES[self._turn % len(PLANES)])
@@ -91,7 +99,8 @@ class Checkups(Feature):
 
     def _on_request(self, asker: Endpoint, request: CheckupRequest) -> None:
         """Answer on the connection that asked."""
-        self._state.send((asker,), CHECKUP_CHANNEL, request.plane, CheckupResponse(request.token, self._state.wall_ms))
+        response = CheckupResponse(request.token, self._state.wall_ms, self.security)
+        self._state.send((asker,), CHECKUP_CHANNEL, request.plane, response)
 
     def _on_response(self, source: NodeId, answer: CheckupResponse) -> None:
         asked = self._asked.pop(answer.token, None)
@@ -100,6 +109,8 @@ class Checkups(Feature):
         round_trip_ms = (self._state.now_ns - asked.at_ns) // NS_PER_MS
         ahead_ms = answer.wall_ms - self._state.wall_ms  # if it took no time to come
         self._ahead_ms[source] = ahead_ms if ahead_ms > 0 else min(ahead_ms + round_trip_ms, 0)
+        parts = {part for part, own in self.security.items() if answer.security.get(part, own) != own}
+        self._differs[source] = parts, parts & self._differs[source][0] if source in self._differs else set()
 
     def right_clock(self) -> tuple[NodeId, int]:
         """If this node's clock is wrong: a neighbour, and by how many ms its clock is ahead. Else nobody, and 0.
@@ -110,7 +121,12 @@ class Checkups(Feature):
         return min(apart.items(), key=lambda each: abs(each[1])) if 2 * len(apart) > len(self._ahead_ms) else ("", 0)
 
     def found(self) -> Iterator[Finding]:
-        """Yield a finding if this node's clock is wrong."""
+        """Yield a finding if this node's clock is wrong, and one for each neighbour after it that differs."""
+        me, now_ms = self._state.id, self._state.wall_ms
+        for other, (_, parts) in sorted(self._differs.items()):
+            if parts and me < other:
+                also = [Subject("node", other)]
+                yield finding_of("security_differs", me, now_ms, also, other=other, parts=", ".join(sorted(parts)))
         node, ahead_ms = self.right_clock()
         if node:
             how = "behind" if ahead_ms > 0 else "ahead of"

@@ -74,6 +74,8 @@ class Operations(Feature):
 
     def on_examined(self, event: Examined) -> None:
         """Turn the node's health report into findings, which are published to the federation."""
+        if event.security is not None:
+            self.checkups.security = event.security
         own = findings_of(event.report, self.state.id, self.state.wall_ms, self._evidence())
         found = [*own, *self._paths(), *self.checkups.found(), *self.refusals.found(), *self.lateness.found()]
         found += capacity_findings(self.state)

@@ -297,6 +297,12 @@ KINDS: dict[str, Kind] = {
         "Add the grants that the logs name. Then remove `enforce: false`, and run `mpreg reload` at each node.",
         about="setting",
     ),
+    "security_differs": Kind(
+        "{where} and {other} have different {parts}",
+        "One of them may accept a caller that the other refuses, such as one that was revoked.",
+        "Run `mpreg security status` to see which nodes differ from most. Copy the files to them, or make the change "
+        "with `mpreg security`.",
+    ),
     "broken_strategy": Kind(
         "{where}: a strategy stopped after errors: {names}",
         "That strategy no longer runs on the node in that pool.",
@@ -427,10 +433,20 @@ KINDS: dict[str, Kind] = {
         cause="certificate",
         follows=("certificate",),
     ),
+    "credentials": Kind(
+        CHECK,
+        "The node may miss a revocation or a new key, or be refused when its certificate has expired.",
+        "Remove the cause that the finding names. The node retries by itself.",
+    ),
+    "backup": Kind(
+        CHECK,
+        "A restore would lose all that was written since the newest backup.",
+        "Give the directory space and write access, or restore the pool's quorum. The node retries by itself.",
+    ),
     "tokens": Kind(
         CHECK,
         "A revoked token may still be accepted, or a new key of the issuer is not known.",
-        "Correct the file that the finding names. The node reloads it within a second.",
+        "Correct the file, the provider or the plugin that the finding names. The node reloads a file within a second.",
     ),
     **dict.fromkeys(
         ("dns", "consul"),
