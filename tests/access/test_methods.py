@@ -214,7 +214,8 @@ async def test_a_plugins_identities_have_grants_and_can_be_revoked_at_each_door(
         await until(lambda: not any(others), 20)
         assert (len(ann), await it.outcomes("listed.admin"), await it.outcomes("gone.admin")) == (4, REFUSED, REFUSED)
         method.is_revoked = lambda *_: False
-        assert await it.outcomes("raises.admin") == ADMITTED
+        while await it.outcomes("raises.admin") != ADMITTED:  # a failure is cached, too
+            await anyio.sleep(0.1)
 
 
 @pytest.mark.slow
