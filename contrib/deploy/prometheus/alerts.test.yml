@@ -272,3 +272,29 @@ tests:
       - {series: 'mpreg_service_errors_total{service="pay"}', values: 0x9 50 100 150x50}
     promql_expr_test:
       - {expr: 'count_over_time(ALERTS{alertstate="firing"}[30m])', eval_time: 30m}
+
+  - name: a backup that is too old fires until there is a new one
+    interval: 1m
+    input_series:
+      - {series: 'mpreg_backup_overdue{instance="a", pool="global"}', values: 0x4 1x10 0x10}
+    alert_rule_test:
+      - eval_time: 12m
+        alertname: MpregBackupTooOld
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, pool: global}
+            exp_annotations: {summary: "a: the newest backup of pool global is too old"}
+      - {eval_time: 20m, alertname: MpregBackupTooOld}
+
+  - name: a discovered target is down only until its node is removed
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mpreg", instance="a", node="a", hub_tier="global"}', values: 1x20}
+      - {series: 'up{job="mpreg", instance="b", node="b", hub_tier="global"}', values: 0x20}
+      - {series: 'federation_nodes_total{job="mpreg", instance="a"}', values: 2x9 1x10}
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: MpregNodeDown
+        exp_alerts:
+          - exp_labels: {severity: critical, job: mpreg, instance: b, node: b, hub_tier: global}
+            exp_annotations: {summary: "b: the process or the machine is down"}
+      - {eval_time: 15m, alertname: MpregNodeDown}

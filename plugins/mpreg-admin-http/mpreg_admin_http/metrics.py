@@ -44,6 +44,8 @@ _HELP = {
     "mpreg_build_info": "The running version, as a label. Always 1.",
     "mpreg_bytes_in_total": "Bytes received in frames.",
     "mpreg_bytes_out_total": "Bytes sent in frames.",
+    "mpreg_backup_overdue": "1 if the pool's newest scheduled backup is too old or missing.",
+    "mpreg_backup_timestamp_seconds": "When the pool's newest scheduled backup was taken, in Unix time, or 0.",
     "mpreg_certificate_expiry_timestamp_seconds": "When the node's certificate expires, in Unix time. Only with TLS.",
     "mpreg_certificate_renewal_overdue": "1 in the last sixth of its life, at most the last 14 days. Only with TLS.",
     "mpreg_check_healthy": "1 if the health check is healthy.",

@@ -19,8 +19,8 @@ FOLDER = ROOT / "contrib" / "deploy" / "prometheus"
 RULES = yaml.safe_load((FOLDER / "alerts.yml").read_text())["groups"][0]["rules"]
 PANELS = json.loads((FOLDER / "dashboard.json").read_text())["panels"]
 
-LATER = {"mpreg_certificate_renewal_overdue", "mpreg_certificate_expiry_timestamp_seconds"}
-"""These come with TLS."""
+LATER = {"mpreg_backup_overdue", "mpreg_certificate_renewal_overdue", "mpreg_certificate_expiry_timestamp_seconds"}
+"""These come with scheduled backups, and with TLS."""
 
 
 def names(expression):
