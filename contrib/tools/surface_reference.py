@@ -257,6 +257,7 @@ def _labels() -> dict[str, set[str]]:
         f"mpreg_{what}_{way}_total": {"plane"} for what in ("frames", "bytes") for way in ("in", "out")
     }
     labels["mpreg_plugin_info"] = {"name", "distribution", "version"}
+    labels["mpreg_hub_missing"] = {"hub", "pool"}
     labels |= {name: {"service"} for name in service_metrics.HELP}
     of_instances = ("declines_per_second", "queue_seconds", "requests_in_flight", "requests_waiting")
     labels |= {f"mpreg_service_{name}": {"service"} for name in of_instances}

@@ -57,7 +57,7 @@ def test_a_hub_that_is_shut_down_is_reported_until_it_is_removed(tools, tmp_path
 
     tools.until(c.answers, 60, "c runs")
     tools.until(lambda: c.get("/api/doctor/tolerance")["tolerated"].get("node") == 1, 60, "all vote")
-    a.stop()
+    a.process.terminate()
     tools.until(lambda: found() == {("missing_hub", "a"), ("quorum_at_risk", "global")}, 60, "a is missed")
     assert c.metric("mpreg_hub_missing") == 1
     tools.mpreg("force-leave", "a", "--api", c.address("listen_port"))

@@ -32,7 +32,7 @@ LABELLED = {
         "OUTBOX_BYTES_MAX", "OUTBOX_PEERS_MAX", "QUESTIONS_MAX", "STATE_BYTES_MAX", "STATE_KEYS_MAX",
         "UNHEARD_BYTES_MAX", "UNHEARD_HUBS_BYTES_MAX", "WIRE_VERSION", "WIRING_ROUNDS_MAX",
         "CUSTODY_BYTES_MAX", "CUSTODY_MESSAGES_MAX", "CUSTODY_S_MAX", "RECENT_BYTES_MAX", "RECENT_MESSAGES_MAX",
-        "SUBSCRIPTIONS_MAX", "UNCLAIMED_S_MAX", "LOST_INSTANCES_MAX", "BREAKDOWN_BYTES_MAX",
+        "SUBSCRIPTIONS_MAX", "UNCLAIMED_S_MAX", "LOST_INSTANCES_MAX", "BREAKDOWN_BYTES_MAX", "MEMBERS_PER_POOL_MAX",
     ),
     ("mpreg_requests_total", "outcome"): (
         "ok", "cancelled", "budget_spent", "conflict", "exists", "federation", "forbidden", "handler_failed", "invalid",
