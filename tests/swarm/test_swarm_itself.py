@@ -22,6 +22,7 @@ from mpreg_gateway import attempt
 from mpreg_node import Access
 from mpreg_node.api.commands import Commands
 from mpreg_node.api.key_access import PrefixView
+from mpreg_node.api.security.anti_entropy import AntiEntropy
 from mpreg_node.api.service_access import ServiceAccess
 from mpreg_node.features.messages.bound_queues import BoundQueues
 from mpreg_node.features.operations.findings import Findings
@@ -122,6 +123,7 @@ PLANTED = {
     "stale watch": (PrefixView, "of", lambda *_: PrefixView(), *LOST_GRANTS),
     "uncounted departure": (ServiceQueue, "remove", stays_counted, "scaling", (("scaling",),)),
     "no parking": (ParkedRequests, "park", lambda *_: None, "scaling", (("scaling",),)),
+    "no anti-entropy": (AntiEntropy, "review", lambda *_: None, "security", (("security",), "crash", "partition")),
     "silent doctor": (Findings, "known", lambda self: [], "doctor", ((), "crash")),
 }
 

@@ -115,7 +115,8 @@ def plan_of(
     journal = JournalWriter(Path(config.node.data_dir) / config.node.id if config.node.data_dir else None)
     journal.check()
     own = own_certificate(tls, clock.wall_ms()) if tls is not None else None
-    late = judge(own) if own is not None else None
+    is_renewed = bool(issuer or record.issuer.certificate)
+    late = judge(own) if own is not None and (own.is_overdue or not is_renewed) else None
     listeners = {name: spec.listens(resolved.services[name]) for name, spec in plugins.services.items() if spec.listens}
     http = NO_HTTP if not plugins.services.keys() - listeners.keys() else "" if _is_open(config) else LOOPBACK_ONLY
     is_local = not _has_host(config) and not _may_meet_others(config)

@@ -114,7 +114,7 @@ class Plan:
     @property
     def has_roles(self) -> bool:
         """True if clients show tokens, and have roles with grants."""
-        return "teams" in self.workloads or "lost_grants" in self.workloads
+        return not {"teams", "lost_grants", "security"}.isdisjoint(self.workloads)
 
     @property
     def has_owners(self) -> bool:

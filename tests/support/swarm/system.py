@@ -20,6 +20,7 @@ from anyio._backends import _asyncio
 
 from mpreg_core import durable_files, limits
 from mpreg_gateway import streams
+from mpreg_node.api.security import tunnel
 from mpreg_node.storage.threads import DiskThreads
 from mpreg_queues import batcher
 from swarm.processes import Process
@@ -77,6 +78,16 @@ async def _run_here(function: Callable[..., Any], *arguments: Any, **_: Any) -> 
     return function(*arguments)
 
 
+class PaddedSession(tunnel._Session):
+    """The length of a signature is random, and that of a frame must follow from the seed."""
+
+    def send(self, plaintext: bytes = b"") -> bytes:
+        return (super().send(plaintext) + b"\1").ljust(len(plaintext) + 2048, b"\0")
+
+    def receive(self, records: bytes) -> bytes:
+        return super().receive(records.rstrip(b"\0")[:-1])
+
+
 class OrderedSet(dict):
     """For anyio and the gateway, which go through sets of objects. Their order is that of their addresses."""
 
@@ -117,6 +128,7 @@ def replaced(
         if "STATE_HISTORY_MAX" in small:  # a draw of its own would change the plans of all seeds
             put(batcher, "BACKLOG_PAGES", 2)
         put(socket, "socket", Socket)
+        put(tunnel, "_Session", PaddedSession)
         put(Socket, "internet", internet)
         put(_asyncio, "set", OrderedSet)
         put(streams, "set", OrderedSet)

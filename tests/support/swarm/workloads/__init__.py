@@ -11,6 +11,7 @@ from swarm.workloads.messages import Messages
 from swarm.workloads.names import Names
 from swarm.workloads.queues import OperatedQueues, Queues
 from swarm.workloads.scaling import Scaling
+from swarm.workloads.security import SecurityChanges
 from swarm.workloads.services import OwnedServices, Registrations, Requests
 from swarm.workloads.streams import Streams
 from swarm.workloads.teams import Teams
@@ -42,4 +43,5 @@ WORKLOADS = {
     "scaling": Scaling,
     "bindings": Bindings,
     "interfaces": Interfaces,
+    "security": SecurityChanges,
 }

@@ -40,8 +40,9 @@ class AntiEntropy:
             if member.id != self._state.id and stack.tier in (member.tier, self._state.settings.tier)
         }
         self._synced = {node: it for node, it in self._synced.items() if (node, it[0]) in neighbours}
-        for run in self._running.keys() - neighbours.keys():
-            self._running[run].cancel()
+        for run, scope in self._running.items():
+            if run not in neighbours:
+                scope.cancel()
         for run, member in neighbours.items():
             if run not in self._running and self._is_behind(*run) and (node := known_node(member)).has_record:
                 self._running[run] = anyio.CancelScope()
