@@ -110,8 +110,8 @@ decode_count = msgpack.Decoder(Count).decode
 
 
 def encode_groups(groups: Iterable[InstanceGroup]) -> bytes:
-    """Return the row of groups. One without `load` and `tags` spends no bytes on them."""
-    return encode([it if it.load or it.tags else structs.astuple(it)[:-2] for it in groups])
+    """Return the row of groups. One without `load`, `tags` and `failed_node` spends no bytes on them."""
+    return encode([it if it.load or it.tags or it.failed_node else structs.astuple(it)[:-3] for it in groups])
 
 
 def bare(group: InstanceGroup) -> InstanceGroup:
