@@ -7,7 +7,7 @@ from msgspec import Meta, Struct
 from mpreg_admin_http.call import Call
 from mpreg_admin_http.messages import Input, Name, Nothing
 from mpreg_admin_http.route import AnyRoute, Route
-from mpreg_admin_http.rules import BUILT_IN_ONLY, AnyCall
+from mpreg_admin_http.rules import BUILT_IN_ONLY, NO_GRANT, AnyCall
 from mpreg_core import InvalidInputError, Json
 from mpreg_node.api.security.changes import Progress
 from mpreg_node.api.security.service import Security
@@ -177,10 +177,11 @@ ROUTES: tuple[AnyRoute, ...] = (
     ),
     Route(
         method="GET", path="/join", role="none", handler=root, query=Nothing, body=Nothing, response=RootAnswer,
-        summary="The root CA, which a new host compares with its pin.",
+        summary="The root CA, which a new host compares with its pin.", rule=NO_GRANT,
     ),
     Route(
         method="POST", path="/join", role="none", handler=join, query=Nothing, body=JoinBody, response=dict[str, Json],
         summary="Exchanges a join token for a certificate and a configuration. 401: it is wrong, used or expired.",
+        rule=NO_GRANT,
     ),
 )  # fmt: skip

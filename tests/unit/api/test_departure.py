@@ -114,6 +114,7 @@ WRITES = [
     *(("POST", f"/api/queues/{{name}}/{verb}", {"receipt": ""}, False) for verb in ("ack", "nak", "extend")),
     *(("POST", f"/api/queues/{{name}}/{verb}", {"pattern": "a"}, True) for verb in ("bind", "unbind")),
     ("POST", "/api/counters/{key}", None, False),
+    ("POST", "/join", {"token": "a", "public_key": "a", "host": "a"}, False),
 ]
 
 
