@@ -93,7 +93,8 @@ def test_streams_alone_can_be_resumed(document):
 def test_nothing_that_changes_the_node_is_open_to_viewers(document):
     for path, method, op in operations(document):
         has_secrets = path in ("/api/backup", "/api/traces", "/admin/recording", "/api/queues/{name}/jobs")
-        is_for_viewers = method == "get" and not has_secrets
+        has_join_token = (method, path) == ("post", "/join")
+        is_for_viewers = has_join_token or (method == "get" and not has_secrets and path != "/admin/security")
         assert is_for_viewers == (op["x-mpreg-role"] in ("none", "viewer")), path
         assert path.startswith("/admin/") == (op["x-mpreg-role"] == "admin"), path
 
