@@ -31,6 +31,7 @@ from seeds import IS_DEEP
 from setting_values import AUTHN, AUTHZ, EXAMPLES, IN_EACH, OPTIONS, cases, packed, schema, values_of
 from span_collector import collecting
 
+from mpreg_cli.issuance import ensure_issuer
 from mpreg_client import Client, tls_context
 from mpreg_core import Cluster, MpregError
 
@@ -115,6 +116,7 @@ def keys_of(name, ports, peers, folder, files):
         **{f"{'monitoring' if key == 'metrics_port' else 'network'}.{key}": port for key, port in ports.items()},
         **{f"security.{key}": it for key, it in files.security(name, gossip_keys=["a" * 43 + "="]).items()},
         **{f"{OPTIONS}.{service}.port": free_ports(1)[0] for service in ("consul", "dns", "gateway") if name == "edge"},
+        "security.issuer_file": str(ensure_issuer(files.folder)) if name == "top" else None,
         "node.id": name,
         "node.region": "eu",
         "node.data_dir": str(folder / name),

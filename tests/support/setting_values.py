@@ -23,7 +23,7 @@ AUTHN, AUTHZ, OPTIONS = "security.authentication", "security.authorization", "pl
 IN_EACH = {
     *(f"node.{key}" for key in ("id", "region", "hub_tier", "parent_hub", "stands_by_for", "data_dir")),
     *(f"network.{plane}_port" for plane in ("listen", "gossip", "membership", "consensus", "routing")),
-    *(f"security.{key}" for key in ("tls_enabled", "cert_file", "key_file", "ca_file")),
+    *(f"security.{key}" for key in ("tls_enabled", "cert_file", "key_file", "ca_file", "issuer_file")),
     *(f"{OPTIONS}.{service}.port" for service in ("consul", "dns", "gateway")),
     *("federation.name", "federation.peers", "federation.seeds", "federation.bootstrap_expect"),
     *("monitoring.metrics_port", f"{AUTHN}.secret_key"),
