@@ -138,3 +138,16 @@ def test_a_stream_outlives_its_first_token(url, tools, tmp_path, monkeypatch):
                 assert follower.poll() is None
             finally:
                 follower.kill()
+
+
+def test_a_certificate_in_the_options_overrides_the_token_file(url, files, tmp_path, monkeypatch):
+    (tmp_path / "token").write_text("of-another-program")
+    monkeypatch.setenv("MPREG_TOKEN_FILE", str(tmp_path / "token"))
+    cert, key = files.client("worker", "operator")
+    options = "--api", url, "--cert-file", cert, "--key-file", key
+    command = sys.executable, "-m", "mpreg_cli", "serve", "echo", *options, "--", "cat"
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as server:
+        try:
+            assert server.stderr.readline().startswith("serving echo")
+        finally:
+            server.kill()

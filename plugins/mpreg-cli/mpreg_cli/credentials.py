@@ -18,12 +18,12 @@ class Credentials(NamedTuple):
 
 
 class CredentialSource:
-    """Reads the environment. `token` and `files` come from options, and override it. Raises `typer.BadParameter`."""
+    """Reads the environment. The arguments come from options, and override it. Raises `typer.BadParameter`."""
 
-    def __init__(self, token: str, *files: str, is_https: bool) -> None:
+    def __init__(self, token: str, ca: str = "", cert: str = "", key: str = "", *, is_https: bool) -> None:
         try:
-            self._source = token.strip() or default_token()
-            self._tls = default_tls(*files, for_https=True) if is_https else None
+            self._source = token.strip() or default_token(cert)
+            self._tls = default_tls(ca, cert, key, for_https=True) if is_https else None
         except ConfigError as error:
             raise typer.BadParameter(error.message, param_hint=error.where or None) from None
         self._token = self._read_token()

@@ -143,7 +143,7 @@ def command(
     if shutil.which(program[0]) is None:
         fail(f"command not found: {clean(program[0])}")
     try:
-        tls, current_token = default_tls(ca_file, cert_file, key_file), token or default_token()
+        tls, current_token = default_tls(ca_file, cert_file, key_file), token or default_token(cert_file)
     except ConfigError as error:
         fail(clean(str(error)))
     source = ctx.get_parameter_source("api")
@@ -211,8 +211,7 @@ async def _serve_requests(
 ) -> None:
     import anyio
 
-    from mpreg_cli.child import REPEAT_S
-    from mpreg_client.runtime.signals import SIGNAL_POLL_S, noting_signals
+    from mpreg_client.runtime.signals import REPEAT_S, SIGNAL_POLL_S, noting_signals
 
     handler = partial(_run, program, answers_bytes, anyio.CapacityLimiter(RUNNING_MAX))
     await client.serve(service, handler, concurrency=RUNNING_MAX, tags=tags)

@@ -34,12 +34,15 @@ def default_hubs() -> tuple[str, ...]:
     return tuple(_read("MPREG_HUBS").replace(",", " ").split())
 
 
-def default_token() -> str | Callable[[], str]:
-    """Return `MPREG_TOKEN`, or a function that reads `MPREG_TOKEN_FILE`. Raises `ConfigError`."""
+def default_token(cert_file: str = "") -> str | Callable[[], str]:
+    """Return `MPREG_TOKEN`, or a function that reads `MPREG_TOKEN_FILE`. Raises `ConfigError`.
+
+    A command's `cert_file` overrides that file, because a hub would take the token's identity.
+    """
     token, file = _read("MPREG_TOKEN"), _read("MPREG_TOKEN_FILE")
     if token and file:
         raise ConfigError("expected MPREG_TOKEN or MPREG_TOKEN_FILE, got both: unset one")
-    if not file:
+    if not file or cert_file:
         return token
     path = Path(file).absolute()
     return lambda: read_text_file(path, TOKEN_FILE_BYTES_MAX).strip()
