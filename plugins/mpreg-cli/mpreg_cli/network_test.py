@@ -79,7 +79,7 @@ def command(
     ] = "",
     key_file: Annotated[str, typer.Option(metavar="FILE", help="With TLS: its key.")] = "",
     ca_file: Annotated[
-        str, typer.Option(metavar="FILE", help="With TLS: the CA that signed the node's certificate.")
+        str, typer.Option(metavar="FILE", help="With TLS: the federation's CA. Default: MPREG_CA_FILE.")
     ] = "",
     timeout: Annotated[float, typer.Option(metavar="SECONDS", min=0.1, max=60, help="Timeout of each probe.")] = 3.0,
     output: OutputOption = None,
@@ -152,6 +152,8 @@ def ask_secured(
     host: str, port: int, files: Files, timeout_s: float, token: int
 ) -> "tuple[str | None, Member | None, str]":
     """The version of TLS, and the node if it answers with this certificate, else why not."""
+    from mpreg_client.connection.remedies import explain
+    from mpreg_core import ConfigError
     from mpreg_core.sockets import reason_of
 
     version = None
@@ -161,7 +163,11 @@ def ask_secured(
         with socket.create_connection((host, port), timeout_s) as plain, context.wrap_socket(plain) as secured:
             version = secured.version()
         return version, ask(host, port, context, timeout_s, token), ""
+    except ConfigError as error:
+        return version, None, str(error)
     except (OSError, Ended) as error:
+        if isinstance(error, ssl.SSLCertVerificationError) and own is None:
+            return version, None, explain(error)
         if isinstance(error, TimeoutError):  # the port has just answered a short question, and a handshake is long
             return version, None, f"the TLS handshake hangs: {LARGE_LOST}"
         why = reason_of(error) if isinstance(error, OSError) else str(error)
@@ -197,13 +203,15 @@ def _own_seals(config: str | None) -> "DatagramCipher | None":
 
 
 def _context_of(files: Files) -> ssl.SSLContext:
+    """Return the context of the options and the `MPREG_*` variables. Without a CA, it accepts any node."""
+    from mpreg_client.connection.environment import default_tls
     from mpreg_core.sockets import check_pem_sizes
 
-    check_pem_sizes(files.ca, files.cert, files.key)
-    context = ssl.create_default_context(cafile=files.ca or None)
-    context.check_hostname = False  # the certificate names a node, not a host
-    if not files.ca:
-        context.verify_mode = ssl.CERT_NONE
+    if (shared := default_tls(files.ca, files.cert, files.key)) is not None:
+        return shared
+    check_pem_sizes(files.cert, files.key)
+    context = ssl.create_default_context()
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     if files.cert:
         context.load_cert_chain(files.cert, files.key or None)
     return context

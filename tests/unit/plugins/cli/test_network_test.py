@@ -139,3 +139,17 @@ def test_a_node_with_keys_answers_those_who_have_them(cli, node, tmp_path):
     anyio.run(run)
     stranger, member = results
     assert (stranger["node"], member["node"]["id"]) == (None, "hub")
+
+
+@pytest.mark.slow
+def test_it_reads_the_variables_of_other_commands(cli, node, files, tmp_path, monkeypatch):
+    async def run():
+        async with (runner := node("hub", "global", "eu", security=files.security())):
+            call = partial(cli, "network-test", "--target", str(runner.endpoints["gossip"]))
+            return json.loads((await anyio.to_thread.run_sync(call)).stdout)
+
+    for name, file in zip(("CA", "CERT", "KEY"), (files.ca, *files.node("probe")), strict=True):
+        monkeypatch.setenv(f"MPREG_{name}_FILE", file)
+    assert anyio.run(run)["node"]["id"] == "hub"
+    monkeypatch.setenv("MPREG_CRL_FILE", str(files.revoked(tmp_path, "hub")))
+    assert "give this one a new certificate" in anyio.run(run)["problem"]
