@@ -244,6 +244,9 @@ async def test_the_example_of_the_manual_works(doors):
     settings = yaml.safe_load(block.removeprefix("text"))["security"]["authentication"]
     async with doors(load_plugins(extra=[("api-keys", api_keys)]), **settings) as it:
         assert (await it.outcomes("secret"), await it.outcomes("guess")) == (ADMITTED, REFUSED)
+        held = await it.hold("secret")
+        it.change(options={"owners": {"0" * 64: ["billing", "operator"]}})
+        await until(lambda: not held, 20)
 
 
 async def identified(authenticator, token):
