@@ -238,6 +238,15 @@ async def test_a_client_returns_when_a_failed_method_works_again(doors, method):
 
 
 @pytest.mark.slow
+async def test_a_stream_does_not_blame_its_token_for_a_failed_method(doors, method):
+    async with doors(providing(method), method="mine") as it:
+        url, headers = f"http://{it.hub.served['http']}/api/events", {"authorization": "Bearer ann.admin"}
+        async with it.http.stream("GET", url, headers=headers) as stream:
+            method.is_revoked = lambda *_: None
+            assert b"mine cannot verify the token; retry" in await stream.aread()
+
+
+@pytest.mark.slow
 async def test_the_example_of_the_manual_works(doors):
     page = (Path(__file__).parents[2] / "docs/SECURITY.md").read_text()
     (block,) = (each for each in page.split("```") if "method: api-keys" in each)

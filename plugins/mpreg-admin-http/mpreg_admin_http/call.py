@@ -80,6 +80,11 @@ class Call(Generic[QueryT, BodyT]):
         """The services that the caller may see."""
         return Visible(self.node, self.access)
 
+    @property
+    def credential(self) -> str:
+        """What the caller has shown, for messages."""
+        return "certificate" if self.certificate and "authorization" not in self.headers else "token"
+
     def is_revoked(self) -> bool:
         """True if the caller's token or certificate has been revoked since the call began."""
         certificate = self.certificate if "authorization" not in self.headers else None
@@ -88,7 +93,8 @@ class Call(Generic[QueryT, BodyT]):
     async def authorize_again(self, on_change: Callable[[], None] = lambda: None) -> None:
         """Raise if the caller was revoked, or a reload has taken away a grant. The view of viewers never changes."""
         if self.is_revoked():
-            raise UnauthenticatedError("the token was revoked; get another")
+            self.backend.authentication.raise_if_unverified(self.identity)
+            raise UnauthenticatedError(f"the {self.credential} was revoked; get another")
         view = self.access.view
         if self.authorize is not None and (view != self.view or self.access.has_role("viewer")):
             self.view = view
@@ -111,7 +117,7 @@ class Call(Generic[QueryT, BodyT]):
         """Return an event stream that lasts while the caller's credentials and grants do. `on_change`: of grants."""
         backend = self.backend
         authorize = partial(self.authorize_again, on_change) if self.authorize is not None else None
-        return EventStream(source, backend.streams, self.identity.expires_ms, self.is_revoked, backend.turn, authorize)
+        return EventStream(source, backend.streams, self.identity.expires_ms, backend.turn, authorize, self.credential)
 
     @property
     def last_event_id(self) -> str:

@@ -15,10 +15,10 @@ HEARTBEAT_S = 15.0
 """A comment this often keeps proxies from closing a quiet stream, and finds clients that are gone."""
 
 TOKEN_CHECK_S = 5.0
-"""Interval of the check whether a token has expired or was revoked. The wall clock may jump, too."""
+"""Interval of the check whether a token has expired, because the wall clock may jump."""
 
 GRANTS_CHECK_S = 2.0
-"""Interval at which streams and long polls look for a reload of the roles."""
+"""Interval at which streams and long polls look for a revocation and a reload of the roles."""
 
 DRAIN_S = 0.2
 """Timeout for ending the stream of a client that does not read."""
@@ -108,7 +108,7 @@ class EventStream(Response):
     """Runs `source` until it returns, the client goes, or all `streams` end: then the last event is `drain`.
 
     At `expires_ms` of the wall clock, unless that is 0, the client's token has expired: the last event is an error. It
-    also is if `is_revoked` says so meanwhile, or if `authorize` raises.
+    also is if `authorize` raises, as it does after a revocation.
     """
 
     def __init__(
@@ -116,16 +116,16 @@ class EventStream(Response):
         source: Source,
         streams: Streams,
         expires_ms: int = 0,
-        is_revoked: Callable[[], bool] = lambda: False,
         turn: Turn = anyio.lowlevel.checkpoint,
         authorize: Callable[[], Awaitable[None]] | None = None,
+        credential: str = "token",
     ) -> None:
+        self._credential = credential
         self._authorize = authorize
         self._turn = turn
         self._source = source
         self._streams = streams
         self._expires_ms = expires_ms
-        self._is_revoked = is_revoked
         self._failure: MpregError | None = None
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -153,9 +153,9 @@ class EventStream(Response):
             await sink.write(b"", more=False)
 
     async def _end_with_token(self, scope: anyio.CancelScope) -> None:
-        while (left_s := self._expires_ms / 1000 - time.time()) > 0 and not self._is_revoked():
+        while (left_s := self._expires_ms / 1000 - time.time()) > 0:
             await anyio.sleep(min(left_s, TOKEN_CHECK_S))
-        self._failure = UnauthenticatedError(f"the token {'was revoked' if left_s > 0 else 'has expired'}; get another")
+        self._failure = UnauthenticatedError(f"the {self._credential} has expired; get another")
         scope.cancel()
 
     async def _end_with_grants(self, authorize: Callable[[], Awaitable[None]], scope: anyio.CancelScope) -> None:

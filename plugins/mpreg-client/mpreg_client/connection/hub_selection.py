@@ -91,7 +91,7 @@ class HubSelector:
         is_locked_out = isinstance(self.refusal, UnauthenticatedError) and not refusals
         cert_file = self._tls.files.cert if isinstance(self._tls, ReloadingContext) else ""
         if is_locked_out and cert_file and (problem := invalid_period(cert_file)):
-            self.refusal = UnauthenticatedError(problem)  # the hub that ended the session blames a token
+            self.refusal = UnauthenticatedError(problem)  # the hub that ended the session cannot name the file
         lasting = [refusal for refusal in refusals if not refusal.retryable]
         self.refused_for_good = len(lasting) == len(self._addresses)
         return found[0] if found else None

@@ -16,6 +16,7 @@ from mpreg_node.access.authorization import BUILT_IN
 from mpreg_node.access.enforcement import Access
 from mpreg_node.access.pending import VerificationPendingError
 from mpreg_node.api.running_node import RunningNode
+from mpreg_node.security.plugin_authenticator import PluginAuthenticator
 from mpreg_node.security.tokens import FileAuthenticator
 
 if TYPE_CHECKING:
@@ -91,6 +92,12 @@ class Authentication:
             except ForbiddenError:
                 return True
         return self._authenticator is not None and self._authenticator.is_revoked(identity, _wall_ms())
+
+    def raise_if_unverified(self, identity: Identity) -> None:
+        """Raise `UnavailableError` if `is_revoked` is true because a plugin's method has failed."""
+        current = self._node.plan.authenticator if type(self._node) is RunningNode else None
+        if isinstance(current, PluginAuthenticator):
+            current.method.raise_if_failed(identity)
 
     async def _fetch_ended(self) -> None:
         while isinstance(self._authenticator, FileAuthenticator) and self._authenticator.is_fetching:

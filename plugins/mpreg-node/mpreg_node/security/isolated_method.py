@@ -117,6 +117,11 @@ class IsolatedMethod:
             self._set_checked(identity, self._open.start(partial(self._is_revoked, identity, wall_ms)))
         return False
 
+    def raise_if_failed(self, identity: Identity) -> None:
+        """Raise `UnavailableError` if the last check of a caller has failed."""
+        if (call := self._checked.get(_key(identity))) is not None:
+            self._has_result(self._open, call)
+
     def problems(self) -> list[str]:
         """The last failure, if it is recent."""
         return [self._failure] if self._failure and time.monotonic() - self._failed_s < REMEMBERED_S else []

@@ -16,7 +16,7 @@ class PluginAuthenticator:
     is_fetching = False
 
     def __init__(self, method: IsolatedMethod, revoked: RevokedCallers, authorization: Authorization) -> None:
-        self._method = method
+        self.method = method
         self.revoked = revoked
         self._authorization = authorization
         self._looked_ms = 0
@@ -24,11 +24,11 @@ class PluginAuthenticator:
     def identify(self, token: str, wall_ms: int) -> Identity:
         if not token:
             raise UnauthenticatedError("expected a bearer token, got none")
-        return self.identify_pending(self._method.verify(token, wall_ms), wall_ms)
+        return self.identify_pending(self.method.verify(token, wall_ms), wall_ms)
 
     def identify_pending(self, ticket: str, wall_ms: int) -> Identity:
         """As `identify`, by the ticket of a `VerificationPendingError`."""
-        identity = self._method.identity(ticket)
+        identity = self.method.identity(ticket)
         if identity.expires_ms and wall_ms >= identity.expires_ms:
             raise UnauthenticatedError("the token has expired; get another one")
         if identity in self._revoked_at(wall_ms):
@@ -41,13 +41,13 @@ class PluginAuthenticator:
     def is_revoked(self, identity: Identity, wall_ms: int) -> bool:
         if identity in self._revoked_at(wall_ms):
             return True
-        return identity.is_token and self._method.is_revoked(identity, wall_ms)
+        return identity.is_token and self.method.is_revoked(identity, wall_ms)
 
     def revocations_digest(self, wall_ms: int) -> None:
         """There is none: the plugin may revoke a caller at any time."""
 
     def problems(self, wall_ms: int) -> list[str]:
-        return [*map(str, self._revoked_at(wall_ms).errors), *self._method.problems()]
+        return [*map(str, self._revoked_at(wall_ms).errors), *self.method.problems()]
 
     def _revoked_at(self, wall_ms: int) -> RevokedCallers:
         if abs(wall_ms - self._looked_ms) >= MS_PER_S:

@@ -154,6 +154,18 @@ def test_a_client_is_asked_to_connect_anew_before_its_token_expires_and_is_let_g
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("shown", ["token", "certificate"])
+def test_a_client_is_told_which_credential_has_expired(guarded, monkeypatch, shown):
+    identity = Identity(
+        "ada", "viewer", guarded.core.state.wall_ms + 1000, claimed=("viewer",), is_token=shown == "token"
+    )
+    monkeypatch.setattr(Guests, "identify", lambda *_: identity)
+    guarded.hears(ME, HELLO)
+    *_, (_, last) = guarded.to_clients(guarded.core.on_deadline(guarded.fed.world.now_ns + 2 * NS_PER_S))
+    assert last.message.startswith(f"the {shown} of this connection has expired")
+
+
+@pytest.mark.slow
 def test_a_client_whose_access_is_revoked_is_let_go_within_a_second(guarded):
     guarded.hears(ME, hello("operator:60"))
     guarded.core.state.settings.authenticator.revoked.add("guest")

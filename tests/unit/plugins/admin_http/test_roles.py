@@ -109,7 +109,7 @@ def test_a_stream_ends_when_its_token_does(client, monkeypatch):
 
 
 def test_a_stream_ends_when_its_token_is_revoked(client, monkeypatch):
-    monkeypatch.setattr("mpreg_admin_http.sse.TOKEN_CHECK_S", 0.05)
+    monkeypatch.setattr("mpreg_admin_http.sse.GRANTS_CHECK_S", 0.05)
     with client.stream("GET", "/api/events", headers={"authorization": "Bearer viewer:60"}) as stream:
         lines = stream.iter_lines()
         assert next(lines) == ": open"

@@ -92,7 +92,7 @@ def require(session: ClientSession, message: Struct, state: NodeState) -> None:
     rule = RULES[type(message)]
     if rule is not None:
         if 0 < session.identity.expires_ms <= state.wall_ms:
-            raise expired()
+            raise expired(session.identity)
         rule(session, message, state.id)
 
 
@@ -172,9 +172,15 @@ def _expiry_ns(identity: Identity) -> int:
     return identity.expires_ms * NS_PER_MS or NEVER_NS
 
 
-def expired() -> UnauthenticatedError:
-    """Return the error for an expired token."""
-    return UnauthenticatedError("the token of this connection has expired; connect with another one")
+def credential_of(identity: Identity) -> str:
+    """Name what a client has shown. One from before authentication was turned on needs a token."""
+    return "token" if identity.is_token or identity.subject == ANYBODY.subject else "certificate"
+
+
+def expired(identity: Identity) -> UnauthenticatedError:
+    """Return the error for an expired token or certificate."""
+    shown = credential_of(identity)
+    return UnauthenticatedError(f"the {shown} of this connection has expired; connect with another one")
 
 
 def is_revoked(state: NodeState, identity: Identity) -> bool:

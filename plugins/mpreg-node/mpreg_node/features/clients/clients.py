@@ -54,6 +54,7 @@ from mpreg_node.access.pending import VerificationPendingError
 from mpreg_node.features.clients.access import (
     admit,
     apply_roles,
+    credential_of,
     expired,
     granted_priority,
     is_revoked,
@@ -440,11 +441,11 @@ class Clients(Feature):
     def _expire(self, session: ClientSession) -> None:
         """Drain a session whose token has expired: it starts nothing new, and closes when its work has ended."""
         self.subscriptions.retire(session)
-        self._services.retire(session, "its token has expired")
+        self._services.retire(session, f"its {credential_of(session.identity)} has expired")
         for request_id in (*session.requests.values(), *session.calls):  # a stream would never end
             self._requests.parts.interrupt(request_id, self._state.id if request_id in session.calls else "")
         if session.publishing == 0 and not session.calls and not session.requests:
-            self._disconnect(session.source, expired())
+            self._disconnect(session.source, expired(session.identity))
 
     def _disconnect(self, source: Endpoint, why: MpregError) -> None:
         send_to_client(self._state, source, ClientWelcome(self._state.id, why.code, why.message))
