@@ -16,19 +16,16 @@ class Options(Struct, frozen=True, forbid_unknown_fields=True):
 class ApiKeys:
     def __init__(self, options: Options, config: object) -> None:
         self.owners = options.owners
-        self.valid = {(digest[:16], *owner) for digest, owner in self.owners.items()}
 
     def identify(self, token: str, wall_ms: int) -> Identity:
-        digest = sha256(token.encode()).hexdigest()
-        owner = self.owners.get(digest)
+        owner = self.owners.get(sha256(token.encode()).hexdigest())
         if owner is None:
             raise UnauthenticatedError("expected a known API key")
         name, role = owner
-        return Identity(name, "none", claimed=(role,), token_id=digest[:16])
+        return Identity(name, "none", claimed=(role,))
 
     def is_revoked(self, identity: Identity, wall_ms: int) -> bool:
-        """End the open streams of a key that a reload has removed or changed."""
-        return (identity.token_id, identity.subject, *identity.claimed) not in self.valid
+        return False
 
 
 @hookimpl
