@@ -61,29 +61,3 @@ for options in ({"end_loops": "never"}, {}):
 def test_a_program_can_keep_its_loops(kind):
     ended = subprocess.run([sys.executable, "-c", LOOPS, kind], capture_output=True, text=True, check=True)
     assert ended.stdout == "False\nTrue\n"
-
-
-REPEATED = """
-import os, signal, sys, threading, time
-import anyio
-from mpreg_client import sync, until_stopped
-
-def stop():
-    while signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
-        time.sleep(0.01)
-    for _ in range(2):
-        time.sleep(0.1)
-        os.kill(os.getpid(), signal.SIGTERM)
-
-(launcher := threading.Thread(target=stop)).start()
-sync.until_stopped() if sys.argv[1] == "sync" else anyio.run(until_stopped, backend=sys.argv[1])
-launcher.join()
-print("draining", flush=True)
-signal.raise_signal(signal.SIGTERM)
-"""
-
-
-@pytest.mark.parametrize("kind", ["sync", "asyncio", "trio"])
-def test_a_signal_that_a_launcher_repeats_counts_once_and_a_later_one_ends_the_program(kind):
-    ended = subprocess.run([sys.executable, "-c", REPEATED, kind], capture_output=True, text=True, check=False)
-    assert (ended.stdout, ended.returncode) == ("draining\n", -15)

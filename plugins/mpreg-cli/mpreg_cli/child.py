@@ -17,6 +17,9 @@ WATCHDOG = 'trap "" HUP INT QUIT TERM USR1 USR2; read -r _; kill -s TERM -- "-$0
 
 POLL_S = 0.1
 
+REPEAT_S = 0.4
+"""Stop signals within this time count as one. `uv run` forwards a signal that its group got too, SIGINT after 0.2 s."""
+
 FIRST_SOCKET = 3
 AS_LISTENER = "/bin/sh", "-c", 'export LISTEN_PID=$$; exec "$@"', "sh"
 

@@ -14,13 +14,12 @@ from ipaddress import ip_address
 import anyio
 from anyio.abc import Process, TaskGroup
 
-from mpreg_cli.child import activated_sockets, end_group, send, supervised
+from mpreg_cli.child import REPEAT_S, activated_sockets, end_group, send, supervised
 from mpreg_cli.notify_relay import NotifyRelay
 from mpreg_cli.program.exits import DONE, say
 from mpreg_cli.program.systemd import notify
 from mpreg_cli.program.text import clean
 from mpreg_client import Client
-from mpreg_client.runtime.signals import REPEAT_S
 from mpreg_core import Cluster, Endpoint, ExistsError, HealthCheck, MpregError, NotFoundError
 from mpreg_node.runtime.addresses import addresses_of, is_assigned, source_towards
 

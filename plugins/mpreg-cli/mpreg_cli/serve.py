@@ -211,7 +211,8 @@ async def _serve_requests(
 ) -> None:
     import anyio
 
-    from mpreg_client.runtime.signals import REPEAT_S, SIGNAL_POLL_S, noting_signals
+    from mpreg_cli.child import REPEAT_S
+    from mpreg_client.runtime.signals import SIGNAL_POLL_S, noting_signals
 
     handler = partial(_run, program, answers_bytes, anyio.CapacityLimiter(RUNNING_MAX))
     await client.serve(service, handler, concurrency=RUNNING_MAX, tags=tags)

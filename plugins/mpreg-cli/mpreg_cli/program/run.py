@@ -8,7 +8,6 @@ import logging
 import os
 import signal
 import sys
-import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -136,22 +135,12 @@ async def _main(
 ) -> int:
     import anyio
 
-    from mpreg_client.runtime.signals import REPEAT_S
     from mpreg_core import MpregError
     from mpreg_node import Node
 
     log = logging.getLogger("mpreg.run")
     runner = Node(config, plugins=plugins, specs=specs, services=True, read=read, write_log=write_log)
     has_terminal = sys.stderr.isatty()
-    repeats_until = 0.0
-
-    def count_signal(*_: object) -> None:
-        """A second signal ends the process, whatever it is doing. A copy of the first does not."""
-        nonlocal repeats_until
-        repeats_until = repeats_until or time.monotonic() + REPEAT_S
-        if time.monotonic() > repeats_until:
-            os._exit(NO)
-
     with anyio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGHUP) as signals:
         async with runner:
             gc.freeze()  # no later collection looks at these modules again, which would pause the node for 50 ms
@@ -186,21 +175,16 @@ async def _main(
                                 continue
                             # later output needs a valid descriptor, or Python exits with 120
                             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stderr.fileno())
-                        if not repeats_until:
-                            count_signal()
-                        _on_signal(count_signal)
+                        _on_signal(_at_once)
                         log.info("got %s: draining", signal.Signals(number).name, extra={"event": "Signalled"})
                         tasks.cancel_scope.cancel()
 
                 tasks.start_soon(until_signal)
                 await runner.wait_stopped()
-                _on_signal(count_signal)  # an operator stopped the node, and `systemctl stop` may follow
+                _on_signal(_first)
                 await anyio.sleep(LATE_S)
                 tasks.cancel_scope.cancel()
             notify("STOPPING=1")
-        with anyio.move_on_after(max(LATE_S, repeats_until - time.monotonic())):  # a later copy would set the exit code
-            async for _ in signals:  # Trio would deliver an unread one again
-                pass
     log.info("node %s stopped", config.node.id, extra={"event": "Stopped"})
     return DONE
 
@@ -208,3 +192,13 @@ async def _main(
 def _on_signal(handler: Callable[[int, object], None]) -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, handler)
+
+
+def _first(number: int, frame: object) -> None:
+    """The first signal changes nothing if an operator stopped the node before: `systemctl stop` may follow."""
+    _on_signal(_at_once)
+
+
+def _at_once(number: int, frame: object) -> None:
+    """A second signal ends the process, whatever it is doing."""
+    os._exit(NO)

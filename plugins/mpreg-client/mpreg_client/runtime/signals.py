@@ -19,9 +19,6 @@ STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, *([signal.SIGBREAK] if hasattr(si
 SIGNAL_POLL_S = 0.05
 """Python runs signal handlers in the main thread, but a signal for another thread does not wake that one."""
 
-REPEAT_S = 0.4
-"""Stop signals within this time count as one. `uv run` forwards a signal that its group got too, SIGINT after 0.2 s."""
-
 _waiters: set[object] = set()
 _forking = threading.local()
 
@@ -46,14 +43,10 @@ async def until_stopped(*, end_loops: EndLoops = "after_handlers") -> None:
     try:
         with defaults_in_children(), anyio.open_signal_receiver(*STOP_SIGNALS) as signals:
             await anext(signals)
-            with anyio.move_on_after(REPEAT_S):
-                async for _ in signals:  # Trio would deliver an unread one again
-                    pass
     except NotImplementedError:  # asyncio on Windows
         with noting_signals() as received:
             while not received:
                 await anyio.sleep(SIGNAL_POLL_S)
-            await anyio.sleep(REPEAT_S)
     stop_loops(end_loops)
 
 

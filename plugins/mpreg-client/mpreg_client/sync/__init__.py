@@ -38,7 +38,7 @@ from mpreg_client.middleware.operation import Middleware
 from mpreg_client.queues.queue import Job as AsyncJob
 from mpreg_client.queues.queue import Jobs as AsyncJobs
 from mpreg_client.runtime.loops import EndLoops, stop_loops
-from mpreg_client.runtime.signals import REPEAT_S, SIGNAL_POLL_S, noting_signals
+from mpreg_client.runtime.signals import SIGNAL_POLL_S, noting_signals
 from mpreg_client.streams.caller import Stream as AsyncStream
 from mpreg_client.sync.generators import CallerLeftError, unless_caller_left
 from mpreg_client.sync.thread import ClientThread, default_threads, is_exiting
@@ -80,7 +80,6 @@ def until_stopped(*, end_loops: EndLoops = "after_handlers") -> None:
     with noting_signals() as received:
         while not received:
             time.sleep(SIGNAL_POLL_S)
-        time.sleep(REPEAT_S)
     stop_loops(end_loops)
 
 

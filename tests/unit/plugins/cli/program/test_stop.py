@@ -10,7 +10,6 @@ import httpx2
 import pytest
 
 from mpreg_client import Client
-from mpreg_client.runtime.signals import REPEAT_S
 from mpreg_core import UnavailableError
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
@@ -64,18 +63,8 @@ async def test_a_node_that_an_operator_stopped_finishes_its_requests_unless_two_
         process.send_signal(signal.SIGTERM)
         assert (await api.get("/livez")).status_code == 200  # so it has seen the signal
         if signals == 2:
-            await anyio.sleep(2 * REPEAT_S)
             process.send_signal(signal.SIGTERM)
         else:
             go_on.set()
         await anyio.to_thread.run_sync(process.wait, 10)
     assert (ends, process.returncode) == ((["done"], 0) if signals == 1 else (["lost"], 1))
-
-
-@pytest.mark.parametrize(("number", "gap_s"), [(signal.SIGTERM, 0.01), (signal.SIGINT, 0.2)])
-async def test_a_signal_that_a_launcher_repeats_counts_once(node, number, gap_s):
-    process, *_ = node
-    process.send_signal(number)
-    await anyio.sleep(gap_s)
-    process.send_signal(number)
-    assert await anyio.to_thread.run_sync(process.wait, 20) == 0
