@@ -104,6 +104,10 @@ def test_each_task_is_one_command(tools, tmp_path):
         year.stop_for_good("eu-global")
         year.join("eu-new", "--replace eu-global")
         assert year.not_followed("status") == {}
+        assert "would be locked out" in year.operate("security revoke --subject admin", 1).stderr
+        deployment.command("ops", year.operate("invite --region us --hub-tier regional").stdout)
+        assert year.not_followed("status", 1) == {"us-regional": "away"}
+        assert year.not_followed("revoke --node us-regional") == {}
         assert "event=JoinRefused" in deployment.nodes["us-global"].log()
 
 

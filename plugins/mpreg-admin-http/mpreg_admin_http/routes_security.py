@@ -8,7 +8,7 @@ from mpreg_admin_http.call import Call
 from mpreg_admin_http.messages import Input, Name, Nothing
 from mpreg_admin_http.route import AnyRoute, Route
 from mpreg_admin_http.rules import BUILT_IN_ONLY, NO_GRANT, AnyCall
-from mpreg_core import InvalidInputError, Json
+from mpreg_core import ConflictError, InvalidInputError, Json
 from mpreg_node.api.security.changes import Progress
 from mpreg_node.api.security.service import Security
 from mpreg_node.config.model import AuthorizationSection
@@ -22,7 +22,8 @@ Pem = Annotated[str, Meta(min_length=1, max_length=16_384)]
 class RevocationBody(Input, frozen=True):
     """Revokes the token with the id `jti`, all of a `subject`, or the present certificates of a `client` or a `node`.
 
-    `undo` lifts the revocation of a `jti` or a `subject`. `force` accepts a node that no hub knows.
+    `undo` lifts the revocation of a `jti` or a `subject`. `force` accepts the caller itself, an unknown node, and a
+    running hub with nodes below it.
     """
 
     kind: Literal["jti", "subject", "client", "node"]
@@ -100,6 +101,11 @@ async def status(call: Call[Nothing, Nothing]) -> Progress:
 
 async def revoke(call: Call[Nothing, RevocationBody]) -> Progress:
     changes, body = _security(call).changes, call.body
+    is_caller = body.name == call.identity.subject and (
+        body.kind == "subject" or (body.kind == "client" and not call.identity.is_token)
+    )
+    if is_caller and not (body.force or body.undo):
+        raise ConflictError(f"you are {body.name!r}, and would be locked out: use another name's token, or add --force")
     if body.kind in ("jti", "subject"):
         return await changes.revoke_tokens(
             f"{'jti' if body.kind == 'jti' else 'sub'} {body.name}", is_revoked=not body.undo
@@ -108,7 +114,7 @@ async def revoke(call: Call[Nothing, RevocationBody]) -> Progress:
         raise InvalidInputError("a revoked certificate stays revoked: issue a new one", where="body.undo")
     if body.kind == "client":
         return await changes.revoke_client(body.name)
-    return await changes.revoke_node(body.name, if_unknown=body.force)
+    return await changes.revoke_node(body.name, force=body.force)
 
 
 async def set_roles(call: Call[Nothing, RolesBody]) -> Progress:

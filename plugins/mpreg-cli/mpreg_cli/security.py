@@ -1,5 +1,6 @@
 """`mpreg security`: changes that are made once, at any node, and that all nodes follow."""
 
+import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 from urllib.parse import urlsplit
@@ -10,7 +11,7 @@ from mpreg_cli.http import Answer, NodeHttp
 from mpreg_cli.options import API_URL, TIMEOUT_S_MAX, ApiOption, TokenOption
 from mpreg_cli.output import Asked
 from mpreg_cli.poll import show
-from mpreg_cli.program.exits import REFUSED, fail, say
+from mpreg_cli.program.exits import NO, REFUSED, fail, say
 from mpreg_cli.program.groups import group
 from mpreg_cli.program.options import OutputOption, VerbCommand
 from mpreg_cli.program.text import clean
@@ -30,6 +31,7 @@ app = group(
 )
 
 PATH = "/admin/security"
+ROTATES = {"gossip_keys": "rotate-gossip-key", "token_secrets": "rotate-token-secret"}
 OVERLAP_S_MAX = 31_536_000
 
 SecretsArgument = Annotated[
@@ -62,7 +64,9 @@ def revoke(
         str, typer.Option(metavar="ID", help="The certificates that a node has by now. It is removed from its pools.")
     ] = "",
     undo: Annotated[bool, typer.Option("--undo", help="Lift the revocation of a --subject or a --jti.")] = False,
-    force: Annotated[bool, typer.Option("--force", help="Revoke a --node that no hub knows.")] = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Revoke even yourself, an unknown node, or a hub that nodes depend on.")
+    ] = False,
     api: ApiOption = API_URL,
     token: TokenOption = "",
     output: OutputOption = None,
@@ -194,7 +198,7 @@ def _read_roles(file: str) -> object:
         config, problems = read_config(file, sets=["security.authentication.method=jwt"])
     except ConfigError as error:
         fail(str(error), REFUSED)
-    found = [it for it in (*problems, *config.warnings) if it.path.startswith("security.authorization")]
+    found = [it for it in (*problems, *config.warnings) if _concerns_roles(it.path)]
     if errors := [it for it in found if it in problems or isinstance(it, ToleratedProblem)]:
         fail("\n".join(map(str, errors)), REFUSED)
     for warning in found:
@@ -202,6 +206,16 @@ def _read_roles(file: str) -> object:
     if config.security.authorization is None:
         fail(f"{file}: expected the section security.authorization, as in a node's configuration, got none", REFUSED)
     return msgspec.to_builtins(config.security.authorization)
+
+
+def _concerns_roles(path: str) -> bool:
+    """True for a key of the section, and for an unknown key above it, which may be wrongly indented."""
+    from mpreg_node.config.model import SECTIONS, SecuritySection
+
+    section, key, *_ = *re.split(r"[.\[]", path), ""
+    if section == "security":
+        return key == "authorization" or key not in SecuritySection.__struct_fields__
+    return bool(section) and section not in SECTIONS
 
 
 def _rotate(node: NodeHttp, ring: "RingName", file: Path, overlap_s: float) -> Answer:
@@ -231,6 +245,10 @@ def _call(node: NodeHttp, method: str, path: str, body: Answer = None) -> Answer
 
 def _report(change: "Callable[[NodeHttp], Answer]", asked: Asked) -> None:
     progress = show(change, _draw, asked)
+    for ring in progress["rotating"]:
+        say(
+            f"mpreg: a rotation is not finished, so the old secret is valid: run `mpreg security {ROTATES[ring]}` again"
+        )
     if waiting := [it for it in progress["nodes"] if it["state"] != "followed"]:
         advice = "a node that is away follows as it rejoins; `mpreg security status` shows that"
         if not progress["finished"]:
@@ -238,6 +256,8 @@ def _report(change: "Callable[[NodeHttp], Answer]", asked: Asked) -> None:
         elif any(it["state"] == "behind" for it in waiting):
             advice = "mend these nodes, and check with `mpreg security status`"
         fail(clean(f"not followed by {', '.join(it['node'] for it in waiting)}; {advice}"))
+    if progress["rotating"]:
+        raise SystemExit(NO)
 
 
 def _draw(progress: Answer) -> "RenderableType":

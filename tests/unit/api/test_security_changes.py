@@ -167,6 +167,7 @@ async def test_without_certificates_a_key_rotation_waits_for_a_hub_and_resumes(t
         await tree.come_and_go("l")
         key, progress = await tree.rotate("gossip_keys")
         assert (progress.finished, tree.security("r").gossip_keys) == (False, (KEY, key))
+        assert (await tree.changes("r").status()).rotating == ["gossip_keys"]
         await tree.start("l")
         again, progress = await tree.rotate("gossip_keys")
         assert (again, progress.finished, tree.security("l").gossip_keys) == (key, True, (key,))
@@ -296,6 +297,21 @@ async def test_a_revoked_node_gets_neither_a_certificate_nor_a_new_secret(tree):
         key, progress = await tree.rotate("gossip_keys")
         assert (progress.finished, tree.security("g").gossip_keys) == (True, (key,))
         assert key not in (known, *tree.security("r").gossip_keys)
+        for hub in tree.hubs.values():
+            hub.grace_s = 0
+
+
+async def test_the_nodes_below_a_revoked_hub_are_not_forgotten(tree):
+    async with tree:
+        await tree.start(*TIERS)
+        await until(lambda: "l" in tree.api["g"]._state.known_nodes()[0])
+        with pytest.raises(ConflictError, match="stop it or cut it off first"):
+            await tree.changes().revoke_node("r")
+        await tree.changes().revoke_node("r", force=True)
+        assert [(it.node, it.state) for it in (await tree.changes().revoke_tokens("sub ann")).nodes] == [
+            ("g", "followed"),
+            ("l", "away"),
+        ]
         for hub in tree.hubs.values():
             hub.grace_s = 0
 

@@ -10,7 +10,7 @@ import anyio
 from mpreg_core.api.identity import Identity
 from mpreg_core.contracts.access import ANYBODY
 from mpreg_core.contracts.service import ServiceContext
-from mpreg_core.errors import ForbiddenError, UnavailableError
+from mpreg_core.errors import ForbiddenError, UnauthenticatedError, UnavailableError
 from mpreg_core.units import NS_PER_MS
 from mpreg_node.access.authorization import BUILT_IN
 from mpreg_node.access.enforcement import Access
@@ -79,7 +79,9 @@ class Authentication:
             return ANYBODY
         if certificate and token is None and self._tls is not None:
             shown = self._tls.identify(certificate)
-            if shown is not None and not shown.is_node and not self.is_revoked(shown):  # a node is never a client
+            if shown is not None and not shown.is_node:  # a node is never a client
+                if self.is_revoked(shown):
+                    raise UnauthenticatedError(f"{shown.subject[:100]!r} was revoked; ask the operator of this node")
                 self.access(shown, "").require_any_role()
                 return shown
         return self._authenticator.identify(token or "", _wall_ms())

@@ -110,14 +110,11 @@ class Admission:
     async def _nodes(self, replaces: NodeId) -> dict[NodeId, KnownNode]:
         """Return all nodes that hold an id, and the one to replace even if it was removed."""
         visits, record = await self._visit_all(""), self._replica.record
-        nodes = {name: visit.node for name, visit in visits.items()}
-        for name, it in record.joined.items():
-            if name not in nodes or (not nodes[name].is_present and nodes[name].started_ms < it.at_ms):
-                nodes[name] = KnownNode(name, it.tier, it.region, placement.default_address(it.host), it.stands_by_for)
+        nodes = (visit.node for visit in visits.values())
         return {
-            name: it
-            for name, it in nodes.items()
-            if name == replaces or it.is_present or not record.is_removed(name, it.started_ms)
+            it.id: it
+            for it in nodes
+            if it.id == replaces or it.is_present or not record.is_removed(it.id, it.started_ms)
         }
 
     def _entry(self, new: KnownNode, invitation: Invitation) -> SecurityRecord:

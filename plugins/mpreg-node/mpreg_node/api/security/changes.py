@@ -1,6 +1,7 @@
 """An operator's security changes. Each is merged here, sent to all nodes, and reports which have followed."""
 
 import base64
+import logging
 import secrets
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Mapping
@@ -26,6 +27,8 @@ from mpreg_node.security.overlay import secrets_of, with_roles
 from mpreg_node.security.record import EMPTY, Revocation, RingName, Roles, SecurityRecord
 from mpreg_node.security.roles import authorization_of
 
+logger = logging.getLogger("mpreg.security")
+
 SECRET_BYTES = 32
 ATTEMPTS, PAUSE_S = 4, 1.0
 """A node that does not respond may be about to be declared failed, or may be starting."""
@@ -40,10 +43,14 @@ class NodeProgress(Struct, frozen=True):
 
 
 class Progress(Struct, frozen=True):
-    """The nodes after a security change. If it is not `finished`, it waits for them, and must be repeated."""
+    """The nodes after a security change. If it is not `finished`, it waits for them, and must be repeated.
+
+    In a status, `rotating` has the secrets whose rotation is not finished.
+    """
 
     nodes: list[NodeProgress]
     finished: bool = True
+    rotating: list[RingName] = []
 
 
 class Changes:
@@ -60,7 +67,8 @@ class Changes:
         """Compare each node's settings with those that most nodes have."""
         visits = await self._visit_all("")
         counts = Counter(item for it in visits.values() if it.response for item in it.response.digests.items())
-        return self._progress(visits, dict(item for item, _ in reversed(counts.most_common())), "most nodes")
+        progress = self._progress(visits, dict(item for item, _ in reversed(counts.most_common())), "most nodes")
+        return replace(progress, rotating=[ring for ring in PART_OF_RING if self._pending(ring) is not None])
 
     async def revoke_tokens(self, entry: str, *, is_revoked: bool = True) -> Progress:
         """Revoke `jti ID` or `sub NAME`, or undo that."""
@@ -70,24 +78,34 @@ class Changes:
         if before is None and not is_revoked:
             raise NotFoundError(f"no command has revoked {entry!r}; look in security.authentication.revoked_file")
         at_ms = _after(before.at_ms if before else 0)
-        return await self._make(SecurityRecord(revoked={entry: Revocation(at_ms, is_revoked)}))
+        return await self._make(
+            SecurityRecord(revoked={entry: Revocation(at_ms, is_revoked)}),
+            f"{'revoked' if is_revoked else 'lifted the revocation of'} {entry!r}",
+        )
 
     async def revoke_client(self, name: str) -> Progress:
         """Revoke the certificates that a client has by now."""
         self._require_certificates()
-        return await self._make(SecurityRecord(revoked_owners={f"client {name}": clock.wall_ms()}))
+        return await self._make(
+            SecurityRecord(revoked_owners={f"client {name}": clock.wall_ms()}),
+            f"revoked the certificates of client {name!r}",
+        )
 
-    async def revoke_node(self, node: NodeId, *, if_unknown: bool = False) -> Progress:
+    async def revoke_node(self, node: NodeId, *, force: bool = False) -> Progress:
         """Revoke the certificates that a node has by now, and remove it from its pools."""
         self._require_certificates()
         if node == self._node.name:
             raise ConflictError(f"{node} cannot revoke itself: ask another node")
         visits, record = await self._visit_all(""), self._replica.record
-        if not (node in visits or node in record.joined or record.node_revoked_ms(node) or if_unknown):
+        if not (node in visits or record.node_revoked_ms(node) or force):
             raise NotFoundError(f"no hub knows {node!r}{did_you_mean(node, list(visits))}; if it is right, add --force")
+        if node in visits and _leads_others(visits[node]) and not force:
+            why = "the nodes below it would stay with it, and follow no change"
+            raise ConflictError(f"{node} still runs, and {why}: stop it or cut it off first, or add --force")
         started_ms = visits[node].node.started_ms if node in visits else 0
         at_ms = _after(max(started_ms, record.joined[node].at_ms if node in record.joined else 0))
         await self._replica.change(SecurityRecord(revoked_owners={f"node {node}": at_ms}))
+        logger.info("revoked the certificates of node %r", node, extra={"event": "SecurityChanged"})
         return await self._spread(removes=node)
 
     async def set_roles(self, roles: AuthorizationSection | None, caller: Identity) -> Progress:
@@ -95,7 +113,11 @@ class Changes:
         section = "" if roles is None else msgspec.json.encode(roles).decode()
         if section and "admin" not in authorization_of(with_roles(self._node.plan.config, section)).roles_of(caller):
             raise ConflictError(f"{caller.subject!r} would be no admin any more: add its role to admin_roles")
-        return await self._make(SecurityRecord(roles=Roles(_after(self._replica.record.roles.at_ms), section)), [ROLES])
+        return await self._make(
+            SecurityRecord(roles=Roles(_after(self._replica.record.roles.at_ms), section)),
+            "set the roles" if section else "reset the roles",
+            [ROLES],
+        )
 
     async def set_issuer(self, pem: str) -> Progress:
         """Give the global hubs an intermediate CA, from which all nodes renew their certificates."""
@@ -107,7 +129,9 @@ class Changes:
             raise InvalidInputError(f"expected a global hub, got {self._node.name}: name one with --api")
         if plan.tls is None or not issuers.is_below(issuer, plan.tls.own["chain"][-1]):
             raise InvalidInputError(f"expected the CA that signed the certificate of {self._node.name}, got another")
-        return await self._make(SecurityRecord(issuer=issuer._replace(created_ms=_after(before.created_ms))))
+        return await self._make(
+            SecurityRecord(issuer=issuer._replace(created_ms=_after(before.created_ms))), "set the intermediate CA"
+        )
 
     async def begin_rotation(self, ring: RingName) -> str:
         """Accept a new secret, and return it. After an interruption it is the same, unless a revoked node knows it."""
@@ -115,8 +139,8 @@ class Changes:
         if not current:
             raise InvalidInputError(f"this node has no {PART_OF_RING[ring]} to rotate: configure the first one")
         revoked_ms = max(self._replica.record.revoked_owners.values(), default=0)
-        pending = keyring.unfinished(self._ring(ring))
-        if pending is not None and pending.value in current and pending.added_ms > revoked_ms:
+        pending = self._pending(ring)
+        if pending is not None and pending.added_ms > revoked_ms:
             return pending.value
         value = base64.b64encode(secrets.token_bytes(SECRET_BYTES)).decode()
         await self._replica.change(_with_ring(ring, keyring.add(self._ring(ring), current, value, _after(revoked_ms))))
@@ -143,6 +167,11 @@ class Changes:
             await self._replica.change(_with_ring(ring, step()))
         return await self._spread([PART_OF_RING[ring]])
 
+    def _pending(self, ring: RingName) -> keyring.Secret | None:
+        """Return the new secret of an unfinished rotation, unless files have replaced it since."""
+        pending = keyring.unfinished(self._ring(ring))
+        return pending if pending and pending.value in secrets_of(self._node.plan.config.security, ring) else None
+
     def _ring(self, ring: RingName) -> keyring.Keyring:
         return self._replica.record.gossip_keys if ring == "gossip_keys" else self._replica.record.token_secrets
 
@@ -150,8 +179,9 @@ class Changes:
         if not self._node.plan.config.security.tls_enabled:
             raise InvalidInputError("expected a federation with certificates, but security.tls_enabled is false here")
 
-    async def _make(self, change: SecurityRecord, parts: Collection[str] = ()) -> Progress:
+    async def _make(self, change: SecurityRecord, what: str, parts: Collection[str] = ()) -> Progress:
         await self._replica.change(change)
+        logger.info("%s", what, extra={"event": "SecurityChanged"})
         return await self._spread(parts)
 
     async def _spread(
@@ -183,8 +213,20 @@ class Changes:
                     why = why or f"its {' and '.join(parts)} differ from those of {whose}: compare their files"
                 if needs_disks and not response.is_durable:
                     why = why or "it has no node.data_dir, so it could not rejoin after a restart: rotate by files"
-            nodes.append(NodeProgress(name, "away" if not node.is_present else "behind" if why else "followed", why))
+            nodes.append(
+                NodeProgress(
+                    name, "away" if node.has_record and not node.is_present else "behind" if why else "followed", why
+                )
+            )
         return Progress(nodes)
+
+
+def _leads_others(visit: Visit) -> bool:
+    """True for a running hub that may be the only route to other nodes."""
+    below = {"regional": "local", "local": "cluster"}.get(visit.node.tier)
+    if below is None or not visit.node.is_present or visit.node.stands_by_for:
+        return False
+    return visit.response is None or any(it.is_present and it.tier == below for it in visit.response.nodes)
 
 
 def _after(at_ms: int) -> int:

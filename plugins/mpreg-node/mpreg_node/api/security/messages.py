@@ -30,7 +30,10 @@ Call: TypeAlias = Sync | Follow | Renew
 
 
 class KnownNode(Struct, frozen=True, array_like=True):
-    """A node as a hub knows it. `has_record` is false for a release before 0.4."""
+    """A node as a hub knows it. `has_record` is false for a release before 0.4.
+
+    Of a node below an unreachable hub, only the id is known. Its `region` is empty.
+    """
 
     id: NodeId
     tier: Tier

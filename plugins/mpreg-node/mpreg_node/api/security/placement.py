@@ -27,7 +27,7 @@ def place(invitation: Invitation, host: str, nodes: Mapping[NodeId, KnownNode]) 
     if name in nodes and nodes[name].is_present:
         raise ConflictError(f"expected a hub that is gone, but {name} runs: stop it first")
     for other in nodes.values():
-        if other.id != name and host in (other.id.lower(), other.address.host.lower()):
+        if host and other.id != name and host in (other.id.lower(), other.address.host.lower()):
             raise ConflictError(f"{host} is the host of {other.id}: give another --host, or replace that hub")
     regional = _hubs(nodes, region, "regional")
     if tier == "local" and not regional:

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import anyio
 
-from mpreg_core.contracts.members import Member
+from mpreg_core.contracts.members import Address, Member
 from mpreg_core.errors import MpregError
 from mpreg_core.ids import NodeId
 from mpreg_node.api.security.messages import Follow, Followed, KnownNode
@@ -16,6 +16,7 @@ from mpreg_node.api.security.placement import default_address
 from mpreg_node.api.security.replica import Replica
 from mpreg_node.api.security.tunnel import Peer, Tunnel
 from mpreg_node.kernel.state import NodeState, has_protocol
+from mpreg_node.security.record import SecurityRecord
 
 CALLS_MAX = 16
 """Calls in flight. Further ones wait."""
@@ -23,9 +24,11 @@ CALLS_MAX = 16
 RECORD_PROTOCOL = 9
 """The version of the core protocol from which nodes have a security record."""
 
+TOO_OLD = "it runs a release before 0.4: update it, or change its files"
+
 
 class Visit(NamedTuple):
-    """A node, and its response. If it is present and gave none, `error` says why."""
+    """A node, and its response. If it gave none, `error` may say why."""
 
     node: KnownNode
     response: Followed | None = None
@@ -57,6 +60,16 @@ def known_nodes(state: NodeState) -> Iterator[KnownNode]:
                 yield known_node(member)
 
 
+def nodes_cut_off(state: NodeState, record: SecurityRecord) -> Iterator[KnownNode]:
+    """Yield the nodes that were last seen below a hub that has failed or is revoked. They may still run."""
+    for name, hub in state.summaries().items():
+        member = state.member(name)
+        if member is not None and (
+            member.status == "failed" or (hub.is_present and record.is_removed(name, member.started_ms))
+        ):
+            yield from (KnownNode(node, "cluster", "", Address("")) for node in hub.ids)
+
+
 async def visit_all(state: NodeState, replica: Replica, tunnel: Tunnel, removes: NodeId = "") -> dict[NodeId, Visit]:
     """Send `Follow` to all nodes that are present and not removed. Return all that are known."""
     found: dict[NodeId, Visit] = {}
@@ -64,18 +77,15 @@ async def visit_all(state: NodeState, replica: Replica, tunnel: Tunnel, removes:
 
     def learn(nodes: Iterable[KnownNode]) -> None:
         for node in nodes:
-            if node.id not in found or node.is_present > found[node.id].node.is_present:
-                found[node.id] = Visit(node)
-                if node.is_present and not replica.record.is_removed(node.id, node.started_ms):
+            if node.id not in found or _rank(node) > _rank(found[node.id].node):
+                found[node.id] = Visit(node, error="" if node.has_record else TOO_OLD)
+                if node.is_present and node.has_record and not replica.record.is_removed(node.id, node.started_ms):
                     tasks.start_soon(visit, node)
 
     async def visit(node: KnownNode) -> None:
         def compose(peer: Peer) -> Follow:
             return Follow(replica.record_for(peer, node.tier), removes)
 
-        if not node.has_record:
-            found[node.id] = Visit(node, error="it runs a release before 0.4: update it, or change its files")
-            return
         try:
             async with slots:
                 response = await tunnel.call(node.id, compose, Followed)
@@ -87,4 +97,13 @@ async def visit_all(state: NodeState, replica: Replica, tunnel: Tunnel, removes:
 
     async with anyio.create_task_group() as tasks:
         learn(known_nodes(state))
+    for name, it in replica.record.joined.items():
+        if name not in found or _rank(found[name].node) < (False, it.at_ms):
+            node = KnownNode(name, it.tier, it.region, default_address(it.host), it.stands_by_for)
+            found[name] = Visit(node, error=f"it joined as {it.host}, but is in no pool: start, replace or revoke it")
     return found
+
+
+def _rank(node: KnownNode) -> tuple[bool, int]:
+    """Of several reports, one of a present node counts, else that of its last process."""
+    return node.is_present, 0 if node.is_present else node.started_ms

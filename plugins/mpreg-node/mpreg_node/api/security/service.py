@@ -18,7 +18,7 @@ from mpreg_node.api.security.anti_entropy import AntiEntropy
 from mpreg_node.api.security.changes import Changes
 from mpreg_node.api.security.messages import Call, Follow, Followed, Sync
 from mpreg_node.api.security.replica import Replica
-from mpreg_node.api.security.roster import known_nodes, visit_all
+from mpreg_node.api.security.roster import known_nodes, nodes_cut_off, visit_all
 from mpreg_node.api.security.tunnel import Peer, Tunnel
 from mpreg_node.api.security_digests import digests_of
 from mpreg_node.features.spec import OPERATIONS
@@ -145,5 +145,5 @@ class Security:
                 anyio.move_on_after(BATCH_S),
             ):  # the voters change by themselves
                 await self._node.feature(OPERATIONS).force_leave(call.removes)
-        nodes = list(known_nodes(self._state)) if is_hub else []
+        nodes = [*known_nodes(self._state), *nodes_cut_off(self._state, self._replica.record)] if is_hub else []
         return Followed(self._replica.problem, digests_of(plan), self._state.settings.durable, nodes)

@@ -436,7 +436,8 @@ KINDS: dict[str, Kind] = {
     "credentials": Kind(
         CHECK,
         "The node may miss a revocation or a new key, or be refused when its certificate has expired.",
-        "Remove the cause that the finding names. The node retries by itself.",
+        "Remove the cause that the finding names, and the node retries. A certificate that has expired needs "
+        "`mpreg tls cert renew`.",
     ),
     "backup": Kind(
         CHECK,

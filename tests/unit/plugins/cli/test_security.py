@@ -1,0 +1,61 @@
+"""What `mpreg security`, `invite` and `join` refuse before they ask a node, and the operator's file of secrets."""
+
+from pathlib import Path
+
+import pytest
+
+from mpreg_cli.keys import new_key
+from mpreg_cli.secrets_file import read_secrets, save_secret
+from mpreg_node import load_config
+
+PIN = "sha256:" + "0" * 64
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("words", "error"),
+    [
+        ("security revoke", "expected one of --subject"),
+        ("security revoke --jti eyJa.b.c", "whole token"),
+        ("security set-roles", "either FILE or --reset"),
+        ("security rotate-token-secret s.yaml --overlap soon", "expected a time"),
+        ("security rotate-gossip-key s.yaml --api http://hub.invalid", "expected HTTPS for a secret"),
+        ("invite --region eu", "--region with --hub-tier"),
+        (f"join http://hub.invalid --token a --root {PIN}", "expected a URL"),
+        (f"join https://hub.invalid --token a --root {PIN[:-1]}", "64 hex digits"),
+        (f"join https://hub.invalid --token a --root {PIN} --out ..", "expected a new or empty directory"),
+    ],
+)
+def test_wrong_arguments_are_named(cli, words, error):
+    refused = cli(*words.split())
+    assert (bool(refused.exit_code), error in refused.stderr) == (True, True), refused.stderr
+
+
+@pytest.mark.parametrize(
+    ("text", "error"),
+    [
+        ("security: {authorization: {admin_roles: [a]}, listed_roles_only: true}", "listed_roles_only: unknown key"),
+        ("roles: {blog: {call: [a]}}", "roles: unknown key"),
+        ("security: {authorization: {roles: {blog: {call: }}}}", "expected a grant, got nothing"),
+        ("node: {id: a}", "expected the section security.authorization"),
+    ],
+)
+def test_roles_that_cannot_mean_what_was_written_are_not_sent(cli, text, error):
+    Path("roles.yaml").write_text(text)
+    refused = cli("security", "set-roles", "roles.yaml")
+    assert (refused.exit_code, error in refused.stderr) == (78, True), refused.stderr
+
+
+def test_a_rotation_creates_a_private_file_and_later_keeps_its_comments():
+    file, first, second = Path("secrets.yaml"), new_key(), new_key()
+    save_secret(file, read_secrets(file, "planet"), "token_secrets", first, {"issuer": "us"})
+    file.write_text(before := file.read_text() + "# mine\n")
+    save_secret(file, read_secrets(file, "planet"), "token_secrets", second, {})
+    assert (file.read_text(), file.stat().st_mode & 0o777) == (before.replace(first, second), 0o600)
+    assert load_config(file, env={}).security.authentication.issuer == "us"
+    with pytest.raises(SystemExit):
+        read_secrets(file, "another")
