@@ -60,7 +60,7 @@ class Plan:
     """
 
     config: NodeConfig
-    written: NodeConfig
+    written: NodeConfig = field(default_factory=NodeConfig)
     host: str
     resolved: Resolved
     transport: Chosen
