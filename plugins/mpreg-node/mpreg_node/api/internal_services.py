@@ -73,6 +73,9 @@ def handlers(node: RunningNode, core: NodeCore) -> dict[str, Handler]:
         if call.verb == "deregister":
             await node.registrations.deregister(call.id, passed=passed, after=after)
             return None
+        if call.verb == "tombstone" and not request.client:
+            await node.registrations.add_tombstone(call.id, call.version or 0)
+            return None
         if call.verb == "serving":  # from a node of an older release
             found = await node.fetcher.gather(GatherCall(call.id[:NAME_CHARACTERS_MAX], timeout=0.9))
             best = caller_of(core.itself, call.near).rank(it for it in found.instances if it.status != "unknown")

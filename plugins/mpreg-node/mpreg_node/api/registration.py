@@ -215,6 +215,11 @@ class Registrations:
             if not was_lost and not await self._forget_lost(call, passed=passed):
                 raise
 
+    async def add_tombstone(self, instance_id: ClusterId, version: int) -> None:
+        """Drop this hub's registration if it is older than a deregistration at another hub."""
+        me = self._core.state.id
+        await self._write(lambda core: core.registrations.add_tombstone(instance_id, me, version))
+
     async def update(self, call: ClustersCall, *, passed: bool = False) -> Cluster:
         """Apply a `heartbeat`, `maintenance` or `set_tags` at whichever node has the instance."""
         answers = await self._elsewhere(call, passed=passed)

@@ -11,6 +11,7 @@ from mpreg_node.features.clients.clients import Clients
 from mpreg_node.features.clients.puts import ClientPuts
 from mpreg_node.features.clients.services import ClientServices
 from mpreg_node.features.failover.failback import Failback
+from mpreg_node.features.failover.far_tombstones import FarTombstones
 from mpreg_node.features.failover.registration_handoff import RegistrationHandoff
 from mpreg_node.features.failover.succession import Succession
 from mpreg_node.features.identity.id_conflicts import NodeIdConflicts
@@ -110,11 +111,12 @@ class NodeCore(Kernel):
             state, self.pools, self.uplink, self.joining, self.admission, self.probes.reachability
         )
         self.handoff = RegistrationHandoff(state, self.registrations, self.takeover, self.requests)
+        far_tombstones = FarTombstones(state, self.registrations, self.requests)
         for feature in (
             self.clock, self.hierarchy, self.replication, self.decisions, self.compaction, self.rollback, self.leases,
             self.registrations, self.directory, self.registry, self.takeover, self.owners, stranded,
             self.messages.fanout.propagation, self.messages, binding_keys, self.requests,
-            self.clients, self.succession, self.round_trips, self.failback, self.id_conflicts,
+            self.clients, self.succession, self.round_trips, self.failback, self.id_conflicts, far_tombstones,
             self.handoff, self.tables, self.probes, self.picker, placement.recalls, splits, self.balancers, self.puts,
         ):  # fmt: skip
             self.add(feature)

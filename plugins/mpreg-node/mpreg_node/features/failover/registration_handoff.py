@@ -45,6 +45,12 @@ RETURNED_MS = 3000
 """Uptime after which a home hub has got its instances back from the hubs that ran meanwhile."""
 
 
+def is_far(state: NodeState, hub: NodeId) -> bool:
+    """True for a hub of another region, or an unknown one."""
+    known = state.member(hub) or state.summaries().get(hub)
+    return known is None or known.region != state.settings.region
+
+
 class RegistrationHandoff(Feature, Scheduled):
     """Lends instances while this hub drains, and returns the guests of hubs that are back.
 
@@ -120,7 +126,9 @@ class RegistrationHandoff(Feature, Scheduled):
         going = [each for each in guests if each.home in back]
         if self._state.now_ns >= self._try_ns:
             self._try_ns = self._state.now_ns + TRY_NS
-            going += {each.home: each for each in guests if each.home not in back and self._is_far(each.home)}.values()
+            going += {
+                each.home: each for each in guests if each.home not in back and is_far(self._state, each.home)
+            }.values()
         for instance in going[:room]:
             verb = "heartbeat" if instance.id in self._takeover.reported else "return"
             self._request(verb, instance.home, replace(instance, home=""))
@@ -171,10 +179,6 @@ class RegistrationHandoff(Feature, Scheduled):
             return member.status == "alive" and not member.draining
         summary = self._state.summaries().get(hub)
         return summary is not None and summary.is_usable
-
-    def _is_far(self, hub: NodeId) -> bool:
-        known = self._state.member(hub) or self._state.summaries().get(hub)
-        return known is None or known.region != self._state.settings.region
 
     def _request(self, verb: str, hub: NodeId, instance: Cluster) -> None:
         self._in_flight.add(instance.id)
