@@ -158,7 +158,7 @@ def _collect_problems(config: NodeConfig, problems: list[Problem], step: Callabl
 
 
 def _issuer(config: NodeConfig) -> Issuer | None:
-    if config.security.issuer_file is None:
+    if config.security.issuer_file is None or not config.security.tls_enabled:
         return None
     from mpreg_node.security.issuers import read_issuer  # it loads cryptography, which takes a while
 

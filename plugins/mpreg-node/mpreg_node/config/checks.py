@@ -174,8 +174,8 @@ def _security(config: NodeConfig, report: Report) -> None:
     for key in ("cert_file", "key_file", "ca_file"):
         if security.tls_enabled and getattr(security, key) is None:
             report(("security", key), "expected a path, because tls_enabled is true")
-    if security.issuer_file and not (security.tls_enabled and config.node.hub_tier == "global"):
-        report(("security", "issuer_file"), "only a global hub with tls_enabled renews certificates: remove the key")
+    if security.issuer_file and config.node.hub_tier != "global":
+        report(("security", "issuer_file"), "only a global hub renews certificates: remove the key")
     for index, gossip_key in enumerate(security.gossip_keys):
         try:
             size = len(base64.b64decode(gossip_key, validate=True))
