@@ -21,6 +21,7 @@ from anyio._backends import _asyncio
 from mpreg_core import durable_files, limits
 from mpreg_gateway import streams
 from mpreg_node.api.security import tunnel
+from mpreg_node.security import derived_certificates
 from mpreg_node.storage.threads import DiskThreads
 from mpreg_queues import batcher
 from swarm.processes import Process
@@ -109,6 +110,7 @@ def replaced(
 ) -> Iterator[None]:
     """Within this, processes of the world can run. `small` has other values for names of `mpreg_core.limits`."""
     found, chance = modules(), random.Random(f"{internet.world.seed}/system")
+    derived_certificates.authority_of.cache_clear()  # a miss draws a serial number
     with ExitStack() as stack:
 
         def put(owner: Any, name: str, value: Any) -> None:
