@@ -15,12 +15,12 @@ KNOWN = {
     **dict.fromkeys(("status", "health", "top", "doctor", "members", "topology", "routes", "events"), CLI),
     **dict.fromkeys(("state", "propose", "proposals", "locks", "queues", "vote"), CLI),
     **dict.fromkeys(("clusters", "services", "discover", "request", "trace", "serve", "publish", "subscribe"), CLI),
-    **dict.fromkeys(("init", "drain", "resume", "shutdown", "force-leave", "rolling-update"), CLI),
+    **dict.fromkeys(("init", "invite", "join", "drain", "resume", "shutdown", "force-leave", "rolling-update"), CLI),
     **dict.fromkeys(("reload", "config", "strategy"), CLI),
     **dict.fromkeys(("backup", "restore", "recover"), CLI),
     "record": CLI,
     "replay": RECORDER,
-    **dict.fromkeys(("network-test", "token", "auth", "keys", "tls"), CLI),
+    **dict.fromkeys(("network-test", "security", "token", "auth", "keys", "tls"), CLI),
 }
 """Command -> distribution. Commands that are not here come after these."""
 
