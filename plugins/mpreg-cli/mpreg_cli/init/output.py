@@ -84,7 +84,7 @@ def write_machine(
         copied.append(ISSUER)
         config = {**config, "security": config["security"] | {"issuer_file": beside_config(ISSUER)}}
     with new_directory(out / machine.id) as directory:
-        _write_node(directory, config, {name: (out / CA / name).read_bytes() for name in copied})
+        _write_node(directory, machine.host, config, {name: (out / CA / name).read_bytes() for name in copied})
         uri = node_uri(authority.federation, machine.id, machine.tier)
         issue_files(authority, out / CA, uri, hub_hosts(machine.id, machine.host), days, directory / CERT)
 
@@ -98,18 +98,16 @@ def write_joined(directory: Path, admitted: Admitted, key: ec.EllipticCurvePriva
         for setting, name in names.items():
             if setting in contents:
                 section[setting], files[name] = beside_config(name), contents[setting]
-    _write_node(directory, config, files)
+    _write_node(directory, admitted.host, config, files)
     node = NodeSection(id=config["node"]["id"], data_dir=str(directory / DATA))
     secret_files.store(node, secret_files.RECORD, admitted.record)
 
 
-def _write_node(directory: Path, config: Mapping[str, Any], files: Mapping[str, bytes]) -> None:
+def _write_node(directory: Path, host: str, config: Mapping[str, Any], files: Mapping[str, bytes]) -> None:
     for name, content in files.items():
         with creating(directory / name, OWNER_ONLY if name in (KEY, ISSUER) else ANYBODY) as file:
             file.write(content)
-    _write_secret(
-        directory / CONFIG, f"The node on {config['network']['advertise_host']}. This file has secrets.", config
-    )
+    _write_secret(directory / CONFIG, f"The node on {host}. This file has secrets.", config)
 
 
 @contextmanager
