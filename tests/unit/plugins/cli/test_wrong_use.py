@@ -45,6 +45,8 @@ USAGE = {
 }
 
 ASKING = [
+    ("security", "status"),
+    ("invite", "--replace", "hub"),
     ("status",), ("health",), ("members",), ("topology",), ("routes", "t"), ("events",), ("events", "--follow"),
     ("state", "get", "k"), ("state", "put", "k", "1"), ("state", "delete", "k"), ("state", "list"),
     ("state", "watch", "k"), ("propose", "k", "1"), ("proposals",), ("locks",), ("queues",), ("vote", "p", "no"),
@@ -88,6 +90,7 @@ def test_every_verb_that_asks_a_node_is_among_those_tried():
     assert {args[0] for args in ASKING} == set(reference.names()) - {
         "auth",
         "init",
+        "join",  # it takes a URL and a join token instead
         "run",
         "demo",
         "simulate",
