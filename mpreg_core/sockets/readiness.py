@@ -6,20 +6,22 @@ waits in a task.
 """
 
 import asyncio
+import select
 import socket
 import sys
 from collections.abc import Callable
 from contextvars import copy_context
 from functools import partial
+from math import inf
 
 import anyio
 from anyio.abc import TaskGroup
 
 from mpreg_core.sockets.secure import WOULD_BLOCK
 
-RENEW_S = 0.1
+CHECK_S = 0.1
 """libuv reports a reset once, and then stops polling the socket. A turn that reads data misses that reset. So the
-socket is registered again this long after a turn. Doing so after every turn would cost too much."""
+socket is checked after a turn, but at most this often. Only a busy socket needs a timer for that."""
 
 
 class Readiness:
@@ -32,7 +34,8 @@ class Readiness:
         self._socket = watched
         self._turn = turn
         self._stopped = False
-        self._needs_timer = False
+        self._needs_check = False
+        self._checked_s = -inf
         self._loop: asyncio.AbstractEventLoop | None = None
         self._ended: asyncio.Future[None] | None = None
 
@@ -49,8 +52,7 @@ class Readiness:
             except NotImplementedError:  # the default loop on Windows, for which anyio selects in a thread
                 self._loop = None
                 return await self._wait_and_call()
-            is_libuv = not isinstance(self._loop, asyncio.BaseEventLoop)
-            self._needs_timer = is_libuv and self._socket.type == socket.SOCK_STREAM
+            self._needs_check = is_libuv(self._loop) and self._socket.type == socket.SOCK_STREAM
             try:
                 await self._ended
             except BaseException:
@@ -86,17 +88,21 @@ class Readiness:
         try:
             if self._turn():
                 self._end()
-            elif self._needs_timer and self._loop is not None:
-                self._needs_timer = False
-                self._loop.call_later(RENEW_S, self._on_timer)
+            elif self._needs_check and (loop := self._loop) is not None:
+                self._needs_check = False
+                if loop.time() >= self._checked_s + CHECK_S:
+                    loop.call_soon(self._check, loop)
+                else:
+                    loop.call_later(CHECK_S, self._check, loop)
         except BaseException as error:
             if self._ended is not None and not self._ended.done():
                 self._ended.set_exception(error)
             self.stop()
 
-    def _on_timer(self) -> None:
-        self._needs_timer = True
-        self.renew()
+    def _check(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._needs_check, self._checked_s = True, loop.time()
+        if not self._stopped and _may_be_broken(self._socket):
+            self.renew()
 
     async def _wait_and_call(self) -> None:
         try:
@@ -106,6 +112,19 @@ class Readiness:
                     return
         except anyio.ClosedResourceError:
             pass  # by `stop`
+
+
+def _may_be_broken(watched: socket.socket) -> bool:
+    if not hasattr(select, "poll"):  # Windows
+        return True
+    poll = select.poll()
+    poll.register(watched, select.POLLIN)
+    return any(events & (select.POLLERR | select.POLLHUP) for _, events in poll.poll(0))
+
+
+def is_libuv(loop: asyncio.AbstractEventLoop) -> bool:
+    """True for a loop of uvloop, or of its port to Windows."""
+    return any(kind.__module__.startswith(("uvloop", "winloop")) for kind in type(loop).__mro__)
 
 
 def say_asyncio() -> None:

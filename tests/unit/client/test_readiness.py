@@ -103,3 +103,16 @@ async def test_a_write_that_waits_for_room_survives_a_pause_of_reading(anyio_bac
                 await anyio.wait_readable(theirs)
                 left -= len(theirs.recv(left))
         readiness.stop()
+
+
+async def test_a_sound_socket_is_not_registered_again(anyio_backend, monkeypatch):
+    monkeypatch.setattr("mpreg_core.sockets.readiness.CHECK_S", 0)
+    renewals, (ours, theirs) = [], socket.socketpair()
+    with ours, theirs, anyio.fail_after(5):
+        ours.setblocking(False)
+        theirs.send(b"some bytes.")
+        readiness = Readiness(ours, lambda: ours.recv(1) == b".")
+        readiness.renew = lambda: renewals.append(True)
+        await readiness.run()
+        readiness.stop()
+    assert not renewals
