@@ -285,6 +285,30 @@ async def test_the_times_of_calls_end_in_order_and_calls_that_ended_leave_nothin
         tasks.cancel_scope.cancel()
 
 
+async def test_calls_that_come_one_by_one_share_the_wake_ups_of_their_deadlines(monkeypatch):
+    now, late, sleeps, sleep = [0.0], [], [], timing.Alarm.sleep
+    monkeypatch.setattr(timing, "time", SimpleNamespace(monotonic=lambda: now[0]))
+    monkeypatch.setattr(timing.Alarm, "sleep", lambda alarm, left_s: sleeps.append(left_s) or sleep(alarm, left_s))
+    deadlines = timing.Deadlines(late.append, {3}.__contains__)
+    async with anyio.create_task_group() as tasks:
+        for key in range(4):
+            deadlines.add(key, 100 + 100 * key)
+        tasks.start_soon(deadlines.run)
+        for now[0] in (0, 100, 400):
+            deadlines._alarm.wake()
+            await anyio.wait_all_tasks_blocked()
+        tasks.cancel_scope.cancel()
+    assert (sleeps, late) == ([100, 300, float("inf")], [3])
+
+
+async def test_a_sleep_of_less_than_a_millisecond_does_not_spin():
+    alarm, sleeps, due_s = timing.Alarm(), 0, timing.time.monotonic() + 0.00049
+    while (left_s := due_s - timing.time.monotonic()) > 0:
+        await alarm.sleep(left_s)
+        sleeps += 1
+    assert sleeps <= 2
+
+
 async def test_a_task_sleeps_until_its_time_or_until_it_is_woken():
     alarm = timing.Alarm()
     alarm.wake()  # nobody sleeps

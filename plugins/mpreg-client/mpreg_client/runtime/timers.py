@@ -3,16 +3,21 @@
 import time
 from collections.abc import Callable, Generator
 from heapq import heapify, heappop, heappush
+from math import inf
 from typing import Any, Generic, Protocol, TypeVar
 
 import anyio
 
 from mpreg_core.sockets import running_asyncio_loop
+from mpreg_core.sockets.readiness import is_libuv
 
 K = TypeVar("K")
 T = TypeVar("T")
 
 STALE_MAX = 1_024
+
+LIBUV_STEP_S = 0.001
+"""uvloop rounds a delay to this, also down. A sleeper would wake early, and then spin until its time has come."""
 
 
 class OneShot(Protocol[T]):
@@ -68,15 +73,16 @@ class Alarm:
         self._loop = running_asyncio_loop()
         self._one_shot = one_shots()
         self._awake: OneShot[None] | None = None
+        self._added_s = LIBUV_STEP_S if self._loop is not None and is_libuv(self._loop) else 0.0
 
     async def sleep(self, timeout_s: float) -> None:
         """Sleep until a time, or until `wake` is called."""
         self._awake = self._one_shot()
-        if self._loop is None:
+        if self._loop is None or timeout_s == inf:
             with anyio.move_on_after(timeout_s):
                 await self._awake
             return
-        timer = self._loop.call_later(timeout_s, self.wake)
+        timer = self._loop.call_later(timeout_s + self._added_s, self.wake)
         try:
             await self._awake
         finally:
@@ -94,21 +100,25 @@ class Deadlines(Generic[K]):
     A cancel scope for each call would cost more than all else that a call does. This is on the path of every request,
     so it does not use `mpreg_core.toolbox.Timers` either: without an index by key and without a cancel, a call takes
     3,200 instructions instead of 5,900.
+
+    The task sleeps through the deadlines of calls that have ended, so calls that come one by one share its wake-ups.
     """
 
     def __init__(self, late: Callable[[K], None], is_open: Callable[[K], bool]) -> None:
         self._late = late
         self._is_open = is_open
         self._heap: list[tuple[float, K]] = []
-        self._armed = anyio.Event()
+        self._alarm = Alarm()
+        self._due_s = inf  # when the task wakes
         self._stale_at = STALE_MAX
 
     def add(self, key: K, timeout_s: float) -> None:
         """Set the deadline of a key."""
-        entry = (time.monotonic() + timeout_s, key)
-        heappush(self._heap, entry)
-        if self._heap[0] is entry:
-            self._armed.set()
+        deadline_s = time.monotonic() + timeout_s
+        heappush(self._heap, (deadline_s, key))
+        if deadline_s < self._due_s:
+            self._due_s = deadline_s
+            self._alarm.wake()
         elif len(self._heap) > self._stale_at:
             self._heap = [each for each in self._heap if self._is_open(each[1])]
             heapify(self._heap)
@@ -117,14 +127,10 @@ class Deadlines(Generic[K]):
     async def run(self) -> None:
         """Watch the deadlines, until cancelled."""
         while True:
-            self._armed = anyio.Event()
-            left_s = self._heap[0][0] - time.monotonic() if self._heap else None
-            if left_s is None:
-                await self._armed.wait()
-            elif left_s > 0:
-                with anyio.move_on_after(left_s):
-                    await self._armed.wait()
-            else:
+            while (now_s := time.monotonic()) < self._due_s:
+                await self._alarm.sleep(self._due_s - now_s)
+            while self._heap and (self._heap[0][0] <= now_s or not self._is_open(self._heap[0][1])):
                 _, key = heappop(self._heap)
                 if self._is_open(key):
                     self._late(key)
+            self._due_s = self._heap[0][0] if self._heap else inf
