@@ -12,7 +12,6 @@ from functools import partial
 from typing import Any, Generic, TypeVar
 
 import anyio
-from anyio.abc import TaskGroup
 
 from mpreg_client.client import Client
 from mpreg_client.sync.green import Outcome, start_thread, unpatched
@@ -70,7 +69,7 @@ class Portal:
         self._thread = 0
         self._waiting: set[Task[Any]] = set()  # the loop has not seen them yet
         self._loop: asyncio.AbstractEventLoop
-        self._tasks: TaskGroup
+        self._running: dict[Task[Any], asyncio.Task[None]] = {}  # a task group would cost as much as a request
         self._closing: anyio.Event
 
     @property
@@ -98,13 +97,22 @@ class Portal:
     async def _live(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._closing = anyio.Event()
-        async with self._make() as client, anyio.create_task_group() as self._tasks:
+        async with self._make() as client:
             self._is_open = True
             self.connected.set(client)
-            await self._closing.wait()
-            await client._attached.finish(client._drain_timeout)  # handlers and loops still make calls
-            self._is_open = False
-            self._tasks.cancel_scope.cancel()
+            try:
+                await self._closing.wait()
+                await client._attached.finish(client._drain_timeout)  # handlers and loops still make calls
+            finally:
+                self._is_open = False
+                await self._cancel_calls()
+
+    async def _cancel_calls(self) -> None:
+        for task in self._running:
+            task.cancel()
+        if self._running:
+            with anyio.CancelScope(shield=True):
+                await asyncio.wait(self._running.values())
 
     # for other threads, once it is connected
 
@@ -136,23 +144,23 @@ class Portal:
     def _spawn(self, task: Task[T], call: Callable[[], Awaitable[T]]) -> None:
         if self._is_open:
             self._waiting.discard(task)
-            self._tasks.start_soon(_perform, task, call)
+            self._running[task] = self._loop.create_task(self._perform(task, call))
         else:
             self._refuse(task)
 
-
-async def _perform(task: Task[T], call: Callable[[], Awaitable[T]]) -> None:
-    try:
-        with anyio.CancelScope() as task.scope:
-            if not task.is_cancelled:
-                task.set(await call())
-    except anyio.get_cancelled_exc_class():
-        raise
-    except BaseException as error:  # also the `SystemExit` of a `with` block: it is the caller's
-        task.fail(error)
-    finally:
-        if not task.is_set:
-            task.fail(ClosedError(is_definite=False))
+    async def _perform(self, task: Task[T], call: Callable[[], Awaitable[T]]) -> None:
+        try:
+            with anyio.CancelScope() as task.scope:
+                if not task.is_cancelled:
+                    task.set(await call())
+        except anyio.get_cancelled_exc_class():
+            raise
+        except BaseException as error:  # also the `SystemExit` of a `with` block: it is the caller's
+            task.fail(error)
+        finally:
+            del self._running[task]
+            if not task.is_set:
+                task.fail(ClosedError(is_definite=False))
 
 
 async def elsewhere(start: Callable[[Callable[[], object]], object], work: Callable[[], T]) -> T:
