@@ -13,6 +13,7 @@ from mpreg_core.limits import FRAME_BYTES_MAX
 
 HEADER = Struct(">I")
 BATCH_BYTES = 128 * 1024  # a write of more is split between frames, so that it is not copied as a whole
+LARGE_BYTES = 16 * 1024
 READ_BYTES, READ_LARGE_BYTES = 64 * 1024, 256 * 1024
 """Sizes of a read. The larger one is for large frames: each frame that two reads share is copied once more."""
 
@@ -50,6 +51,9 @@ def one_batch(frames: Sequence[bytes]) -> bytes:
 
 def framed(frames: Collection[bytes]) -> bytes:
     """The bytes of all `frames`, each with its length."""
+    if len(frames) == 1:
+        (frame,) = frames
+        return HEADER.pack(len(frame)) + frame
     parts = [b""] * (2 * len(frames))
     parts[::2], parts[1::2] = map(HEADER.pack, map(len, frames)), frames
     return b"".join(parts)
@@ -62,20 +66,25 @@ class Framer:
     `read_bytes` is a good size for the next read.
     """
 
-    __slots__ = ("_pending", "fault", "read_bytes")
+    __slots__ = ("_pending", "fault", "pending_bytes", "read_bytes")
 
     def __init__(self) -> None:
         self.fault: Fault = ""
         self.read_bytes = READ_BYTES
+        self.pending_bytes = 0
         self._pending = bytearray()
-
-    @property
-    def pending_bytes(self) -> int:
-        """The number of buffered bytes."""
-        return len(self._pending)
 
     def feed(self, chunk: bytes) -> list[bytes]:
         """The frames that `chunk` completes, in order."""
+        length = len(chunk) - HEADER.size
+        if 0 < length < LARGE_BYTES and not (self._pending or self.fault) and HEADER.unpack_from(chunk)[0] == length:
+            self.read_bytes = READ_BYTES
+            return [chunk[HEADER.size :]]
+        frames = self._cut(chunk)
+        self.pending_bytes = len(self._pending)
+        return frames
+
+    def _cut(self, chunk: bytes) -> list[bytes]:
         frames: list[bytes] = []
         begin, end, header, length = 0, len(chunk), HEADER.size, 0
         if self._pending:
@@ -104,5 +113,5 @@ class Framer:
             begin = stop
         if begin < end and not self.fault:
             self._pending += memoryview(chunk)[begin:]
-        self.read_bytes = READ_LARGE_BYTES if 4 * length >= READ_BYTES else READ_BYTES
+        self.read_bytes = READ_LARGE_BYTES if length >= LARGE_BYTES else READ_BYTES
         return frames

@@ -251,7 +251,7 @@ class HubConnection:
 
     def _on_messages(self, link: Link, calls: HandlerPool, tasks: TaskGroup, messages: Sequence[Struct]) -> None:
         for message in messages:
-            if isinstance(message, Answer):
+            if type(message) is Answer:
                 if not message.code:
                     self.pending.answer(message)
                 elif link.left.is_set() and _is_refusal(message):
@@ -260,13 +260,13 @@ class HubConnection:
                     self.pending.answer(message)
                     if message.code == TIME_SPENT.code and not message.delivered:
                         link.ping()  # this machine may have been suspended, which changes the clock offset
-            elif isinstance(message, Call):
+            elif type(message) is Call:
                 self._serving.take(message, calls, link)
-            elif isinstance(message, Done):
+            elif type(message) is Done:
                 self._on_done(link, message)
-            elif isinstance(message, Delivery):
+            elif type(message) is Delivery:
                 self._subscriptions.take(message)
-            elif isinstance(message, Part):
+            elif type(message) is Part:
                 self._on_part(link, calls, message)
             elif isinstance(message, QueueDelivery):
                 if message.to_acknowledge:

@@ -1,7 +1,7 @@
 """One TCP connection of a client to a hub.
 
 The first frame of an event-loop iteration is written at once. Further frames are coalesced into bursts, and flushed at
-the end of the iteration.
+the end of the iteration. The reaction to a lone message begins no burst, which spares the event loop an iteration.
 """
 
 import socket
@@ -118,6 +118,7 @@ class Link:
         self._is_full = False  # the socket's buffer is full, and a task waits for it
         self._writable: anyio.Event | None = None  # what `wait_writable` waits for
         self._in_turn = False  # something was written in this turn; its end is awaited
+        self._is_reacting = False  # a lone message has come, and nothing was written since
         self._later: Callable[[Callable[[], None]], object] | None = None
 
     @classmethod
@@ -255,6 +256,7 @@ class Link:
         is_on = self._take(chunk)
         if self._early:
             messages, self._early = self._early, []
+            self._is_reacting = len(messages) == 1
             self._on_messages(messages)
         return not is_on
 
@@ -300,8 +302,11 @@ class Link:
             self._write()
         elif not self._in_turn and not self._is_full:
             self._write()
-            self._in_turn = True
-            self._later(self._end_turn)
+            if self._is_reacting:
+                self._is_reacting = False
+            else:
+                self._in_turn = True
+                self._later(self._end_turn)
         elif len(self._out) >= BURST and not self._is_full:
             self._write()
 
