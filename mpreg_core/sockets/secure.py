@@ -73,16 +73,14 @@ def receive(connected: socket.socket, size: int) -> bytes:
     chunk = connected.recv(RECORD_BYTES_MAX)
     if not chunk or not (unread := _unread_bytes(connected)):
         return chunk
-    chunks = [chunk]
-    for _ in range(size // RECORD_BYTES_MAX - 1):
+    chunks, unread = [chunk], min(unread, size - len(chunk))
+    while chunk and unread > 0:  # further bytes, or the end of the connection below, will wake the reader again
         try:
             chunk = connected.recv(RECORD_BYTES_MAX)
         except WOULD_BLOCK:
             break
         chunks.append(chunk)
         unread -= len(chunk) + RECORD_OVERHEAD_BYTES
-        if not chunk or unread <= 0:
-            break  # further bytes, or the end of the connection below, will wake the reader again
     return b"".join(chunks)
 
 
@@ -90,7 +88,8 @@ def _unread_bytes(connected: socket.socket) -> int:
     """The bytes that the kernel holds for a socket. Asking costs less than a TLS read that finds none, and raises."""
     if sys.platform == "win32":
         return sys.maxsize
-    return int.from_bytes(ioctl(connected.fileno(), FIONREAD, bytes(4)), sys.byteorder)
+    ioctl(connected.fileno(), FIONREAD, count := bytearray(4))
+    return int.from_bytes(count, sys.byteorder)
 
 
 def end_writing(connected: socket.socket) -> None:
