@@ -10,7 +10,7 @@ import anyio
 from mpreg_client.messages.feeds import Feed
 from mpreg_core import NodeApi, Occurrence, RequestDone
 
-BATCH_S = 0.05
+BATCH_S, BATCH_SIZE = 1.0, 512
 
 
 class Batch(NamedTuple):
@@ -45,7 +45,10 @@ def add_to_buckets(counts: list[int], bounds: Sequence[float], values: Sequence[
 
 
 class RequestBatches:
-    """Passes a node's finished requests to `count`, each `BATCH_S` and at `flush`. `run` must be running."""
+    """Passes a node's finished requests to `count`, after `BATCH_S` or `BATCH_SIZE` of them, and at `flush`.
+
+    `run` must be running.
+    """
 
     def __init__(self, node: NodeApi, count: Callable[[Batch], None]) -> None:
         self._node = node
@@ -55,10 +58,14 @@ class RequestBatches:
     async def run(self) -> None:
         """Count until cancelled."""
         async with self._node.events(RequestDone) as events:
-            self._feed = cast("Feed[Occurrence]", events)
-            async for first in events:
-                self._count_all([first])
-                await anyio.sleep(BATCH_S)
+            self._feed = feed = cast("Feed[Occurrence]", events)
+            async for first in feed:
+                self._count_all([first, *feed.take_all()])
+                feed.batch_size = BATCH_SIZE
+                with anyio.move_on_after(BATCH_S):
+                    async for oldest in feed:
+                        self._count_all([oldest, *feed.take_all()])
+                feed.batch_size = 1
                 self.flush()
 
     def flush(self) -> None:

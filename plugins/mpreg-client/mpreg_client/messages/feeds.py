@@ -12,7 +12,7 @@ from mpreg_client.runtime.own_loop import OwnLoop
 from mpreg_client.runtime.timers import OneShot, one_shots
 from mpreg_client.values.marks import MARK, keep_marks
 from mpreg_client.wire.payload import decode_payload
-from mpreg_core.api.headers import decode_headers
+from mpreg_core.api.headers import NO_HEADERS, decode_headers
 from mpreg_core.api.identity import Principal
 from mpreg_core.api.messages import Message
 from mpreg_core.errors import HandlerError, InvalidInputError
@@ -31,7 +31,8 @@ def received(
     How deeply JSON may be nested depends on the stack of the program, so other nodes may have decoded it.
     """
     try:
-        message = Message(topic, decode_payload(payload), origin, id, None, identity, decode_headers(headers))
+        decoded = decode_headers(headers) if headers else NO_HEADERS
+        message = Message(topic, decode_payload(payload), origin, id, None, identity, decoded)
     except (HandlerError, InvalidInputError) as error:
         text = "dropped a message on %s that %s published: %s"
         logger.warning(text, topic, origin, error, extra={"event": "MessageDropped"})
@@ -65,6 +66,8 @@ class Feed(Source[T]):
         self._waiting: dict[OneShot[None], None] = {}  # one for each blocked reader
         self._has_ended = False
         self.dropped = 0
+        self.batch_size = 1
+        """`put_all` wakes a blocked reader once so many values are unread."""
         self.leave_group: Callable[[], None] | None = None
         """Set if nobody would redeliver unread values. `stop` then calls it, and loops read the rest first."""
 
@@ -83,7 +86,7 @@ class Feed(Source[T]):
                 self.put(value)
         elif values:
             self._queue.extend(values)
-            if self._waiting:
+            if self._waiting and len(self._queue) >= self.batch_size:
                 self._wake()
 
     def _drop(self) -> None:

@@ -217,9 +217,11 @@ class Kernel:
                 self.state.core_errors.add(f"a frame on the {plane} port", error, f"sent from {source}")
             if state.events:
                 self._drain_events()
-        for (reason, detail), count in refused.items():
-            self.state.drop(plane, reason, source, count, detail)
-        self.was_refused = sum(refused.values()) == len(frames)
+        self.was_refused = not frames
+        if refused:
+            for (reason, detail), count in refused.items():
+                state.drop(plane, reason, source, count, detail)
+            self.was_refused = sum(refused.values()) == len(frames)
         state.sender = None
         return self.finish()
 

@@ -29,7 +29,6 @@ from mpreg_client.calls.states import TRANSITIONS
 from mpreg_client.wire.jobs import QUEUES
 from mpreg_client.wire.services import CLUSTERS, ECHO, LEASE_AGES, RENEW, WAITS
 from mpreg_core.limits import REQUESTS_BYTES_MAX, REQUESTS_PENDING_MAX, WATCHES_WAITING_MAX
-from mpreg_core.units import NEVER_NS
 from mpreg_node.features.requests.request_state import PendingRequest
 from mpreg_node.features.requests.shortcut_paths import PROBE
 from mpreg_node.kernel.timers import Timer, TimerQueue
@@ -79,7 +78,8 @@ class AdmissionControl(Timer):
     """Requests in flight by id, with one timer each.
 
     Most requests end long before their deadline, at a node that is far from its limits. So a new one only counts in the
-    totals. It is indexed, by its deadline and its host, once a timer is due or a host may be at its limit.
+    totals. It is indexed, by its deadline and its host, once a timer is due or a host may be at its limit. `due_ns`
+    stays when a request ends, so requests that come one by one share a timer.
     """
 
     def __init__(self, on_deadline: Callable[[], object]) -> None:
@@ -156,8 +156,6 @@ class AdmissionControl(Timer):
             self._timers.cancel(pending.id)
             self._count(pending, -1)
             self._urgent.get(pending.flow.service, {}).pop(pending.id, None)
-        if not self.pending:
-            self.due_ns = NEVER_NS
 
     def schedule(self, pending: PendingRequest, at_ns: int) -> None:
         """Set the timer of a request to `at_ns`, or to its deadline if that is earlier."""
