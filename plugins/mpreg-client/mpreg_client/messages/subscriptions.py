@@ -1,5 +1,6 @@
 """A client's subscriptions: each message that comes goes to the feeds whose pattern matches its topic."""
 
+from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable
 
 from mpreg_client.messages.feeds import Drops, Feed, received
@@ -57,7 +58,7 @@ class Subscriptions:
     def __init__(self, loops: Loops | None = None) -> None:
         self._feeds: TopicTrie[dict[str, list[Feed[Message]]]] = TopicTrie()
         self._of_topic: dict[tuple[str, str], list[Feed[Message]]] = {}
-        self._seen: dict[str, None] = {}  # ids of plain messages, oldest first
+        self._seen: OrderedDict[str, None] = OrderedDict()  # ids of plain messages, oldest first
         self.drops = Drops()
         self.loops = loops or Loops()
 
@@ -97,11 +98,11 @@ class Subscriptions:
 
         During a failover, two hubs may send the same message. Plain feeds get it once.
         """
-        feeds = list(self._wanting(delivery.topic, "")) if plain and self._is_new(delivery.id) else []
+        feeds = self._wanting(delivery.topic, "") if plain and self._is_new(delivery.id) else []
         for queue in queues:
             in_group = self._wanting(delivery.topic, queue)
             if in_group:
-                feeds.append(in_group[0])
+                feeds = [*feeds, in_group[0]]
                 in_group.append(in_group.pop(0))
         message = (
             received(
@@ -119,7 +120,7 @@ class Subscriptions:
             return False
         self._seen[id] = None
         if len(self._seen) > CLIENT_SEEN_MAX:
-            del self._seen[next(iter(self._seen))]
+            self._seen.popitem(last=False)  # a plain dict would scan all the slots that were freed before
         return True
 
     def _wanting(self, topic: str, queue: str) -> list[Feed[Message]]:
