@@ -95,22 +95,40 @@ async def test_a_timer_that_is_set_while_the_node_sleeps_for_longer_ends_in_its_
         tasks.cancel_scope.cancel()
 
 
-async def test_the_node_is_asked_for_its_deadline_once_in_a_turn_and_never_after_its_end():
+async def test_only_an_earlier_deadline_takes_a_callback_and_a_stopped_node_is_not_asked_for_it():
     core, asked = Core(), []
     driver = Driver(lambda bound: core, Quiet(), JournalWriter(None), lambda occurrence: None)
     async with anyio.create_task_group() as tasks:
         await tasks.start(driver.run, {})
         await anyio.wait_all_tasks_blocked()
         core.next_deadline = lambda: asked.append(core.state.phase) or core.deadline
-        for turns in (1, 2):
+        later, callbacks = driver._later, []
+        driver._later = lambda call: callbacks.append(later(call))
+        for earlier_ns in (0, 1):
             for _ in range(10):
+                core.deadline -= earlier_ns
                 driver.carry_out([])
             await anyio.wait_all_tasks_blocked()
-            assert len(asked) == turns
+            assert len(callbacks) == earlier_ns
         tasks.cancel_scope.cancel()
         driver.carry_out([])
     await anyio.wait_all_tasks_blocked()
     assert "stopped" not in asked
+
+
+@pytest.mark.parametrize(("peers", "writes"), [(2, 10), (100, 2)])
+async def test_frames_that_fan_out_share_their_writes_and_others_leave_in_bursts(peers, writes):
+    core, transport, written = Core(), Quiet(), []
+    to, frames = tuple(Endpoint("peer", port) for port in range(peers)), [b"%d" % it for it in range(160)]
+    core.on_frames = lambda now_ns, plane, source, burst, *_: [Transmit(to, plane, "stream", it) for it in burst]
+    transport.send_now = lambda peer, plane, batch: peer != PEER or not written.append(batch)
+    driver = Driver(lambda bound: core, transport, JournalWriter(None), lambda occurrence: None)
+    async with anyio.create_task_group() as tasks:
+        await tasks.start(driver.run, {})
+        driver.on_frames("routing", OTHER, frames)
+        tasks.cancel_scope.cancel()
+    assert len(written) == writes
+    assert [frame for batch in written for frame in batch] == frames
 
 
 async def test_a_node_that_always_has_something_to_do_leaves_others_their_turn():

@@ -72,6 +72,9 @@ BURST = 16
 So the nodes and clients along a route work in a pipeline, not one after the other.
 """
 
+FAN_OUT_BURST = 256
+"""The same after a step that has written to more than `BURST` peers. A burst costs a system call for each."""
+
 
 class Step:
     """Context manager of a command's step. It executes the step's actions on exit, also if the command raises."""
@@ -127,7 +130,7 @@ class Driver:
         self._occurrences: list[Occurrence] = []
         self._carrying = self._is_showing = self._in_turn = self._is_check_scheduled = self._is_over = False
         self._is_answered = False  # a command has its result, and its task is to run first
-        self._sleeping_until = 0
+        self._sleeping_until = self._peers_written = 0
         self._one_shot: Callable[[], Waiter]
         self._alarm: Alarm
         self.own_loop: OwnLoop
@@ -221,8 +224,10 @@ class Driver:
         received = self.traffic.received[plane]
         received.frames += len(frames)
         received.bytes += len(frames[0]) if len(frames) == 1 else sum(map(len, frames))
-        for begin in range(0, len(frames), BURST):
-            burst = frames if len(frames) <= BURST else frames[begin : begin + BURST]
+        begin = 0
+        while begin < len(frames):
+            burst = frames[begin : begin + (BURST if self._peers_written <= BURST else FAN_OUT_BURST)]
+            begin += len(burst)
             actions = self.core.on_frames(clock.now_ns(), plane, source, burst, lane, identity)
             if actions or not self.core.was_refused:  # a flood of forged frames must cost little
                 self.carry_out(actions)
@@ -426,6 +431,7 @@ class Driver:
                 sent.frames += len(frames)
                 sent.bytes += sum(map(len, frames))
                 self.outbox.put(endpoint, "routing", *frames)
+            self._peers_written = len(routed)
             routed.clear()
         self.outbox.write()
         if self._is_answered and not self._in_turn:
@@ -437,21 +443,21 @@ class Driver:
     def _end_turn(self) -> None:
         """Send the deferred consensus frames, then pass events to observers. Commands have their results by now."""
         self._in_turn = self._is_answered = False
-        while self._deferred:
-            self.core.state.core_errors.attempt(
-                "sending an engine's messages", self._transmit, self._deferred.popleft()
-            )
-        self.outbox.write()
+        if self._deferred:
+            attempt = self.core.state.core_errors.attempt
+            while self._deferred:
+                attempt("sending an engine's messages", self._transmit, self._deferred.popleft())
+            self.outbox.write()
         while self._occurrences and not self._is_showing:  # an observer may cause a step, and so further events
-            shown, self._is_showing = self._occurrences.copy(), True
-            self._occurrences.clear()
+            shown, self._occurrences, self._is_showing = self._occurrences, [], True
             try:
                 self._on_occurrences(shown)
             except Exception as error:
                 self.core.state.core_errors.add("showing events", error)
             finally:
                 self._is_showing = False
-        if self._sleeping_until and not (self._is_check_scheduled or self._is_over):
+        is_asleep = self._sleeping_until and not (self._is_check_scheduled or self._is_over)
+        if is_asleep and self.core.next_deadline() < self._sleeping_until:
             self._is_check_scheduled = True
             self._later(self._check_deadline)
 
@@ -475,7 +481,7 @@ class Driver:
     # time
 
     def _check_deadline(self) -> None:
-        """Wake the timer if the steps of this turn set an earlier deadline. It is checked once a turn."""
+        """Run or wake the timer, after a step of this turn has set an earlier deadline."""
         self._is_check_scheduled = False
         if self._sleeping_until and not self._is_over:
             deadline, now_ns = self.core.next_deadline(), clock.now_ns()
