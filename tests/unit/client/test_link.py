@@ -133,6 +133,22 @@ async def test_the_first_of_a_turn_goes_at_once_and_the_rest_in_bursts_and_at_it
         tasks.cancel_scope.cancel()
 
 
+async def test_the_reaction_to_a_lone_message_goes_at_once_and_leaves_nothing_for_the_end_of_the_turn():
+    async with linked() as (hub, link), anyio.create_task_group() as tasks:
+        tasks.start_soon(link.run, tasks, lambda messages: link.put(message(len(hub.heard))))
+        await anyio.wait_all_tasks_blocked()
+        scheduled = []
+        link._later = scheduled.append
+        for count in (1, 2, 3):
+            hub.say(Pong())
+            await hub.hear(count)
+        assert not scheduled
+        link.put(message(3))
+        await hub.hear(4)
+        assert len(scheduled) == 1
+        tasks.cancel_scope.cancel()
+
+
 async def run(link, tasks, told, says=None):
     with pytest.raises(BrokenLinkError, match=says):
         await link.run(tasks, told.extend)
