@@ -36,6 +36,8 @@ class Campaign:
         self.phase_began_ns = 0
         self.parked = False
         """True after the proposal timed out: no more requests are sent, but late votes still count."""
+        self.asked: tuple[NodeId, ...] = ()
+        """The other acceptors that got this ballot's `Accept`, while that is only a quorum (`series`)."""
         self.epoch = 0
         self.proposed: set[str] = set()
         """Ids of all values sent in an `Accept`."""
@@ -52,7 +54,7 @@ class Campaign:
             self.proposed_in_older_epoch |= self.proposed
             self.refusals = {}
         self.epoch = epoch
-        self.ballot, self.phase, self.value = ballot, "prepare", None
+        self.ballot, self.phase, self.value, self.asked = ballot, "prepare", None, ()
         self.promises, self.yes, self.no, self.nacked = {}, set(), set(), set()
 
     def stop(self) -> None:

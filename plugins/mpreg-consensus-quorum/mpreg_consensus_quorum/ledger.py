@@ -9,7 +9,7 @@ Changes go through `apply`, also when the journal is replayed. The caller makes 
 
 from bisect import bisect_right
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from hashlib import blake2b
 
 from mpreg_consensus_quorum.messages import (
@@ -41,7 +41,7 @@ from mpreg_consensus_quorum.records import (
     SlotRecord,
     Voted,
 )
-from mpreg_core import Horizon, Proposal
+from mpreg_core import Horizon, NodeId, Proposal
 from mpreg_core.toolbox import COMPACTION_KEY, ENGINE_BYTES_MAX, ENGINE_KEYS_MAX
 
 HELD_BYTES_MAX = ENGINE_BYTES_MAX
@@ -192,9 +192,14 @@ class Ledger:
         old = [s.decided for _, s in sorted(self.slots.items()) if s.decided is not None and id(s.decided) not in last]
         return [*old, *self.recent.values()]
 
-    def open_keys(self) -> list[str]:
-        """Return the keys with an accepted but undecided proposal, except `VOTERS_KEY`."""
-        return [key for key, slot in self.slots.items() if slot.may_be_chosen and key != VOTERS_KEY]
+    def open_keys(self, of: Container[NodeId] | None = None) -> list[str]:
+        """Return the keys with an accepted but undecided proposal, of any proposer or `of` these. Not `VOTERS_KEY`."""
+        return [
+            key
+            for key, slot in self.slots.items()
+            if slot.accepted and slot.may_be_chosen and key != VOTERS_KEY
+            if of is None or slot.accepted.ballot.proposer in of
+        ]
 
     def inventory(self, since: int) -> tuple[tuple[InventoryEntry, ...], int, bool]:
         """Return a page of the keys changed after `since`: entries, the new cursor, and whether more follow."""

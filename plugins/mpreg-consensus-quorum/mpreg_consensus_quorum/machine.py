@@ -22,6 +22,7 @@ Simple", 2001, section 2):
 
 A proposal that loses an instance to another goes on to the next one until its time is up: rivals are ordered, not
 lost. A proposal's id is decided at most once. Messages about several keys travel together: see `batches`.
+A `series` of proposals needs fewer messages.
 
 Each configuration (epoch) is decided by the voters of the one before, towards the desired voters (`on_voters`);
 messages name the epoch, and no vote is cast across two of them. See `reconfiguration`. Tombstones are dropped by
@@ -73,7 +74,7 @@ from mpreg_consensus_quorum.reader import Reader
 from mpreg_consensus_quorum.reconfiguration import Reconfiguration
 from mpreg_consensus_quorum.records import position_of
 from mpreg_consensus_quorum.snapshot import QuorumSnapshot, snapshot_of
-from mpreg_consensus_quorum.state import AHEAD_MS_MAX, PaxosState
+from mpreg_consensus_quorum.state import AHEAD_MS_MAX, WRITE_NS, PaxosState
 from mpreg_core import (
     MEMBERS_PER_POOL_MAX,
     NOTHING,
@@ -93,6 +94,8 @@ from mpreg_core.toolbox import first_position
 
 REPLAY_MAX = 1_000
 """Decisions from the journal that one step reports after a restart."""
+
+REQUESTS = frozenset((Prepare, Accept))
 
 RESPONSES = (Promise, Vote, Nack, Reject, Inventory)
 """Messages that a node drops until it is active in its configuration."""
@@ -126,6 +129,7 @@ class Quorum:
         self._closure = Closure(self._state, self._proposer, self._reader, context, self._learn)
         self._compaction = Compaction(self._state, self._proposer, self._reader, self._on_rebased)
         self._members: set[NodeId] = set()
+        self._proposers: set[NodeId] = set()  # members that have sent a request since they last failed
         self._has_begun = False
         self._replay: deque[Decision] = deque()
         self._is_unannounced = inherits_decisions(context)  # the others do not know yet that this node runs the engine
@@ -166,6 +170,8 @@ class Quorum:
             elif len(self._members) < MEMBERS_PER_POOL_MAX:
                 self._members.add(member.id)
         self._reconfiguration.on_members(now_ns, members)
+        if lost := self._proposers.intersection(each.id for each in members if each.status in ("failed", "left")):
+            self._on_proposers_lost(now_ns, lost)
         self._reader.on_change(now_ns)
         return self._finish(now_ns)
 
@@ -223,7 +229,11 @@ class Quorum:
         elif state.out.is_stalled:
             state.drop("disk_stalled")
         else:
-            for each in message.messages if isinstance(message, Batch) else (message,):
+            messages = message.messages if isinstance(message, Batch) else (message,)
+            if not REQUESTS.isdisjoint(map(type, messages)):
+                self._proposers.add(sender)
+                self._proposer.series.end()
+            for each in messages:
                 self._dispatch(now_ns, sender, each)
                 self._handle_own(now_ns)
         return self._finish(now_ns)
@@ -275,17 +285,17 @@ class Quorum:
                 case "compaction":
                     self._compaction.on_timer(now_ns)
                     self._acceptor.reconsider_held(now_ns)
-                case "write":
-                    self._state.out.flush()
+        self._state.out.on_deadline(now_ns)
         return self._finish(now_ns)
 
     def next_deadline(self) -> int | None:
         """The earliest timer."""
-        return self._batch_ns or self._state.timers.next()
+        return self._batch_ns or self._state.out.next_deadline(self._state.timers.next())
 
     def on_leave(self, now_ns: int) -> Effects:
         """Write pending decisions. The others then get a quorum without this voter (`may_leave`)."""
         self._reconfiguration.on_leave(now_ns)
+        self._proposer.series.end()
         self._state.out.flush()
         return self._finish(now_ns)
 
@@ -358,7 +368,7 @@ class Quorum:
         known_before, wanted = state.ledger.known(proposal.key), proposal.gone and state.wants_compaction
         assert decision.instance > known_before
         state.ledger.apply(decision)
-        state.persist_lazily(now_ns, decision)
+        state.out.persist_lazily(decision, now_ns + WRITE_NS)
         self._report(now_ns, decision)
         if proposal.key == VOTERS_KEY:
             self._reconfiguration.on_decided(now_ns, decision)
@@ -444,6 +454,18 @@ class Quorum:
                 self._state.out.emit(Compacted(floor))
             self._compaction.on_change(now_ns)
             self._reconfiguration.try_activate(now_ns)
+
+    def _on_proposers_lost(self, now_ns: int, lost: set[NodeId]) -> None:
+        """Find the decisions whose commits these members may still have held. Watches must not wait for a read."""
+        state = self._state
+        self._proposers -= lost
+        if not state.is_auto_voting:
+            return
+        keys = [key for key in state.ledger.open_keys(lost) if not is_internal(key)]
+        self._proposer.mark_in_doubt(keys)
+        if state.voter_set.ready:
+            self._proposer.recover_in_doubt(now_ns)
+            self._reader.sync_with_voters()
 
     def _on_rebased(self, now_ns: int) -> None:
         if self._state.voter_set.ready:

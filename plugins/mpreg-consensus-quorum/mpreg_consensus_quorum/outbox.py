@@ -1,7 +1,7 @@
 """The effects of one step: messages that need no disk write, then one record, then the responses that wait for it.
 
 All writes of a step become one journal record, and so cost one fsync. A decision is written lazily with the next
-record, because the votes for it are already durable.
+record, because the votes for it are already durable. A held commit goes with the next message to its receivers.
 """
 
 from collections import deque
@@ -11,7 +11,7 @@ from msgspec import structs
 
 from mpreg_consensus_quorum.batches import batched
 from mpreg_consensus_quorum.ledger import Ledger, checkpoint_due
-from mpreg_consensus_quorum.messages import Decision, QuorumMessage
+from mpreg_consensus_quorum.messages import BATCH_MAX, Commit, Decision, QuorumMessage
 from mpreg_consensus_quorum.records import RecordBatch, SingleRecord, encode
 from mpreg_core import Effect, Effects, Emit, Event, Lane, NodeId, Persist, Send
 
@@ -35,6 +35,9 @@ class Outbox:
         self._checkpoint_bytes = 0
         self.takes_batches: set[NodeId] = set()  # members with a wire version from 6
         self._sends: list[Send] = []
+        self._held: dict[tuple[NodeId, ...], tuple[int, list[Send]]] = {}  # receivers -> deadline, commits
+        self._released: list[Send] = []
+        self._write_ns: int | None = None  # when the queued decisions must be written
         self._emits: list[Emit] = []
         self._records: list[SingleRecord] = []  # applied to the ledger, and not written yet
         self._is_awaited = False  # they must be written in this step
@@ -55,6 +58,37 @@ class Outbox:
         others = tuple([node for node in to if node != self._me])
         if others:
             self._sends.append(Send(others, message, "stream"))
+
+    def hold(self, to: tuple[NodeId, ...], commit: Commit, until_ns: int) -> None:
+        """Send a commit to other nodes before the next message to one of them, in a full batch, or at `until_ns`."""
+        if to not in self._held:
+            self._held[to] = until_ns, []
+        _, commits = self._held[to]
+        commits.append(Send(to, commit, "stream"))
+        if len(commits) == BATCH_MAX:
+            self._release([to])
+
+    def release(self) -> None:
+        """Send all held commits in this step."""
+        self._release(list(self._held))
+
+    def _release(self, groups: list[tuple[NodeId, ...]]) -> None:
+        for to in groups:
+            self._released += self._held.pop(to)[1]
+
+    def next_deadline(self, due_ns: int | None) -> int | None:
+        """Return the earlier of `due_ns` and the time for `on_deadline`."""
+        if self._write_ns is not None:
+            due_ns = min(self._write_ns, due_ns or self._write_ns)
+        for until_ns, _ in self._held.values():
+            due_ns = min(until_ns, due_ns or until_ns)
+        return due_ns
+
+    def on_deadline(self, now_ns: int) -> None:
+        """Send the commits and write the decisions that may wait no longer."""
+        self._release([to for to, (until_ns, _) in self._held.items() if until_ns <= now_ns])
+        if self._write_ns is not None and self._write_ns <= now_ns:
+            self.flush()
 
     def to_self(self, message: QuorumMessage) -> None:
         """Let this node handle a message of its own in this step."""
@@ -81,9 +115,11 @@ class Outbox:
             self._responses.append(Send((to,), response, "stream"))
         return self._token + 1
 
-    def persist_lazily(self, decision: Decision) -> None:
-        """Queue an applied decision, to be written with the next record or by `flush`."""
+    def persist_lazily(self, decision: Decision, until_ns: int) -> None:
+        """Queue an applied decision, to be written with the next record, by `flush`, or at `until_ns`."""
         self._records.append(decision)
+        if self._write_ns is None:
+            self._write_ns = until_ns
 
     def flush(self) -> None:
         """Write the queued decisions in this step."""
@@ -103,8 +139,11 @@ class Outbox:
 
     def take_effects(self) -> Effects:
         """End the step and return its effects."""
-        effects: list[Effect] = [*batched(self._sends, self.takes_batches), *self._emits]
-        self._sends, self._emits = [], []
+        if self._held and self._sends:
+            receivers = {node for send in self._sends for node in send.to}
+            self._release([to for to in self._held if not receivers.isdisjoint(to)])
+        effects: list[Effect] = [*batched(self._released + self._sends, self.takes_batches), *self._emits]
+        self._released, self._sends, self._emits = [], [], []
         if self._is_awaited:
             effects += [self._record(), *batched(self._responses, self.takes_batches)]
             self._responses = []
@@ -113,6 +152,7 @@ class Outbox:
     def _record(self) -> Persist:
         """Encode all unwritten records as one, or a checkpoint if the journal has grown long."""
         records, self._records = self._records, []
+        self._write_ns = None
         self._token += 1
         token = 0 if self._is_counted else self._token
         data = encode(RecordBatch(tuple(records), token) if token or len(records) != 1 else records[0])

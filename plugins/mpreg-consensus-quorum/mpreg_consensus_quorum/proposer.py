@@ -18,6 +18,7 @@ from msgspec import structs
 from mpreg_consensus_quorum.acceptor import is_plausible_vote
 from mpreg_consensus_quorum.campaign import Campaign, is_out_of_reach, possibly_chosen
 from mpreg_consensus_quorum.messages import (
+    BATCHED_BYTES_MAX,
     NOOP,
     VOTERS_KEY,
     Accept,
@@ -35,6 +36,7 @@ from mpreg_consensus_quorum.messages import (
     noop,
     voter_config_of,
 )
+from mpreg_consensus_quorum.series import Series
 from mpreg_consensus_quorum.state import PaxosState
 from mpreg_core import NodeId, Proposal
 from mpreg_core.toolbox import overtaken_at
@@ -61,6 +63,7 @@ class Proposer:
         self._fast_path: dict[str, int] = {}  # key -> the instance whose round 0 this node owns, unused
         self._in_doubt = state.ledger.open_keys()  # keys whose last decision an earlier run may not have written
         self.open: dict[str, Proposal] = {}  # of this node, by id
+        self.series = Series(state)
 
     @property
     def campaign_count(self) -> int:
@@ -90,6 +93,7 @@ class Proposer:
             state.end(now_ns, proposal, "rejected", {})
             return
         state.tracker.add(proposal, state.voter_set.needed, len(state.voter_set.ids))
+        self.series.on_proposal(now_ns, is_concurrent=bool(self.open))
         self.open[proposal.id] = proposal
         state.timers.set(("proposal", proposal.id), now_ns + proposal.timeout_ns)
         self._queues.setdefault(proposal.key, deque()).append(proposal)
@@ -113,6 +117,7 @@ class Proposer:
 
     def on_ready(self, now_ns: int) -> None:
         """Restart all ballots, because this node has become active in a configuration."""
+        self.series.end()
         for key in sorted(self._parked):
             del self._campaigns[key]
         self._parked.clear()
@@ -125,6 +130,10 @@ class Proposer:
                 self._prepare(now_ns, self._campaigns[key])
         for key in sorted(self._queues):
             self._start_next(now_ns, key)
+        self.recover_in_doubt(now_ns)
+
+    def recover_in_doubt(self, now_ns: int) -> None:
+        """Recover the keys that are marked as in doubt. This node must be active."""
         while self._in_doubt and not self._state.is_paused:
             self.recover(now_ns, self._in_doubt.pop())
 
@@ -161,6 +170,7 @@ class Proposer:
 
     def reset(self) -> None:
         """Drop all campaigns and requeue their proposals, because this node joined another cluster."""
+        self.series.end()
         for key, campaign in sorted(self._campaigns.items()):
             self._state.timers.cancel(("campaign", key))
             if campaign.proposal is not None and campaign.proposal.id in self.open:
@@ -243,6 +253,9 @@ class Proposer:
         assert not campaign.parked
         if (campaign.proposal is None or is_internal(key)) and now_ns >= campaign.give_up_ns:
             self._remove(campaign)
+        elif campaign.asked and not campaign.nacked:
+            self.series.end()
+            self._broadcast(now_ns, campaign)
         elif campaign.phase == "idle" or campaign.nacked or not campaign.ballot.round:
             self._prepare(now_ns, campaign)
         else:
@@ -344,7 +357,12 @@ class Proposer:
         self._campaigns[campaign.key] = campaign
         campaign.begin_prepare(Ballot(0, state.me, state.ledger.boot), state.voter_set.epoch)
         campaign.begin_accept(proposal)
-        self._begin_phase(now_ns, campaign)
+        hedge_ns = self.series.next_hedge_ns(now_ns)
+        if not 0 < 4 * hedge_ns < proposal.timeout_ns:  # the other voters must have time, too
+            self._begin_phase(now_ns, campaign)
+            return
+        campaign.phase_began_ns, campaign.asked = now_ns, self.series.preferred
+        self._ask(campaign, campaign.asked, now_ns + hedge_ns)
 
     def _begin_phase(self, now_ns: int, campaign: Campaign) -> None:
         campaign.phase_began_ns = now_ns
@@ -354,12 +372,15 @@ class Proposer:
         """Send the phase's request to the acceptors that have not responded, and arm the retry timer."""
         state = self._state
         delay_ns = state.patience_ns(state.retry_ns, campaign.attempts)
-        state.timers.set(("campaign", campaign.key), now_ns + delay_ns)
-        responders = campaign.responders()
-        request = self._request(campaign)
-        others = state.voter_set.others
-        state.out.send([node for node in others if node not in responders] if responders else others, request)
-        if state.is_voter and state.me not in responders and campaign.sent_to_self != (campaign.ballot, campaign.phase):
+        skipped, campaign.asked = {*campaign.responders(), *campaign.asked}, ()
+        self._ask(campaign, [node for node in state.voter_set.others if node not in skipped], now_ns + delay_ns)
+
+    def _ask(self, campaign: Campaign, others: Iterable[NodeId], until_ns: int) -> None:
+        """Send the phase's request to these acceptors, and once to this node's own."""
+        state, request = self._state, self._request(campaign)
+        state.timers.set(("campaign", campaign.key), until_ns)
+        state.out.send(others, request)
+        if state.is_voter and campaign.sent_to_self != (campaign.ballot, campaign.phase):
             campaign.sent_to_self = (campaign.ballot, campaign.phase)
             state.out.to_self(request)
 
@@ -379,10 +400,13 @@ class Proposer:
             return
         no = tuple(sorted(campaign.refusals.get(value.id, ())))
         decision = Decision(campaign.instance, value, state.voter_set.epoch, tuple(sorted(campaign.yes)), no)
-        voter_config = voter_config_of(value)
-        added = voter_config.ids if voter_config else ()
-        to = sorted({*state.voter_set.others, *state.learners, value.proposer, *added})
-        state.out.send(to, Commit(state.voter_set.config_id.cluster, decision, campaign.instance - 1))
+        commit = Commit(state.voter_set.config_id.cluster, decision, campaign.instance - 1)
+        self.series.on_chosen(now_ns, None if campaign.asked else campaign.yes)
+        may_wait = value.id in self.open and len(value.value) <= BATCHED_BYTES_MAX
+        if not (may_wait and self.series.hold(now_ns, commit)):
+            voter_config = voter_config_of(value)
+            added = voter_config.ids if voter_config else ()
+            state.out.send(sorted({*state.voter_set.others, *state.learners, value.proposer, *added}), commit)
         self._learn(now_ns, decision)
 
     def _on_refused(self, now_ns: int, campaign: Campaign, value: Proposal) -> None:

@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from random import Random
 
 from mpreg_consensus_quorum.ledger import Ledger
-from mpreg_consensus_quorum.messages import ConfigId, Decision, VoterConfig, is_internal
+from mpreg_consensus_quorum.messages import ConfigId, VoterConfig, is_internal
 from mpreg_consensus_quorum.options import QuorumOptions
 from mpreg_consensus_quorum.outbox import Outbox
 from mpreg_consensus_quorum.tracker import Status, Tracker
@@ -52,7 +52,7 @@ class PaxosState:
         self.drops: Counter[str] = Counter()
         self.retry_ns = ns(options.retry_interval)
         self.recovery_ns = ns(options.proposal_timeout)
-        self._phase_ns = self._last_phase_ns = 0
+        self.phase_ns = self._last_phase_ns = 0
         self.open_max = options.max_proposals
         self.voters_max = options.voters_max
         self.starts_alone = options.starts_alone
@@ -97,12 +97,6 @@ class PaxosState:
         """Count a message or call that had no effect."""
         self.drops[reason] += 1
 
-    def persist_lazily(self, now_ns: int, decision: Decision) -> None:
-        """Write a decision within `WRITE_NS`. Nothing waits for the write."""
-        self.out.persist_lazily(decision)
-        if ("write", "") not in self.timers:
-            self.timers.set(("write", ""), now_ns + WRITE_NS)
-
     def backoff_ns(self, base_ns: int, attempts: int) -> int:
         """Return an exponential backoff: up to eight times `base_ns`, with 25 % jitter."""
         doubled = base_ns * _BACKOFF_FACTOR.delay(attempts)
@@ -110,13 +104,13 @@ class PaxosState:
 
     def on_phase_done(self, took_ns: int) -> None:
         """Measure how long a quorum takes to respond. Of two samples the shorter counts: one may include an outage."""
-        self._phase_ns, self._last_phase_ns = min(took_ns, self._last_phase_ns, self.recovery_ns), took_ns
+        self.phase_ns, self._last_phase_ns = min(took_ns, self._last_phase_ns, self.recovery_ns), took_ns
 
     def patience_ns(self, base_ns: int, attempts: int) -> int:
         """Return a backoff. In a slow pool it lasts two phases, or proposers would preempt each other forever."""
-        if 2 * self._phase_ns <= self.retry_ns:
+        if 2 * self.phase_ns <= self.retry_ns:
             return self.backoff_ns(base_ns, attempts)
-        return max(self.backoff_ns(base_ns, attempts), round(2 * self._phase_ns * self.rng.uniform(1, 1.5)))
+        return max(self.backoff_ns(base_ns, attempts), round(2 * self.phase_ns * self.rng.uniform(1, 1.5)))
 
     def end(self, now_ns: int, proposal: Proposal, status: Status, votes: dict[NodeId, bool], index: int = 0) -> None:
         """Record the outcome of a proposal and emit `Decided`."""

@@ -1,0 +1,127 @@
+"""The messages and syncs of a write, alone and in a series, and what a series does when a member fails."""
+
+import pytest
+from msgspec import structs
+from quorum_story import member
+
+from mpreg_consensus_quorum.messages import Batch
+from mpreg_consensus_quorum.series import HEDGE_NS, HOLD_NS, SERIES_MIN
+from mpreg_core import Speaks, seconds
+
+HOP_S = 0.0002
+
+
+def write(pool, within_s=0.002, at="n0"):
+    name = pool.propose(at)
+    assert pool.run(within_s, until=lambda: at in pool.committed_at(name))
+    return name
+
+
+def cost_of(pool, writes, rest_s=0.0):
+    """Return the messages of the pool, and the syncs of each node."""
+    messages, before = pool.messages, [len(node.records) for node in pool.nodes.values()]
+    for _ in range(writes):
+        write(pool)
+    pool.run(rest_s)
+    return pool.messages - messages, [len(it.records) - n for it, n in zip(pool.nodes.values(), before, strict=True)]
+
+
+@pytest.fixture
+def pool(make_pool):
+    """Three voters. n0 is in a series, and prefers n1."""
+    pool = make_pool(3, delay=(HOP_S, HOP_S))
+    pool.run(0.01)
+    cost_of(pool, SERIES_MIN + 4)
+    yield pool
+    pool.check()
+
+
+def test_a_write_after_a_pause_takes_six_messages_and_one_sync_at_each_voter(pool):
+    pool.run(0.2)
+    assert cost_of(pool, 1, rest_s=HOP_S) == (6, [1, 1, 1])
+    assert len({node.applied["k"] for node in pool.nodes.values()}) == 1
+
+
+def test_a_write_in_a_series_takes_two_messages_and_two_syncs(pool):
+    batches_of_commits = 4
+    assert cost_of(pool, 20) == (2 * 20 + batches_of_commits, [20, 20, 0])
+
+
+def test_all_learn_the_last_write_of_a_series_in_time_and_write_it_down(pool):
+    name = write(pool)
+    pool.run(seconds(HOLD_NS) + HOP_S)
+    assert pool.committed_at(name) == ["n0", "n1", "n2"]
+    assert cost_of(pool, 0, rest_s=0.2) == (0, [1, 1, 1])
+
+
+@pytest.mark.parametrize("at", ["n1", "n2"])
+def test_a_read_elsewhere_does_not_wait_for_a_held_commit(pool, at):
+    name, read = write(pool), pool.read(at)
+    pool.run(2 * HOP_S)
+    assert pool.read_done(read).ok
+    assert at in pool.committed_at(name)
+
+
+def test_a_long_series_survives_a_short_pause(pool):
+    cost_of(pool, 10, rest_s=0.005)
+    assert cost_of(pool, 1)[1] == [1, 1, 0]
+
+
+def test_a_writer_that_awaits_each_write_elsewhere_is_seldom_delayed(pool):
+    delayed = 0
+    for _ in range(18):
+        name = write(pool)
+        pool.run(HOP_S)
+        delayed += len(pool.committed_at(name)) < 3
+        assert pool.run(0.005, until=lambda name=name: len(pool.committed_at(name)) == 3)
+    assert delayed <= 3
+
+
+def test_another_proposer_ends_the_series(pool):
+    pool.propose("n2", "other")
+    name = write(pool)
+    pool.run(HOP_S)
+    assert len(pool.committed_at(name)) == 3
+
+
+def test_the_loss_of_the_preferred_voter_delays_one_write(pool):
+    pool.crash("n1")
+    write(pool, seconds(HEDGE_NS) + 0.004)
+    assert cost_of(pool, 20)[1] == [20, 0, 20]
+
+
+def test_a_preferred_voter_that_has_become_slow_is_replaced(pool):
+    deliver = pool.deliver
+    pool.deliver = lambda source, to, frame: pool.after((0.005 * (to == "n1"),) * 2, lambda: deliver(source, to, frame))
+    for _ in range(20):
+        write(pool, 0.01)
+    assert cost_of(pool, 5)[1][2] == 5
+
+
+@pytest.mark.parametrize("last_key", ["k", "other"])
+def test_the_others_learn_the_held_commits_of_a_failed_proposer_without_a_read(pool, last_key):
+    pool.cut = {("n0", "n2")}
+    name = write(pool)
+    if last_key == "other":  # it carries the commit to n1 only
+        pool.propose("n0", last_key)
+    pool.crash("n0")
+    pool.run(0.01)
+    failed = structs.replace(member("n0"), status="failed")
+    for node in pool.nodes.values():
+        pool.step(node, lambda machine: machine.on_members(pool.now_ns, [failed]))
+    assert pool.run(0.1, until=lambda: len(pool.committed_at(name)) == 3)
+
+
+def test_a_proposer_that_leaves_sends_its_held_commits(pool):
+    name = write(pool)
+    pool.step(pool.nodes["n0"], lambda machine: machine.on_leave(pool.now_ns))
+    pool.crash("n0")
+    assert pool.run(HOP_S, until=lambda: len(pool.committed_at(name)) == 3)
+
+
+def test_members_that_know_no_batch_get_the_held_commits_one_by_one(pool):
+    older = [structs.replace(member(name), speaks=(Speaks("consensus", "quorum", 1, 5),)) for name in ("n1", "n2")]
+    pool.step(pool.nodes["n0"], lambda machine: machine.on_members(pool.now_ns, older))
+    pool.send = lambda process, it, send=pool.send: isinstance(it.message, Batch) or send(process, it)
+    names = [write(pool) for _ in range(3)]
+    assert pool.run(0.005, until=lambda: all(len(pool.committed_at(name)) == 3 for name in names))
