@@ -157,8 +157,9 @@ class Witness(Timer):
         engine, name = stack.consensus, stack.consensus.journal.name
         if stack.is_left or not engine.is_numbered:
             return
-        if name in self._checks and self._checks[name].engine is engine:
-            self.due_ns = min(self.due_ns, self._state.now_ns + SETTLE_NS)
+        if (check := self._checks.get(name)) is not None and check.engine is engine:
+            allowed_ns = min(self._save_ns, check.report_ns) if check.is_done else 0  # the next save or report
+            self.due_ns = min(self.due_ns, max(self._state.now_ns + SETTLE_NS, allowed_ns))
             return
         check = self._checks[name] = Check(engine)
         if not check.was_empty and not check.found:  # an earlier release ran here, and so perhaps at the peers
