@@ -19,7 +19,6 @@ from mpreg_consensus_quorum.messages import (
     VOTERS_KEY,
     Accept,
     Accepted,
-    Ballot,
     Commit,
     Decision,
     Fetch,
@@ -63,6 +62,9 @@ class Acceptor:
 
     def on_prepare(self, sender: NodeId, message: Prepare) -> None:
         """Phase 1b: promise the ballot and report the accepted value."""
+        if not is_key(message.key):
+            self._state.drop("malformed")
+            return
         slot = self._admit(sender, message)
         if slot is None:
             return
@@ -75,7 +77,8 @@ class Acceptor:
         """Phase 2b: accept or refuse the proposal, or hold it for a later vote."""
         state, proposal = self._state, message.proposal
         is_too_high = sender != state.me and proposal.above > state.number_max
-        if proposal.key != message.key or is_too_high or not is_well_formed(proposal):
+        is_checked = sender == state.me and not message.ballot.round  # by `Proposer.propose`
+        if not is_checked and (proposal.key != message.key or is_too_high or not is_well_formed(proposal)):
             state.drop("malformed")
             return
         slot = self._admit(sender, message)
@@ -117,11 +120,7 @@ class Acceptor:
         """Return the slot if the request may be handled. Otherwise respond or drop it, and return None."""
         state, ballot = self._state, message.ballot
         voter_set, out = state.voter_set, state.out
-        is_first = isinstance(message, Accept) and message.key != VOTERS_KEY
-        is_plausible = sender == state.me or _is_plausible(
-            ballot, message.instance, state.number_max, is_first=is_first
-        )
-        if ballot.proposer != sender or not is_plausible or not is_key(message.key):
+        if ballot.proposer != sender or not (sender == state.me or _is_plausible(message, state.number_max)):
             state.drop("malformed")
             return None
         if not voter_set.ready or message.config_id.epoch > voter_set.epoch:
@@ -229,9 +228,10 @@ def is_plausible_vote(key: str, accepted: Accepted | None, number_max: int) -> b
     return proposal.key == key and not is_too_high and is_well_formed(proposal)
 
 
-def _is_plausible(ballot: Ballot, instance: int, number_max: int, *, is_first: bool) -> bool:
+def _is_plausible(message: Prepare | Accept, number_max: int) -> bool:
+    ballot, is_first = message.ballot, isinstance(message, Accept) and message.key != VOTERS_KEY
     return (
         (0 if is_first else 1) <= ballot.round <= number_max
         and 0 <= ballot.boot <= number_max
-        and 0 < instance <= number_max
+        and 0 < message.instance <= number_max
     )

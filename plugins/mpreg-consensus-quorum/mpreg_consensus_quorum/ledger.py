@@ -69,12 +69,14 @@ class Slot:
     A decision resets all fields of the open instance.
     """
 
-    __slots__ = ("accepted", "base", "decided", "digest", "held", "promised", "refusals", "round")
+    __slots__ = ("accepted", "base", "decided", "digest", "held", "known", "promised", "refusals", "round")
 
     def __init__(self, base: int = 0) -> None:
         self.base = base
         """The key's first instance is `base + 1`."""
         self.decided: Decision | None = None
+        self.known = base
+        """The last instance that is known as decided: that of `decided`, or else `base`."""
         self.digest = 0
         """The share of `decided` in `Ledger.digest`."""
         self.promised: Ballot = NO_BALLOT
@@ -88,10 +90,9 @@ class Slot:
         self.round = 0
         """The highest round used here or seen in a `Nack`. The next local ballot is higher. Volatile."""
 
-    @property
-    def known(self) -> int:
-        """The last instance that is known as decided."""
-        return self.decided.instance if self.decided else self.base
+    def rebase(self, base: int) -> None:
+        """Set `base`."""
+        self.base, self.known = base, self.decided.instance if self.decided else base
 
     @property
     def may_be_chosen(self) -> bool:
@@ -326,7 +327,7 @@ class Ledger:
                 self.tombstones[key] = decision.index
             else:
                 self.tombstones.pop(key, None)
-        slot.decided = decision
+        slot.decided, slot.known = decision, decision.instance if decision else slot.base
 
     def _rebase(self, record: Rebased) -> None:
         for key in record.dropped:
@@ -338,7 +339,7 @@ class Ledger:
         for name in [name for name in self.recent if name[0] not in self.slots]:
             self._recent_bytes -= len(self.recent.pop(name).proposal.value)
         for key, base in record.bases:
-            self.slot(key).base = base
+            self.slot(key).rebase(base)
             self._touch(key, 0)
         self.generation, self.horizon = record.generation, record.horizon
 
@@ -361,7 +362,8 @@ class Ledger:
         for saved in record.slots:
             slot = self.slot(saved.key)
             self._set_last(saved.key, slot, saved.decided)
-            slot.base, slot.promised, slot.accepted = saved.base, saved.promised, saved.accepted
+            slot.rebase(saved.base)
+            slot.promised, slot.accepted = saved.promised, saved.accepted
             slot.refusals = list(saved.refusals)
             if slot.accepted or self.holds(saved.key) or slot.promised.round >= first_round(3):
                 self._touch(saved.key, slot.value_bytes())

@@ -229,26 +229,29 @@ class Quorum:
         elif state.out.is_stalled:
             state.drop("disk_stalled")
         else:
-            messages = message.messages if isinstance(message, Batch) else (message,)
-            if not REQUESTS.isdisjoint(map(type, messages)):
-                self._proposers.add(sender)
-                self._proposer.series.end()
-            for each in messages:
-                self._dispatch(now_ns, sender, each)
-                self._handle_own(now_ns)
+            self._dispatch(now_ns, sender, message.messages if isinstance(message, Batch) else (message,))
         return self._finish(now_ns)
 
-    def _dispatch(self, now_ns: int, sender: NodeId, message: QuorumMessage) -> None:
-        state = self._state
-        if not self._has_begun or not (state.voter_set.ready or not isinstance(message, RESPONSES)):
-            state.drop("not_ready")
-            return
-        self._reconfiguration.reports.observe(sender, message)
-        if isinstance(message, CLUSTER_SCOPED) and message.cluster != state.voter_set.config_id.cluster:
-            state.drop("other_cluster")
-            self._reconfiguration.reconcile(sender, ConfigId(0, message.cluster))
-        else:
-            self._handlers[type(message)](now_ns, sender, message)
+    def _dispatch(self, now_ns: int, sender: NodeId, messages: Sequence[QuorumMessage]) -> None:
+        """Handle the messages of one frame. What they show about the sender is noted once."""
+        state, voter_set, is_observed = self._state, self._state.voter_set, False
+        if not REQUESTS.isdisjoint(map(type, messages)):
+            self._proposers.add(sender)
+            self._proposer.series.end()
+        for message in messages:
+            if not self._has_begun or (not voter_set.ready and isinstance(message, RESPONSES)):
+                state.drop("not_ready")
+                continue
+            if not is_observed:
+                is_observed = True
+                self._reconfiguration.reports.observe(sender, message)
+            if isinstance(message, CLUSTER_SCOPED) and message.cluster != voter_set.config_id.cluster:
+                state.drop("other_cluster")
+                self._reconfiguration.reconcile(sender, ConfigId(0, message.cluster))
+            else:
+                self._handlers[type(message)](now_ns, sender, message)
+            if state.out.inbox:
+                self._handle_own(now_ns)
 
     def on_deadline(self, now_ns: int) -> Effects:
         """Fire the timers that are due."""
@@ -369,8 +372,9 @@ class Quorum:
         assert decision.instance > known_before
         state.ledger.apply(decision)
         state.out.persist_lazily(decision, now_ns + WRITE_NS)
-        self._report(now_ns, decision)
-        if proposal.key == VOTERS_KEY:
+        if not is_internal(proposal.key):
+            self._report(now_ns, decision)
+        elif proposal.key == VOTERS_KEY:
             self._reconfiguration.on_decided(now_ns, decision)
         self._proposer.on_decided(now_ns, decision, known_before)
         self._reader.on_decided(now_ns, proposal.key, decision.instance)
@@ -384,8 +388,6 @@ class Quorum:
             state.timers.set(("end", ""), now_ns + 1)
 
     def _report(self, now_ns: int, decision: Decision) -> None:
-        if is_internal(decision.proposal.key):
-            return
         votes = dict.fromkeys(decision.yes, True)
         if decision.no:
             votes = dict.fromkeys(decision.no, False) | votes

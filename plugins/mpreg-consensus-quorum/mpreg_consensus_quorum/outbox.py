@@ -13,7 +13,7 @@ from mpreg_consensus_quorum.batches import batched
 from mpreg_consensus_quorum.ledger import Ledger, checkpoint_due
 from mpreg_consensus_quorum.messages import BATCH_MAX, Commit, Decision, QuorumMessage
 from mpreg_consensus_quorum.records import RecordBatch, SingleRecord, encode
-from mpreg_core import Effect, Effects, Emit, Event, Lane, NodeId, Persist, Send
+from mpreg_core import NOTHING, Effect, Effects, Emit, Event, Lane, NodeId, Persist, Send
 
 IN_FLIGHT_MAX = 1_000
 """Limit on journal records being written. At the limit, messages and proposals are refused."""
@@ -139,6 +139,8 @@ class Outbox:
 
     def take_effects(self) -> Effects:
         """End the step and return its effects."""
+        if not (self._sends or self._released or self._emits or self._is_awaited):
+            return NOTHING
         if self._held and self._sends:
             receivers = {node for send in self._sends for node in send.to}
             self._release([to for to in self._held if not receivers.isdisjoint(to)])

@@ -294,7 +294,8 @@ class Proposer:
                 else:  # it may have won one of the skipped instances, so it must not be retried
                     self.open.pop(own.id, None)
                     self._state.end(now_ns, own, "timeout", {})
-        self._start_next(now_ns, key)
+        if key in self._queues:
+            self._start_next(now_ns, key)
 
     def resend_all(self, to: NodeId) -> None:
         """Resend all outstanding requests to a voter that has become active."""

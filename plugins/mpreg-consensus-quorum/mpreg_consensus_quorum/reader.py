@@ -235,13 +235,15 @@ class Reader:
 
     def on_decided(self, now_ns: int, key: str, instance: int) -> None:
         """An instance is settled here."""
-        self._settle(key, instance)
+        if self._behind or self._votes:
+            self._settle(key, instance)
         if key in self._fetching and self._fetching[key] <= instance:
             del self._fetching[key]
             self._fetches = 0
             self._fetch()
         self.on_change(now_ns)
-        self._check(now_ns)
+        if self._round is not None:
+            self._check(now_ns)
 
     def on_rebased(self) -> None:
         """A compaction took effect here: nothing is missing or open in the instances that it skipped."""

@@ -43,7 +43,7 @@ class Tracker:
 
     def add(self, proposal: Proposal, needed: int, voters: int) -> bool:
         """Track a proposal that is not known yet; False if it is, or if there is no place."""
-        if self.get(proposal.id) is not None or len(self._open) >= self._size:
+        if proposal.id in self._open or proposal.id in self._ended or len(self._open) >= self._size:
             return False
         self._open[proposal.id] = Tracked(proposal, needed, voters)
         self._trim()
@@ -70,6 +70,8 @@ class Tracker:
     def keep(self, proposals: Iterable[Proposal], needed: int, voters: int) -> None:
         """Replace the pending proposals with these."""
         self._open = OrderedDict((each.id, Tracked(each, needed, voters)) for each in proposals)
+        for _ in self._open:
+            self._trim()
 
     def views(self) -> Sequence[ProposalView]:
         """All of them, ended ones first, oldest first."""
@@ -79,5 +81,6 @@ class Tracker:
         ]
 
     def _trim(self) -> None:
-        while self._ended and len(self._ended) + len(self._open) > self._size:
+        """Make room for the one that was just added."""
+        if self._ended and len(self._ended) + len(self._open) > self._size:
             self._ended.popitem(last=False)
