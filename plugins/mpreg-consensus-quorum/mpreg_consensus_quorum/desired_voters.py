@@ -47,7 +47,7 @@ class DesiredVoters:
     def on_members(self, now_ns: int, members: Sequence[Member]) -> bool:
         """Track the status and wire version of members. True if a voter failed, or a member returned."""
         older, cannot_compact = self._state.voter_set.older, self._state.voter_set.cannot_compact
-        is_news, takes_batches = False, self._state.out.takes_batches
+        is_news, takes_batches, need_commits = False, self._state.out.takes_batches, self._state.voter_set.need_commits
         for member in members:
             self._seen.add(member.id)
             if member.status in ("failed", "left"):
@@ -63,6 +63,7 @@ class DesiredVoters:
             wire = min((each.wire_max for each in ours), default=WIRE)
             (older.add if wire < 3 else older.discard)(member.id)
             (takes_batches.add if wire >= 6 and member.id not in self.gone else takes_batches.discard)(member.id)
+            (need_commits.add if wire < 7 and member.id not in self.gone else need_commits.discard)(member.id)
             (cannot_compact.add if wire < 4 else cannot_compact.discard)(member.id)
             (self.before_wire_5.add if wire < 5 and member.id not in self.gone else self.before_wire_5.discard)(
                 member.id

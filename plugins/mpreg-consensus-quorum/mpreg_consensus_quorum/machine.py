@@ -128,8 +128,8 @@ class Quorum:
         )
         self._closure = Closure(self._state, self._proposer, self._reader, context, self._learn)
         self._compaction = Compaction(self._state, self._proposer, self._reader, self._on_rebased)
-        self._members: set[NodeId] = set()
-        self._proposers: set[NodeId] = set()  # members that have sent a request since they last failed
+        self._members: dict[NodeId, int] = {}  # -> the start of its process, ms
+        self._proposers: set[NodeId] = set()  # members that have sent a request since they last failed or started
         self._has_begun = False
         self._replay: deque[Decision] = deque()
         self._is_unannounced = inherits_decisions(context)  # the others do not know yet that this node runs the engine
@@ -163,14 +163,20 @@ class Quorum:
 
     def on_members(self, now_ns: int, members: Sequence[Member]) -> Effects:
         """Update the membership. Messages are accepted from members and voters."""
+        lost = {
+            each.id
+            for each in members
+            if each.id in self._proposers
+            if each.status in ("failed", "left") or each.started_ms != self._members.get(each.id, each.started_ms)
+        }
         for member in members:
             if member.status == "left":
-                self._members.discard(member.id)
+                self._members.pop(member.id, None)
                 self._state.early.discard(member.id)
             elif len(self._members) < MEMBERS_PER_POOL_MAX:
-                self._members.add(member.id)
+                self._members[member.id] = member.started_ms
         self._reconfiguration.on_members(now_ns, members)
-        if lost := self._proposers.intersection(each.id for each in members if each.status in ("failed", "left")):
+        if lost:
             self._on_proposers_lost(now_ns, lost)
         self._reader.on_change(now_ns)
         return self._finish(now_ns)

@@ -12,9 +12,10 @@ from msgspec import Meta, Struct
 from mpreg_core import ITEM_BYTES_MAX, KEY_BYTES_MAX, Horizon, NodeId, Proposal
 from mpreg_core.toolbox import COMPACTION_KEY
 
-WIRE = 6
+WIRE = 7
 """Version 1 refuses ballots of round 0. Up to version 2, the refusal of a configuration is final. Up to version 3,
 members do not compact. Up to version 4, they refuse to remove a dead voter. Up to version 5, they know no `Batch`.
+Up to version 6, they do not look for the commits that a failed proposer held (`series`).
 """
 
 NUMBER_MAX = 1 << 53

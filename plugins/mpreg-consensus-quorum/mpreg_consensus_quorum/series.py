@@ -41,8 +41,8 @@ class Series:
 
     @property
     def is_running(self) -> bool:
-        """True if another proposal is likely to follow at once."""
-        return self._length > SERIES_MIN and self._state.is_auto_voting
+        """True if another proposal is likely to follow at once, and the pool allows a series."""
+        return self._length > SERIES_MIN and self._state.is_auto_voting and not self._state.voter_set.need_commits
 
     def on_proposal(self, now_ns: int, *, is_concurrent: bool) -> None:
         """Count a new proposal of this node."""

@@ -22,6 +22,8 @@ class VoterSet:
         """Members with a wire version below 3."""
         self.cannot_compact: set[NodeId] = set()
         """Members with a wire version below 4."""
+        self.need_commits: set[NodeId] = set()
+        """Members with a wire version below 7."""
         self.ids: frozenset[NodeId] = frozenset()
         self.others: tuple[NodeId, ...] = ()
         self.needed = 0

@@ -116,6 +116,28 @@ def test_no_fault_makes_members_disagree_and_all_go_on_when_faults_end(make_pool
         pool.check()
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", seeds(6, 100))
+def test_no_fault_during_series_of_writes_makes_members_disagree(make_pool: Any, seed: int) -> None:
+    pool = make_pool(3 + seed % 3, seed=seed, delay=(0.0001, 0.002), disk=(0.0001, 0.002), in_order=seed % 2 == 0)
+    rng, nodes = pool.rng, sorted(pool.nodes)
+    pool.loss = pool.doubled = 0.01
+    for _ in range(6):
+        writer, victim = rng.choice(nodes), rng.choice(nodes)
+        for _ in range(30):
+            name = pool.propose(writer, rng.choice(KEYS), b"%d" % rng.getrandbits(32), 1.0)
+            pool.run(rng.uniform(0, 0.02), partial(is_everywhere, pool, [name], [writer]))
+        pool.crash(victim)
+        pool.read(rng.choice(nodes))
+        pool.run(rng.choice((0.001, 1.0)))
+        pool.start(victim)
+    mend(pool)
+    reads = [pool.read(name, 10) for name in nodes]
+    pool.run(10)
+    assert all(pool.read_done(read).ok for read in reads)
+    pool.check()
+
+
 def haggle(pool: Any) -> None:
     """Many rivals for one instance: no decision is ever told, half of all messages are lost, voters come and go."""
     rng, nodes = pool.rng, sorted(pool.nodes)

@@ -4,7 +4,6 @@ import pytest
 from msgspec import structs
 from quorum_story import member
 
-from mpreg_consensus_quorum.messages import Batch
 from mpreg_consensus_quorum.series import HEDGE_NS, HOLD_NS, SERIES_MIN
 from mpreg_core import Speaks, seconds
 
@@ -98,15 +97,16 @@ def test_a_preferred_voter_that_has_become_slow_is_replaced(pool):
     assert cost_of(pool, 5)[1][2] == 5
 
 
+@pytest.mark.parametrize("news", [{"status": "failed"}, {"started_ms": 77}], ids=["failed", "restarted"])
 @pytest.mark.parametrize("last_key", ["k", "other"])
-def test_the_others_learn_the_held_commits_of_a_failed_proposer_without_a_read(pool, last_key):
+def test_the_others_learn_the_held_commits_of_a_failed_proposer_without_a_read(pool, last_key, news):
     pool.cut = {("n0", "n2")}
     name = write(pool)
     if last_key == "other":  # it carries the commit to n1 only
         pool.propose("n0", last_key)
     pool.crash("n0")
     pool.run(0.01)
-    failed = structs.replace(member("n0"), status="failed")
+    failed = structs.replace(member("n0"), **news)
     for node in pool.nodes.values():
         pool.step(node, lambda machine: machine.on_members(pool.now_ns, [failed]))
     assert pool.run(0.1, until=lambda: len(pool.committed_at(name)) == 3)
@@ -119,9 +119,8 @@ def test_a_proposer_that_leaves_sends_its_held_commits(pool):
     assert pool.run(HOP_S, until=lambda: len(pool.committed_at(name)) == 3)
 
 
-def test_members_that_know_no_batch_get_the_held_commits_one_by_one(pool):
-    older = [structs.replace(member(name), speaks=(Speaks("consensus", "quorum", 1, 5),)) for name in ("n1", "n2")]
-    pool.step(pool.nodes["n0"], lambda machine: machine.on_members(pool.now_ns, older))
-    pool.send = lambda process, it, send=pool.send: isinstance(it.message, Batch) or send(process, it)
-    names = [write(pool) for _ in range(3)]
-    assert pool.run(0.005, until=lambda: all(len(pool.committed_at(name)) == 3 for name in names))
+def test_a_pool_with_a_member_of_an_older_release_has_no_series(pool):
+    older = structs.replace(member("n2"), speaks=(Speaks("consensus", "quorum", 1, 6),))
+    pool.step(pool.nodes["n0"], lambda machine: machine.on_members(pool.now_ns, [older]))
+    write(pool)
+    assert cost_of(pool, 10) == (60, [10, 10, 10])
