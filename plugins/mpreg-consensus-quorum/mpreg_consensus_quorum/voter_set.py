@@ -29,14 +29,17 @@ class VoterSet:
         self.needed = 0
         """Quorum size. Always more than half of `ids` once configured."""
         self.config_id = NO_CONFIG_ID
-        self.epoch = 0
-        """The number of this configuration within its cluster."""
         self._threshold = threshold
 
     @property
     def spare(self) -> int:
         """Number of voters that a quorum can do without."""
         return len(self.ids) - self.needed
+
+    @property
+    def epoch(self) -> int:
+        """The number of this configuration within its cluster."""
+        return self.config_id.epoch
 
     @property
     def has_older(self) -> bool:
@@ -69,5 +72,5 @@ class VoterSet:
         self.ids = frozenset(ids)
         self.others = tuple(node for node in ids if node != self.me)
         self.needed = self.needed_of(len(ids))
-        self.config_id, self.epoch = ConfigId(epoch, cluster), epoch
+        self.config_id = ConfigId(epoch, cluster)
         self.forgot.clear()
