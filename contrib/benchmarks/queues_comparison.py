@@ -1,12 +1,18 @@
-"""mpreg's queues beside NATS JetStream: jobs that three processes keep, and that a worker acknowledges, in one run.
+"""mpreg's queues beside RabbitMQ's quorum queues and NATS JetStream: jobs that three processes keep, in one run.
 
     python contrib/benchmarks/queues_comparison.py --security tls     # as deployed
     python contrib/benchmarks/queues_comparison.py                    # all rows
 
 Each job of 128 bytes is put, given to a worker and acknowledged. One Python program is producer and worker, and waits
 for every answer. It is connected to the leader, if there is one. By the answer, a quorum of three has the job or its
-acknowledgement. With mpreg, it is on their disks; nats-server syncs its files every two minutes. A run ends when its
-last job is done. Needs `apt-get install nats-server` and `pip install nats-py`.
+acknowledgement. With mpreg and RabbitMQ, it is on their disks; nats-server syncs its files every two minutes. A run ends
+when its last job is done.
+
+AMQP has no answer to an acknowledgement. So RabbitMQ's worker does not wait for one, and its nodes can sync an
+acknowledgement together with the next job. Its client is aio-pika, because pika's blocking connection has only one
+confirmed job in flight.
+
+Needs `apt-get install nats-server`, rabbitmq-server from conda-forge, and `pip install nats-py aio-pika`.
 """
 
 import argparse
@@ -28,6 +34,7 @@ from three_nodes.hubs import Setup
 from three_nodes.load import WARM_UP_S, together
 from three_nodes.mpreg import Mpreg
 from three_nodes.nats_servers import NatsServers
+from three_nodes.rabbitmq import RabbitNodes
 from three_nodes.trio import START_S, free_ports
 
 JOB = b"v" * 128
@@ -107,6 +114,40 @@ class JetStream(NatsServers):
                 await asyncio.sleep(0.1)
 
 
+class QuorumQueues(RabbitNodes):
+    """Three nodes, and quorum queues of three replicas. The node that declares a queue leads it."""
+
+    async def work(self, in_flight: int, seconds: float) -> float:
+        """Jobs a second, in a new queue."""
+        from aio_pika import DeliveryMode, Message
+
+        async with await self.connect(self.ports[0]) as connection:
+            producer, worker = await connection.channel(publisher_confirms=True), await connection.channel()
+            await worker.set_qos(prefetch_count=FETCHED)
+            arguments = {"x-queue-type": "quorum", "x-quorum-initial-group-size": 3}
+            queue = await worker.declare_queue(next(_names), durable=True, arguments=arguments)
+            for port in self.ports[1:]:  # this fails at a node that has formed a cluster of its own
+                async with await self.connect(port) as other:
+                    await (await other.channel()).declare_queue(queue.name, passive=True)
+            fetched: asyncio.Queue[Any] = asyncio.Queue()
+            consumer = await queue.consume(fetched.put)
+
+            async def put() -> None:
+                await producer.default_exchange.publish(Message(JOB, delivery_mode=DeliveryMode.PERSISTENT), queue.name)
+
+            async def finish() -> None:
+                await (await fetched.get()).ack()
+
+            try:
+                return await measured(put, finish, in_flight, seconds)
+            finally:
+                await queue.cancel(consumer)
+                await queue.delete(if_unused=False, if_empty=False)
+
+
+PEERS = {peer.name: peer for peer in (QuorumQueues, JetStream)}
+
+
 async def measured(put: Step, finish: Step, in_flight: int, seconds: float) -> float:
     """The rate of jobs that were put, done and acknowledged, after a warm-up."""
     await _rate(put, finish, in_flight, WARM_UP_S)
@@ -139,7 +180,7 @@ async def _rate(put: Step, finish: Step, in_flight: int, seconds: float) -> floa
         await asyncio.gather(workers, return_exceptions=True)
 
 
-async def measure(in_flight: int, seconds: float, make: MpregQueues | JetStream) -> dict[str, float]:
+async def measure(in_flight: int, seconds: float, make: MpregQueues | QuorumQueues | JetStream) -> dict[str, float]:
     """One run."""
     return {"jobs a second": await make.work(in_flight, seconds)}
 
@@ -149,7 +190,8 @@ async def compare_all(options: argparse.Namespace) -> None:
     rows = {f"{count} in flight": partial(measure, count, options.seconds) for count in options.in_flight}
     for security in options.security:
         is_secure = security == "tls"
-        makes = [JetStream(is_secure=is_secure), *(MpregQueues(Setup(is_secure, engine)) for engine in options.engines)]
+        peers = [PEERS[name](is_secure=is_secure) for name in options.peers]
+        makes = [*peers, *(MpregQueues(Setup(is_secure, engine)) for engine in options.engines)]
         await compare(f"jobs, {SECURITY[security]}", makes, rows, options)
 
 
@@ -157,6 +199,7 @@ def main() -> None:
     """Parse, measure, print."""
     parser = parser_of(__doc__, (), SECONDS)
     add_engines(parser, IN_FLIGHT)
+    parser.add_argument("--peers", nargs="*", choices=PEERS, default=list(PEERS), help="(default: both)")
     uvloop.run(compare_all(parser.parse_args()))
 
 
