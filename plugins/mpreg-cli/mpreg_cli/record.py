@@ -1,7 +1,8 @@
 """`mpreg record`: what nodes heard in their latest minutes, in files."""
 
+import json
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -11,11 +12,12 @@ from mpreg_cli.federation import TIERS
 from mpreg_cli.http import Answer, NodeHttp, Refused, Unreachable, reaching
 from mpreg_cli.options import API_URL, ApiOption, TokenOption
 from mpreg_cli.output import Asked, write
-from mpreg_cli.program.exits import NO, fail
+from mpreg_cli.program.exits import NO, fail, say
 from mpreg_cli.program.files import write_atomically
 from mpreg_cli.program.groups import group
 from mpreg_cli.program.options import OutputOption, VerbCommand
 from mpreg_cli.program.progress_bar import waiting
+from mpreg_cli.program.text import clean
 from mpreg_cli.render import facts
 from mpreg_core import is_id
 from mpreg_core.durable_files import OWNER_ONLY, make_folder
@@ -41,11 +43,14 @@ def save(
 ) -> None:
     """Save a node's recent inputs for `mpreg replay`. The file contains the node's secrets.
 
+    It warns if the recording covers less than `recorder.minutes`, or does not reach the present.
+
     Example: mpreg record save incident.rec
     """
     with reaching(api, token) as node, waiting("recording"):
         path = Path(file)
         _save(node, "", path)
+    _warn(path)
     write({"file": file, "bytes": path.stat().st_size}, facts, Asked(api, token, output))
 
 
@@ -86,6 +91,8 @@ def collect(
                     saved[name] = path.stat().st_size
                 except (Refused, Unreachable) as error:
                     missing[name] = str(error)
+    for name in saved:
+        _warn(Path(folder) / f"{name}.rec")
     write({"pool": pool, "saved": saved, "missing": missing}, draw, Asked(api, token, output))
     if missing.keys() - {member["id"] for member in members if member["status"] == "left"}:
         raise SystemExit(NO)
@@ -114,6 +121,13 @@ def _make(folder: Path) -> None:
 def _save(node: NodeHttp, name: str, path: Path) -> None:
     """Write the recording of a node, which is there as a whole or not at all. Ends the program if the disk refuses."""
     write_atomically(path, _lines(node, name), "recording", lambda _: None, OWNER_ONLY)  # it has secrets
+
+
+def _warn(path: Path) -> None:
+    """Print what a recording lacks, as its first line says. That of an earlier release does not."""
+    with suppress(OSError, ValueError, AttributeError), path.open("rb") as file:
+        if warning := json.loads(file.readline()).get("warning"):
+            say(clean(f"warning: {path}: {warning}"))
 
 
 def _lines(node: NodeHttp, name: str) -> Iterator[str]:

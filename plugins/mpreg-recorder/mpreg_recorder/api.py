@@ -1,5 +1,6 @@
 """The recorder's async API, which the HTTP API uses."""
 
+import time
 from collections.abc import AsyncIterator
 
 import anyio
@@ -32,14 +33,15 @@ class RecorderApi:
         return self.recording() if is_here else self._collector.lines_of(node)
 
     async def recording(self) -> AsyncIterator[str]:
-        """Yield the lines of a recording that ends now. Raises `NotFoundError` if the node records nothing."""
+        """Yield the lines of a recording, the first with its span. Raises `NotFoundError` if the node records none."""
         log, ring = self._recorder.log, self._recorder.ring
         if log is None or ring is None:
             raise NotFoundError(NOTHING)
-        log.flush()
-        snapshot, segments = ring.snapshot(), ring.segments()
+        if not ring.is_full:  # else a new snapshot could evict all that there is
+            log.flush()
+        snapshot, segments, span = ring.snapshot(), ring.segments(), ring.span(time.monotonic_ns())
         while not snapshot.poll():
             await anyio.sleep(POLL_S)
-        lines = lines_of(head_of(self._access.node.status().node.id), snapshot.read, segments)
+        lines = lines_of(head_of(self._access.node.status().node.id, span), snapshot.read, segments)
         while line := await anyio.to_thread.run_sync(next, lines, ""):
             yield line

@@ -14,7 +14,7 @@ from threading import Lock, Thread
 from mpreg_core import NodeId
 from mpreg_core.durable_files import OWNER_ONLY, make_folder, replacing
 from mpreg_recorder.input_log import Segment
-from mpreg_recorder.recording import head_of, lines_of
+from mpreg_recorder.recording import Span, head_of, lines_of
 from mpreg_recorder.snapshots import Snapshot
 
 logger = logging.getLogger("mpreg.node")
@@ -41,32 +41,35 @@ class Saver:
         """True if there is no recent recording for this reason. `reason` is a short word for the name of the file."""
         return time.time() - self._saved_s.get(reason, 0.0) >= AGAIN_S
 
-    def save(self, reason: str, what: str, snapshot: Snapshot, segments: Iterable[Segment]) -> None:
+    def save(self, reason: str, what: str, snapshot: Snapshot, segments: Iterable[Segment], span: Span) -> None:
         """Start writing in a thread. `what` describes the incident for the log."""
         self._saved_s[reason] = time.time()
-        Thread(target=self._save, args=(reason, what, snapshot, segments), name="mpreg-recorder").start()
+        Thread(target=self._save, args=(reason, what, snapshot, segments, span), name="mpreg-recorder").start()
 
-    def _save(self, reason: str, what: str, snapshot: Snapshot, segments: Iterable[Segment]) -> None:
+    def _save(self, reason: str, what: str, snapshot: Snapshot, segments: Iterable[Segment], span: Span) -> None:
         with self._turn:
             try:
-                path = self._write(f"{datetime.now(UTC):%Y-%m-%dT%H-%M-%S}_{reason}", snapshot, segments)
+                path = self._write(f"{datetime.now(UTC):%Y-%m-%dT%H-%M-%S}_{reason}", snapshot, segments, span)
                 self._make_room()
             except OSError as error:
                 text = "%s, and the recording of this node cannot be written: %s"
                 logger.warning(text, what, error, extra={"event": "RecorderFailed"})
             else:
-                text = "%s: `mpreg replay %s` replays the last minutes of this node"
-                logger.warning(text, what, path, extra={"event": "RecordingSaved"})
+                text = "%s: `mpreg replay %s` replays the last minutes of this node%s"
+                logger.warning(
+                    text, what, path, span.warning and f"; {span.warning}", extra={"event": "RecordingSaved"}
+                )
 
-    def _write(self, name: str, snapshot: Snapshot, segments: Iterable[Segment]) -> Path:
+    def _write(self, name: str, snapshot: Snapshot, segments: Iterable[Segment], span: Span) -> Path:
         make_folder(self._folder)
         if shutil.disk_usage(self._folder).free < BYTES_MAX:
             raise OSError("the disk is nearly full")
         while not snapshot.poll():
             time.sleep(POLL_S)
         path = self._folder / f"{name}.rec"
+        lines = lines_of(head_of(self._node, span), snapshot.read, segments)
         with replacing(path, OWNER_ONLY, part=path.with_suffix(".part")) as out:
-            out.writelines(f"{line}\n".encode() for line in lines_of(head_of(self._node), snapshot.read, segments))
+            out.writelines(f"{line}\n".encode() for line in lines)
         return path
 
     def _make_room(self) -> None:

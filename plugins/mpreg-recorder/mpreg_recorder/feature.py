@@ -67,9 +67,13 @@ class Recorder(Feature):
         return Snapshot(core, {HANDLES: dict(self.log.handles)})
 
     def on_member(self, stack: object, event: MemberChanged) -> None:
-        """Save the ring if a hub has failed."""
-        if event.change == "failed" and event.member.tier != "cluster":
+        """Save the ring if a hub has failed. If one is suspect, let a full ring make room for what follows."""
+        if event.member.tier == "cluster":
+            return
+        if event.change == "failed":
             self._save_soon("hub-lost", f"the hub {event.member.id} failed")
+        elif event.change == "suspect" and self.log is not None and self.ring is not None:
+            self.ring.expects_incident, self.log.entries_max = True, 1
 
     def on_strategy(self, stack: object, event: StrategyFailed) -> None:
         """Save the ring if a strategy was stopped."""
@@ -91,12 +95,15 @@ class Recorder(Feature):
 
     def keep(self, segment: Segment) -> None:
         """Add a segment to the ring. The log calls this between two steps."""
+        assert self.log is not None
         assert self.ring is not None
-        self.ring.keep(segment)
-        reason, what = self._why
+        ring, (reason, what) = self.ring, self._why
+        if not (reason and ring.is_full):  # else a new snapshot could evict all that there is to save
+            ring.keep(segment)
+        self.log.is_paused = ring.is_full
         if reason and self.saver is not None:
             self._why = "", ""
-            self.saver.save(reason, what, self.ring.snapshot(), self.ring.segments())
+            self.saver.save(reason, what, ring.snapshot(), ring.segments(), ring.span(time.monotonic_ns()))
 
 
 def watch(core: Any, config: NodeConfig) -> Any:

@@ -78,13 +78,13 @@ class InputLog:
     is called once, and nothing more is kept: the log would have a gap. The node keeps running.
 
     `calls` are those of the open step, None outside a step. `entries` wait to be encoded; `actions` has one item for
-    each.
+    each. `keep` sets `is_paused` while it has no room. It then gets empty segments, which only tell the time.
     """
 
     def __init__(self, keep: Callable[[Segment], None], on_error: Callable[[Exception], None]) -> None:
         self._keep = keep
         self._on_error = on_error
-        self._has_ended = False
+        self._has_ended = self.is_paused = False
         self.entries: list[tuple[Any, ...]] = []
         self.actions: list[Sequence[Any]] = []
         self.entries_max = ENTRIES
@@ -112,13 +112,21 @@ class InputLog:
         entries, actions = self.entries, self.actions
         if entries and not self._has_ended:
             try:
-                segment = Segment(entries[0][1], _packed(entries), checksum(actions), repeats or self.has_zeros)
+                segment = self._segment(repeats=repeats or self.has_zeros)
                 self.entries_max, self.has_zeros = ENTRIES, False
                 self._keep(segment)
             except Exception as error:
                 self.end(error)
         entries.clear()
         actions.clear()
+
+    def _segment(self, *, repeats: bool) -> Segment:
+        entries = self.entries
+        begun_ns = next((it[1] for it in entries if it[0] not in (SET, RESULT)), entries[0][1])  # theirs may be old
+        if not self.is_paused:
+            return Segment(begun_ns, _packed(entries), checksum(self.actions), repeats)
+        _packed([it for it in entries if it[0] == STEP])  # the next snapshot needs the ids that this gives to functions
+        return Segment(begun_ns, b"", 0)
 
     def end(self, error: Exception) -> None:
         """Stop logging, and report the error once."""

@@ -12,7 +12,7 @@ import zlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 from msgspec import Struct
@@ -35,11 +35,21 @@ COMPRESSION_LEVEL = 1
 """zlib's fastest level."""
 
 
+class Span(NamedTuple):
+    """The time that a recording covers, on the clock of the input log. `warning` says what it lacks, if anything."""
+
+    begun_ns: int
+    ended_ns: int
+    warning: str = ""
+
+
 class Head(Struct, frozen=True, kw_only=True):
     """First line of a recording. `wall_offset_ns` added to a time of the input log gives the wall clock.
 
     `code` has a checksum of each module of mpreg that the node had loaded. `build` tells two builds of one `release`
     apart (`release.build_digest`). `commit` is known if mpreg was installed from a git URL.
+
+    `begun_ms`, `ended_ms` and `warning` are the `Span`, by the wall clock. Releases up to 0.3.0 did not write them.
     """
 
     mpreg: str = "recording"
@@ -52,6 +62,9 @@ class Head(Struct, frozen=True, kw_only=True):
     code: dict[str, int]
     build: str = ""
     commit: str = ""
+    begun_ms: int | None = None
+    ended_ms: int | None = None
+    warning: str = ""
 
     @property
     def is_replayable(self) -> bool:
@@ -75,17 +88,21 @@ class BadRecordingError(MpregError):
     """A file is no recording, or damaged, or not for this release."""
 
 
-def head_of(node: str) -> Head:
+def head_of(node: str, span: Span | None = None) -> Head:
     """Return the head for a recording of this process."""
     wall_ns = time.time_ns()
+    offset_ns = wall_ns - time.monotonic_ns()
     modules = (name for name in sorted(sys.modules) if name.startswith("mpreg_"))
     return Head(
         node=node,
-        wall_offset_ns=wall_ns - time.monotonic_ns(),
+        wall_offset_ns=offset_ns,
         taken_ms=wall_ns // 1_000_000,
         code={name: checksum for name in modules if (checksum := code_of(name))},
         build=build_digest(),
         commit=installed_commit(),
+        begun_ms=(span.begun_ns + offset_ns) // NS_PER_MS if span else None,
+        ended_ms=(span.ended_ns + offset_ns) // NS_PER_MS if span else None,
+        warning=span.warning if span else "",
     )
 
 

@@ -8,13 +8,14 @@ from dataclasses import dataclass, field
 from mpreg_core import NS_PER_S
 from mpreg_recorder.chunks import zero_entries
 from mpreg_recorder.input_log import Segment
+from mpreg_recorder.recording import Span
 from mpreg_recorder.snapshots import Snapshot
 
-REST_S = 2.0
-SHARE = 32
+REST_S = 30.0
+SHARE = 128
 """The next snapshot waits at least `REST_S`, and this many times the CPU time of the last one.
 
-So snapshots take at most 3 % of a core.
+The fork and its child delay requests. So they do that for less than 1 % of the time, at any rate of inputs.
 """
 
 LITTLE = 8
@@ -29,6 +30,9 @@ SEGMENT_BYTES = 250
 COMPRESSION_LEVEL = 1
 """zlib's fastest level."""
 
+COMPRESSION_BYTES_MAX = 64_000_000
+"""No more is compressed within `REST_S`. Further segments are kept as they are, and so fill the ring."""
+
 SAMPLE = 4_096
 COMPRESSED = zlib.compress(b"")[0]
 """The first byte of what `zlib` writes. The entries of a segment never begin with it."""
@@ -36,12 +40,17 @@ COMPRESSED = zlib.compress(b"")[0]
 
 @dataclass
 class Interval:
-    """A snapshot, and the segments until the next one. `bytes` is the memory of these segments."""
+    """A snapshot, and the segments until the next one. `bytes` is the memory of these segments.
+
+    `is_early`: the snapshot did not wait for its turn. From `full_ns` on, the segments had no room.
+    """
 
     begun_ns: int
     snapshot: Snapshot
     segments: list[Segment] = field(default_factory=list)
     bytes: int = 0
+    is_early: bool = False
+    full_ns: int | None = None
 
 
 class Ring:
@@ -49,7 +58,7 @@ class Ring:
 
     An interval ends after `kept_ns` if much has happened, or when it has half of `bytes_max`. So the ring always has
     the latest time. Only if a node receives more than `bytes_max` before the next snapshot is allowed, the time until
-    then is missing.
+    then is missing. If `expects_incident` is set, a full ring takes that snapshot at once, but not twice in a row.
     """
 
     def __init__(
@@ -59,19 +68,38 @@ class Ring:
         self._kept_ns = kept_ns
         self._bytes_max = bytes_max
         self._intervals = deque([Interval(now_ns, first)])
+        self._has_evicted = self.expects_incident = False
+        self._compressed_bytes, self._compressed_since_ns = 0, now_ns
+
+    @property
+    def is_full(self) -> bool:
+        """True while segments are dropped. Only their times matter then."""
+        return self._intervals[-1].full_ns is not None
 
     def keep(self, segment: Segment) -> None:
         """Append a segment, between two steps of the node. Raises `OSError` if a snapshot fails."""
         latest, now_ns = self._intervals[-1], segment.begun_ns
-        if segment.repeats:
+        if segment.repeats and self._may_compress(segment):
             segment = _compressed(segment)
         latest.bytes += len(segment.entries) + SEGMENT_BYTES
         if latest.bytes <= self._bytes_max:
             latest.segments.append(segment)
-        if self._is_over(latest, now_ns):
-            self._intervals.append(Interval(now_ns, self._take()))
+        elif latest.full_ns is None:
+            latest.full_ns = now_ns
+        is_over = self._is_over(latest, now_ns)
+        if is_over or (self.expects_incident and self.is_full and not latest.is_early):
+            self._intervals.append(Interval(now_ns, self._take(), is_early=not is_over))
+            self.expects_incident = False
         while len(self._intervals) > 1 and self._should_evict(now_ns):
             self._intervals.popleft()
+            self._has_evicted = True
+
+    def _may_compress(self, segment: Segment) -> bool:
+        """Count a segment towards `COMPRESSION_BYTES_MAX`. True if it is within that."""
+        if segment.begun_ns - self._compressed_since_ns >= REST_S * NS_PER_S:
+            self._compressed_bytes, self._compressed_since_ns = 0, segment.begun_ns
+        self._compressed_bytes += len(segment.entries)
+        return self._compressed_bytes <= COMPRESSION_BYTES_MAX
 
     def _is_over(self, latest: Interval, now_ns: int) -> bool:
         age_ns = now_ns - latest.begun_ns
@@ -86,6 +114,19 @@ class Ring:
     def snapshot(self) -> Snapshot:
         """Return the oldest snapshot, from which a replay starts."""
         return self._intervals[0].snapshot
+
+    def span(self, now_ns: int) -> Span:
+        """Return the time that `segments` covers. A young node lacks nothing if it has all since its start."""
+        first, full_ns = self._intervals[0], self._intervals[-1].full_ns
+        ended_ns = now_ns if full_ns is None else full_ns
+        begun_ns = max(first.begun_ns, first.segments[0].begun_ns) if first.segments else ended_ns
+        if full_ns is None and (not self._has_evicted or now_ns - first.begun_ns >= self._kept_ns):
+            return Span(begun_ns, ended_ns)
+        has = f"covers {(ended_ns - begun_ns) / NS_PER_S:.1f} s"
+        if full_ns is not None:
+            has += f" and ends {(now_ns - full_ns) / NS_PER_S:.1f} s before the save"
+        asked = f"`recorder.minutes` asks for the last {self._kept_ns / NS_PER_S:g} s"
+        return Span(begun_ns, ended_ns, f"the recording {has}, but {asked}: raise `recorder.bytes_max`")
 
     def segments(self) -> Iterable[Segment]:
         """Return all segments since that snapshot. Later changes of the ring do not affect the result."""

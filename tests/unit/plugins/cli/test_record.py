@@ -11,7 +11,7 @@ import pytest
 
 from mpreg_cli import record
 from mpreg_cli.http import Refused
-from mpreg_recorder.recording import read
+from mpreg_recorder.recording import Span, read
 
 
 @pytest.fixture
@@ -54,6 +54,16 @@ def test_the_recordings_of_a_pool_are_collected(ask, federation, tmp_path):
     for name in found["saved"]:
         file = tmp_path / "incident" / f"{name}.rec"
         assert (file.stat().st_mode & 0o777, json.loads(replay(file).stdout)["node"]) == (0o600, name)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("verb", ["save", "collect"])
+def test_a_recording_that_lacks_something_is_saved_with_a_warning(ask, monkeypatch, tmp_path, verb):
+    assert "warning" not in ask("record", verb, str(tmp_path / "whole")).stderr
+    monkeypatch.setattr("mpreg_recorder.ring.Ring.span", lambda *_: Span(0, 0, "it is \x1bshort"))
+    ended = ask("record", verb, str(tmp_path / "short"))
+    assert ended.exit_code == 0
+    assert re.search(r"warning: .*short.*: it is \\x1bshort", ended.stderr)
 
 
 def test_a_hub_gives_its_recording_to_no_hub_below(ask, tmp_path):

@@ -8,7 +8,7 @@ from real_nodes import until
 from mpreg_recorder import autosave, feature
 from mpreg_recorder.autosave import Saver
 from mpreg_recorder.event_search import EventSearch
-from mpreg_recorder.recording import read
+from mpreg_recorder.recording import Span, read
 from mpreg_recorder.replay import Replay
 from mpreg_recorder.snapshots import Snapshot
 
@@ -53,7 +53,7 @@ def save(tmp_path):
 
     def save(reason, hours, saver=None):
         saver = saver or Saver("n", tmp_path)
-        path = saver._write(f"2026-01-01T{23 - hours:02}-00-00_{reason}", Snapshot("a node"), [])
+        path = saver._write(f"2026-01-01T{23 - hours:02}-00-00_{reason}", Snapshot("a node"), [], Span(0, 0))
         os.utime(path, (path.stat().st_mtime - 3600 * hours,) * 2)
         saver._make_room()
         return path
@@ -77,6 +77,12 @@ def test_a_reason_that_comes_again_and_again_is_saved_now_and_then(save, tmp_pat
     save("ended", 1)
     again = Saver("n", tmp_path)
     assert [again.is_due(reason) for reason in ("hub-lost", "ended", "other")] == [False, True, True]
+
+
+@pytest.mark.slow
+def test_the_log_line_says_what_a_recording_lacks(tmp_path, caplog):
+    Saver("n", tmp_path)._save("ended", "it ended", Snapshot("a node"), [], Span(0, 0, "it is short"))
+    assert caplog.messages[-1].endswith("of this node; it is short")
 
 
 def test_other_files_in_the_folder_stay_and_take_no_room(save, tmp_path, monkeypatch):

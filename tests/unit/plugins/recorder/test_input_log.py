@@ -37,6 +37,17 @@ def test_small_entries_are_packed_together_and_large_ones_at_once(log, segments)
     assert (log.entries, log.actions) == ([], [])
 
 
+def test_a_paused_log_encodes_no_frame_but_gives_functions_their_ids(log, segments):
+    def callback():
+        pass
+
+    log.is_paused = True
+    _frames(log, lambda *_: [])(7, "routing", "a", [b"small"])
+    log.close((STEP, 8, [("messages/subscribe", (callback,), {})]), [])
+    log.flush()
+    assert (segments, callback.external_id > 0) == ([(7, b"", 0, False)], True)
+
+
 def test_a_burst_of_small_requests_waits_for_its_segment(log, segments):
     on_frames = _frames(log, lambda *_: [])
     for frames in ([b"x" * 1_000] * 16, [b"x" * 2_000] * 16, [b"x", b"x" * LARGE + b"x"]):

@@ -210,6 +210,32 @@ async def test_a_replay_starts_from_a_snapshot_of_the_running_node(node, monkeyp
 
 
 @pytest.mark.slow
+async def test_a_full_ring_says_so_and_goes_on_when_a_hub_is_suspect(node, monkeypatch):
+    async def head_of_exact_replay():
+        recording = read(await recorded(g))
+        replay = Replay(recording.frozen)
+        replay.run(recording.segments)
+        assert (replay.differs_ns, len(recording.segments) > 0) == (None, True)
+        assert recording.head.begun_ms <= recording.head.ended_ms <= recording.head.taken_ms
+        return recording.head
+
+    monkeypatch.setattr(ring, "REST_S", 600.0)
+    async with node("g", "global", "world", recorder={"bytes_max": 1_000_000}) as g:
+        await g.serve("echo", echo)
+        assert (await head_of_exact_replay()).warning == ""
+        recorder = unwrap(g.feature("recorder")._recorder)
+        while not recorder.log.is_paused:
+            await g.request("echo", bytes(100_000))
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(anext, g.queue("jobs").work())
+            assert "s before the save, but" in (await head_of_exact_replay()).warning
+            recorder.on_member(None, SimpleNamespace(change="suspect", member=SimpleNamespace(tier="global")))
+            await g.request("echo", 1)
+            await g.queue("jobs").put("a")
+        assert " s, but `recorder.minutes` asks for the last 300 s" in (await head_of_exact_replay()).warning
+
+
+@pytest.mark.slow
 async def test_no_value_of_a_program_ends_the_recording(node):
     deep = []
     for _ in range(1_000):
