@@ -5,8 +5,8 @@
 
 Each job of 128 bytes is put, given to a worker and acknowledged. One Python program is producer and worker, and waits
 for every answer. It is connected to the leader, if there is one. By the answer, a quorum of three has the job or its
-acknowledgement. With mpreg and RabbitMQ, it is on their disks; nats-server syncs its files every two minutes. A run ends
-when its last job is done.
+acknowledgement. With mpreg and RabbitMQ, it is on their disks; nats-server syncs its files every two minutes. A run
+ends when its last job is done.
 
 AMQP has no answer to an acknowledgement. So RabbitMQ's worker does not wait for one, and its nodes can sync an
 acknowledgement together with the next job. Its client is aio-pika, because pika's blocking connection has only one
