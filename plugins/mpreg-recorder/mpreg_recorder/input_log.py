@@ -90,6 +90,7 @@ class InputLog:
         self.entries_max = ENTRIES
         self.has_zeros = False  # the next segment ends with the zeros of a chunk
         self.now_ns = 0
+        self._result: tuple[Any, Any] = None, None  # the latest, and its logged form: most are the same options
         self._shared: dict[str, dict[Any, Any]] = {}  # by path, what the driver changes by itself
         self._shared_before: dict[str, dict[Any, Any]] = {}
         self.calls: list[tuple[Any, ...]] | None = None
@@ -194,7 +195,9 @@ class InputLog:
     def add_result(self, number: int, outcome: Any, *, is_error: bool) -> None:
         """Log the result of an external function, during a step."""
         try:
-            self.insert((RESULT, self.now_ns, number, noted(outcome), is_error))
+            if outcome is not self._result[0] or not (isinstance(outcome, Struct) and outcome.__struct_config__.frozen):
+                self._result = outcome, noted(outcome)
+            self.insert((RESULT, self.now_ns, number, self._result[1], is_error))
         except Exception as error:
             self.end(error)
 

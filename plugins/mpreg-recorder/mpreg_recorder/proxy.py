@@ -31,12 +31,15 @@ from mpreg_recorder.serialization import is_of_driver
 
 INPUTS = (
     "start", "drain", "resume", "leave", "on_closed", "on_dropped", "on_evidence", "on_unsent",
-    "on_persisted", "on_refused", "on_answer", "on_checked", "on_resolved", "on_address",
+    "on_refused", "on_answer", "on_checked", "on_resolved", "on_address",
 )  # fmt: skip
 """Methods of a node that are a whole step. The first argument is the time.
 
 The most frequent ones are not listed: they have faster wrappers of their own.
 """
+
+PLAIN_INPUTS = ("on_deadline", "on_persisted")
+"""Frequent ones whose arguments are numbers and short strings, which need no check and no copy."""
 
 READS = frozenset(("registry/split_target", "leases/lease"))
 """Frequent calls that change nothing, and so are not logged."""
@@ -145,9 +148,9 @@ class NodeProxy:
         self.requests: Any = self.requests
         self.requests.__dict__["ask"] = _request(log, core.requests.ask)
         self.on_frames, self.on_handled = _frames(log, core.on_frames), _handled(log, core.on_handled)
-        self.on_deadline = _deadline(log, core.on_deadline)
         self.step, self.finish = _step(log, core.step, self.state), _finish(log, core.finish)
         self.__dict__.update({name: _input(log, name, getattr(core, name)) for name in INPUTS})
+        self.__dict__.update({name: _plain_input(log, name, getattr(core, name)) for name in PLAIN_INPUTS})
 
     @property
     def was_refused(self) -> bool:
@@ -191,12 +194,12 @@ def _input(log: InputLog, name: str, call: Callable[..., list[Any]]) -> Callable
     return reported
 
 
-def _deadline(log: InputLog, on_deadline: Callable[[int], list[Any]]) -> Callable[[int], list[Any]]:
+def _plain_input(log: InputLog, name: str, call: Callable[..., list[Any]]) -> Callable[..., list[Any]]:
     close = log.close
 
-    def reported(now_ns: int) -> list[Any]:
-        actions = on_deadline(now_ns)
-        close(("on_deadline", now_ns, (), {}), actions)
+    def reported(now_ns: int, *given: Any) -> list[Any]:
+        actions = call(now_ns, *given)
+        close((name, now_ns, given, {}), actions)
         return actions
 
     return reported
@@ -209,15 +212,16 @@ def _frames(log: InputLog, on_frames: Callable[..., list[Any]]) -> Callable[...,
         now_ns: int, plane: str, source: Any, frames: Any, lane: str = "stream", identity: Any = None
     ) -> list[Any]:
         actions = on_frames(now_ns, plane, source, frames, lane, identity)
-        size = len(frames[0]) if len(frames) == 1 else sum(map(len, frames))
-        is_large = size > LARGE and (plane != "routing" or size > 4 * LARGE or max(map(len, frames)) > LARGE)
-        kept = [zero_chunks(frame, FRAME_HEAD_BYTES) for frame in frames] if is_large else frames
-        note(("on_frames", now_ns, plane, source, kept, lane, identity))
         note_actions(actions)
-        if is_large:
+        size = sum(map(len, frames))
+        if size > LARGE and (plane != "routing" or size > 4 * LARGE or max(map(len, frames)) > LARGE):
+            kept = [zero_chunks(frame, FRAME_HEAD_BYTES) for frame in frames]
+            note(("on_frames", now_ns, plane, source, kept, lane, identity))
             log.flush(repeats=plane == "gossip" or any(map(is_not, kept, frames)))
-        elif len(entries) >= log.entries_max:
-            log.flush()
+        else:
+            note(("on_frames", now_ns, plane, source, frames, lane, identity))
+            if len(entries) >= log.entries_max:
+                log.flush()
         return actions
 
     return reported

@@ -9,10 +9,10 @@ from msgspec import convert, msgpack
 from mpreg_core import Endpoint, Identity
 from mpreg_recorder.allowlist import NotAllowedError
 from mpreg_recorder.input_log import EXTERNAL, FROZEN, HANDLES, RESULT, SET, STEP, Segment, checksum
-from mpreg_recorder.proxy import INPUTS, is_part
+from mpreg_recorder.proxy import INPUTS, PLAIN_INPUTS, is_part
 from mpreg_recorder.serialization import ExternalStub, thaw
 
-METHODS = frozenset((*INPUTS, "on_deadline"))
+METHODS = frozenset((*INPUTS, *PLAIN_INPUTS))
 """The methods of a node that a log entry may name, beside those that `Replay` handles itself."""
 
 Observer = Callable[["Step"], object]

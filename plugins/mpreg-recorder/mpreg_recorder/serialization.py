@@ -62,7 +62,7 @@ class Freezer(pickle.Pickler):
 
     def reducer_override(self, value: Any) -> Any:
         """Return how to rebuild the value, or `NotImplemented` if `pickle` can do that itself."""
-        if isinstance(value, msgspec.Struct):  # by far the most frequent
+        if isinstance(value, (msgspec.Struct, type)):  # by far the most frequent
             return NotImplemented
         kind = type(value)
         if "external_id" in getattr(value, "__dict__", ()):

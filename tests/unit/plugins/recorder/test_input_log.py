@@ -48,6 +48,14 @@ def test_a_paused_log_encodes_no_frame_but_gives_functions_their_ids(log, segmen
     assert (segments, callback.external_id > 0) == ([(7, b"", 0, False)], True)
 
 
+def test_a_result_that_changes_in_place_is_logged_anew(log):
+    result = []
+    for number in range(2):
+        result.append(number)
+        log.add_result(1, result, is_error=False)
+    assert log.entries[0] != log.entries[1]
+
+
 def test_a_burst_of_small_requests_waits_for_its_segment(log, segments):
     on_frames = _frames(log, lambda *_: [])
     for frames in ([b"x" * 1_000] * 16, [b"x" * 2_000] * 16, [b"x", b"x" * LARGE + b"x"]):
