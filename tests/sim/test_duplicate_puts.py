@@ -6,7 +6,7 @@ import pytest
 from seeds import seeds
 
 from mpreg_client.wire.jobs import End, Given, Kept, Look, NewJob, Put, Settle, Take
-from mpreg_queues import deduplication, job_index
+from mpreg_queues import batcher, deduplication, job_index
 
 pytestmark = pytest.mark.usefixtures("replays")
 
@@ -129,6 +129,28 @@ def work_off(world, hub, numbers, **how):
         assert ask(world, hub, call) == Kept()
         (job,) = ask(world, hub, take(call.queue)).jobs
         assert ask(world, hub, done([job], call.queue)) == Kept()
+
+
+@pytest.mark.slow
+def test_hubs_that_take_turns_keep_their_own_slots(fleet, monkeypatch):
+    monkeypatch.setattr(job_index, "VACANT_MIN", job_index.SLOT_CHOICES)
+    world, places = region(fleet, engine="default"), set()
+    for number, hub in enumerate(HUBS[:2] * 10):
+        assert ask(world, hub, put(number)) == Kept()
+        (job,) = ask(world, hub, take()).jobs
+        assert ask(world, hub, done([job])) == Kept()
+        if number >= 10:
+            places.add((hub, job.id.place))
+    assert len(places) == 2
+
+
+@pytest.mark.slow
+def test_lone_jobs_fill_long_pages_only_in_a_backlog(fleet, monkeypatch):
+    monkeypatch.setattr(batcher, "LONE_PAGES", 3)
+    world = region(fleet)
+    for number in range(13):
+        assert ask(world, "r-us", put(number, size=1_024)) == Kept()
+    assert [len(it.page.jobs) for it in broker_of(world, "r-us").job_index.slots_of("mail")] == [2, 2, 8, 1]
 
 
 @pytest.fixture

@@ -20,6 +20,9 @@ BATCH_FULL = JOBS_MAX // 2
 APPEND_BYTES_MAX = 8 * 1024
 """Jobs are appended to a page with fewer bytes, so that single jobs do not need a slot each."""
 
+LONE_JOBS_MAX, LONE_BYTES_MAX, LONE_PAGES = 32, 2 * 1024, PLACES_MAX // 100
+"""Each append writes the whole page again. So a lone job joins only a page this short, while so few are in use."""
+
 BACKLOG_PAGES = PLACES_MAX // 10
 """From this many pages on, jobs with keys are appended too. That is slower, because all hubs compete for one page."""
 
@@ -92,7 +95,7 @@ class EnqueueBatcher:
         self, queue: QueueIndex, waiting: deque[tuple[Job, PendingReply]], consumers: deque[Consumer] | None
     ) -> None:
         """Propose one page with the first waiting jobs."""
-        slot = self._choose_slot(queue.name, is_ordered=any(job.key for job, _ in waiting))
+        slot = self._choose_slot(queue.name, is_ordered=any(job.key for job, _ in waiting), is_lone=len(waiting) == 1)
         if slot is None:
             while waiting:
                 job, pending = waiting.popleft()
@@ -132,19 +135,20 @@ class EnqueueBatcher:
             first += len(positions)
         return found
 
-    def _choose_slot(self, name: str, *, is_ordered: bool) -> PageSlot | None:
+    def _choose_slot(self, name: str, *, is_ordered: bool, is_lone: bool) -> PageSlot | None:
         """Return the slot of the queue's last page if that is short, else a vacant one, else None.
 
-        The order of jobs with keys is that of the pages, so only the newest page of any hub takes them.
+        Of the longest vacant slots, a hub prefers its own ones. The order of jobs with keys is that of the pages, so
+        only the newest page of any hub takes them.
         """
         index = self._job_index
-        last = index.slots.get(self._last.get(name, -1))
+        last, pages = index.slots.get(self._last.get(name, -1)), len(index.slots) - len(index.vacant)
         if is_ordered:
-            has_backlog = len(index.slots) - len(index.vacant) >= BACKLOG_PAGES
-            last = index.tail(name) if has_backlog and not self._consensus.is_putting(name) else None
+            last = index.tail(name) if pages >= BACKLOG_PAGES and not self._consensus.is_putting(name) else None
         if last is not None and last.unfinished and last.page.queue == name:
-            jobs = last.page.jobs
-            is_short = len(jobs) < JOBS_MAX and sum(map(_size, jobs)) < APPEND_BYTES_MAX
+            jobs, saves_work = last.page.jobs, is_lone and pages < LONE_PAGES
+            jobs_max, bytes_max = (LONE_JOBS_MAX, LONE_BYTES_MAX) if saves_work else (JOBS_MAX, APPEND_BYTES_MAX)
+            is_short = len(jobs) < jobs_max and sum(map(_size, jobs)) < bytes_max
             if is_short and not self._consensus.is_putting(name, last):
                 return last
         free = index.vacant_slots()
@@ -152,7 +156,7 @@ class EnqueueBatcher:
             return None
         if len(self._last) > 2 * len(self._job_index.queues):  # only queues with jobs have a last page
             self._last = {each: at for each, at in self._last.items() if each in self._job_index.queues}
-        self._last[name] = number = self._state.rng.choice(free)
+        self._last[name] = number = self._state.rng.choice([it for it in free if index.slots[it].is_own] or free)
         del self._job_index.vacant[number]
         return self._job_index.slots[number]
 

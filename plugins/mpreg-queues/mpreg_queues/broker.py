@@ -308,18 +308,25 @@ class QueueBroker:
         self._batcher.advance(self._consumers)
         for slot, position in self.job_index.to_discard() if self.job_index.ids.contested else ():
             self._changes.setdefault(slot.number, SlotChange()).discards.add(position)
+        if self._consumers or self._changes:
+            self._advance_deliveries()
+        self._compactor.advance()
+        for proposed in self.consensus.open.values():
+            self._wake(proposed.due_ns)
+
+    def _advance_deliveries(self) -> None:
+        """Give jobs to waiting workers, and propose the changes of all slots that are free for one."""
         has_missed = True
         while has_missed:  # a worker that missed its jobs is the first one to get others
             for name, waiting in self._consumers.items():
-                self._serve(self.job_index.queue(name), waiting)
+                if name in self.job_index.queues:
+                    self._serve(self.job_index.queues[name], waiting)
             has_missed = False
             for number in list(self._changes):
                 if number not in self._backoff_until and not self.consensus.is_busy:
                     has_missed |= self._propose_deliveries(self.job_index.slot(number), self._changes.pop(number))
         for name in [name for name, waiting in self._consumers.items() if not waiting]:
             del self._consumers[name]
-        self._compactor.advance()
-        self._wake(min((proposed.due_ns for proposed in self.consensus.open.values()), default=NEVER_NS))
 
     def on_decided(self, event: Decided) -> None:
         """Apply a decision of any hub. Raises `ValueError` or `MsgspecError` if it is malformed."""
@@ -330,6 +337,7 @@ class QueueBroker:
                 self._turnover_before_waking()
                 page = page_decoder.decode(event.value)
                 self.job_index.learn_page(slot, event.index, page, visible_ns, self._state.wall_ms)
+                slot.is_own = event.proposer == self._state.id
                 if event.is_ordered:
                     self.job_index.release(slot, page.number, slot.unconfirmed)
             else:

@@ -13,6 +13,7 @@ class PageSlot:
         "deliveries_index",
         "deliveries_page",
         "invisible",
+        "is_own",
         "learned_ns",
         "number",
         "page",
@@ -28,6 +29,8 @@ class PageSlot:
         """The latest page learned. Page number 0 means that the slot was never used."""
         self.page_index = 0
         """Consensus index of that page, 0 for none; it never decreases."""
+        self.is_own = False
+        """True if this hub proposed that page. `quorum` then decides its next one with one round trip and one sync."""
         self.learned_ns: list[int] = []
         """When this hub learned of each job of the page, or when its delay ends, by position."""
         self.deliveries: dict[int, DeliveryState] = {}
