@@ -11,7 +11,7 @@ from math import ceil, inf
 import anyio
 from anyio.abc import TaskGroup
 
-from mpreg_core import Endpoint
+from mpreg_core import PLANES, Endpoint
 from mpreg_core.sockets import DropDetector
 from mpreg_transport_tcp.connection import Connection
 
@@ -21,6 +21,9 @@ SWEEP_S = 5.0
 
 IDLE_BATCH_MIN = 64
 """Idle connections of one look. More are spread over `SWEEP_S`, because each takes a system call."""
+
+HOST_TESTS_MAX = len(PLANES)
+"""The oldest connections to a host that are tested when it connects. It may run many nodes; one silence tests all."""
 
 INBOUND_PATIENCE_S = 1.5
 """An inbound connection cannot be probed. A new one from its host is weaker evidence, so the verdict takes longer."""
@@ -51,11 +54,13 @@ class Watchdog:
         """Begin the tests that are due."""
         if not self._idle and now - self._idle_at >= SWEEP_S:
             self._start_idle_sweep(now)
-        hosts, self._hosts = self._hosts, set()
-        for connection in self._connections if hosts else ():
-            if connection.remote.host in hosts:
+        tests_left = dict.fromkeys(self._hosts, HOST_TESTS_MAX)
+        self._hosts.clear()
+        for connection in self._connections if tests_left else ():
+            if connection.remote.host in tests_left:
                 connection.host_connected_at = now
-                if connection.to is not None:
+                if connection.to is not None and tests_left[connection.remote.host]:
+                    tests_left[connection.remote.host] -= 1
                     self._begin(connection)
         idle = [self._idle.popleft() for _ in range(min(self._idle_batch, len(self._idle)))]
         for connection in self.in_use | dict.fromkeys(idle):

@@ -1,8 +1,10 @@
 """A look visits the connections that have written, and a share of the idle ones."""
 
 from collections import Counter
+from unittest.mock import Mock
 
-from mpreg_transport_tcp.watchdog import IDLE_BATCH_MIN, LOOK_S, SWEEP_S, Watchdog
+from mpreg_core import Endpoint
+from mpreg_transport_tcp.watchdog import HOST_TESTS_MAX, IDLE_BATCH_MIN, LOOK_S, SWEEP_S, Watchdog
 
 LOOKS = round(SWEEP_S / LOOK_S)
 
@@ -53,3 +55,11 @@ def test_a_closed_connection_is_forgotten():
     closed.is_in_use, watchdog.in_use[closed] = True, None
     watchdog.look(0.0)
     assert (visits, watchdog.in_use) == ([], {})
+
+
+def test_a_host_of_many_nodes_that_connects_has_only_its_oldest_connections_tested():
+    connections = [Mock(remote=Endpoint("host", port), has_missed=lambda: False) for port in range(1, 30)]
+    watchdog = Watchdog(connections, tasks := Mock())
+    watchdog.on_accepted("host")
+    watchdog.look(0.0)
+    assert [call.args[1] for call in tasks.start_soon.call_args_list] == connections[:HOST_TESTS_MAX]
