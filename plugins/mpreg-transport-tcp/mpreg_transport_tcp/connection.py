@@ -109,7 +109,7 @@ class Connection:
     def tune(self, options: TcpOptions) -> None:
         """Take other options of sockets."""
         with suppress(OSError):  # it broke, which its reader will notice
-            tune(self._socket, options)
+            tune(self._socket, options, self.plane if self.to is None else None)
 
     async def write(self, frames: Sequence[bytes]) -> None:
         """Write frames, waiting while the peer is slow. Raises `TransportError` if the connection broke.

@@ -20,6 +20,8 @@ from mpreg_transport_tcp.options import TcpOptions
 BACKLOG = 1024
 DATAGRAM_BUFFER_BYTES = 1024 * 1024  # asked for; the kernel gives at most its own bound (net.core.rmem_max)
 BIND_TRIES_MAX = 16  # to find a port that is free for streams and datagrams alike
+KEEPALIVE_S_MAX = 120
+
 CONNECTIONS_MAX = 6144  # in each direction; three quarters of them must hold more than `CLIENTS_MAX`
 
 # Linux: errors of earlier datagrams queue at the socket (ip(7), IP_RECVERR); the socket module has no names for these.
@@ -127,12 +129,18 @@ def bound_socket(family: int, kind: int, address: SockAddr) -> socket.socket:
     return made
 
 
-def tune(connected: socket.socket, options: TcpOptions) -> None:
-    """Set a connection's options. Raises `OSError` when it is broken already."""
+def tune(connected: socket.socket, options: TcpOptions, accepted_on: Plane | None = None) -> None:
+    """Set a connection's options. Raises `OSError` when it is broken already.
+
+    The dialer's keepalives and their acks keep a firewall open, so the accepting end sends few. The routing plane is
+    the exception: a hub must notice that a client's session is lost.
+    """
     connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, options.tcp_nodelay)
     connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, options.tcp_keepalive)
     if options.tcp_keepalive:
-        keep_alive(connected, min(max(1, int(options.connection_timeout / 3)), 120), options.connection_timeout)
+        is_watched = accepted_on in (None, "routing")
+        every_s = min(max(1, int(options.connection_timeout / 3)), KEEPALIVE_S_MAX)
+        keep_alive(connected, every_s if is_watched else KEEPALIVE_S_MAX, options.connection_timeout)
     bound_retransmission(connected, options.connection_timeout)
 
 

@@ -249,7 +249,7 @@ class TcpTransport:
         inbound, timeout_s = to is None, self._options.connection_timeout
         idle_s = IDLE_INBOUND_S if inbound else IDLE_OUTBOUND_S
         watch = ConnectionTimeouts(anyio.current_time(), timeout_s=timeout_s, idle_s=idle_s, inbound=inbound)
-        tune(connected, self._options)
+        tune(connected, self._options, plane if inbound else None)
         connection = Connection(connected, plane, remote, to, watch, reports, identity, self._watchdog.in_use)
         self._connections[connection] = None
         self._by_remote[plane, remote] = connection
