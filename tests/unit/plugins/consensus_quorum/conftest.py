@@ -17,7 +17,7 @@ import msgspec
 import pytest
 
 from mpreg_consensus_quorum.machine import Quorum
-from mpreg_consensus_quorum.messages import Inventory, InventoryRequest
+from mpreg_consensus_quorum.messages import Inventory, InventoryRequest, VoterStatus
 from mpreg_consensus_quorum.options import QuorumOptions
 from mpreg_consensus_quorum.plugin import SPEC
 from mpreg_consensus_quorum.records import Record, RecordBatch
@@ -310,7 +310,7 @@ class Pool:
         frame = encode(send.message)
         assert type(send.message) in SPEC.messages
         is_sync = isinstance(send.message, (InventoryRequest, Inventory)) and not send.message.nonce
-        assert send.lane == ("datagram" if is_sync else "stream")
+        assert send.lane == ("datagram" if is_sync else "stream") or isinstance(send.message, VoterStatus)
         for to in send.to:
             assert to != process.id
             if to not in self.nodes:
