@@ -91,6 +91,8 @@ def test_a_pool_of_30_forms_without_a_connection_between_each_pair(fleet, seed):
     assert {len(engine(core).voters()) for core in cores} == {15}
     assert len(costs.connections) <= 7 * 30, "all pairs are 870"
     assert costs.messages["VoterStatus"] <= 40 * 30
+    fed.world.run(60)
+    assert len(costs.connections) <= 7 * 30, "an idle pool opens no more, because each costs keepalives"
 
 
 @pytest.mark.slow

@@ -5,6 +5,8 @@ So only the first `WITNESSES` members query everybody. They confirm the founder'
 them. A pool of n then forms with O(n) connections. If the witnesses do not help, each member queries all others.
 """
 
+from collections.abc import Sequence
+
 from mpreg_consensus_quorum.config_reports import ConfigReports
 from mpreg_consensus_quorum.desired_voters import DesiredVoters
 from mpreg_consensus_quorum.messages import NO_CONFIG_ID, VoterStatus
@@ -47,7 +49,7 @@ class Bootstrap:
         state = self._state
         if not self._has_hurried and state.voter_set.config_id == NO_CONFIG_ID:
             self._has_hurried = True
-            state.out.send(self.to_query(now_ns), VoterStatus(NO_CONFIG_ID, state.boot, asks=True))
+            self.send_status(self.to_query(now_ns), VoterStatus(NO_CONFIG_ID, state.boot, asks=True))
 
     def is_due(self, now_ns: int) -> bool:
         """True if this node should bootstrap now. Otherwise query the present members again if needed."""
@@ -62,7 +64,7 @@ class Bootstrap:
         if self._is_first and present[:1] == [state.me] and is_enough and state.voter_set.config_id == NO_CONFIG_ID:
             return True
         state.timers.set(("bootstrap", ""), now_ns + QUERY_INTERVAL_NS)
-        state.out.send(self.to_query(now_ns), VoterStatus(state.voter_set.config_id, state.boot, asks=True))
+        self.send_status(self.to_query(now_ns), VoterStatus(state.voter_set.config_id, state.boot, asks=True))
         return False
 
     def to_query(self, now_ns: int) -> list[NodeId]:
@@ -70,6 +72,20 @@ class Bootstrap:
         present = self._desired.present()
         is_early = self._begun_ns is None or now_ns - self._begun_ns < QUERY_ALL_NS // 2
         return present[:WITNESSES] if is_early and not self.is_witness else present
+
+    def send_status(self, to: Sequence[NodeId], status: VoterStatus) -> None:
+        """Send a query or its response: by stream between voters and with a witness, and else by datagram.
+
+        A lost query is repeated. A connection for each would join all pairs of members, and each costs keepalives.
+        """
+        state, witnesses = self._state, self._desired.present()[:WITNESSES]
+        if status.leaves or state.me in witnesses:
+            return state.out.send(to, status)
+        connected = {state.me, *witnesses, *(state.voter_set.ids if state.is_voter else ())}
+        state.out.send([node for node in to if node in connected], status)
+        for node in to:
+            if node not in connected:
+                state.out.send_to(node, status, "datagram")
 
     @property
     def is_witness(self) -> bool:

@@ -463,4 +463,8 @@ class Reconfiguration:
     def _send_status(self, to: NodeId, *, asks: bool = False, forgot: bool = False, votes: bool = False) -> None:
         state = self._state
         leaves = state.me not in self._desired.ids
-        state.out.send_to(to, VoterStatus(state.voter_set.config_id, state.boot, asks, forgot, votes, leaves))
+        status = VoterStatus(state.voter_set.config_id, state.boot, asks, forgot, votes, leaves)
+        if to == state.me:
+            state.out.to_self(status)
+        else:
+            self.bootstrap.send_status((to,), status)
