@@ -69,7 +69,8 @@ class Security:
     async def run(self) -> None:
         """Keep the record in force and the certificate valid, until cancelled. Without a record, it only waits."""
         while self._replica.record == EMPTY and self._node.plan.issuer is None:
-            await self._until_woken()
+            await self._woken.wait()
+            self._woken = anyio.Event()
         self._node.add_check("credentials", self._check)
         while True:
             try:
@@ -91,13 +92,11 @@ class Security:
                     await self._replica.merge(SecurityRecord(issuer=issuer))
                 await self._replica.settle()
                 self._anti_entropy.review(tasks)
-                await anyio.sleep(BATCH_S)
+                earliest = anyio.current_time() + BATCH_S
                 with anyio.move_on_after(REVIEW_S):
-                    await self._until_woken()
-
-    async def _until_woken(self) -> None:
-        await self._woken.wait()
-        self._woken = anyio.Event()
+                    await self._woken.wait()
+                await anyio.sleep_until(earliest)
+                self._woken = anyio.Event()
 
     async def _watch_members(self) -> None:
         async with self._node.events(MemberChanged) as events:
