@@ -117,8 +117,8 @@ def which(name: str, remedy: str) -> str:
 
 
 def loopback_bytes() -> int:
-    """Sent over loopback so far, by everybody."""
-    for line in Path("/proc/net/dev").read_text().splitlines():
+    """Sent over loopback so far, by everybody in this thread's network namespace."""
+    for line in Path("/proc/thread-self/net/dev").read_text().splitlines():
         name, _, fields = line.partition(":")
         if name.strip() == "lo":
             return int(fields.split()[8])

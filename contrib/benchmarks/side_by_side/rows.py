@@ -4,12 +4,16 @@ import asyncio
 import signal
 import statistics
 import time
+from functools import partial
 
 from side_by_side.pool import Pool, loopback_bytes
 from side_by_side.troubles import drops, pauses, split, stress
 from side_by_side.work import DETECT_S, SETTLE_S, Figures, Row, Work, form
 
 IDLE_S = 20.0
+SETTLED_S = 330.0
+"""By then, mpreg has closed the connections that only the pool's formation needed."""
+
 EVENTS = 20
 BURST = 200
 BURST_S = 60.0
@@ -71,17 +75,17 @@ async def burst(pool: Pool, count: int) -> Figures:
     return {"all have all": last - begun}
 
 
-async def idle(pool: Pool, count: int) -> Figures:
+async def idle(pool: Pool, count: int, after_s: float = 15.0, idle_s: float = IDLE_S) -> Figures:
     """What a pool at rest sends and computes, for each node."""
     await form(pool, count)
-    await asyncio.sleep(15)
+    await asyncio.sleep(after_s)
     size, cpu = loopback_bytes(), sum(process.cpu_s() for process in pool.processes.values())
     failures = pool.board.count["failed"]
-    await asyncio.sleep(IDLE_S)
+    await asyncio.sleep(idle_s)
     spent = sum(process.cpu_s() for process in pool.processes.values()) - cpu
     return {
-        "bytes/node/s": (loopback_bytes() - size) / IDLE_S / count,
-        "CPU s/node/min": spent * 60 / IDLE_S / count,
+        "bytes/node/s": (loopback_bytes() - size) / idle_s / count,
+        "CPU s/node/min": spent * 60 / idle_s / count,
         "false failures": float(pool.board.count["failed"] - failures),
     }
 
@@ -94,6 +98,7 @@ ROWS = {
     "event": Row("one broadcast to the last member", broadcasts, "s", 0.1),
     "burst": Row("200 broadcasts at once: all have all", burst, "s", 0.1),
     "idle": Row("at rest", idle, "", 0.35, most={"CPU s/node/min": 0.2, **NO_FAILURES}),
+    "settled": Row("at rest, after 330 s", partial(idle, after_s=SETTLED_S, idle_s=80.0), "", 1.0, most=NO_FAILURES),
     "split": Row("halves cut off for 75 s", split, "s", 0.2, goals={"all back": 0.15}),
     "drops": Row("a fifth of all datagrams lost, 60 s", drops, "", 1.0, most=NO_FAILURES),
     "stress": Row("four busy loops at nice -20, 60 s", stress, "", 1.0, most=NO_FAILURES),
