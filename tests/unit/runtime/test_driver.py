@@ -116,7 +116,7 @@ async def test_only_an_earlier_deadline_takes_a_callback_and_a_stopped_node_is_n
     assert "stopped" not in asked
 
 
-@pytest.mark.parametrize(("peers", "writes"), [(2, 10), (100, 2)])
+@pytest.mark.parametrize(("peers", "writes"), [(2, 5), (100, 2)])
 async def test_frames_that_fan_out_share_their_writes_and_others_leave_in_bursts(peers, writes):
     core, transport, written = Core(), Quiet(), []
     to, frames = tuple(Endpoint("peer", port) for port in range(peers)), [b"%d" % it for it in range(160)]

@@ -66,7 +66,7 @@ AnswerBy: TypeAlias = Callable[[Endpoint, Plane, bytes], None]
 logger = logging.getLogger("mpreg.node")
 
 LAG_EVERY_S, FROZEN_S = 1.0, 3.0
-BURST = 16
+BURST = 32
 """Frames of one batch that are handled before their output is written.
 
 So the nodes and clients along a route work in a pipeline, not one after the other.
