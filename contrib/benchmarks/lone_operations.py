@@ -29,6 +29,8 @@ from three_nodes.mpreg import Mpreg
 
 ROWS = ("request", "write")
 SECONDS, SYNCS = 2.0, 200
+TICK_S = 0.004
+"""After a tick of the kernel's clock, a write changes the time of its file. Some file systems sync that too."""
 
 
 def waits_in_a_sync() -> float:
@@ -38,9 +40,10 @@ def waits_in_a_sync() -> float:
         os.fsync(file)
         before = resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw
         for offset in range(SYNCS):
+            time.sleep(TICK_S)
             os.pwrite(file.fileno(), b"x", offset)
             os.fdatasync(file)
-        return (resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw - before) / SYNCS
+        return (resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw - before) / SYNCS - 1  # without the sleep
 
 
 def totals_of(hub: Hub) -> dict[str, float]:
