@@ -81,6 +81,9 @@ def receive(connected: socket.socket, size: int) -> bytes:
             break
         chunks.append(chunk)
         unread -= len(chunk) + RECORD_OVERHEAD_BYTES
+    if not chunk:  # the peer has ended TLS, and may keep TCP open until it gets a reply: keep the socket readable
+        with suppress(OSError):
+            socket.socket.shutdown(connected, socket.SHUT_RD)
     return b"".join(chunks)
 
 

@@ -70,3 +70,13 @@ def test_a_part_of_a_record_does_not_hold_back_those_before_it(pair):
     assert receive(reader, SIZE) == b"abc"
     with pytest.raises(WOULD_BLOCK):
         receive(reader, SIZE)
+
+
+def test_an_end_of_tls_that_is_read_with_the_last_data_wakes_the_reader_again(pair):
+    writer, reader = pair
+    writer.send(b"abc")
+    with pytest.raises(ssl.SSLWantReadError):
+        writer.unwrap()
+    assert receive(reader, SIZE) == b"abc"
+    assert select.select([reader], [], [], 0)[0]
+    assert (receive(reader, SIZE), reader.send(b"reply")) == (b"", 5)
