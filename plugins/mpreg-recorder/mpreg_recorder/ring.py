@@ -13,10 +13,13 @@ from mpreg_recorder.snapshots import Snapshot
 
 REST_S = 30.0
 SHARE = 128
-"""The next snapshot waits at least `REST_S`, and this many times the CPU time of the last one.
+"""On average, snapshots are `REST_S` apart, and this many times the CPU time of the last one.
 
 The fork and its child delay requests. So they do that for less than 1 % of the time, at any rate of inputs.
 """
+
+BURST, BURST_SPEEDUP = 2, 15
+"""After a quiet time, so many snapshots may come this many times sooner: a token bucket."""
 
 LITTLE = 8
 """No new snapshot is taken before the log has 1/`LITTLE` of the size limit: it would cost more than it frees.
@@ -68,6 +71,7 @@ class Ring:
         self._kept_ns = kept_ns
         self._bytes_max = bytes_max
         self._intervals = deque([Interval(now_ns, first)])
+        self._refilled_ns = now_ns  # when the token bucket is full again
         self._has_evicted = self.expects_incident = False
         self._compressed_bytes, self._compressed_since_ns = 0, now_ns
 
@@ -87,6 +91,8 @@ class Ring:
         elif latest.full_ns is None:
             latest.full_ns = now_ns
         is_over = self._is_over(latest, now_ns)
+        if is_over:
+            self._refilled_ns = max(self._refilled_ns, now_ns) + _rest_ns(latest.snapshot)
         if is_over or (self.expects_incident and self.is_full and not latest.is_early):
             self._intervals.append(Interval(now_ns, self._take(), is_early=not is_over))
             self.expects_incident = False
@@ -104,7 +110,10 @@ class Ring:
     def _is_over(self, latest: Interval, now_ns: int) -> bool:
         age_ns = now_ns - latest.begun_ns
         is_due = latest.bytes >= self._bytes_max // (LITTLE if age_ns >= self._kept_ns else 2)
-        return latest.snapshot.poll() and is_due and age_ns >= max(REST_S, SHARE * latest.snapshot.took_s) * NS_PER_S
+        if not (latest.snapshot.poll() and is_due):
+            return False
+        rest_ns = _rest_ns(latest.snapshot)
+        return age_ns >= rest_ns // BURST_SPEEDUP and now_ns >= self._refilled_ns - (BURST - 1) * rest_ns
 
     def _should_evict(self, now_ns: int) -> bool:
         """True if the oldest interval is no longer needed, or does not fit."""
@@ -131,6 +140,10 @@ class Ring:
     def segments(self) -> Iterable[Segment]:
         """Return all segments since that snapshot. Later changes of the ring do not affect the result."""
         return map(_readable, [segment for interval in self._intervals for segment in interval.segments])
+
+
+def _rest_ns(last: Snapshot) -> int:
+    return round(max(REST_S, SHARE * last.took_s) * NS_PER_S)
 
 
 def _compressed(segment: Segment) -> Segment:

@@ -81,7 +81,7 @@ def test_a_node_at_rest_goes_on_with_its_old_snapshot():
     assert len(list(ring.segments())) == 1_000
 
 
-@pytest.mark.parametrize(("expects_incident", "count"), [(False, 3), (True, 7)])
+@pytest.mark.parametrize(("expects_incident", "count"), [(False, 5), (True, 9)])
 @pytest.mark.parametrize("size", [ROOM // 3, ROOM])
 def test_the_number_of_snapshots_does_not_grow_with_the_rate(size, expects_incident, count):
     taken, load = [], bytes(size)
@@ -90,6 +90,13 @@ def test_the_number_of_snapshots_does_not_grow_with_the_rate(size, expects_incid
         ring.expects_incident = expects_incident
         ring.keep(Segment(half * NS_PER_S // 2, load, 0))
     assert len(taken) == count
+
+
+def test_a_burst_of_more_than_the_room_leaves_no_gap():
+    ring, load = Ring(Copy([0], 0), lambda: Copy([0], 0), 0, KEPT_S * NS_PER_S, ROOM), bytes(ROOM // 4)
+    for second in (*range(1, 8), *range(200, 204)):
+        ring.keep(Segment(second * NS_PER_S, load, 0))
+        assert not ring.is_full
 
 
 def test_compression_has_a_bound_in_each_period(monkeypatch):
