@@ -154,6 +154,8 @@ class Reader:
         elif not state.voter_set.ready or not state.is_voter:
             state.drop("not_voting")
         else:
+            if message.nonce:  # a read waits for the commits of the writes in flight
+                self._proposer.series.end()
             boot = state.ledger.boot
             since = message.since if message.boot == boot else 0
             entries, upto, more = state.ledger.inventory(since)

@@ -1,4 +1,4 @@
-"""A series: proposals of this node that follow each other closely, while no other member proposes.
+"""A series: proposals of this node that follow each other closely, while no other member proposes or reads.
 
 In a series, the proposer saves messages in two ways. To Paxos, both are only late or lost messages.
 

@@ -61,6 +61,13 @@ def test_a_read_elsewhere_does_not_wait_for_a_held_commit(pool, at):
     assert at in pool.committed_at(name)
 
 
+@pytest.mark.parametrize("at", ["n1", "n2"])
+def test_a_read_elsewhere_waits_no_longer_than_the_write_in_flight(pool, at):
+    name, read = pool.propose("n0"), pool.read(at)
+    assert pool.run(0.002, until=lambda: pool.committed_at(name))
+    assert pool.run(HOP_S, until=lambda: pool.read_done(read))
+
+
 def test_a_long_series_survives_a_short_pause(pool):
     cost_of(pool, 10, rest_s=0.005)
     assert cost_of(pool, 1)[1] == [1, 1, 0]
