@@ -131,3 +131,31 @@ def test_a_pool_with_a_member_of_an_older_release_has_no_series(pool):
     pool.step(pool.nodes["n0"], lambda machine: machine.on_members(pool.now_ns, [older]))
     write(pool)
     assert cost_of(pool, 10) == (60, [10, 10, 10])
+
+
+@pytest.mark.parametrize("status", ["failed", "left"])
+def test_a_voter_fetches_the_commits_that_a_lost_proposer_sent_only_to_others(pool, status):
+    pool.cut = {("n0", "n2")}
+    name = write(pool)
+    pool.run(0.01)
+    pool.crash("n0")
+    lost = structs.replace(member("n0"), status=status)
+    pool.step(pool.nodes["n2"], lambda machine: machine.on_members(pool.now_ns, [lost]))
+    assert pool.run(0.01, until=lambda: "n2" in pool.committed_at(name))
+
+
+def test_a_write_with_a_short_timeout_goes_to_all_voters(pool):
+    pool.crash("n1")
+    name = pool.propose("n0", timeout=seconds(HEDGE_NS))
+    assert pool.run(0.002, until=lambda: pool.committed_at(name))
+
+
+def test_all_voters_vote_if_round_trips_are_long(make_pool):
+    pool = make_pool(3, delay=(0.03, 0.03))
+    for _ in range(SERIES_MIN + 4):
+        write(pool, 1)
+    senders, deliver = [], pool.deliver
+    pool.deliver = lambda source, to, frame: (senders.append(source), deliver(source, to, frame))
+    for _ in range(4):
+        write(pool, 0.07)
+    assert senders.count("n2") >= 3
