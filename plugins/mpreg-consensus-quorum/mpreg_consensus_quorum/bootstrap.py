@@ -77,9 +77,11 @@ class Bootstrap:
         """Send a query or its response: by stream between voters and with a witness, and else by datagram.
 
         A lost query is repeated. A connection for each would join all pairs of members, and each costs keepalives.
+        A pool in which all can vote uses only streams, so that blocked UDP delays no promotion.
         """
-        state, witnesses = self._state, self._desired.present()[:WITNESSES]
-        if status.leaves or state.me in witnesses:
+        state, present = self._state, self._desired.present()
+        witnesses = present[:WITNESSES]
+        if status.leaves or state.me in witnesses or len(present) <= state.voters_max:
             return state.out.send(to, status)
         connected = {state.me, *witnesses, *(state.voter_set.ids if state.is_voter else ())}
         state.out.send([node for node in to if node in connected], status)

@@ -187,3 +187,11 @@ def test_a_voter_that_forgets_is_caught(make_pool: Any, forgotten: tuple[type, .
         return not isinstance(record, forgotten)
 
     assert any(haggled(make_pool, seed, keeps=keeps).checker.complaints for seed in range(100))
+
+
+def test_a_small_pool_promotes_its_new_members_without_datagrams(make_pool):
+    pool = make_pool(9, voters=7)
+    send = pool.send
+    pool.send = lambda process, effect: effect.lane == "stream" and send(process, effect)
+    pool.set_voters(pool.nodes, 2)
+    assert pool.run(3, until=lambda: all(len(node.machine.voters()) == 9 for node in pool.nodes.values()))
