@@ -135,6 +135,7 @@ def test_a_pool_with_a_member_of_an_older_release_has_no_series(pool):
 
 @pytest.mark.parametrize("status", ["failed", "left"])
 def test_a_voter_fetches_the_commits_that_a_lost_proposer_sent_only_to_others(pool, status):
+    cost_of(pool, 10)  # n2 then has no open vote to recover
     pool.cut = {("n0", "n2")}
     name = write(pool)
     pool.run(0.01)
