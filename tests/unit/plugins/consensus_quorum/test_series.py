@@ -160,3 +160,13 @@ def test_all_voters_vote_if_round_trips_are_long(make_pool):
     for _ in range(4):
         write(pool, 0.07)
     assert senders.count("n2") >= 3
+
+
+def test_a_learner_gets_the_commits_of_a_series(make_pool):
+    pool = make_pool(4, voters=3, delay=(HOP_S, HOP_S))
+    pool.run(0.01)
+    pool.nodes["n0"].machine._state.learners = ("n3",)
+    cost_of(pool, SERIES_MIN + 4)
+    name = write(pool)
+    assert pool.committed_at(name) == ["n0"]
+    assert pool.run(seconds(HOLD_NS) + HOP_S, until=lambda: "n3" in pool.committed_at(name))

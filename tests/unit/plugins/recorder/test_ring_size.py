@@ -81,7 +81,7 @@ def test_a_node_at_rest_goes_on_with_its_old_snapshot():
     assert len(list(ring.segments())) == 1_000
 
 
-@pytest.mark.parametrize(("expects_incident", "count"), [(False, 5), (True, 9)])
+@pytest.mark.parametrize(("expects_incident", "count"), [(False, 5), (True, 11)])
 @pytest.mark.parametrize("size", [ROOM // 3, ROOM])
 def test_the_number_of_snapshots_does_not_grow_with_the_rate(size, expects_incident, count):
     taken, load = [], bytes(size)
