@@ -257,7 +257,7 @@ async def test_the_node_learns_what_the_transport_reports_and_traffic_is_counted
         driver.on_frames("gossip", PEER, many)
         bursts = [frames for *_, frames, _, _ in driver.core.heard[len(reports) :]]
         assert [frame for frames in bursts for frame in frames] == many
-        assert max(map(len, bursts)) == 16  # what these cause is written before the next are looked at
+        assert max(map(len, bursts)) == 32  # what these cause is written before the next are looked at
         counted = {(name, labels[0][1]): value for (name, labels), value in driver.traffic.counters()}
         assert counted["mpreg_frames_in_total", "gossip"] == 41
         assert counted["mpreg_bytes_in_total", "gossip"] == 3 + 2 * 40
