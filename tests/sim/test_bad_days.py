@@ -44,12 +44,12 @@ class Writes:
 
     `misdated` are the keys that a node wrote while it did not know the time. `dated` is the time that the node gave to
     each value: its own, or that of the value before if that is later. `restamped` has the key and the value of each
-    write that is over a day ahead of the time, or that a node took to be so.
+    write that is over a day ahead of the time, or that a node took to be so. `corrections` are their new versions.
     """
 
     def __init__(self, day):
         self.day, self.values, self.made, self.dated = day, count(1), {}, {}
-        self.misdated, self.restamped = set(), set()
+        self.misdated, self.restamped, self.corrections = set(), set(), set()
 
     async def run(self, name):
         day, rng = self.day, Random(f"{self.day.world.seed}/{name}/writes")
@@ -79,9 +79,16 @@ class Writes:
 
         def noted(store, full, version):
             self.restamped.add((full.key, version.state.read() if version.state.alive() else None))
-            return replace(store, full, version)
+            change = replace(store, full, version)
+            if (entry := store.entry(full)) is not None:
+                self.corrections.add(entry.version)
+            return change
 
         return mock.patch.object(StateStore, "replace", noted)
+
+    def are_corrections(self, one, other):
+        """True for two replicas' corrections. To a watch that never saw the wrong stamp, they are two writes."""
+        return bool(one and other) and len({one.version, other.version} & self.corrections) == 2
 
     def may_precede(self, key, one, other):
         """Writes are ordered by the true time, or by their stamps if a clock was wrong. A restamp may mix the two."""
@@ -126,7 +133,8 @@ class Watcher:
                 indexes = [entry.index for entry in shown if entry is not None]
                 assert all(one < other for one, other in pairwise(indexes)), what
             else:
-                assert all(one != other for one, other in pairwise(values)), what
+                for (one, other), entries in zip(pairwise(values), pairwise(shown), strict=True):
+                    assert one != other or writes.are_corrections(*entries), what
                 for run in writes.ordered_runs(key, values):
                     assert len(set(run)) == len(run), what
                     assert all(writes.may_precede(key, *pair) for pair in pairwise(run)), what
