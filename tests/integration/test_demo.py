@@ -1,10 +1,13 @@
 """`mpreg demo` as a process: its tour holds, it ends when told, and wrong use is told in words."""
 
 import os
+import re
 import signal
 import socket
 import subprocess
 import sys
+from itertools import takewhile
+from pathlib import Path
 
 import etcd_servers
 import nats_servers
@@ -24,8 +27,41 @@ def test_every_step_of_the_tour_holds():
     assert done.returncode == 0, done.stdout + done.stderr
     summary = done.stdout.rpartition("\n\n")[2]
     assert [line[2:11].strip() for line in summary.splitlines() if line.startswith("✓ ")] == STEPS
-    assert " reports: " not in summary, "the steps are the last thing that one reads"
+    assert len(done.stdout.splitlines()) <= 2 * len(STEPS) + 4, "it prints little beside the steps"
     print(summary)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(240)
+def test_the_load_spills_and_the_printed_commands_change_that():
+    script = "from mpreg.demo import load; load.PEAK_S = 6.0; from mpreg_cli.program.main import run; run()"
+    env = os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    command = [sys.executable, "-c", script, "demo", "--api-port", "0", "--duration", "200"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=env) as process:
+
+        def sees(pattern):
+            return any(re.search(pattern, line) for line in process.stdout)
+
+        def typed(line):
+            return subprocess.run(export + line, shell=True, env=env, capture_output=True, text=True, check=False)
+
+        try:
+            assert sees("a load runs in us-east, eu-west, ap-south")
+            advice = takewhile(lambda line: not line.startswith("Read next"), process.stdout)
+            export, stop, start, swap, swap_back = (it for it in advice if it.startswith(("  export", "  mpreg")))
+            assert "expected one of the regions us-east, eu-west" in typed("mpreg request demo.stop moon").stderr
+            for line, outcome in (
+                (stop, r"eu-west: it is stopped, and spills [^;]*$"),
+                (swap, r"it serves [1-9].*spills nothing; \d+/s fail"),
+                (swap_back, r"it serves [1-9].*spills \d+/s to [^;]*$"),
+                (start, r"eu-west: it serves [1-9]"),
+            ):
+                assert typed(line).returncode == 0, line
+                assert sees(outcome), outcome
+        finally:
+            process.terminate()
+            process.stdout.read()
+    assert process.returncode == 0
 
 
 @pytest.mark.slow

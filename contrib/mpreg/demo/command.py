@@ -1,4 +1,4 @@
-"""`mpreg demo`: a whole federation with real sockets in this process, shown live, with a tour."""
+"""`mpreg demo`: a whole federation with real sockets in this process, shown live, with a tour and a load."""
 
 import socket
 from typing import TYPE_CHECKING, Annotated
@@ -12,12 +12,17 @@ if TYPE_CHECKING:
     from mpreg.demo.tour import Step
 
 API_PORT = 8080
+SHAPE, GROWN = "1x2x2", "1x3x2"
 
 
 def command(
     shape: Annotated[
-        str, typer.Option(metavar="AxBxC", help="Global hubs x regions x local hubs per region.")
-    ] = "1x2x2",
+        str | None,
+        typer.Option(
+            metavar="AxBxC",
+            help=f"Global hubs x regions x local hubs per region. Default: {SHAPE}, and a third region after the tour.",
+        ),
+    ] = None,
     duration: Annotated[
         float | None,
         typer.Option(metavar="S", min=0, max=86_400, help="Exit after this time, but not before the tour ends."),
@@ -31,7 +36,7 @@ def command(
     plugins: Annotated[list[str] | None, typer.Option(metavar="SPEC", help="Like `mpreg run --plugins`.")] = None,
     no_browser: Annotated[bool, typer.Option("--no-browser", help="No effect: the demo opens no browser.")] = False,
 ) -> None:
-    """Run a federation on this machine, and play a tour of its features. Exit code 1: a step failed.
+    """Run a federation on this machine: a tour, then a load that spills between regions. Exit code 1: a step failed.
 
     Example: mpreg demo --shape 1x3x2 --duration 60
     """
@@ -39,11 +44,11 @@ def command(
     from mpreg_core import ConfigError, InvalidInputError, MpregError, PluginError
 
     try:
-        wanted = shape_of(shape)
+        first, grown = (shape_of(SHAPE), shape_of(GROWN)) if shape is None else (shape_of(shape), None)
     except InvalidInputError as error:
         fail(str(error), USAGE)
     try:
-        failed = _show(wanted, tuple(plugins or ()), _port(api_port), duration)
+        failed = _show(first, grown, tuple(plugins or ()), _port(api_port), duration)
     except (ConfigError, PluginError) as error:
         fail(str(error), REFUSED)
     except MpregError as error:
@@ -53,16 +58,19 @@ def command(
     raise SystemExit(DONE)
 
 
-def _show(shape: "Shape", specs: tuple[str, ...], api_port: int, duration_s: float | None) -> "Step | None":
+def _show(
+    shape: "Shape", grown: "Shape | None", specs: tuple[str, ...], api_port: int, duration_s: float | None
+) -> "Step | None":
     import anyio
     from rich.console import Console
 
+    from mpreg.demo import home
     from mpreg.demo.show import Wanted, show
     from mpreg_cli.program.run import has_uvloop
     from mpreg_core.errors import first_of
     from mpreg_node.plugins.discovery import load_plugins
 
-    wanted = Wanted(shape, load_plugins(), specs, api_port, duration_s)
+    wanted = Wanted(shape, load_plugins(extra=[("home", home)]), specs, api_port, duration_s, grown)
     console = Console(highlight=False, markup=False, emoji=False)
     try:
         return anyio.run(show, wanted, console, backend_options={"use_uvloop": has_uvloop()})

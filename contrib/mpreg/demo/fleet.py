@@ -1,7 +1,6 @@
 """The demo's nodes: each runs in a task of its own, can be killed as if its process died, and started again."""
 
 import logging
-from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -17,11 +16,8 @@ from mpreg_core import (
     PLANES,
     Cluster,
     Endpoint,
-    MemberChanged,
     MpregError,
     NodeId,
-    Occurrence,
-    ParentChanged,
     Plane,
     StrategyFailed,
 )
@@ -31,7 +27,6 @@ from mpreg_node.config.load import read_config
 from mpreg_node.plugins.registry import Plugins
 
 HOST = "127.0.0.1"
-EVENTS_KEPT = 50
 LEAVE_S = 1.0
 WEBSITE = "dashboard"
 """The service as which the first hub's HTTP port is registered, so that DNS and the gateway have an answer."""
@@ -61,8 +56,8 @@ class Fleet:
     ) -> None:
         self.shape = shape
         self.seats = {place.id: Seat(place) for place in shape.places}
-        self.events: deque[str] = deque(maxlen=EVENTS_KEPT)
-        self.on_event: Callable[[str], None] = lambda line: None
+        self.stopped: set[str] = set()  # regions
+        self.on_problem: Callable[[str], None] = lambda line: None
         self.served: Mapping[str, Endpoint] = {}
         self._broken: set[str] = set()  # strategy errors that were already reported
         self._key = new_key()  # as every federation should have one
@@ -94,15 +89,35 @@ class Fleet:
     async def start_all(self) -> None:
         """Start tier after tier, the first global hub before the others. Raises what `Node` does."""
         await self.start(FIRST)
-        for tier in ("global", "regional", "local", "cluster"):
-            async with anyio.create_task_group() as starting:
-                for place in self.shape.of(tier):
-                    if place.id != FIRST:
-                        starting.start_soon(self.start, place.id)
+        await self._start_missing(self.shape.places)
         if "http" in self.served and (self.dig or self.curl):
             with suppress(MpregError):  # without the plugin `applications`, a hub takes no endpoints
                 website = Cluster(id=f"{WEBSITE}-1", services=[WEBSITE], endpoints=[f"http://{self.served['http']}/"])
                 await self[FIRST].register(website)
+
+    async def grow(self, shape: Shape) -> None:
+        """Start the further nodes of a shape that contains the present one."""
+        self.seats = {place.id: Seat(place) for place in shape.places} | self.seats
+        self.shape = shape
+        await self._start_missing(shape.places)
+
+    async def start_region(self, region: str) -> None:
+        """Start the nodes of a region that do not run."""
+        await self._start_missing(self.shape.inside(region))
+
+    async def kill_region(self, region: str) -> None:
+        """Kill the nodes of a region at once, except a global hub."""
+        self.stopped.add(region)
+        async with anyio.create_task_group() as killing:
+            for place in self.shape.inside(region):
+                killing.start_soon(self.kill, place.id)
+
+    async def _start_missing(self, places: Sequence[Place]) -> None:
+        for tier in ("global", "regional", "local", "cluster"):
+            async with anyio.create_task_group() as starting:
+                for place in places:
+                    if place.tier == tier and self.seats[place.id].node is None:
+                        starting.start_soon(self.start, place.id)
 
     async def start(self, node: NodeId) -> None:
         """Start the node of a place; it answers on its ports when this returns."""
@@ -126,25 +141,21 @@ class Fleet:
         for seat in self.seats.values():
             seat.scope.cancel()
 
-    def is_whole(self) -> bool:
-        """True if every node runs, is ready, and every pool's members agree who is alive in it."""
-        pools: dict[str, list[set[NodeId]]] = {}
-        for seat in self.seats.values():
-            if seat.node is None or not seat.node.ready():
-                return False
-            mine: dict[str, set[NodeId]] = {}
-            for view in seat.node.members():
-                mine.setdefault(view.pool, set())
+    def unsettled(self) -> list[str]:
+        """Return the nodes that are not ready, or else the pools whose members disagree on who is alive."""
+        if late := [name for name, seat in self.seats.items() if seat.node is None or not seat.node.ready()]:
+            return late
+        pools: dict[str, dict[NodeId, set[NodeId]]] = {}
+        for place, node in self.running:
+            for view in node.members():
+                alive = pools.setdefault(view.pool, {}).setdefault(place.id, set())
                 if view.member.status == "alive":
-                    mine[view.pool].add(view.member.id)
-            for pool, alive in mine.items():
-                pools.setdefault(pool, []).append(alive)
-        # A pool is whole when each of its members lists exactly those that hold it: none extra, none missing.
-        return all(len(views[0]) == len(views) and all(view == views[0] for view in views) for views in pools.values())
+                    alive.add(view.member.id)
+        return [f"pool {pool}" for pool, views in pools.items() if any(it != views.keys() for it in views.values())]
 
-    def pools(self) -> int:
-        """The number of pools."""
-        return len({pool.id for _, node in self.running for pool in node.status().pools})
+    def region_of(self, path: Sequence[NodeId]) -> str:
+        """Return the region of the last of our nodes on a request's path."""
+        return next(self.seats[node].place.region for node in reversed(path) if node in self.seats)
 
     async def _run(self, seat: Seat, *, task_status: TaskStatus[None]) -> None:
         place = seat.place
@@ -170,13 +181,10 @@ class Fleet:
     async def _listen(self, place: Place, node: RunningNode) -> None:
         async with node.events() as events:
             async for occurrence in events:
-                line = told(place, occurrence)
-                if isinstance(occurrence.event, StrategyFailed):  # at one node after another: the first one will do
-                    line *= occurrence.event.error not in self._broken
-                    self._broken.add(occurrence.event.error)
-                if line:
-                    self.events.append(line)
-                    self.on_event(line)
+                event = occurrence.event
+                if isinstance(event, StrategyFailed) and event.error not in self._broken:
+                    self._broken.add(event.error)
+                    self.on_problem(f"{event.family} strategy {event.strategy} failed at {place.id}: {event.error}")
 
     def _config(self, seat: Seat) -> Any:
         place = seat.place
@@ -210,35 +218,3 @@ class Fleet:
         if problems:
             raise ConfigProblems(problems)
         return config
-
-
-def told(place: Place, occurrence: Occurrence) -> str:
-    """Describe an event for the display, once, at the hub of the pool. Empty for an event that is not shown."""
-    event = occurrence.event
-    if isinstance(event, ParentChanged):
-        if event.parent is None:
-            return f"{place.id} lost its hub {event.previous}"
-        return f"{place.id} is attached to {event.parent}"
-    if isinstance(event, StrategyFailed):
-        return f"{event.family} strategy {event.strategy} failed at {place.id}: {event.error}"
-    if isinstance(event, MemberChanged) and occurrence.pool in _led_by(place) and event.member.id != place.id:
-        by = f" ({event.cause}{' by ' + event.by if event.by else ''})" if event.change in ("suspect", "failed") else ""
-        return f"{place.id} reports: {event.member.id} {_CHANGES.get(event.change, '')}{by}" * (
-            event.change in _CHANGES
-        )
-    return ""
-
-
-_CHANGES = {
-    "joined": "joined",
-    "suspect": "is suspected",
-    "failed": "has failed",
-    "left": "left",
-    "recovered": "is back",
-    "refuted": "refuted the suspicion",
-}
-
-
-def _led_by(place: Place) -> Sequence[str]:
-    led = {"global": "global", "regional": f"regional:{place.region}", "local": f"local:{place.id}"}
-    return (led[place.tier],) if place.tier in led else ()

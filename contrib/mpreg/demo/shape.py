@@ -1,4 +1,4 @@
-"""The shape of the demo's federation: expands `AxBxC` to hubs and cluster nodes."""
+"""The shape of the demo's federation: expands `AxBxC` to hubs and leaves."""
 
 import re
 from collections.abc import Sequence
@@ -38,7 +38,7 @@ class Place:
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """The numbers of global hubs, regional hubs and, below each of those, local hubs with one cluster node each."""
+    """The numbers of global hubs, regional hubs and, below each of those, local hubs with one leaf each."""
 
     hubs: int
     regions: int
@@ -48,6 +48,10 @@ class Shape:
     def of(self, tier: Tier, region: str | None = None) -> list[Place]:
         """The places of a tier, of a region or of all."""
         return [place for place in self.places if place.tier == tier and region in (None, place.region)]
+
+    def inside(self, region: str) -> list[Place]:
+        """The regional hub of a region, and the places below it."""
+        return [place for place in self.places if place.region == region and place.tier != "global"]
 
     @property
     def region_names(self) -> list[str]:
@@ -67,7 +71,7 @@ def shape_of(text: str) -> Shape:
     if regions > len(REGIONS) or nodes > NODES_MAX:
         raise InvalidInputError(
             f"expected at most {len(REGIONS)} regions and {NODES_MAX} nodes in all, got {regions} and {nodes}: "
-            "a local hub counts twice, for the cluster node below it",
+            "a local hub counts twice, for the leaf below it",
             where="--shape",
         )
     return Shape(hubs, regions, local, tuple(_places(hubs, regions, local)))

@@ -1,108 +1,138 @@
-"""Running the demo: start the fleet, play the tour, show both, until the time is over or somebody ends it."""
+"""Runs the demo: starts the fleet, plays the tour, and keeps the load until the time is over or somebody ends it."""
 
 import math
-from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
+from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from time import perf_counter
 
 import anyio
-from rich.console import Console
+from rich.console import Console, RenderableType
 from rich.live import Live
 
 from mpreg.demo.fleet import Fleet
+from mpreg.demo.load import PEAK_S, Load, serve_in
+from mpreg.demo.load_view import INTRODUCTION, LoadView
+from mpreg.demo.outages import Outages
 from mpreg.demo.shape import Shape
 from mpreg.demo.tour import Step, Tour
-from mpreg.demo.view import View, steps_table
+from mpreg.demo.view import TourView, steps_table
 from mpreg_client import until_stopped
 from mpreg_node.plugins.registry import Plugins
 
-FRAMES_PER_S = 4
+FRAMES_PER_S = 2
 
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """Settings of a run. It lasts `duration_s` seconds, and at least for the tour; with None, until it is stopped."""
+    """Settings of a run. It lasts `duration_s` seconds, and at least for the tour; with None, until it is stopped.
+
+    `grown` is the shape under load, if that is larger than the tour's.
+    """
 
     shape: Shape
     plugins: Plugins
     specs: tuple[str, ...] = ()
     api_port: int = 0
     duration_s: float | None = None
+    grown: Shape | None = None
+
+
+class Screen:
+    """Shows a live picture on a terminal, and plain lines elsewhere."""
+
+    def __init__(self, console: Console, picture: RenderableType, begun_s: float) -> None:
+        self.picture = picture
+        self._console, self._begun_s = console, begun_s
+
+    async def draw(self) -> None:
+        """Redraw until cancelled. This runs in the event loop, because the picture reads the nodes."""
+        if self._console.is_interactive:
+            with Live(console=self._console, auto_refresh=False, transient=True) as live:
+                while True:
+                    live.update(self.picture, refresh=True)
+                    await anyio.sleep(1 / FRAMES_PER_S)
+
+    def say(self, line: str) -> None:
+        """Print a line that stays, above the picture."""
+        self._console.print(f"{perf_counter() - self._begun_s:6.2f} s  {line}", soft_wrap=True)
+
+    def narrate(self, line: str) -> None:
+        """Print what the picture shows, if there is no terminal to draw it on."""
+        if not self._console.is_interactive:
+            self.say(line)
+
+    def keep(self, part: RenderableType) -> None:
+        """Leave a part of the picture on the terminal, above the next one."""
+        if self._console.is_interactive:
+            self._console.print(part, "")
 
 
 async def show(wanted: Wanted, console: Console) -> Step | None:
     """Run the demo, and return the step that failed, if any. Raises the errors of starting a `Node`."""
     begun_s = perf_counter()
+    end_s = math.inf if wanted.duration_s is None else begun_s + wanted.duration_s
     with TemporaryDirectory(prefix="mpreg-demo-") as data:
-        async with anyio.create_task_group() as tasks:
-            fleet = Fleet(wanted.shape, wanted.plugins, wanted.specs, Path(data), wanted.api_port, tasks)
+        async with anyio.create_task_group() as nodes:
+            fleet = Fleet(wanted.shape, wanted.plugins, wanted.specs, Path(data), wanted.api_port, nodes)
             tour = Tour(fleet, begun_s)
-            hint = "Ctrl-C to stop" if wanted.duration_s is None else f"ends after {wanted.duration_s:g} s"
-            with Screen(View(fleet, tour, hint), console) as say:
-                fleet.on_event = lambda line: say(f"{_at(begun_s)}    {line}")
-                with anyio.CancelScope() as wanted_on:
-                    tasks.start_soon(_until_signal, wanted_on)
-                    await fleet.start_all()
-                    await _play(tour, fleet, wanted, begun_s, say)
-            fleet.on_event = lambda line: None  # do not report the departures at shutdown
+            screen = Screen(console, TourView(fleet, tour), begun_s)
+            fleet.on_problem = screen.say
+            async with anyio.create_task_group() as showing:
+                nodes.start_soon(_until_signal, showing.cancel_scope)
+                showing.start_soon(screen.draw)
+                await fleet.start_all()
+                await _play_tour(tour, fleet, screen, end_s)
+                if tour.failed is None and perf_counter() < end_s:
+                    with anyio.move_on_after(end_s - perf_counter()):
+                        await _keep_load(tour, fleet, screen, wanted)
+                showing.cancel_scope.cancel()
             _summary(tour, console)
             with anyio.CancelScope(shield=True):
                 await fleet.stop_all()
-            tasks.cancel_scope.cancel()
+            nodes.cancel_scope.cancel()
     return tour.failed
 
 
-async def _play(tour: Tour, fleet: Fleet, wanted: Wanted, begun_s: float, say: Callable[[str], None]) -> None:
+async def _play_tour(tour: Tour, fleet: Fleet, screen: Screen, end_s: float) -> None:
     def on_change(step: Step) -> None:
         if step.state != "runs":
-            say(f"{_at(begun_s)}  {step.name}: {step.seen}")
+            screen.narrate(f"{step.name}: {step.seen}")
 
-    say(f"{_at(begun_s)}  {len(fleet.running)} nodes running; API http://{fleet.served.get('http')}")
+    screen.narrate(f"{len(fleet.running)} nodes running; API http://{fleet.served.get('http')}")
     for command in filter(None, (fleet.dig, fleet.curl)):
-        say(f"{_at(begun_s)}  try: {command}")
-    end_s = math.inf if wanted.duration_s is None else begun_s + wanted.duration_s
+        screen.say(f"try: {command}")
     await tour.play(on_change, end_s)
-    if tour.failed is not None:
-        return
-    if wanted.duration_s is not None:
-        await anyio.sleep(max(0.0, end_s - perf_counter()))
-        return
-    say(f"{_at(begun_s)}  the tour is over; the federation keeps running until Ctrl-C")
-    await anyio.sleep_forever()
 
 
-def _at(begun_s: float) -> str:
-    return f"{perf_counter() - begun_s:6.2f} s"
+async def prepare_load(fleet: Fleet, shape: Shape) -> Load:
+    """Grow the fleet to a shape, start the services, and return the load for them."""
+    await fleet.grow(shape)
+    for region in shape.region_names:
+        await serve_in(fleet, region)
+    await Outages(fleet).serve()
+    return Load(fleet)
+
+
+async def _keep_load(tour: Tour, fleet: Fleet, screen: Screen, wanted: Wanted) -> None:
+    load = await prepare_load(fleet, wanted.grown or wanted.shape)
+    hint = "Ctrl-C to stop" if wanted.duration_s is None else f"ends after {wanted.duration_s:g} s"
+    screen.picture = view = LoadView(fleet, load, hint)
+    screen.keep(steps_table(tour.steps, fold=True))
+    screen.narrate(f"the tour is over; a load runs in {', '.join(fleet.shape.region_names)}")
+    dashboard = [f"The dashboard is at http://{fleet.served['http']}"] if "http" in fleet.served else []
+    screen.narrate("\n".join([INTRODUCTION, "", *dashboard, *map(str, view.advice), ""]))
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(load.run)
+        for due_s in count(anyio.current_time() + PEAK_S / 4, PEAK_S / 2):  # twice in each peak
+            await anyio.sleep_until(due_s)
+            screen.narrate(view.news())
 
 
 async def _until_signal(scope: anyio.CancelScope) -> None:
     await until_stopped()
     scope.cancel()
-
-
-class Screen:
-    """Show a live display on a terminal, and plain lines elsewhere."""
-
-    def __init__(self, view: View, console: Console) -> None:
-        self._console = console
-        live = Live(view, console=console, refresh_per_second=FRAMES_PER_S, transient=True)
-        self._context: AbstractContextManager[object] = live if console.is_terminal else nullcontext()
-
-    def __enter__(self) -> Callable[[str], None]:
-        self._context.__enter__()
-        return self._ignore if self._console.is_terminal else self._print
-
-    def __exit__(self, *error: object) -> None:
-        self._context.__exit__(None, None, None)
-
-    def _ignore(self, line: str) -> None:
-        """The picture shows it already."""
-
-    def _print(self, line: str) -> None:
-        self._console.print(line, soft_wrap=True)
 
 
 def _summary(tour: Tour, console: Console) -> None:

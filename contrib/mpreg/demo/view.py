@@ -1,4 +1,4 @@
-"""The demo's display: the tree of nodes, the steps of the tour, the last events. It fits 80 columns and 24 lines."""
+"""The display of the tour: the tree of nodes and the steps. It fits 80 columns and 24 lines."""
 
 from collections.abc import Sequence
 
@@ -12,7 +12,6 @@ from mpreg.demo.shape import Place
 from mpreg.demo.tour import Step, Tour
 from mpreg_core import NodeId
 
-EVENTS_SHOWN = 4
 REGIONS_IN_FULL = 3
 _MARKS = {
     "waits": ("·", "dim"),
@@ -24,26 +23,18 @@ _MARKS = {
 _DOTS = {"alive": ("●", "green"), "suspect": ("●", "yellow"), "down": ("✗", "bold red"), "joining": ("○", "yellow")}
 
 
-class View:
-    """The picture of a fleet and its tour; `api` is the address of the HTTP API, `hint` says how to end."""
+class TourView:
+    """The picture of a fleet and its tour."""
 
-    def __init__(self, fleet: Fleet, tour: Tour, hint: str) -> None:
-        self._fleet, self._tour, self._hint = fleet, tour, hint
+    def __init__(self, fleet: Fleet, tour: Tour) -> None:
+        self._fleet, self._tour = fleet, tour
 
     def __rich__(self) -> RenderableType:
         """The whole picture as it is now."""
-        return Group(self._title(), self._tree(), Text(), steps_table(self._tour.steps, fold=False), *self._events())
-
-    def _title(self) -> Text:
-        api = self._fleet.served.get("http")
-        title = Text("mpreg demo", style="bold")
-        title.append(f"   {len(self._fleet.running)} nodes in one process, real sockets", style="default not bold")
-        if api is not None:
-            title.append(f"  http://{api}", style="cyan not bold")
-        return title
+        return Group(title(self._fleet), self._tree(), Text(), steps_table(self._tour.steps, fold=False))
 
     def _tree(self) -> Tree:
-        """Global hubs, below them regions, below them local hubs each with its cluster nodes in its line."""
+        """Global hubs, below them regions, below them local hubs each with its leaves in its line."""
         shape, homes = self._fleet.shape, self._homes()
         hubs = shape.of("global")
         root = Tree(self._line(hubs), guide_style="dim", hide_root=False)
@@ -59,7 +50,7 @@ class View:
         return root
 
     def _homes(self) -> dict[NodeId, list[Place]]:
-        """The cluster nodes by the hub that they are attached to now, or were made for."""
+        """The leaves by the hub that they are attached to now, or were made for."""
         homes: dict[NodeId, list[Place]] = {}
         for place in self._fleet.shape.of("cluster"):
             node = self._fleet.seats[place.id].node
@@ -81,15 +72,13 @@ class View:
             return "down"
         return "alive" if node.ready() else "joining"
 
-    def _events(self) -> list[Text]:
-        kept = list(self._fleet.events)[-EVENTS_SHOWN:]
-        lines = [Text(f"  {line}", style="dim", no_wrap=True, overflow="ellipsis") for line in kept]
-        lines += [Text()] * (EVENTS_SHOWN - len(lines))
-        hint = Text(self._hint, style="dim", no_wrap=True, overflow="ellipsis")
-        if self._fleet.dig:
-            hint.append(f"   try: {self._fleet.dig}", style="cyan not dim")
-        curl = f"try: {self._fleet.curl}" if self._fleet.curl else ""
-        return [Text(), *lines, hint, Text(curl, style="cyan", no_wrap=True, overflow="ellipsis")]
+
+def title(fleet: Fleet) -> Text:
+    """The first line of the display."""
+    line = Text.assemble(("mpreg demo", "bold"), f"   {len(fleet.running)} nodes on this machine")
+    if (api := fleet.served.get("http")) is not None:
+        line.append("   dashboard: ").append(f"http://{api}", "underline")
+    return line
 
 
 def steps_table(steps: Sequence[Step], *, fold: bool) -> Table:
