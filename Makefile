@@ -9,7 +9,7 @@ STAMP := .venv/installed.stamp
 PROJECTS := pyproject.toml mpreg_core/pyproject.toml $(wildcard plugins/*/pyproject.toml)
 
 .DEFAULT_GOAL := help
-.PHONY: help install demo test test-all lint type docs bench build clean
+.PHONY: help install demo test test-all lint type docs bench benchmarks pictures build clean
 
 help: ## Show this list
 	@sed -n 's/^\([a-z -]*\):.*## /\1\t/p' Makefile | expand -t 22
@@ -35,6 +35,12 @@ build: install ## Build the wheels of all distributions into dist, and try them
 
 lint type docs bench: install ## Run the tox environment of that name; ARGS go to its command
 	$(TOX) -e $@ $(if $(ARGS),-- $(ARGS))
+
+benchmarks: install ## Measure beside the peers, and write the tables of the docs; ARGS=--help lists what it needs
+	.venv/bin/python contrib/benchmarks/publish.py $(ARGS)
+
+pictures: install ## Take the pictures of the docs from a running demo; needs Chromium
+	.venv/bin/python contrib/tools/pictures.py
 
 clean: ## Remove what was built or installed
 	rm -rf .venv .tox dist docs/_build .mypy_cache .pytest_cache .ruff_cache

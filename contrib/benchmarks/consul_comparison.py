@@ -30,6 +30,10 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
+sys.path.insert(0, str(Path(__file__).parent))
+
+from three_nodes.comparison import Table
+
 HTTP_PORT, DNS_PORT = 18_500, 18_600
 HOSTS = {"consul": "127.64.2.1", "mpreg": "127.64.2.2"}
 CONSUL = f"""
@@ -173,7 +177,7 @@ def main() -> None:
         sys.exit(f"install {' and '.join(missing)}")
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, 65_536), hard))
-    rows: dict[str, dict[str, list[float]]] = {}
+    table = Table()
     with TemporaryDirectory() as directory, ExitStack() as stack:
         queries = Path(directory) / "queries"
         queries.write_text(
@@ -187,12 +191,8 @@ def main() -> None:
                     cuts = statistics.quantiles(wake_up_ms(server, wanted.watchers, wanted.changes), n=100)
                 figures = {"DNS answers a second": rate, "wake-up p50, ms": cuts[49], "wake-up p99, ms": cuts[98]}
                 for row, figure in figures.items():
-                    rows.setdefault(row, {}).setdefault(name, []).append(figure)
-    print("| work | Consul | mpreg | mpreg / Consul |\n|---|---|---|---|")
-    for row, sides in rows.items():
-        cells = [f"{statistics.median(it):,.0f} ({min(it):,.0f} to {max(it):,.0f})" for it in sides.values()]
-        ratio = statistics.median(sides["mpreg"]) / statistics.median(sides["consul"])
-        print(f"| {row} | {' | '.join(cells)} | {ratio:.2f} |")
+                    table.add(row, name, figure, is_peer=name == "consul")
+    table.print()
 
 
 if __name__ == "__main__":

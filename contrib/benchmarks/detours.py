@@ -5,6 +5,8 @@
 Each site has a regional and a local hub. Each frame is late by a random time up to the jitter. After `SETTLE_S`, every
 pair of regions is probed each `EVERY_S` for `WATCH_S`. A change is a next hop of a regional hub that changes in this
 time. A flap is a change back to a next hop that it had before.
+
+The repository `vitorenesduarte/fantoch` has mean pings between 19 AWS and 20 GCP regions. They are not part of mpreg.
 """
 
 import argparse

@@ -16,7 +16,6 @@ import json
 import os
 import re
 import shutil
-import statistics
 import subprocess
 import sys
 import time
@@ -26,6 +25,10 @@ from http.client import HTTPConnection
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
+
+sys.path.insert(0, str(Path(__file__).parent))
+
+from three_nodes.comparison import Table
 
 HOST = "127.65.2.1"
 APPLICATION, TRAEFIK, GATEWAY, RELAYING, HUB_API, HUB_MEMBERSHIP = range(18_700, 18_706)
@@ -137,6 +140,7 @@ def main() -> None:
     if missing := [name for name in ("wrk", "nginx", "traefik", "taskset") if not shutil.which(name)] or not others:
         parser.error(f"expected two processors, and wrk, nginx, traefik and taskset on PATH; missing: {missing}")
     os.sched_setaffinity(0, others)
+    table = Table()
     with TemporaryDirectory() as name, ExitStack() as stack:
         directory = Path(name)
         with (directory / "large").open("wb") as large:
@@ -154,7 +158,6 @@ def main() -> None:
         wait_for(HUB_API, "POST", "/api/registry/clusters", instance)
 
         sides = {"Traefik": TRAEFIK, "mpreg": GATEWAY}
-        rates: dict[str, list[float]] = {side: [] for side in sides}
         for port in sides.values():
             wait_for(port)
         downloads = {"Traefik": download(TRAEFIK, [traefik]), "mpreg": download(GATEWAY, [hub])}
@@ -164,17 +167,14 @@ def main() -> None:
         with running(mpreg(directory, about, RELAYING, {}, federation=federation, hubs=hubs), set(others)) as edge:
             wait_for(RELAYING)
             downloads["mpreg, through a hub"] = download(RELAYING, [hub, edge])
-            rates["mpreg, through a hub"] = [requests_per_second(RELAYING, args.seconds)]
-
-        for _ in range(args.runs):
-            for side, port in sides.items():
-                rates[side].append(requests_per_second(port, args.seconds))
-
-    print("| proxy | requests a second: median (range) | 1 GiB: more memory, MB | 1 GiB: MB/s |\n|---|---|---|---|")
+            for _ in range(args.runs):
+                for side, port in (sides | {"mpreg, through a hub": RELAYING}).items():
+                    rate = requests_per_second(port, args.seconds)
+                    table.add("requests a second", side, rate, is_peer=port == TRAEFIK)
     for side, (growth, speed) in downloads.items():
-        rate = f"{statistics.median(rates[side]):,.0f} ({min(rates[side]):,.0f} to {max(rates[side]):,.0f})"
-        print(f"| {side} | {rate} | {growth:.1f} | {speed:,.0f} |")
-    print(f"\nmpreg / Traefik: {statistics.median(rates['mpreg']) / statistics.median(rates['Traefik']):.2f}")
+        table.add("1 GiB: more memory, MB", side, growth, is_peer=side == "Traefik")
+        table.add("1 GiB: MB/s", side, speed, is_peer=side == "Traefik")
+    table.print()
 
 
 if __name__ == "__main__":

@@ -20,12 +20,12 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from pathlib import Path
-from statistics import median
 from typing import Any, NamedTuple
 
 sys.path.insert(0, str(Path(__file__).parent))
 
 from routing_comparison import nodes, process, until_answered
+from three_nodes.comparison import Table
 from three_nodes.trio import Unavailable, free_ports, program
 
 from mpreg_client import Client, MpregError, Request, sync
@@ -38,8 +38,6 @@ PICTURE = Path(__file__).parents[2] / "docs" / "overload.svg"
 
 Send = Callable[[bytes], Awaitable[bytes]]
 """Sends a request. Its payload is its deadline on the machine's monotonic clock, and the reply is that of `Work`."""
-
-Found = dict[tuple[str, str], list[float]]
 
 
 class Call(NamedTuple):
@@ -252,10 +250,11 @@ async def measure(name: str) -> dict[str, float]:
     return figures
 
 
-def drawn(found: Found) -> str:
+def drawn(table: Table) -> str:
     """Return the plot of goodput against offered load."""
-    names = list(dict.fromkeys(name for _, name in found))
-    series = [[(load, median(found[f"goodput at {load} times, %", name])) for load in LOADS] for name in names]
+    goodputs = {load: table.medians(f"goodput at {load} times, %") for load in LOADS}
+    names = list(goodputs[LOADS[0]])
+    series = [[(load, goodputs[load][name]) for load in LOADS] for name in names]
     plot = lines(series, "\N{MULTIPLICATION SIGN} capacity", "% goodput", by_decades=True)
     legend = "".join(
         f'<text x="500" y="{70 + 16 * row}" style="fill:{COLOURS[row]}">{name}</text>' for row, name in enumerate(names)
@@ -268,23 +267,22 @@ def main() -> None:
     """Print the medians."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--runs", type=int, default=1)
-    parser.add_argument("--only", default="", help="only the systems whose name has this text")
+    parser.add_argument("--only", nargs="+", default=[""], help="only the systems whose name has one of these texts")
     parser.add_argument("--plot", action="store_true", help=f"write docs/{PICTURE.name}")
     parser.add_argument("--role", nargs=2, help=argparse.SUPPRESS)
     arguments = parser.parse_args()
     if arguments.role:
         asyncio.run(serve(*arguments.role))
-    found: Found = {}
-    for name in [name for name in SYSTEMS if arguments.only in name] * arguments.runs:
+    table = Table()
+    for name in [name for name in SYSTEMS if any(it in name for it in arguments.only)] * arguments.runs:
         try:
             for figure, value in asyncio.run(measure(name)).items():
-                found.setdefault((figure, name), []).append(value)
+                table.add(figure, name, value, is_peer=not name.startswith("mpreg"))
         except (ImportError, Unavailable) as error:
             print(f"without {name}: {error}", file=sys.stderr)
-    for (figure, name), values in sorted(found.items()):
-        print(f"{figure:42} {name:14} {median(values):6.1f}")
+    table.print()
     if arguments.plot:
-        PICTURE.write_text(drawn(found), encoding="utf-8")
+        PICTURE.write_text(drawn(table), encoding="utf-8")
 
 
 if __name__ == "__main__":

@@ -2,22 +2,24 @@
 
 Pools of 10 to 300 members, the median of some seeds: what a member sends at rest, how soon one item is everywhere with
 and without loss, and when the last member knows of a silent death, beside the bound that the docs of `swim` state.
-Prints a table and draws docs/pool-growth.svg.
 """
 
-from dataclasses import dataclass
+import sys
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from statistics import median
 
+sys.path.insert(0, str(Path(__file__).parent))
+
+from published.recording import record
+
 from mpreg_core import NS_PER_MS, NS_PER_S
 from mpreg_testkit import Fleet, installed_parts
-from mpreg_testkit.sim.plots import lines
 
-SIZES = {10: 9, 30: 7, 100: 5, 300: 2}
+SIZES = dict.fromkeys((10, 30, 100, 300), 3)
 """Members of the pool, and seeds."""
 
 REST_S, ITEMS, LOSS = 30.0, 10, 0.05
-PICTURE = Path(__file__).resolve().parents[2] / "docs" / "pool-growth.svg"
 
 
 @dataclass(frozen=True)
@@ -32,7 +34,7 @@ class Found:
 
 
 class Pool:
-    """A local hub with its cluster nodes, settled."""
+    """A local hub with its leaves, settled."""
 
     def __init__(self, size: int, seed: int) -> None:
         self.fleet = Fleet.of_shape(installed_parts(), 1, 1, 1, size - 1, seed=seed)
@@ -89,36 +91,17 @@ def measure(size: int, seed: int) -> Found:
     return Found(size_s, frames_s, pool.spread_ms(0.0), pool.spread_ms(LOSS), pool.detected_s())
 
 
-def drawn(found: dict[int, Found]) -> str:
-    """Three curves below each other, in one picture."""
-    plots = {
-        "bytes a member and second, at rest": (lambda each: (each.bytes_s,), "B/s"),
-        f"one item from its write to its last copy; broken: with {LOSS:.0%} loss": (
-            lambda each: (each.spread_ms, each.spread_lossy_ms),
-            "ms",
-        ),
-        "a silent death, until the last member knows": (lambda each: (each.detected_s,), "s"),
-    }
-    inner = ""
-    for place, (title, (values, unit)) in enumerate(plots.items()):
-        series = list(zip(*([(size, value) for value in values(each)] for size, each in found.items()), strict=True))
-        plot = lines(series, "members", unit, by_decades=True).replace("<svg ", f'<svg y="{place * 220}" height="200" ')
-        inner += f'{plot}<text x="320" y="{place * 220 + 26}" text-anchor="middle">{title}</text>'
-    style = "text{font:12px sans-serif;fill:#666}.axis{stroke:#999}"
-    return f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 640 660"><style>{style}</style>{inner}</svg>\n'
-
-
 def main() -> None:
-    """Print and draw."""
+    """Print a table."""
     print(f"members  bytes/s  frames/s     spread  with {LOSS:.0%} loss  silent death known")
-    found: dict[int, Found] = {}
     for size, seeds in SIZES.items():
         pools = [measure(size, seed) for seed in range(1, seeds + 1)]
         row = Found(*(median(getattr(each, name) for each in pools) for name in Found.__dataclass_fields__))
         spread = f"{row.spread_ms:>8.1f} ms {row.spread_lossy_ms:>10.1f} ms"
         print(f"{size:>7} {row.bytes_s:>8.1f} {row.frames_s:>9.2f} {spread} {row.detected_s:>17.1f} s", flush=True)
-        found[size] = row
-    PICTURE.write_text(drawn(found))
+        for pool in pools:
+            for figure, value in asdict(pool).items():
+                record(figure, str(size), value)
 
 
 if __name__ == "__main__":

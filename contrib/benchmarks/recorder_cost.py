@@ -10,7 +10,7 @@ Other programs of the machine make each single time worthless. So two nodes take
 recorder and one without it, and the median of many pairs counts. One process may be luckier with its memory than
 another one. So each pair of nodes is started `STARTS` times.
 
-A child process writes a snapshot now and then, which a median does not show. docs/BENCHMARKS.md says what it takes.
+A child process writes a snapshot now and then, which a median does not show.
 """
 
 import argparse

@@ -235,9 +235,7 @@ async def one_hub(security: str, names: list[str], options: argparse.Namespace) 
         await table.measure(makes, rows, options.runs)
         if "p99" in names and (rates := table.medians(f"{highest}: a second")):
             rate = min(rates.values()) / 2
-            await table.measure(
-                makes, {f"{rate:,.0f} offered": partial(open_loop, rate, options.seconds)}, options.runs
-            )
+            await table.measure(makes, {"half the rate": partial(open_loop, rate, options.seconds)}, options.runs)
         table.print()
 
 

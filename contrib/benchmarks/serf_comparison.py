@@ -18,6 +18,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent))
 
+from published.recording import record
 from side_by_side.board import Board
 from side_by_side.mpreg import MpregPool
 from side_by_side.pool import Pool, Unavailable
@@ -50,7 +51,10 @@ async def compare(names: list[str], runs: int) -> list[dict[str, object]]:
         found: dict[str, list[Figures]] = {}
         for _ in range(runs):
             for kind in KINDS:
-                found.setdefault(kind.name, []).append(await measured(kind, row, int(nodes)))
+                figures = await measured(kind, row, int(nodes))
+                found.setdefault(kind.name, []).append(figures)
+                for figure, value in figures.items():
+                    record(f"{name}: {figure}", kind.name, value)
         for figure in dict.fromkeys(figure for each in found.values() for one in each for figure in one):
             line = told(name, figure, row, *(collected(found[kind.name], figure) for kind in KINDS))
             lines.append(line)

@@ -37,6 +37,7 @@ sys.path.insert(0, str(Path(__file__).parent))
 from model_servers.balancers import Federation, haproxy_program
 from model_servers.cases import CASES, HOME, LAYOUTS, TIMEOUT_S, Case
 from model_servers.ways import WAYS, Job, Measured, replay
+from published.recording import record
 from three_nodes.trio import Unavailable, free_ports
 
 from mpreg_core import MpregError
@@ -94,7 +95,7 @@ def cells(case: Case, skip: int, way: str, it: Measured, ideal: Measured) -> dic
     run, ideal_ms = figures(way, it.results), figures(way, ideal.results)["request_ms_p99"]
     failed = run["requests_failed"]
     return {
-        "case": f"{case.layout}, {100 * case.load:g} %{'' if case.has_limit else ', no limit'}",
+        "case": case.name,
         "slice": str(skip),
         "way": way,
         "requests": str(run["requests"]),
@@ -109,6 +110,15 @@ def cells(case: Case, skip: int, way: str, it: Measured, ideal: Measured) -> dic
         "hub, ms": shown(quantile(it.pings_s, 0.99), 1000, 0),
         "other errors": ", ".join(f"{failed[code]} {code}" for code in failed if code not in ("timeout", "overloaded")),
     }
+
+
+def record_run(case: Case, way: str, it: Measured) -> None:
+    """Hand the main figures of a slice to `publish.py`."""
+    run = figures(way, it.results)
+    record(f"{case.name}: ok, %", way, 100 * run["success_share"])
+    if run["success_share"]:
+        for rank in ("p50", "p99"):
+            record(f"{case.name}: {rank}, s", way, run[f"request_ms_{rank}"] / 1000)
 
 
 def print_table(rows: Sequence[Mapping[str, str]]) -> None:
@@ -161,7 +171,9 @@ def main() -> None:
             if "simulated" in args.ways:
                 ways["simulated"] = Measured(Replay(requests, case.setup, installed_parts()).play())
             ways["ideal"] = Measured(ideal_queue(requests, case.setup.each_instance(), TIMEOUT_S))
-            rows += [cells(case, skip, way, it, ways["ideal"]) for way, it in ways.items()]
+            for way, it in ways.items():
+                rows.append(cells(case, skip, way, it, ways["ideal"]))
+                record_run(case, way, it)
     print_table(rows)
 
 

@@ -1,6 +1,6 @@
 """Does a hub keep what it no longer needs? `tox -e soak` tries it for a minute.
 
-    python contrib/tools/soak.py --seconds 1200 --picture docs/soak.svg    20 minutes, and a picture of them
+    python contrib/tools/soak.py --seconds 1200 --picture soak.svg         20 minutes, and a picture of them
     python contrib/tools/soak.py --seconds 4200 --usual                    with the default bounds
     python contrib/tools/soak.py --blame                                   which tables still grow
 

@@ -11,7 +11,7 @@ from mpreg_testkit import Fleet, LatencyMatrix, installed_parts, read_latency
 from mpreg_testkit.sim.stretch import probe, warm_up
 
 REAL_MATRIX = "LATENCY_MATRIX_FILE"
-"""A JSON file with the matrices `aws` and `gcp`: see docs/BENCHMARKS.md."""
+"""A JSON file with the matrices `aws` and `gcp`: see contrib/benchmarks/detours.py."""
 
 LINE = {"a": 0, "b": 40, "c": 100, "d": 130, "e": 200}
 SLOW = {("a", "c"): 112.0, ("b", "e"): 240.0, ("c", "e"): 105.0}

@@ -27,12 +27,13 @@ OTHERS = [
 @pytest.mark.slow
 @pytest.mark.parametrize("name", SMALL)
 def test_a_benchmark_measures_something(
-    name: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    name: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(sys, "argv", [name, *(["3"] if name == "missed_deliveries" else [])])
+    monkeypatch.setattr(sys, "path", [*sys.path])
     program = runpy.run_path(str(FOLDER / f"{name}.py"))
     main = program["main"]
-    main.__globals__.update(SMALL[name], PICTURE=tmp_path / "picture.svg")
+    main.__globals__.update(SMALL[name])
     if inspect.iscoroutinefunction(main):
         anyio.run(main)
     else:
@@ -48,9 +49,13 @@ def test_a_long_benchmark_starts(
     monkeypatch.setattr(sys, "argv", [name, "--help"])
     with pytest.raises(SystemExit) as ended:
         runpy.run_path(str(FOLDER / f"{name}.py"), run_name="__main__")
-    option = {"detours": "--seed", "planet": "--regions", "churn": "--count", "trace_replay": "--slices"}.get(
-        name, "--runs"
-    )  # a simulated run needs no repeats
+    option = {
+        "detours": "--seed",
+        "planet": "--regions",
+        "churn": "--count",
+        "publish": "--trace",
+        "trace_replay": "--slices",
+    }.get(name, "--runs")  # a simulated run needs no repeats
     assert (ended.value.code, option in capsys.readouterr().out) == (0, True)
 
 

@@ -29,6 +29,11 @@ class Case(NamedTuple):
     urgent: float = 0.0
 
     @property
+    def name(self) -> str:
+        """The case in a table."""
+        return f"{self.layout}, {100 * self.load:g} %{'' if self.has_limit else ', no limit'}"
+
+    @property
     def setup(self) -> Setup:
         """The case as `mpreg simulate` takes it."""
         groups = (

@@ -39,6 +39,10 @@ class Process:
         fields = Path(f"/proc/{self.handle.pid}/stat").read_text().rpartition(")")[2].split()
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
+    def resident_mb(self) -> float:
+        """Its resident memory."""
+        return int(Path(f"/proc/{self.handle.pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE") / 1e6
+
     async def end(self) -> None:
         """Without ceremony."""
         if self.handle.returncode is None:

@@ -86,6 +86,7 @@ async def idle(pool: Pool, count: int, after_s: float = 15.0, idle_s: float = ID
     return {
         "bytes/node/s": (loopback_bytes() - size) / idle_s / count,
         "CPU s/node/min": spent * 60 / idle_s / count,
+        "MB/node": statistics.median(process.resident_mb() for process in pool.processes.values()),
         "false failures": float(pool.board.count["failed"] - failures),
     }
 
@@ -97,8 +98,14 @@ ROWS = {
     "leave": Row("graceful leave: all others know", death(signal.SIGINT, "left"), "s", 0.1),
     "event": Row("one broadcast to the last member", broadcasts, "s", 0.1),
     "burst": Row("200 broadcasts at once: all have all", burst, "s", 0.1),
-    "idle": Row("at rest", idle, "", 0.35, most={"CPU s/node/min": 0.2, **NO_FAILURES}),
-    "settled": Row("at rest, after 330 s", partial(idle, after_s=SETTLED_S, idle_s=80.0), "", 1.0, most=NO_FAILURES),
+    "idle": Row("at rest", idle, "", 0.35, most={"CPU s/node/min": 0.2, "MB/node": 70.0, **NO_FAILURES}),
+    "settled": Row(
+        "at rest, after 330 s",
+        partial(idle, after_s=SETTLED_S, idle_s=80.0),
+        "",
+        1.0,
+        most={"MB/node": 70.0, **NO_FAILURES},
+    ),
     "split": Row("halves cut off for 75 s", split, "s", 0.2, goals={"all back": 0.15}),
     "drops": Row("a fifth of all datagrams lost, 60 s", drops, "", 1.0, most=NO_FAILURES),
     "stress": Row("four busy loops at nice -20, 60 s", stress, "", 1.0, most=NO_FAILURES),

@@ -6,6 +6,8 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from typing import Any, TypeAlias
 
+from published.recording import record
+
 from three_nodes.load import WARM_UP_S
 from three_nodes.trio import Servers, Unavailable
 
@@ -63,6 +65,7 @@ class Table:
 
     def add(self, figure: str, make: str, value: float, *, is_peer: bool) -> None:
         """Record one run."""
+        record(figure, make, value)
         self._found.setdefault(figure, {}).setdefault(make, []).append(value)
         if is_peer:
             self._peers.add(make)
