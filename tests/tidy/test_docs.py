@@ -38,3 +38,8 @@ def test_every_metric_that_the_pages_name_is_in_the_reference():
     )
     assert named
     assert [name for name in named if name not in known] == []
+
+
+def test_the_manual_is_short():
+    words = {page.name: len(page.read_text(encoding="utf-8").split()) for page in ROOT.glob("docs/*.md")}
+    assert sum(words.values()) <= 32_000, f"leave something out, or move it to the reference: {words}"
