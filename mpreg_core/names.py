@@ -11,7 +11,10 @@ Name: TypeAlias = Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX)]
 """A name, id or code in a frame. Its length is bounded, because nodes store many of them."""
 
 Tier = Literal["global", "regional", "local", "cluster"]
-"""A node's level. `cluster` is a plain member below a local hub; the other three are hubs."""
+"""A node's level. `cluster` is the stored name of a leaf, a plain member below a local hub; the others are hubs."""
+
+TierName = Literal["global", "regional", "local", "leaf"]
+"""A tier as people type and read it."""
 
 TIERS: tuple[Tier, ...] = get_args(Tier)
 
@@ -79,3 +82,13 @@ def matches(pattern: str, topic: str) -> bool:
         wanted.pop()
         words = words[: len(wanted)]
     return len(wanted) == len(words) and all(want in ("*", word) for want, word in zip(wanted, words, strict=True))
+
+
+def tier_name(tier: str) -> str:
+    """The name of a tier in a message."""
+    return "leaf" if tier == "cluster" else tier
+
+
+def stored_tier(name: str) -> str:
+    """The name of a tier on the wire, in certificates and in JSON."""
+    return "cluster" if name == "leaf" else name

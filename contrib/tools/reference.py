@@ -39,6 +39,7 @@ from mpreg_core.contracts.router import Forward, Local, Refuse, Router, Target, 
 from mpreg_core.contracts.service import ServiceContext, ServicePlan, ServiceSpec
 from mpreg_core.contracts.strategy import BalancerSpec, ConsensusContext, GossipContext, StrategyContext, StrategySpec
 from mpreg_core.contracts.transport import Transport
+from mpreg_core.names import TIERS, tier_name
 from mpreg_core.toolbox import outliers, pause_guard, routing, timers
 from mpreg_node.config.model import SECTION_OF, NodeConfig, Section
 from mpreg_node.features.spec import FeatureAccess, FeatureContext, FeatureSpec
@@ -418,6 +419,8 @@ def options() -> str:
 
 def _row(cells: tuple[str, str, str, str]) -> str:
     name, kind, default, what = (each.replace("|", "\\|") for each in cells)
+    if name == "hub_tier":
+        kind, default = " or ".join(map(tier_name, TIERS)), tier_name(default)
     kind = re.sub(r"(?<=like )\S+", r"`\g<0>`", kind)  # a pattern
     kind = kind.replace("seconds, above 0, up to 31536000", "seconds, above 0")  # `config.model.Seconds`
     return f"| `{name}` | {kind} | {default} | {what} |\n"

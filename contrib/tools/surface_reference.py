@@ -32,7 +32,7 @@ GROUPS = {
     "gossip": "Gossip",
     "consensus": "Consensus",
     "state": "Keys",
-    "registry": "Clusters and services",
+    "registry": "Instances and services",
     "requests": "Requests and messages",
     "locks": "Locks and leaders",
     "queues": "Queues",

@@ -81,7 +81,7 @@ def test_a_node_of_another_federation_is_refused_by_name(hubs, misfits, tools):
 
 def test_a_parent_of_the_wrong_tier_is_named_with_what_to_do(misfits, tools):
     node = misfits["below the wrong tier"]
-    check_kept_out(tools, node, f"{LONE} is of tier global and has no local pool for a node of tier cluster")
+    check_kept_out(tools, node, f"{LONE} is of tier global and has no local pool for a node of tier leaf")
     assert "name a hub one tier above as parent" in node.log()
     assert set(misfits["lone"].members("global")) == {LONE}
 

@@ -76,10 +76,10 @@ PROVOKED_BY = {
     "... runs": [f"{NODE} phi --hub-tier regional {ABOVE} --plugins phi &", "mpreg health"],
     "no known instance": ["mpreg request nobody 1"],
     "... cannot be served": [
-        "mpreg clusters register ill --service ill --status unhealthy # ill",
+        "mpreg instances register ill --service ill --status unhealthy # ill",
         "mpreg request ill 1",
     ],
-    "service ... has no": ["mpreg clusters register down --service down --status unhealthy # down", "mpreg doctor"],
+    "service ... has no": ["mpreg instances register down --service down --status unhealthy # down", "mpreg doctor"],
     "service ... fails": ["mpreg serve worse -- false &", f'python -c "{FAILING}" # 25', "mpreg doctor"],
     "service ... is overloaded": [f'python -c "{OVERLOADING}" &', "mpreg doctor"],
     "handler_failed": ["mpreg serve bad -- false &", "mpreg request bad 1"],

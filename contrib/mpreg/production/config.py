@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
+from typing import Literal
 
 from mpreg_core import Tier
 from mpreg_node import NodeConfig, load_config
@@ -29,7 +30,7 @@ class ProductionConfig:
 
     node_id: str | None = None
     region: str | None = None
-    hub_tier: Tier | None = None
+    hub_tier: Tier | Literal["leaf"] | None = None
     parent_hub: str | None = None
     max_regional_hubs: int | None = None
     max_child_hubs: int | None = None

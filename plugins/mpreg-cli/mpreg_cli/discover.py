@@ -83,7 +83,7 @@ def draw_names(answer: Answer) -> Rows:
 def draw(answer: Answer) -> Rows:
     """A row per candidate."""
     return Rows(
-        ("CLUSTER", "STATUS", "REGION", "HUB", "ENDPOINTS", "LOAD", "DISTANCE", "RTT", "AGE", "WHY"),
+        ("INSTANCE", "STATUS", "REGION", "HUB", "ENDPOINTS", "LOAD", "DISTANCE", "RTT", "AGE", "WHY"),
         (
             (
                 found["cluster"] or found.get("node"),

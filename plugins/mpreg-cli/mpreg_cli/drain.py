@@ -26,7 +26,7 @@ def command(
 ) -> None:
     """Drain a node: it finishes requests in flight and accepts no new ones. Shows the progress.
 
-    Its clients, nodes and clusters move to other hubs. `mpreg resume` undoes this. Exit code 1: the drain is
+    Its clients, nodes and instances move to other hubs. `mpreg resume` undoes this. Exit code 1: the drain is
     incomplete.
 
     Example: mpreg drain --api http://127.0.0.1:8180

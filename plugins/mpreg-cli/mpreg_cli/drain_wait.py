@@ -31,5 +31,5 @@ def in_words(left: Answer) -> str:
     """Describe the remaining work in one line: `3 requests, 2 clients, nodes c1 c2`."""
     counted = [(left[name], name) for name in ("requests", "clients", "messages") if name in left]
     parts = [f"{count} {name if count > 1 else name[:-1]}" for count, name in counted]
-    named = {"nodes": "nodes", "clusters": "clusters", "leads": "the leadership of"}
+    named = {"nodes": "nodes", "clusters": "instances", "leads": "the leadership of"}
     return ", ".join(parts + [f"{word} {' '.join(left[name])}" for name, word in named.items() if name in left])

@@ -12,7 +12,7 @@ COMMANDS = (
     CommandSpec("top", "Show the whole federation on one live screen.", "mpreg_cli.top:command", INSPECT),
     CommandSpec("doctor", "Diagnose the whole federation, and suggest fixes.", "mpreg_cli.doctor:command", INSPECT),
     CommandSpec("members", "List the members of a node's pools.", "mpreg_cli.members:command", INSPECT),
-    CommandSpec("topology", "Draw the tree of hubs, members and clusters.", "mpreg_cli.topology:command", INSPECT),
+    CommandSpec("topology", "Draw the tree of hubs, members and instances.", "mpreg_cli.topology:command", INSPECT),
     CommandSpec("routes", "Show the route of a request, and why it was chosen.", "mpreg_cli.routes:command", INSPECT),
     CommandSpec("events", "List or follow a node's events.", "mpreg_cli.events:command", INSPECT),
     CommandSpec("state", "Read, write, list and watch replicated keys.", "mpreg_cli.state:app", STATE),
@@ -21,9 +21,8 @@ COMMANDS = (
     CommandSpec("locks", "List locks and leader elections.", "mpreg_cli.locks:command", STATE),
     CommandSpec("queues", "List job queues; show, requeue and purge jobs.", "mpreg_cli.queues:command", STATE),
     CommandSpec("vote", "Vote on a proposal.", "mpreg_cli.vote:command", STATE),
-    CommandSpec(
-        "clusters", "Register, list and deregister clusters (service instances).", "mpreg_cli.clusters:app", SERVE
-    ),
+    CommandSpec("instances", "Register, list and deregister instances.", "mpreg_cli.instances:app", SERVE),
+    CommandSpec("clusters", "The earlier name of `mpreg instances`.", "mpreg_cli.clusters:app", SERVE),
     CommandSpec("services", "List services, their instances and their health.", "mpreg_cli.services:command", SERVE),
     CommandSpec("discover", "List the instances of a service, best first.", "mpreg_cli.discover:command", SERVE),
     CommandSpec("request", "Send a request to a service.", "mpreg_cli.request:command", SERVE),

@@ -181,7 +181,7 @@ def command(
 
 def _check_options(port: int | None, host: str, check: str, answers_bytes: bool) -> None:
     if port is not None and os.name != "posix":
-        raise typer.BadParameter("it needs POSIX signals: use `mpreg clusters register`", param_hint="--port")
+        raise typer.BadParameter("it needs POSIX signals: use `mpreg instances register`", param_hint="--port")
     if port is not None and answers_bytes:
         raise typer.BadParameter("with --port, the server's Content-Type decides: remove it", param_hint="--bytes")
     if check and not re.fullmatch(r"/[!-~]*", check):

@@ -70,7 +70,7 @@ def create_cert(
         str,
         typer.Option(
             metavar="TIER",
-            help="The only tier that the node may have: global, regional, local or cluster. Default: any.",
+            help="The only tier that the node may have: global, regional, local or leaf. Default: any.",
             show_default=False,
         ),
     ] = "",
@@ -96,6 +96,7 @@ def create_cert(
     """
     from mpreg_cli.issuance import issue_files, signing_authority
     from mpreg_core import ROLES, TIERS, client_uri, node_uri
+    from mpreg_core.names import stored_tier, tier_name
 
     name = node or client
     if name is None or (node and client):
@@ -103,13 +104,13 @@ def create_cert(
     _check_name(name, "--node" if node else "--client")
     if role not in ROLES:
         _check_role(role, config, is_node=bool(node))
-    if hub_tier and (hub_tier not in TIERS or not node):
+    if hub_tier and (stored_tier(hub_tier) not in TIERS or not node):
         raise typer.BadParameter(
-            f"expected one of {', '.join(TIERS)}, for a node, got {hub_tier!r}", param_hint="--hub-tier"
+            f"expected one of {', '.join(map(tier_name, TIERS))}, for a node, got {hub_tier!r}", param_hint="--hub-tier"
         )
     authority = signing_authority(directory, days)
     federation = authority.federation
-    uri = node_uri(federation, name, hub_tier) if node else client_uri(federation, name, role)
+    uri = node_uri(federation, name, stored_tier(hub_tier)) if node else client_uri(federation, name, role)
     cert_file, key_file = out / f"{name}.pem", out / f"{name}.key"
     try:
         make_folder(out)

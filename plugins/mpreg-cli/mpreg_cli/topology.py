@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 def command(
     api: ApiOption = API_URL, token: TokenOption = "", output: OutputOption = None, watch: WatchOption = None
 ) -> None:
-    """Draw the tree of all hubs, members and clusters of the federation.
+    """Draw the tree of all hubs, members and instances of the federation.
 
     Example: mpreg topology --output json
     """
@@ -56,7 +56,7 @@ def draw(answer: Answer) -> "Tree":
         below[parent if parent in nodes and parent != name else ""].append(name)
 
     registered = sum(not _is_node(instance) for instance in answer["clusters"])
-    listed = f", {_count(registered, 'cluster')}" if registered else ""
+    listed = f", {_count(registered, 'instance')}" if registered else ""
     tree = Tree(f"federation: {_count(len(nodes), 'node')}{listed}")
     drawn: set[str] = set()
 
@@ -88,7 +88,10 @@ def _node(node: Answer, rtt_ms: float | None, children: int, instances: int) -> 
     label.append_text(cell(standing(node)))
     if rtt_ms is not None:
         label.append(f"  {millis(rtt_ms)}", style="dim")
-    for key, listed, one, many in (("children", children, "child", "children"), ("clusters", instances, "cluster", "")):
+    for key, listed, one, many in (
+        ("children", children, "child", "children"),
+        ("clusters", instances, "instance", ""),
+    ):
         unlisted = (node.get(key) or 0) - listed
         if unlisted > 0:
             more = "more " if listed else ""
@@ -107,7 +110,7 @@ def _instance(instance: Answer) -> "Text":
     services = clean(", ".join(instance["services"]))
     if _is_node(instance):
         return cell(f"serves {services}")
-    label = cell(f"cluster {instance['id']}")
+    label = cell(f"instance {instance['id']}")
     label.append(f"  {services}  ")
     label.append_text(cell(instance["status"]))
     return label

@@ -86,7 +86,7 @@ def test_a_cluster_that_fails_its_check_is_told_once(caplog):
         hub.registrations.record_check(replace(hub.registrations.get("shop"), status=status, check_error=error))
     for change in hub.told():
         EventLogger().tell(Occurrence(0, "hub", "", change))
-    assert caplog.messages == ["cluster shop is unhealthy: refused", "cluster shop is healthy"]
+    assert caplog.messages == ["instance shop is unhealthy: refused", "instance shop is healthy"]
 
 
 ADDRESS = Address("127.0.0.1", 1, 2, 3, 4)
@@ -123,9 +123,9 @@ TOLD = [
         ClusterChanged("shop", "updated", "unhealthy", "refused"),
         "node",
         "WARNING",
-        "cluster shop is unhealthy: refused",
+        "instance shop is unhealthy: refused",
     ),
-    (ClusterChanged("shop", "updated", "healthy"), "node", "INFO", "cluster shop is healthy"),
+    (ClusterChanged("shop", "updated", "healthy"), "node", "INFO", "instance shop is healthy"),
     (NodeStateChanged("ready"), "node", "INFO", "the node is ready"),
     (
         JournalDamaged("state", "it is cut"),

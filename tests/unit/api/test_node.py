@@ -336,7 +336,7 @@ async def test_only_an_ephemeral_key_is_renewed(node):
 @pytest.mark.slow
 async def test_a_node_without_a_hub_says_at_once_that_no_cluster_can_register(node):
     async with node("c", "cluster", "us", federation={"seeds": ["127.0.0.1:1"]}) as lost:
-        with pytest.raises(UnavailableError, match="this node has no hub that a cluster could register with: "):
+        with pytest.raises(UnavailableError, match="this node has no hub that an instance could register with: "):
             await lost.register(Cluster(id="shop", services=("pay",)))
 
 
@@ -439,7 +439,7 @@ async def test_errors_come_out_as_what_they_are(node):
         await c.deregister("b")
         with pytest.raises(NotFoundError):
             await c.deregister("b")
-        with pytest.raises(NotFoundError, match="there is no cluster 'b'"):
+        with pytest.raises(NotFoundError, match="there is no instance 'b'"):
             await g.deregister("b")
 
 

@@ -124,7 +124,7 @@ async def test_wrong_input_is_an_error_of_mpreg_that_says_what_to_do(node):
             await client.state.get("a", scope="planet")
         with pytest.raises(InvalidInputError, match=r"Expected `str`, got `int` - at `\$.key`"):
             await client.state.get(7)
-        with pytest.raises(InvalidInputError, match="expected a cluster id"):
+        with pytest.raises(InvalidInputError, match="expected an instance id"):
             await client.register(Cluster(id="a b", services=("a",)))
     with pytest.raises(UnavailableError, match="use it within `async with`"):
         await client.state.get("a")

@@ -16,7 +16,7 @@ GOOD = Cluster(id="c1", services=("web",), endpoints=("http://a:1",), coordinate
 @pytest.mark.parametrize(
     ("bad", "text"),
     [
-        (replace(GOOD, id=""), "expected a cluster id"),
+        (replace(GOOD, id=""), "expected an instance id"),
         (replace(GOOD, id="a b"), "got 'a b'"),
         (replace(GOOD, node="-n"), "node"),
         (replace(GOOD, services=()), "services: expected 1 to 128, got 0"),

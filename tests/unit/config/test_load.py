@@ -203,7 +203,7 @@ def test_a_variable_takes_the_type_of_its_key(tmp_path: Path) -> None:
     [
         (
             "node: {hub_tier: globl}",
-            "node.hub_tier: expected one of global, regional, local, cluster, got 'globl', did you",
+            "node.hub_tier: expected one of global, regional, local, leaf, got 'globl', did you",
         ),
         ("node: {regin: x}", "node.regin: unknown key, did you mean 'region'?"),
         ("nodes: {id: x}", "nodes: unknown key, did you mean 'node'?"),

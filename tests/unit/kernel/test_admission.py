@@ -67,11 +67,11 @@ REFUSALS = {
     ),
     "a pool that the hub has not": (
         "r-us", lambda world: hello(newcomer(world)),
-        "tier", "r-us is of tier regional and has no local pool for a node of tier cluster",
+        "tier", "r-us is of tier regional and has no local pool for a node of tier leaf",
     ),
     "a pool that is not for its tier": (
         "r-us", lambda world: hello(newcomer(world), "regional"),
-        "tier", "r-us is of tier regional and has no regional pool for a node of tier cluster",
+        "tier", "r-us is of tier regional and has no regional pool for a node of tier leaf",
     ),
     "to stand by in another region": (
         "r-us", lambda world: hello(newcomer(world, tier="regional", region="eu", stands_by_for="r-us"), "regional"),

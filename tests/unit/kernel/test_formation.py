@@ -156,7 +156,7 @@ def test_a_parent_of_the_wrong_tier_refuses_and_says_what_to_do(federation):
     fed = formed(federation)
     fed.add("c-lost", "cluster", "us", "r-us")
     refused = refusal(fed, "c-lost")
-    assert refused.reason == "tier: r-us is of tier regional and has no local pool for a node of tier cluster"
+    assert refused.reason == "tier: r-us is of tier regional and has no local pool for a node of tier leaf"
     assert "one tier above" in refused.hint
 
 

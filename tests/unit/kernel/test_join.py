@@ -104,7 +104,7 @@ def test_a_node_that_only_heard_of_hubs_asks_them_at_once(federation):
     [
         (
             {"parent": None}, (), "nobody",
-            "no_hub: this node of tier cluster knows no hub to join (set node.parent_hub or federation.seeds)",
+            "no_hub: this node of tier leaf knows no hub to join (set node.parent_hub or federation.seeds)",
             "it knows no other hub to try",
         ),
         (

@@ -101,7 +101,7 @@ def test_each_authority_has_its_own_list_in_the_file(files, others, tmp_path):
         ("other authority", "other nodes would refuse .*: unable to get local issuer certificate|signature failure"),
         ("client", "expected the certificate of node hub, got that of bill"),
         ("other node", "expected the certificate of node hub, got that of node hub-2"),
-        ("other tier", "expected a certificate for the tier cluster, got one for local"),
+        ("other tier", "expected a certificate for the tier leaf, got one for local"),
     ],
 )
 def test_a_certificate_that_other_nodes_would_refuse_is_refused_at_the_start(files, others, whose, says):

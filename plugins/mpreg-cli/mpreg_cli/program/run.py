@@ -34,7 +34,7 @@ def command(
     ] = None,
     node_id: Annotated[str | None, typer.Option(metavar="ID", help="The node's id: node.id.")] = None,
     hub_tier: Annotated[
-        str | None, typer.Option(metavar="TIER", help="global, regional, local or cluster: node.hub_tier.")
+        str | None, typer.Option(metavar="TIER", help="global, regional, local or leaf: node.hub_tier.")
     ] = None,
     parent_hub: Annotated[str | None, typer.Option(metavar="ID", help="The parent hub: node.parent_hub.")] = None,
     plugins: Annotated[

@@ -55,7 +55,7 @@ class ClientRegistrations:
                 except MpregError as error:
                     if not error.retryable:
                         self._looks_left[name] = 0
-                        text = "the cluster %s is not registered again: %s"
+                        text = "the instance %s is not registered again: %s"
                         logger.warning(text, name, error, extra={"event": "ClusterLost"})
 
     async def _look(self, client: Registry, instance: Cluster) -> None:

@@ -35,12 +35,12 @@ def check_instance(instance: Cluster) -> None:
     if not isinstance(instance, Cluster):
         raise InvalidInputError(f"expected a `mpreg_client.Cluster(id=..., services=...)`, got {instance!r:.80}")
     if not is_id(instance.id):
-        raise InvalidInputError(f"expected a cluster id of {ID_GRAMMAR}, got {instance.id!r:.80}")
+        raise InvalidInputError(f"expected an instance id of {ID_GRAMMAR}, got {instance.id!r:.80}")
     check_concurrency(instance.concurrency)
     check_concurrency(instance.streams, "streams")
     rules = _wrong_words, _wrong_check, wrong_numbers, _wrong_checks, _wrong_size
     for field, expected, got in chain.from_iterable(rule(instance) for rule in rules):
-        raise InvalidInputError(f"{field}: expected {expected}, got {got}", where=f"cluster {instance.id}")
+        raise InvalidInputError(f"{field}: expected {expected}, got {got}", where=f"instance {instance.id}")
 
 
 def wrong_numbers(instance: Cluster) -> Wrong:

@@ -70,7 +70,7 @@ DRAINING = Ending(
     "unavailable", False, "the node that serves it is draining and accepts no new requests", DRAIN_RETRY_MS
 )
 NOT_SERVED = Ending("not_found", False, "the chosen node or program no longer serves it")
-NOT_CONNECTED = Ending("unavailable", False, "the endpoint of a registered cluster refused the connection")
+NOT_CONNECTED = Ending("unavailable", False, "the endpoint of a registered instance refused the connection")
 TOO_OLD = Ending("wire", False, "a hub on the route, or the instance, is too old for the headers, the tags or the key")
 
 # after delivery

@@ -136,7 +136,7 @@ def _instance_changed(pool: str, event: ClusterChanged) -> Line | None:
     if not event.status:
         return None
     level = INFO if event.status == "healthy" else WARNING
-    return level, f"cluster {event.cluster} is {event.status}{_because(event.reason)}"
+    return level, f"instance {event.cluster} is {event.status}{_because(event.reason)}"
 
 
 def _join_refused(pool: str, event: JoinRefused) -> Line:
@@ -202,14 +202,14 @@ LINES: dict[type, Callable[[str, Any], Line | None]] = {
     ClusterChanged: _instance_changed,
     ClusterMisplaced: lambda pool, event: (
         WARNING,
-        f"cluster {event.cluster} is {event.distance_km:,.0f} km away: "
+        f"instance {event.cluster} is {event.distance_km:,.0f} km away: "
         f"register it with {event.hub} or below, {event.hub_distance_km:,.0f} km from it",
     ),
     ClusterRefused: lambda pool, event: (
         ERROR,
-        f"cluster {event.cluster} of {event.owner} is not listed: {event.reason}",
+        f"instance {event.cluster} of {event.owner} is not listed: {event.reason}",
     ),
-    ClusterTakenOver: lambda pool, event: (INFO, f"took over cluster {event.cluster} from {event.hub}"),
+    ClusterTakenOver: lambda pool, event: (INFO, f"took over instance {event.cluster} from {event.hub}"),
     CoreFailed: _core_failed,
     FrameDropped: _dropped,
     JoinRefused: _join_refused,

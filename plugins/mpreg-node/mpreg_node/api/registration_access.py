@@ -81,7 +81,7 @@ class RegistrationAccess:
         if not affected and found.unreachable:
             raise _unchecked(call.id, found.unreachable)
         if not affected:
-            raise NotFoundError(f"there is no cluster {call.id!r:.80}", where=self._core.state.id)
+            raise NotFoundError(f"there is no instance {call.id!r:.80}", where=self._core.state.id)
         _require_all(access, call.id, affected)
         _require_tags(access, call.tags or {}, affected)
 

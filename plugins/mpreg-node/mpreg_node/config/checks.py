@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 from mpreg_core.errors import ConfigError, did_you_mean
 from mpreg_core.limits import TAG_BYTES_MAX, TAGS_MAX
-from mpreg_core.names import is_id
+from mpreg_core.names import is_id, tier_name
 from mpreg_node.config.decode import Decoder, field_types, shown
 from mpreg_node.config.endpoints import is_ipv6, is_loopback, parse_endpoint
 from mpreg_node.config.model import AuthenticationSection, NetworkSection, NodeConfig
@@ -70,7 +70,7 @@ def _node(config: NodeConfig, report: Report) -> None:
     if node.stands_by_for is not None and node.hub_tier not in ("global", "regional"):
         report(
             ("node", "stands_by_for"),
-            f"only a global or regional hub can be a standby, and hub_tier is {node.hub_tier}",
+            f"only a global or regional hub can be a standby, and hub_tier is {tier_name(node.hub_tier)}",
         )
     elif node.stands_by_for == node.id:
         report(("node", "stands_by_for"), f"expected another hub's id, got {own}")
@@ -88,7 +88,8 @@ def _federation(config: NodeConfig, report: Report) -> None:
     if not is_id(federation.name):
         report(("federation", "name"), f"{ID_FORM}, got {federation.name!r}")
     if federation.bootstrap_expect is not None and config.node.hub_tier != "global":
-        message = f"only global hubs wait for each other, and hub_tier is {config.node.hub_tier}: remove the key"
+        tier = tier_name(config.node.hub_tier)
+        message = f"only global hubs wait for each other, and hub_tier is {tier}: remove the key"
         report(("federation", "bootstrap_expect"), message)
     for index, seed in enumerate(federation.seeds):
         try:
@@ -241,7 +242,8 @@ def _hub_to_join(config: NodeConfig, report: Report) -> None:
         return
     if node.parent_hub is None:
         report(
-            ("node", "parent_hub"), f"a {node.hub_tier} node has no hub to join without this key or federation.seeds"
+            ("node", "parent_hub"),
+            f"a {tier_name(node.hub_tier)} node has no hub to join without this key or federation.seeds",
         )
     elif federation.peers and node.parent_hub not in federation.peers:
         near = did_you_mean(node.parent_hub, list(federation.peers))

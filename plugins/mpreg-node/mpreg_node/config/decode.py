@@ -16,6 +16,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from mpreg_core.errors import did_you_mean
+from mpreg_core.names import Tier, TierName, stored_tier
 from mpreg_node.config.placeholders import why_no_secret
 from mpreg_node.config.problems import Origins, Path, Problem, problem_at
 from mpreg_node.config.quantities import advice, parse_quantity, unit_of
@@ -157,6 +158,7 @@ class Decoder:
         if isinstance(value, str):
             word = value.strip().strip("\"'").lower()
             if get_origin(bare) is Literal:
+                word = stored_tier(word) if bare == Tier else word
                 value = next((each for each in get_args(bare) if str(each).lower() == word), value)
             elif bare is bool:
                 value = _WORDS.get(word, word)
@@ -184,6 +186,8 @@ class Decoder:
 
 
 def _complaint(kind: Any, bare: Any, value: object, secret: bool, error: msgspec.ValidationError) -> str:
+    if bare == Tier:
+        kind = bare = TierName
     expected = describe(kind)
     if not expected:  # a type that configuration itself does not use: msgspec's own words, unless they show a secret
         return "not a valid value" if secret else str(error)

@@ -55,8 +55,9 @@ class NodeSection(Section, frozen=True, kw_only=True):
 
     - `id`: the node's name, unique in the federation. By default, it is the host's name.
     - `region`: the node's geographic region, such as `eu-west`.
-    - `hub_tier`: the node's tier in the hub tree. A node of tier `cluster` is a leaf.
-    - `coordinates`: the node's location, as `{latitude: 50.1, longitude: 8.7}`. Requests then prefer near clusters.
+    - `hub_tier`: the node's tier in the hub tree. A `leaf` is no hub. Its earlier name `cluster` works too, and is
+      the one in JSON and metrics.
+    - `coordinates`: the node's location, as `{latitude: 50.1, longitude: 8.7}`. Requests then prefer near instances.
     - `parent_hub`: the id of the parent hub. By default, the node discovers a hub through `federation.seeds`.
     - `goes_home`: failback: whether the node returns to its parent hub after that has failed and recovered.
     - `stands_by_for`: makes this hub the standby of the hub with this id, which it replaces on failure. Both must be
@@ -174,14 +175,14 @@ class Choice(Struct, frozen=True, kw_only=True):
 
 
 class HubsSection(Section, frozen=True, kw_only=True):
-    """Capacity of this hub. A full hub refuses further nodes and clusters, and names other hubs.
+    """Capacity of this hub. A full hub refuses further nodes and instances, and names other hubs.
 
     Nodes whose own hub is gone or drains do not count. A hub takes at most as many nodes of other hubs as its limit.
 
     - `max_regional_hubs`: regional hubs under a global hub. Its standby hubs count, too.
     - `max_child_hubs`: local hubs under a regional hub. Its standby hubs count, too.
-    - `max_clusters`: nodes under a local hub, and clusters that are registered with a hub of any tier.
-    - `check_commands`: whether a cluster's health check may run a command on this host.
+    - `max_clusters`: nodes under a local hub, and instances that are registered with a hub of any tier.
+    - `check_commands`: whether an instance's health check may run a command on this host.
     - `application_networks`: the networks in which this hub may call applications, such as `10.0.0.0/8`. By default, it
       may call all but link-local addresses.
     - `application_statuses`: whether an application's 429 means `overloaded`, and another 4xx is final. If false, each

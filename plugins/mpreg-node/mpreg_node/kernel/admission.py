@@ -6,6 +6,7 @@ from mpreg_core.contracts.members import Member
 from mpreg_core.frames.codec import FrameError
 from mpreg_core.ids import LOWER_POOL, UPPER_POOL
 from mpreg_core.limits import FRAME_BYTES_MAX, MEMBERS_PER_POOL_MAX, WELCOME_MEMBERS_MAX, WIRE_VERSION
+from mpreg_core.names import tier_name
 from mpreg_core.units import NS_PER_S
 from mpreg_node.kernel.events import MemberIdContested
 from mpreg_node.kernel.frames import Hello, NodeHere, Refused, Welcome
@@ -93,7 +94,8 @@ class Admission:
             return "wire", f"expected wire version {WIRE_VERSION}, got {hello.wire}", "upgrade"
         if stack is None or wants not in (UPPER_POOL[member.tier], LOWER_POOL[member.tier]):
             reason = (
-                f"{settings.id} is of tier {settings.tier} and has no {wants} pool for a node of tier {member.tier}"
+                f"{settings.id} is of tier {tier_name(settings.tier)} and has no {wants} pool "
+                f"for a node of tier {tier_name(member.tier)}"
             )
             is_top = member.tier == "global"
             hint = "name a global hub in federation.seeds" if is_top else "name a hub one tier above as parent"

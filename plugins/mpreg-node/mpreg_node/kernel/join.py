@@ -18,7 +18,7 @@ from mpreg_core.contracts.events import JoinRefused, MemberChanged
 from mpreg_core.contracts.members import Address
 from mpreg_core.ids import NodeId, PoolId, is_pool_id
 from mpreg_core.limits import WIRE_VERSION
-from mpreg_core.names import Endpoint
+from mpreg_core.names import Endpoint, tier_name
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.kernel.frames import Goodbye, Hello, NodeHere, Refused, Welcome, WhoIsThere
 from mpreg_node.kernel.host_names import HostNames, is_loopback
@@ -460,7 +460,7 @@ class Joiner(Timer):
             hint = "start it, compare the keys, or correct node.parent_hub, federation.peers or federation.seeds"
             self._report(self._state.home_hub or places, f"no_answer: no hub answers at {places}", hint)
         elif not len(self.book):
-            reason = f"no_hub: this node of tier {self._state.settings.tier} knows no hub to join"
+            reason = f"no_hub: this node of tier {tier_name(self._state.settings.tier)} knows no hub to join"
             self._report("nobody", reason, "set node.parent_hub or federation.seeds")
         else:
             self._report("nobody", "no_answer: none of the known hubs responds", "start one of them")

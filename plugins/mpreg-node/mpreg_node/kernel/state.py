@@ -34,7 +34,7 @@ from mpreg_core.ids import (
     Tier,
 )
 from mpreg_core.limits import DRAIN_RETRY_MS, FRAME_BYTES_MAX, WIRE_VERSION
-from mpreg_core.names import PARTS, Endpoint
+from mpreg_core.names import PARTS, Endpoint, tier_name
 from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS
 from mpreg_node.kernel.actions import Action, Transmit, WriteRecord
 from mpreg_node.kernel.bindings import NODE_JOURNAL, NodeSettings, PartsOf, StrategyBinding, decode_remembered
@@ -319,7 +319,8 @@ class NodeState:
             raise FrameError(IMPOSTOR, f"expected the certificate of node {name[:100]!r}, got that of node {owner!r}")
         if certified and member is not None and member.tier != certified:
             why = (
-                f"the certificate of node {name!r} is for the tier {certified}, and the node claims to be {member.tier}"
+                f"the certificate of node {name!r} is for the tier {tier_name(certified)}, "
+                f"and the node claims to be {tier_name(member.tier)}"
             )
             raise FrameError(IMPOSTOR, why)
 

@@ -10,7 +10,7 @@ from mpreg_client.connection.lineage import first_issued_ms
 from mpreg_client.connection.tls import context_of, reason_of
 from mpreg_core.api.identity import Identity, identify
 from mpreg_core.errors import ConfigError, ForbiddenError
-from mpreg_core.names import Plane, Tier
+from mpreg_core.names import Plane, Tier, tier_name
 from mpreg_core.sockets import certificate_of
 
 _NO_ISSUER = "its issuer is not in ca_file: put the root CA there, and append the intermediate CAs to cert_file"
@@ -125,7 +125,8 @@ def check_own(tls: Certificates, node: str, tier: Tier, cert_file: str) -> None:
         why = f"expected the certificate of node {node}, got that of {whose} in {cert_file}"
         raise ConfigError(why, where="security.cert_file")
     if shown.tier not in ("", tier):
-        why = f"expected a certificate for the tier {tier}, got one for {shown.tier} in {cert_file}"
+        wanted, got = tier_name(tier), tier_name(shown.tier)
+        why = f"expected a certificate for the tier {wanted}, got one for {got} in {cert_file}"
         raise ConfigError(why, where="security.cert_file")
     assert certificate, "it named its owner"
     tls.begins_ms = int(ssl.cert_time_to_seconds(str(certificate["notBefore"])) * 1000)

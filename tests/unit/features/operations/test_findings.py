@@ -152,7 +152,7 @@ def test_clusters_that_no_hub_has_any_more_are_named_until_another_hub_has_them(
     register("l-eu-1", "books")
     fed.world.run(10)
     (found,) = [each for each in all_known(fed.world.nodes["g"].core) if each.kind == "lost_clusters"]
-    assert found.what == "no hub has the clusters that were registered with l-us-1: shoes"
+    assert found.what == "no hub has the instances that were registered with l-us-1: shoes"
     register("l-us-2", "shoes")
     fed.world.run(10)
     assert not any(seen(fed, "lost_clusters").values())
@@ -169,7 +169,7 @@ def test_of_the_clusters_below_a_dead_regional_hub_only_those_are_lost_whose_own
     def lost():
         return [each.what for each in all_known(fed.world.nodes["g"].core) if each.kind == "lost_clusters"]
 
-    wanted = ["no hub has the clusters that were registered with r-us: shoes"]
+    wanted = ["no hub has the instances that were registered with r-us: shoes"]
     fed.world.run_until(lambda: lost() == wanted, 30)
     assert lost() == wanted
 

@@ -114,7 +114,7 @@ def test_a_refusal_names_the_policy_if_the_policy_is_the_reason(fed):
     set_policy(fed, {"sa": 1})
     message = fed.request("c-eu-2-1", "pay").reply.message
     assert message == (
-        "'pay' is served in ap, eu, us, and its failover policy (mpreg.failover/pay) allows no live cluster there"
+        "'pay' is served in ap, eu, us, and its failover policy (mpreg.failover/pay) allows no live instance there"
     )
 
 

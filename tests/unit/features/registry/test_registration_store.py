@@ -69,7 +69,7 @@ def test_one_id_from_two_places_is_refused_and_both_are_named(
 def test_a_full_hub_takes_no_more_and_says_where_the_limit_is(hub: Registered) -> None:
     for name in ("c1", "c2", "c3"):
         hub.registrations.register(cluster(name))
-    with pytest.raises(UnavailableError, match=r"hub-1.*at most 3 clusters \(hubs.max_clusters\)"):
+    with pytest.raises(UnavailableError, match=r"hub-1.*at most 3 instances \(hubs.max_clusters\)"):
         hub.registrations.register(cluster("c4"))
     hub.registrations.register(cluster("c3", load=0.5))
     hub.registrations.deregister("c1")
@@ -118,7 +118,7 @@ def test_a_heartbeat_brings_load_and_status(hub: Registered) -> None:
     kept = hub.at(2).heartbeat("c1", load=0.7)
     assert (kept.load, kept.status) == (0.7, "degraded")
     for wrong in ({"load": nan}, {"load": -0.1}, {"status": "fine"}):
-        with pytest.raises(InvalidInputError, match="cluster c1"):
+        with pytest.raises(InvalidInputError, match="instance c1"):
             hub.at(900).heartbeat("c1", **wrong)
     assert hub.expired(2 + TTL_NS) == ["c1"]
 

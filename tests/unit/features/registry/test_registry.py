@@ -127,7 +127,7 @@ def test_clusters_register_with_a_hub_of_any_tier_and_are_reached_from_everywher
         for target in ({}, {"node": "shop"}):
             reply = fed.request(at, "pay", **target).reply
             assert (reply.where, reply.instance) == (hub, "shop"), (at, target)
-    with pytest.raises(InvalidInputError, match="clusters register with a hub, this node is of tier cluster"):
+    with pytest.raises(InvalidInputError, match="instances register with a hub, this node is of tier leaf"):
         fed.world.nodes[NODE].core.registrations.register(shop())
 
 

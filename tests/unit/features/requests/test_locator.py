@@ -118,7 +118,7 @@ def test_to_a_node_below_a_failed_hub_there_may_be_a_way(world, monkeypatch, sta
     ("target", "why"),
     [
         ({"node": "x"}, "no route to node x"),
-        ({"instance": "x"}, "no route to cluster x"),
+        ({"instance": "x"}, "no route to instance x"),
         ({"climb": "regional"}, "this node has no hub towards the regional pool"),
         ({"service": "lend"}, "no known instance of 'lend'"),
     ],

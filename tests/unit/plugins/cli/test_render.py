@@ -8,11 +8,11 @@ import pytest
 from rich.console import Console
 
 from mpreg_cli import (
-    clusters,
     discover,
     doctor,
     events,
     health,
+    instances,
     locks,
     members,
     output,
@@ -250,8 +250,8 @@ PICTURES = {
             ]
         },
     ),
-    "clusters list": (
-        clusters.draw,
+    "instances list": (
+        instances.draw,
         {
             "clusters": [
                 {
@@ -261,8 +261,8 @@ PICTURES = {
             ]
         },
     ),
-    "clusters list with a failed check": (
-        clusters.draw,
+    "instances list with a failed check": (
+        instances.draw,
         {
             "clusters": [
                 {
@@ -350,11 +350,11 @@ n9      local:hub-b  unknown  1m 15s  cluster   us      hub-b   1m 15s ago
 and 7 more
 """,
     "topology": """\
-federation: 6 nodes, 1 cluster
-├── hub-eu  regional, eu  alive  12 ms  2 more children  2 clusters  failed
+federation: 6 nodes, 1 instance
+├── hub-eu  regional, eu  alive  12 ms  2 more children  2 instances  failed
 │   below it: n2
 │   └── hub-a  local, eu  draining
-│       ├── cluster shop  pay, ship  healthy
+│       ├── instance shop  pay, ship  healthy
 │       └── n1  cluster, eu  failed
 ├── hub-us  regional, us  alive
 │   ├── serves greet
@@ -363,10 +363,10 @@ federation: 6 nodes, 1 cluster
 └── pool local:hub-b as hub-b reported it 1m 15s ago
 """,
     "topology in a circle": """\
-federation: 2 nodes, 1 cluster
+federation: 2 nodes, 1 instance
 ├── a  local, eu  alive
 │   └── b  local, eu  alive
-└── cluster lost    unhealthy
+└── instance lost    unhealthy
 """,
     "routes": """\
 to            shop
@@ -377,10 +377,11 @@ alternatives  hub-b
 why           the hub knows the way
 """,
     "discover": """\
-CLUSTER  STATUS   REGION  HUB    ENDPOINTS     LOAD  RTT  AGE  WHY
-shop-eu  healthy  eu      hub-a  -             0.25    -   4s  healthy, load
-                                                               0.25, 341 km away
-shop-us  ejected  us      hub-b  http://a/ +1  0.00    -    -  breaker open
+INSTANCE  STATUS   REGION  HUB    ENDPOINTS     LOAD  RTT  AGE  WHY
+shop-eu   healthy  eu      hub-a  -             0.25    -   4s  healthy, load
+                                                                0.25, 341 km
+                                                                away
+shop-us   ejected  us      hub-b  http://a/ +1  0.00    -    -  breaker open
 (too narrow for DISTANCE)
 """,
     "locks": """\
@@ -401,16 +402,16 @@ KEY        VALUE            SCOPE       POOL         POLICY           REVISION
 limits/eu  {"requests": 5}  pool        local:hub-a  map                    12
 name       a name           federation  global       last_write_wins         7
 """,
-    "clusters list": """\
-CLUSTER  STATUS    SERVICES   HUB    REGION  LOAD  CAPACITY
-shop     degraded  pay, ship  hub-a  eu      0.50       100
+    "instances list": """\
+INSTANCE  STATUS    SERVICES   HUB    REGION  LOAD  CAPACITY
+shop      degraded  pay, ship  hub-a  eu      0.50       100
 """,
-    "clusters list with a failed check": """\
-CLUSTER  STATUS              SERVICES  HUB               REGION   LOAD  CAPACITY
-shop     unhealthy:          pay       local-hub-nyc-01  us-east  0.50       100
-         ConnectError: All
-         connection
-         attempts failed
+    "instances list with a failed check": """\
+INSTANCE  STATUS             SERVICES  HUB               REGION   LOAD  CAPACITY
+shop      unhealthy:         pay       local-hub-nyc-01  us-east  0.50       100
+          ConnectError: All
+          connection
+          attempts failed
 """,
 }
 

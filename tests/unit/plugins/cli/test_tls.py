@@ -48,7 +48,7 @@ def test_a_certificate_and_its_key_go_together_and_the_key_is_its_owners(cli, fo
         (("--node", "../a"), 2, "letters, digits"),
         (("--client", "a", "--role", "blog/admin"), 2, "--role"),
         (("--node", "a", "--role", "blog"), 2, "expected --client"),
-        (("--node", "a", "--hub-tier", "town"), 2, "expected one of global, regional, local, cluster"),
+        (("--node", "a", "--hub-tier", "town"), 2, "expected one of global, regional, local, leaf"),
         (("--client", "a", "--hub-tier", "local"), 2, "for a node"),
         (("--node", "a", "--days", "0"), 2, "days"),
         (("--node", "a", "--dir", "/nowhere"), 1, "CA: /nowhere/ca.pem: no such file or directory; --dir sets"),

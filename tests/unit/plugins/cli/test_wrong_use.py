@@ -50,7 +50,7 @@ ASKING = [
     ("status",), ("health",), ("members",), ("topology",), ("routes", "t"), ("events",), ("events", "--follow"),
     ("state", "get", "k"), ("state", "put", "k", "1"), ("state", "delete", "k"), ("state", "list"),
     ("state", "watch", "k"), ("propose", "k", "1"), ("proposals",), ("locks",), ("queues",), ("vote", "p", "no"),
-    ("clusters", "list"),
+    ("instances", "list"), ("instances", "register", "c", "--service", "s"), ("clusters", "list"),
     ("clusters", "register", "c", "--service", "s"), ("clusters", "deregister", "c"), ("clusters", "heartbeat", "c"),
     ("services",), ("discover", "s"), ("request", "s", "1"), ("trace", "s"), ("publish", "t", "1"), ("subscribe", "t"),
     ("drain",), ("resume",), ("doctor",), ("shutdown", "--yes"), ("reload",), ("config",), ("members", "--watch"),

@@ -133,19 +133,19 @@ KINDS: dict[str, Kind] = {
         match="subject",
     ),
     "lost_clusters": Kind(
-        "no hub has the clusters that were registered with {where}: {lost}",
+        "no hub has the instances that were registered with {where}: {lost}",
         "These applications cannot be discovered.",
         "Restart the hub: it restores them if it has a `node.data_dir`. Otherwise, register them again. A hub on "
         "another machine does not take over an application that has a loopback address.",
         follows=OUTAGE,
         match="subject",
-        unseen="the clusters that were registered with {where} cannot be seen from here: {lost}",
+        unseen="the instances that were registered with {where} cannot be seen from here: {lost}",
     ),
     "no_healthy_instance": Kind(
         "service {where} has no healthy instance{why}",
         "Requests to the service fail, unless its policy is to fail open.",
         "Fix or start an instance: `mpreg services` shows each with its health check. If one is permanently gone, "
-        "`mpreg clusters deregister ID` clears this finding. If the node that lost it has failed, restart that node.",
+        "`mpreg instances deregister ID` clears this finding. If the node that lost it has failed, restart that node.",
         about="service",
         cause="instances",
         follows=OUTAGE,
@@ -156,7 +156,7 @@ KINDS: dict[str, Kind] = {
         "service {where} is served only from {up}, with no healthy instance in {down}{why}",
         "Requests from these regions go to another region, and take longer.",
         "Fix or start an instance there: `mpreg services` shows each with its health check. If one is permanently "
-        "gone, `mpreg clusters deregister ID` clears this finding.",
+        "gone, `mpreg instances deregister ID` clears this finding.",
         about="service",
         cause="instances",
         follows=OUTAGE,

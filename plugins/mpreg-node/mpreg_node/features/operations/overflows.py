@@ -39,7 +39,7 @@ LOST = {
     "STATE_BYTES_MAX": "writes of other nodes were dropped because the store is full",
     "STATE_KEYS_MAX": "new keys of other nodes are dropped because the store is full",
     "SUBSCRIPTIONS_MAX": "subscriptions were refused, perhaps those that a client renewed after it moved here",
-    "UNCLAIMED_S_MAX": "at-least-once messages that a cluster node took without its hub found no subscriber",
+    "UNCLAIMED_S_MAX": "at-least-once messages that a leaf took without its hub found no subscriber",
     "UNHEARD_BYTES_MAX": "records of members that never contacted this node were ignored",
     "UNHEARD_HUBS_BYTES_MAX": "summaries of hubs of other pools were ignored",
     "WIRE_VERSION": "messages lost their headers at a node or a subscriber of a release before 0.3",

@@ -133,7 +133,7 @@ class RegistrationStore(Feature):
         self._expiry: TimerQueue[ClusterId] = TimerQueue(self.on_deadline)
         self.unsaved: dict[ClusterId, None] = {}
         self.checks = HealthChecks(state, self)
-        without_it = "the clusters of this hub must then register again"
+        without_it = "the instances of this hub must then register again"
         self.journaled = JournaledStore(
             state, self, REGISTRATIONS_JOURNAL, without_it, lambda: {*self._instances, *self.tombstones}
         )
@@ -183,7 +183,7 @@ class RegistrationStore(Feature):
         """Raises `NotFoundError`."""
         held = self._instances.get(instance_id)
         if held is None:
-            raise NotFoundError(f"there is no cluster {instance_id!r:.80}", where=f"hub {self._state.id}")
+            raise NotFoundError(f"there is no instance {instance_id!r:.80}", where=f"hub {self._state.id}")
         return held
 
     def register(self, instance: Cluster, after: int = 0) -> Cluster:
@@ -236,7 +236,7 @@ class RegistrationStore(Feature):
         if held is None:
             if instance.node != instance.id and any(instance.id in nodes for nodes in state.known_nodes()):
                 raise ConflictError(
-                    f"cluster id {instance.id!r} is the id of a node; choose another", where=f"hub {state.id}"
+                    f"instance id {instance.id!r} is the id of a node; choose another", where=f"hub {state.id}"
                 )
         elif place(held) not in (place(instance), place(replace(instance, owner=""))):
             raise _id_conflict(held, instance, state.id)
@@ -289,12 +289,12 @@ class RegistrationStore(Feature):
         state, settings = self._state, self._state.settings
         if self.is_mirror(instance):
             message = f"owner: expected this node, {state.id}, got {instance.owner}; register it at its owner"
-            raise InvalidInputError(message, where=f"cluster {instance.id}")
+            raise InvalidInputError(message, where=f"instance {instance.id}")
         if settings.tier == "cluster" and not instance.owner:
-            raise InvalidInputError("clusters register with a hub, this node is of tier cluster", where=state.id)
+            raise InvalidInputError("instances register with a hub, this node is of tier leaf", where=state.id)
         check_instance(instance)
         if not self._may_check(instance):
-            raise InvalidInputError(f"check: {NO_COMMANDS}", where=f"cluster {instance.id}")
+            raise InvalidInputError(f"check: {NO_COMMANDS}", where=f"instance {instance.id}")
         self._check_id(instance)
         held = self._instances.get(instance.id)
         if held is None:
@@ -326,7 +326,7 @@ class RegistrationStore(Feature):
             version = self._replicated_version(instance.id, home)
         if self.is_tombstoned(instance.id, home, version):
             raise ConflictError(
-                f"cluster {instance.id!r} was deregistered, or has moved", where=f"hub {self._state.id}"
+                f"instance {instance.id!r} was deregistered, or has moved", where=f"hub {self._state.id}"
             )
         return self._admit(replace(instance, home="" if home == self._state.id else home), min(version, VERSION_MAX))
 
@@ -394,16 +394,16 @@ class RegistrationStore(Feature):
         if settings.tier == "cluster":
             if len(self.owned) < SERVICES_PER_NODE_MAX:
                 return
-            error = UnavailableError(f"expected at most {SERVICES_PER_NODE_MAX} clusters at one node", where=state.id)
+            error = UnavailableError(f"expected at most {SERVICES_PER_NODE_MAX} instances at one node", where=state.id)
         elif state.draining and not instance.owner:
             error = state.refusal()
         elif instance.home:
             if len(self.guests) < GUEST_CLUSTERS_MAX:
                 return
-            error = UnavailableError(f"expected at most {GUEST_CLUSTERS_MAX} clusters of other hubs", where=state.id)
+            error = UnavailableError(f"expected at most {GUEST_CLUSTERS_MAX} instances of other hubs", where=state.id)
         elif len(self._instances) - len(self.guests) >= most:
             advice = "raise that at this hub" if instance.owner else "register with another hub"
-            message = f"expected at most {most} clusters (hubs.max_clusters); {advice}"
+            message = f"expected at most {most} instances (hubs.max_clusters); {advice}"
             error = UnavailableError(message, where=f"hub {state.id}")
         else:
             return
@@ -548,7 +548,7 @@ class RegistrationStore(Feature):
         try:
             found = _records.decode(record)
         except MsgspecError as error:
-            raise ProtocolError(f"expected a record of registered clusters, got invalid bytes: {error}") from None
+            raise ProtocolError(f"expected a record of registered instances, got invalid bytes: {error}") from None
         for name in (*found.gone, *(instance.id for instance in found.instances)):
             self.tombstones.pop(name, None)
             self.deregistered.pop(name, None)
@@ -622,7 +622,7 @@ class RegistrationStore(Feature):
 def _id_conflict(held: Cluster, instance: Cluster, hub: NodeId) -> ConflictError:
     machine = " on another machine" if place(held) == place(instance) else ""
     message = (
-        f"cluster id {instance.id!r} is taken by {place(held)}{machine}, got it from {place(instance)}; "
+        f"instance id {instance.id!r} is taken by {place(held)}{machine}, got it from {place(instance)}; "
         "choose another id, or deregister the other first"
     )
     return ConflictError(message, where=f"hub {hub}")

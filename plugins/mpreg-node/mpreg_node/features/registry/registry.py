@@ -363,7 +363,7 @@ def read_service_record(payload: bytes) -> ServiceRecord:
     instance = record.instance
     if instance is not None and (not instance.id == instance.node == record.node or any(wrong_numbers(instance))):
         raise ValueError(
-            f"invalid service record from {record.node!r:.80}: another node's cluster, or numbers out of range"
+            f"invalid service record from {record.node!r:.80}: another node's instance, or numbers out of range"
         )
     names = (record.node, *record.rows, *((instance.region, instance.hub, *instance.services) if instance else ()))
     if max(map(len, names)) > NAME_CHARACTERS_MAX:

@@ -259,14 +259,14 @@ class Locator:
         if flow.node is not None:
             return f"no route to node {flow.node}"
         if flow.instance is not None:
-            return f"no route to cluster {flow.instance}"
+            return f"no route to instance {flow.instance}"
         if flow.climb is not None:
             return f"this node has no hub towards the {flow.climb} pool"
         if regions := self.regions(flow.service):
             where = f"{flow.service!r} is served in {', '.join(regions)}"
             if self.failover(flow) is not None:
                 return (
-                    f"{where}, and its failover policy ({FAILOVER.prefix}{flow.service}) allows no live cluster there"
+                    f"{where}, and its failover policy ({FAILOVER.prefix}{flow.service}) allows no live instance there"
                 )
             if not any(group.capacity for group in self.directory.groups(flow.service) if group.live):
                 return f"{flow.service!r} is registered without an endpoint, so it takes no requests"
