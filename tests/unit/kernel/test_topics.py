@@ -62,5 +62,5 @@ def test_a_member_tells_only_of_the_cluster_that_it_is(cluster, is_read):
     if is_read:
         assert read_service_record(payload).instance == cluster
     else:
-        with pytest.raises(ValueError, match=r"another node's cluster|load"):
+        with pytest.raises(ValueError, match=r"another node's instance|load"):
             read_service_record(payload)

@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from mpreg_cli.program.text import facts, table
+from mpreg_core.names import tier_name
 from mpreg_testkit.sim.checkers import CHECKERS
 from mpreg_testkit.sim.comparison import Row, side_by_side
 from mpreg_testkit.sim.report import figures
@@ -99,7 +100,7 @@ def _measurements(run: Mapping[str, Any]) -> dict[str, str]:
         "false positives": str(run["false_failures"]),
         "traffic": f"{run['frames']:,} frames, {run['bytes']:,} bytes",
         **{
-            f"per {tier} node": _rate(frames_s, run["bytes_per_node_s"][tier])
+            f"per {tier_name(tier)} node": _rate(frames_s, run["bytes_per_node_s"][tier])
             for tier, frames_s in run["frames_per_node_s"].items()
         },
         "per idle node": _rate(run["idle_frames_per_node_s"], run["idle_bytes_per_node_s"]),

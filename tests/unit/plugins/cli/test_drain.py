@@ -33,7 +33,7 @@ def test_each_change_is_shown_until_nothing_is_left(cli, canned):
     assert (done.exit_code, json.loads(done.stdout)) == (0, {"state": "draining", "left": {}})
     assert done.stderr.splitlines() == [
         "mpreg: remaining: 2 requests, 1 client, nodes c1 c2, the leadership of regional:eu",
-        "mpreg: remaining: 1 request, clusters shop",
+        "mpreg: remaining: 1 request, instances shop",
     ]
     assert [each.path for each in asked] == ["/admin/drain"] + ["/api/drain"] * 4
 

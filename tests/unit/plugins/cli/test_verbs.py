@@ -241,7 +241,7 @@ def test_a_table_shortens_large_tags_and_says_so(ask):
 
 
 def test_a_hub_without_clusters_says_how_to_see_the_services_of_others(ask, monkeypatch):
-    monkeypatch.setattr("mpreg_cli.clusters.show", lambda *_: {"clusters": []})
+    monkeypatch.setattr("mpreg_cli.instances.show", lambda *_: {"clusters": []})
     result = ask("clusters", "list")
     assert (result.exit_code, "`mpreg discover` lists the services" in result.stderr) == (0, True)
 
