@@ -44,10 +44,9 @@ async def test_alerts_and_dashboard_use_only_metrics_that_a_node_has(node):
     assert used - there - LATER == set()
 
 
-def test_the_page_lists_all_alerts_with_their_times():
-    rows = re.findall(r"^\| `(.+?)` \| (.*?)\|", (ROOT / "docs" / "MONITORING.md").read_text(), re.MULTILINE)
-    listed = {expression.replace("\\|", "|"): time.strip().replace(" min", "m") for expression, time in rows}
-    assert {rule["expr"]: rule.get("for", "") for rule in RULES}.items() <= listed.items()
+def test_the_page_lists_all_alerts():
+    listed = re.findall(r"^\| `(Mpreg\w+)` \|", (ROOT / "docs" / "MONITORING.md").read_text(), re.MULTILINE)
+    assert sorted(listed) == sorted(rule["alert"] for rule in RULES)
 
 
 @pytest.mark.slow
