@@ -248,7 +248,7 @@ async def test_a_stream_does_not_blame_its_token_for_a_failed_method(doors, meth
 
 @pytest.mark.slow
 async def test_the_example_of_the_manual_works(doors):
-    page = (Path(__file__).parents[2] / "docs/SECURITY.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/reference/authentication.md").read_text()
     (block,) = (each for each in page.split("```") if "method: api-keys" in each)
     settings = yaml.safe_load(block.removeprefix("text"))["security"]["authentication"]
     async with doors(load_plugins(extra=[("api-keys", api_keys)]), **settings) as it:

@@ -25,7 +25,8 @@ pytestmark = pytest.mark.slow
 
 __all__ = ["cli", "own_environment"]
 
-PAGE = (Path(__file__).resolve().parents[2] / "docs" / "PRODUCTION_DEPLOYMENT.md").read_text()
+PARTS = ("docs/PRODUCTION_DEPLOYMENT.md", "docs/reference/deployment.md", "tests/guide/more_blocks.md")
+PAGE = "\n".join((Path(__file__).resolve().parents[2] / part).read_text() for part in PARTS)
 BLOCKS = [block for block in blocks_of(PAGE) if block.language != "text"]
 FAILOVER_S = 60.0
 """The guide's promise."""

@@ -53,7 +53,7 @@ def many(tmp_path):
 
 
 def written(path, count):
-    """A file as docs/backup.md describes it."""
+    """A file as docs/reference/deployment.md describes it."""
     header = {"mpreg": "backup", "version": 1, "pool": "global", "node": "n", "taken": "then", "complete": True}
     lines = [json.dumps(header).encode()]
     for first in range(0, count, 500):

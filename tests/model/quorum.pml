@@ -1,7 +1,8 @@
 /* A model of the engine `quorum` (plugins/mpreg-consensus-quorum), for the model checker spin.
  *
  * Four nodes, a to d, decide the instances of one key while the voters change. Each step names the functions that it
- * stands for, by module, class and name. check.py sets the bounds and runs the searches. docs/consensus.md says what
+ * stands for, by module, class and name. check.py sets the bounds and runs the searches. docs/reference/engines.md
+ * says what
  * the model leaves out.
  *
  * Properties. Each is an assertion on the variable of its name. A value counts as acknowledged once a quorum has voted

@@ -1,11 +1,11 @@
-"""The numbers in `docs/guarantees.md` are those of `mpreg_core/limits.py`."""
+"""The numbers in `docs/reference/limits.md` are those of `mpreg_core/limits.py`."""
 
 import re
 from pathlib import Path
 
 from mpreg_core import limits
 
-PAGE = (Path(__file__).resolve().parents[2] / "docs/guarantees.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).resolve().parents[2] / "docs/reference/limits.md").read_text(encoding="utf-8")
 ROWS = re.findall(r"^\|[^|]+\| ([^|]+) \|[^|]+\| `([A-Z_]+)` \|$", PAGE, re.MULTILINE)
 """The value and the name of each limit."""
 

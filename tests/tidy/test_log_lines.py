@@ -33,6 +33,6 @@ def test_each_line_of_the_log_has_an_event():
 
 def test_the_page_lists_the_events_that_are_only_in_the_log():
     written = {name for _, text in sources() for name in re.findall(r'\{"event": "([A-Z]\w+)"', text)}
-    page = (ROOT / "docs" / "MONITORING.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "reference" / "monitoring.md").read_text(encoding="utf-8")
     table = page.partition("These events are only in the log:\n\n")[2].partition("\n\n")[0]
     assert set(re.findall(r"`(\w+)`", table)) == written

@@ -1,7 +1,7 @@
 """Async API of the feature `backup`: `node.feature("backup")`, which the HTTP API uses.
 
 A backup is JSON Lines. The first line is a header, then come chunks of keys, and the last has the SHA-256 of all
-lines before. `docs/backup.md` describes the format.
+lines before. `docs/reference/deployment.md` describes the format.
 """
 
 import json
