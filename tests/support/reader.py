@@ -32,6 +32,7 @@ PAGES = (
     "README.md",
     "docs/API.md",
     "docs/backup.md",
+    "docs/model-serving.md",
     "docs/teams.md",
     "docs/tutorial.md",
 )
