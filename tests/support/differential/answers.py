@@ -10,7 +10,7 @@ from dns import rdatatype
 from differential.agents import UPPER_HOST, UPPER_HUBS, ConsulAgent
 from differential.checked import POLLED
 
-MANUAL = Path(__file__).parents[3] / "docs" / "consul.md"
+MANUAL = Path(__file__).parents[3] / "docs" / "reference" / "discovery.md"
 
 ORDERLESS = ("catalog/services", "agent/members", "agent/health/")
 """Consul builds the lists of these answers from Go's maps."""

@@ -1,4 +1,4 @@
-"""The contract for listeners, used by the examples of `docs/listeners.md` as they are printed."""
+"""The contract for listeners, used by the examples of the documentation as they are printed."""
 
 import re
 import socket
@@ -20,14 +20,15 @@ from mpreg_node.plugins.registry import Plugins
 
 pytestmark = pytest.mark.anyio
 
-PAGE = (Path(__file__).resolve().parents[3] / "docs" / "listeners.md").read_text()
+DOCS = Path(__file__).resolve().parents[3] / "docs"
+PAGES = (DOCS / "listeners.md").read_text() + (DOCS / "reference/proxies.md").read_text()
 SECURITY = {"authentication": {"secret_key": "a-secret-that-is-long-enough-for-a-test-0123456789"}}
 
 
 @pytest.fixture
 def roster():
     module = ModuleType("roster")
-    exec("\n".join(re.findall(r"^```python\n(.*?)^```", PAGE, re.DOTALL | re.MULTILINE)), vars(module))
+    exec("\n".join(re.findall(r"^```python\n(.*?)^```", PAGES, re.DOTALL | re.MULTILINE)), vars(module))
     return module
 
 

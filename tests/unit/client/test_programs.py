@@ -1,20 +1,27 @@
 """The programs of the pages: `tests/programs` has them as files, so that mypy checks them. Here they run."""
 
+import ast
+import logging
 import os
 import re
 import runpy
 import signal
+import warnings
+from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import anyio
 import pytest
 from real_nodes import port_of, until
 
-from mpreg_client import Client
+from mpreg_client import ChangedValueWarning, Client, ForbiddenError, Operation, Request, Response
 
 ROOT = Path(__file__).parents[3]
 PROGRAMS = {path.name: path for path in (ROOT / "tests/programs").glob("*.py")}
-PAGES = "".join((ROOT / f"docs/{name}.md").read_text() for name in ("client", "state", "typed-services"))
+PAGES = "".join(
+    (ROOT / f"docs/{name}.md").read_text() for name in ("client", "state", "typed-services", "reference/queues")
+)
 NOT_SHOWN = {"billing.py", "loading.py", "test_report.py", "test_start.py"}
 """The pages have only an excerpt of these, or point to them."""
 
@@ -163,3 +170,74 @@ async def test_a_program_sends_an_array(node, capsys, own_hooks):
     async with hub:
         await main_of("arrays.py")(port_of(hub))
     assert capsys.readouterr().out == "(3, 2) float32\n"
+
+
+@pytest.fixture
+async def excerpt(node):
+    """Run the one block without a file name that has these words, beside a client. Returns its variables."""
+    blocks = re.findall(r"```python\n(?!# )(.*?)```", PAGES, re.DOTALL)
+    hub = node("hub", "global", "us")
+    async with hub, Client(port_of(hub)) as client:
+        known = runpy.run_path(str(PROGRAMS["payments.py"])) | {"client": client, "hubs": [port_of(hub)]}
+
+        async def run(words, **given):
+            (block,) = (it for it in blocks if words in it)
+            names = known | given
+            if running := eval(compile(block, words, "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), names):  # noqa: S307
+                await running
+            return names
+
+        run.client = client
+        yield run
+
+
+@pytest.mark.slow
+async def test_the_excerpts_about_requests_work_as_printed(excerpt, capsys, caplog):
+    async def chunks():
+        yield b"12345"
+
+    await excerpt("def instalments", AsyncIterator=AsyncIterator)
+    await excerpt('"billed"', Request=Request, Response=Response)
+    render = (await excerpt("def render", Request=Request))["render"]
+    render(Request("1", "render", [7], "hub", ("hub",)))
+    assert capsys.readouterr().out == "3\n3\nacme\nrendering 7\n"
+    assert (await excerpt("serving_body", chunks=chunks))["reply"].payload == {"name": "report.pdf", "size": 5}
+
+    await excerpt("middleware", contextmanager=contextmanager, Operation=Operation, Iterator=Iterator, logging=logging)
+    refund = (await excerpt("def refund"))["refund"]
+    await excerpt.client.serve("refund", refund)
+    with pytest.raises(ForbiddenError):
+        await excerpt.client.request("refund", None)
+    assert "request refund failed" in caplog.text
+
+    async def until_stopped():
+        assert await excerpt.client.discover("billing.total")
+
+    await excerpt("drain_timeout", total=refund, until_stopped=until_stopped)
+    with warnings.catch_warnings():
+        await excerpt("simplefilter", warnings=warnings, ChangedValueWarning=ChangedValueWarning)
+        assert warnings.filters[0][:3] == ("error", None, ChangedValueWarning)
+
+
+@pytest.mark.slow
+async def test_the_excerpts_about_messages_and_state_work_as_printed(excerpt, capsys):
+    async with excerpt.client.subscribe("jobs.*") as messages:
+        await excerpt("jobs.resize")
+        assert (await anext(messages)).payload == {"image": 7}
+    assert (await excerpt("counter("))["hits"] == 1
+    async with anyio.create_task_group() as tasks:
+        for _ in range(3):
+            tasks.start_soon(excerpt, "barrier(")
+    await excerpt("billing.bind")
+    assert capsys.readouterr().out == "orders.paid {'id': 7}\n"
+
+    done = []
+
+    async def worker(jobs):
+        job = await anext(jobs)
+        await job.ack()
+        done.append(job.payload)
+
+    await excerpt.client.queue("mail").put(*range(50))
+    await excerpt("ahead=50", worker=worker)
+    assert sorted(done) == [*range(50)]

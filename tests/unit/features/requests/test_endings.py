@@ -12,7 +12,7 @@ from mpreg_node.features.requests import admission as room
 from mpreg_node.features.requests import requests as requests_module
 
 SERVER, CALLER = "c-us-2-1", "c-us-1-1"
-PAGE = Path(__file__).parents[4] / "docs/client.md"
+PAGE = Path(__file__).parents[4] / "docs/reference/client.md"
 
 
 @pytest.fixture

@@ -337,7 +337,8 @@ async def test_the_same_arrives_of_random_messages(site, tmp_path, seed):
 
 
 async def test_unusual_messages_differ_only_as_the_manual_says(site, tmp_path):
-    manual = (Path(__file__).parents[4] / "docs/gateway.md").read_text().partition("## Differences from Traefik")[2]
+    page = Path(__file__).parents[4] / "docs/reference/gateway.md"
+    manual = page.read_text().partition("## Differences from Traefik")[2]
     assert re.findall(r"^\| (.+?) \|", manual, re.MULTILINE)[1:] == list(DIFFERENCES)
     async with comparing(site, "own", tmp_path) as differences:
         for case, expected in chain(((it, {}) for it in UNUSUAL), *DIFFERENCES.values()):
