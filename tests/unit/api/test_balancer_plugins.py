@@ -155,8 +155,8 @@ async def test_a_failure_costs_no_request_and_is_reported_and_replayed(node, mon
 
 def test_the_balancer_of_the_manual_works(tmp_path, monkeypatch, mpreg_conformance):
     plugin, test = re.findall(r"```python\n(.*?)```", (ROOT / "docs/balancers.md").read_text(), re.DOTALL)
-    (tmp_path / "shortest_queue.py").write_text(plugin)
+    (tmp_path / "shortest.py").write_text(plugin)
     monkeypatch.syspath_prepend(tmp_path)
-    module = import_module("shortest_queue")
-    exec(test, dict(vars(module)))
+    module = import_module("shortest")
+    exec(test, {})
     mpreg_conformance(module.SPEC)
