@@ -14,7 +14,7 @@ from msgspec.structs import fields, force_setattr
 from mpreg_core.api.clusters import Coordinates
 from mpreg_core.api.state import Scope
 from mpreg_core.ids import PLANE_OF, Family, NodeId, PoolTier, Tier
-from mpreg_core.names import Endpoint
+from mpreg_core.names import Endpoint, stored_tier
 from mpreg_node.config.decode import SECRET
 from mpreg_node.config.endpoints import parse_endpoint
 from mpreg_node.config.problems import Origins, Path, Problem
@@ -79,6 +79,9 @@ class NodeSection(Section, frozen=True, kw_only=True):
     drain_timeout: Seconds = 30.0
     data_dir: File | None = None
     tags: dict[str, str] = {}
+
+    def __post_init__(self) -> None:
+        force_setattr(self, "hub_tier", stored_tier(self.hub_tier))
 
 
 class Peer(Section, frozen=True, kw_only=True):

@@ -3,8 +3,10 @@
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from functools import partial
+from typing import cast
 
 from mpreg_core import NS_PER_MS, Coordinates, Json, NodeId, Scope, Tier, ns
+from mpreg_core.names import TierName, stored_tier
 from mpreg_node.features.state.decisions import DecisionMade
 from mpreg_node.kernel.actions import Invoke
 from mpreg_node.kernel.bindings import NodeSettings, PartsOf
@@ -38,7 +40,7 @@ def is_whole(world: World) -> bool:
 
 
 class Fleet:
-    """Nodes of one federation. `regions` says where each is; ids tell the place: `us-east-3-c2` is a cluster node.
+    """Nodes of one federation. `regions` says where each is; ids tell the place: `us-east-3-c2` is a leaf.
 
     Each serves `mpreg.echo`; `handled` counts the payloads that its handlers got. With `latency`, the regions are the
     sites of that matrix, and the network has its round trips. `without` names installed features that no node runs.
@@ -91,7 +93,7 @@ class Fleet:
     def add(
         self,
         node: NodeId,
-        tier: Tier,
+        tier: Tier | TierName,
         region: str,
         parent: NodeId | None,
         *,
@@ -103,7 +105,7 @@ class Fleet:
         settings = NodeSettings(
             id=node,
             federation="sim",
-            tier=tier,
+            tier=cast("Tier", stored_tier(tier)),
             region=region,
             address=address_of(node),
             started_ms=0,

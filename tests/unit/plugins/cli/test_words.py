@@ -8,6 +8,9 @@ from cryptography import x509
 
 from mpreg_cli.plugin import COMMANDS
 from mpreg_node import load_config
+from mpreg_node.config.model import NodeSection
+from mpreg_testkit import installed_parts
+from mpreg_testkit.sim.fleet import Fleet
 
 DOCS = Path(__file__).resolve().parents[4] / "docs"
 HELP = [DOCS / "reference" / f"{name}.md" for name in ("cli", "configuration")]
@@ -43,6 +46,15 @@ def test_a_leaf_has_one_stored_tier_however_it_is_configured(word, tmp_path):
         load_config(overrides={"node.hub_tier": word}, env={}),
     ]
     assert {config.node.hub_tier for config in configs} == {"cluster"}
+
+
+def test_a_leaf_that_is_made_in_python_has_the_stored_tier():
+    assert NodeSection(hub_tier="leaf").hub_tier == "cluster"
+
+
+def test_a_simulation_can_add_a_leaf():
+    fleet = Fleet(installed_parts())
+    assert fleet.add("late", "leaf", "us-east", None).settings.tier == "cluster"
 
 
 @pytest.mark.parametrize("word", ["leaf", "cluster"])
