@@ -10,10 +10,10 @@ from rich.console import Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
-from mpreg.demo.command import API_PORT
 from mpreg.demo.fleet import Fleet
 from mpreg.demo.load import CAPACITY_PER_S, SERVICE, Flow, Load
 from mpreg.demo.view import title
+from mpreg_cli.options import API_URL
 
 INTRODUCTION = f"Each region can serve {CAPACITY_PER_S:g} requests a second of the service `{SERVICE}`."
 _HOME, _ELSEWHERE, _FAILED = ("█", "green"), ("▒", "yellow"), ("x", "red")
@@ -74,7 +74,7 @@ def _advice(fleet: Fleet) -> Iterator[Text]:
     if shutil.which("mpreg") is None and activate.exists():
         near = activate.relative_to(Path.cwd()) if activate.is_relative_to(Path.cwd()) else activate
         preparation.append(f". {shlex.quote(str(near))}")
-    if api.port != API_PORT:
+    if f"http://{api}" != API_URL:
         preparation.append(f"export MPREG_API=http://{api}")
     region = fleet.shape.region_names[:2][-1]
     policy = f"mpreg.policy/{SERVICE}"
