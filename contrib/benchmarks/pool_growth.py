@@ -1,6 +1,6 @@
 """What grows with a pool and what does not, in the simulator: `python contrib/benchmarks/pool_growth.py`.
 
-Pools of 10 to 300 members, the median of some seeds: what a member sends at rest, how soon one item is everywhere with
+Pools of 10 to 100 members, the median of some seeds: what a member sends at rest, how soon one item is everywhere with
 and without loss, and when the last member knows of a silent death, beside the bound that the docs of `swim` state.
 """
 
@@ -16,7 +16,7 @@ from published.recording import record
 from mpreg_core import NS_PER_MS, NS_PER_S
 from mpreg_testkit import Fleet, installed_parts
 
-SIZES = dict.fromkeys((10, 30, 100, 300), 3)
+SIZES = dict.fromkeys((10, 30, 100), 3)
 """Members of the pool, and seeds."""
 
 REST_S, ITEMS, LOSS = 30.0, 10, 0.05
