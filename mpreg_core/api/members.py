@@ -33,7 +33,8 @@ class MemberSeen(Struct, frozen=True, omit_defaults=True):
 class PoolSeen(Struct, frozen=True):
     """A pool anywhere in the federation, as the node `seen_by` saw it `at` a wall-clock time.
 
-    `unlisted` is how many more members it has than are named here.
+    `unlisted` is how many more members it has than are named here. `strategies` has the one in use for each family,
+    and is empty if `seen_by` runs 0.3.0 or older.
     """
 
     id: Name
@@ -42,6 +43,7 @@ class PoolSeen(Struct, frozen=True):
     at: float
     members: list[MemberSeen]
     unlisted: int = 0
+    strategies: dict[Name, Name] = {}
 
 
 class Happening(Struct, frozen=True):

@@ -19,6 +19,7 @@ from mpreg_admin_http import (
     routes_services,
     routes_state,
     routes_strategies,
+    routes_traffic,
 )
 from mpreg_admin_http.call import Call
 from mpreg_admin_http.messages import Nothing
@@ -32,6 +33,7 @@ _API: tuple[AnyRoute, ...] = (
     *routes_consensus.ROUTES,
     *routes_state.ROUTES,
     *routes_services.ROUTES,
+    *routes_traffic.ROUTES,
     *routes_registry.ROUTES,
     *routes_messages.ROUTES,
     *routes_locks.ROUTES,

@@ -53,6 +53,8 @@ class Pending(Struct):
     """When its last attempt began, until the response is complete."""
     held_ns: int = 0
     """When it first found no route."""
+    instance: tuple[str, str] = ("", "")
+    """The hub and the endpoint of its last attempt."""
 
     @property
     def waited_ns(self) -> int:

@@ -68,7 +68,7 @@ class Proxy:
         self._client_timeouts = ClientTimeouts()
         self._attempts = Attempts(self.tickets, Leases(api.access, tasks), self.budget_ns)
         self._sources = Sources(api.access.node.status().node.id, api.balancer, api.resolver, self._attempts)
-        self._ended: list[tuple[str, str, int]] = []  # for `LoadBalancer.count`
+        self._ended: list[tuple[str, str, int, str, str]] = []  # for `LoadBalancer.count`
         self._routed: set[str] = set()
         self._reserved: dict[Client, tuple[Attempt, Ticket]] = {}  # by a `CONNECT`, for the first request in its tunnel
 
@@ -92,7 +92,7 @@ class Proxy:
             raise
         finally:
             if pending.answered_ns and client.tunnel is not request:  # else the requests in the tunnel count
-                self._ended.append((request.service, pending.code, pending.answered_ns - began_ns))
+                self._ended.append((request.service, pending.code, pending.answered_ns - began_ns, *pending.instance))
 
     async def _prepare_selection(self, pending: Pending) -> None:
         self.release(pending.client)  # its `CONNECT` may have picked another instance
@@ -173,7 +173,7 @@ class Proxy:
         ended, self._ended = self._ended, []
         if len(self._routed) > ROUTED_MAX:
             self._routed.clear()
-        self._routed.update(service for service, code, _ in ended if code != "no_route")
+        self._routed.update(service for service, code, *_ in ended if code != "no_route")
         self._balancer.count([it for it in ended if it[0] in self._routed])
 
     async def _dispatch(self, pending: Pending, search: Search) -> None:
@@ -182,7 +182,7 @@ class Proxy:
         while True:
             reserved = self._reserved.pop(pending.client, None)
             local, ticket = reserved or await search.next()
-            pending.sent_ns = time.monotonic_ns()
+            pending.sent_ns, pending.instance = time.monotonic_ns(), (ticket.hub, ticket.endpoint)
             attempt = HttpAttempt(self._attempts, local, pending, was_retried, ticket, pending.sent_ns)
             try:
                 if pending.client.permit is not None:

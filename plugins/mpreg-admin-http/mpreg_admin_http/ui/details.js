@@ -49,7 +49,7 @@ export class Details {
     byId("details-body").replaceChildren(
       ...findings.map((finding) => el("p", { class: `finding ${finding.severity}` }, finding.what)),
       el("dl", {}, ...rows.flatMap(([name, value]) => [el("dt", {}, name), el("dd", {}, ...[value].flat())])),
-      ...clusters.map((each) => el("p", {}, el("b", {}, `Cluster ${each.id}`), ` ${each.status}: `, each.services.join(", "))),
+      ...clusters.map((each) => el("p", {}, el("b", {}, `Instance ${each.id}`), ` ${each.status}: `, each.services.join(", "))),
     );
   }
 
@@ -59,10 +59,10 @@ export class Details {
     const tags = Object.entries(member?.tags ?? {}).map(([name, value]) => `${name}=${value}`);
     return [
       ["Status", [sign(node.state), ` ${STATES[node.state].word}`, ...(node.since == null ? [] : [", ", ago(node.since)])]],
-      ["Tier", node.tier === "cluster" ? "cluster node" : `${node.tier} hub`],
+      ["Tier", node.tier === "cluster" ? "leaf" : `${node.tier} hub`],
       ["Region", node.region],
       ["Parent hub", node.parent && model.nodes.has(node.parent) ? this.#link(node.parent) : node.parent],
-      ["Nodes below", node.size ? `${count(node.size, "node")}: ${inWords(sorted(node.below))}` : null],
+      ["Attached nodes", node.size ? `${count(node.size, "node")}: ${inWords(sorted(node.below))}` : null],
       ["Address", member?.address],
       ["HTTP port", member?.ports.http || null],
       ["Round-trip time", rtt == null ? null : `${rtt.toFixed(1)} ms from ${model.me}`],

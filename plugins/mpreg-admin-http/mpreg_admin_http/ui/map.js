@@ -1,7 +1,8 @@
-// The world map: where the nodes are, how they are, and how long a round trip takes between a hub and those below it.
+// The world map: where the nodes are, how they are, and where requests flow. Without requests, it shows the round trips.
 // Nodes that are near each other on the map are one place. The tree shows the same in words.
 
 import { byId, count, svg } from "./dom.js";
+import { flowMarks } from "./flows.js";
 import { inOrder, STATES, tally, TIERS } from "./model.js";
 import { roundTrip } from "./round_trips.js";
 import { inWords } from "./tree.js";
@@ -21,6 +22,7 @@ export class WorldMap {
   #land = null;
   #shown = "";
   #model;
+  #traffic = { flows: [] };
 
   constructor(choose) {
     this.#choose = choose;
@@ -35,16 +37,26 @@ export class WorldMap {
     if (this.#model) this.draw(this.#model);
   }
 
+  /** Show the flows of a response of `/api/federation/traffic`. */
+  drawFlows({ flows, window }) {
+    this.#traffic = { flows, window };
+    this.draw(this.#model);
+  }
+
   draw(model) {
     this.#model = model;
     const placed = [...model.nodes.values()].map((node) => ({ node, at: placeOf(node, model) })).filter(({ at }) => at);
     byId("map").hidden = placed.length === 0;
     const projection = projectionFor(placed.map(({ at }) => at));
     const { places, of } = group(placed, projection);
-    const links = linksOf(model, of);
-    const shown = JSON.stringify([places.map(({ x, y, hub, counts, name }) => [x, y, hub.look, counts, name]), links]);
+    const hasFlows = this.#traffic.flows.length > 0;
+    const links = hasFlows ? [] : linksOf(model, of);
+    byId("map-flows").hidden = !hasFlows;
+    byId("map-trips").hidden = !links.length;
+    const shown = JSON.stringify([places.map(({ x, y, hub, counts, name }) => [x, y, hub.look, counts, name]), links, this.#traffic]);
     if (shown === this.#shown) return;
     this.#shown = shown;
+    const regions = placesOfRegions(places);
     const path = d3.geoPath(projection);
     const hadFocus = document.activeElement?.dataset.place;
     const missing = model.nodes.size - placed.length;
@@ -52,6 +64,7 @@ export class WorldMap {
     byId("map-picture").replaceChildren(
       svg("path", { class: "land", d: (this.#land && path(this.#land)) ?? "" }),
       ...links.map((link) => drawLink(link, path)),
+      ...flowMarks(this.#traffic, (region) => regions.get(region)),
       ...places.map((place) => this.#drawPlace(place, places.length <= LABELS_MAX)),
     );
     if (hadFocus) byId("map-picture").querySelector(`[data-place="${CSS.escape(hadFocus)}"]`)?.focus();
@@ -61,14 +74,13 @@ export class WorldMap {
     const radius = Math.min(5 + Math.sqrt(nodes.length), 12);
     const about = `${name}: ${count(nodes.length, "node")}, ${inWords(counts)}`;
     const trouble = counts.filter(([state]) => state !== "alive").map(([state, number]) => ` ${STATES[state].sign}${number}`);
-    const label = x > WIDTH - 110 ? { x: -radius - 4, "text-anchor": "end" } : { x: radius + 4 };
     const button = { role: "button", tabindex: 0, "data-place": key, "aria-label": about };
     const place = svg(
       "g",
       { class: "place", transform: `translate(${x} ${y})` },
       svg("title", {}, about),
       svg("g", button, svg("circle", { class: `rim ${hub.look}`, r: radius + 1.5 }), ...slices(counts, nodes.length, radius)),
-      hasLabel || trouble.length ? svg("text", { ...label, y: 4, "aria-hidden": "true" }, name + trouble.join("")) : null,
+      hasLabel || trouble.length ? svg("text", { y: this.#traffic.flows.length ? 26 : radius + 5, dy: ".8em", "aria-hidden": "true" }, name + trouble.join("")) : null,
     );
     const open = () => this.#choose(nodes[0].id);
     place.addEventListener("click", open);
@@ -97,7 +109,7 @@ function slices(counts, all, radius) {
   });
 }
 
-/** `[longitude, latitude]`, or null. A cluster's node without coordinates is where its hub is. */
+/** `[longitude, latitude]`, or null. A leaf without coordinates is where its hub is. */
 function placeOf(node, model) {
   const at = node.coordinates ?? (node.tier === "cluster" ? model.nodes.get(node.parent)?.coordinates : null);
   return at ? [at.longitude, at.latitude] : null;
@@ -106,7 +118,7 @@ function placeOf(node, model) {
 /** The part of the world where the nodes are. */
 function projectionFor(points) {
   const world = d3.geoNaturalEarth1().fitExtent([[4, 4], [WIDTH - 4, HEIGHT + 30]], { type: "Sphere" });
-  const near = d3.geoNaturalEarth1().fitExtent([[50, 40], [WIDTH - 90, HEIGHT - 40]], { type: "MultiPoint", coordinates: points });
+  const near = d3.geoNaturalEarth1().fitExtent([[85, 100], [WIDTH - 85, HEIGHT - 75]], { type: "MultiPoint", coordinates: points });
   if (!(near.scale() > world.scale())) return world;
   const middle = Number.isFinite(near.scale()) ? near.invert([WIDTH / 2, HEIGHT / 2]) : points[0]; // all at one place
   near.scale(Math.min(near.scale(), world.scale() * ZOOM_MAX)).translate([0, 0]);
@@ -140,6 +152,12 @@ function group(placed, projection) {
   const alike = places.filter((place) => place.nodes.length > 1 && places.some((it) => it !== place && it.name === place.name));
   for (const place of alike) place.name = `${place.hub.id} +${place.nodes.length - 1}`;
   return { places: places.toReversed(), of }; // the highest hubs are drawn last, above the others
+}
+
+/** Region -> the place that has most of its nodes. */
+function placesOfRegions(places) {
+  const parts = places.flatMap((place) => d3.rollups(place.nodes, (all) => all.length, (node) => node.region).map(([region, size]) => ({ region, size, place })));
+  return new Map(parts.sort((a, b) => a.size - b.size).map(({ region, place }) => [region, place]));
 }
 
 /** One link for each two places with a hub and a node below it. The slowest round trip counts. */

@@ -66,7 +66,6 @@ export function modelOf({ status, federation, doctor, topology, members }) {
     rtts: new Map(topology.edges.map((edge) => [edge.to, edge.rtt_ms])),
     details: new Map(members.members.map((member) => [member.id, member])),
     clusters: topology.clusters,
-    summaries: (topology.nodes ?? []).filter(({ id, services }) => services?.length && id !== me),
   };
 }
 
@@ -138,3 +137,6 @@ export const sorted = (counts) => ORDER.filter((state) => counts[state]).map((st
 
 /** True if the `where` of a finding is a service. A node may have the same name. */
 export const isOfService = ({ kind }) => ["no_healthy_instance", "served_from_far_away", "service_degraded", "service_failing", "service_overloaded", "breaker_open"].includes(kind);
+
+/** The name that a node gives to the sum of all that it does not list. */
+export const SUMMED_UP = "mpreg.other";

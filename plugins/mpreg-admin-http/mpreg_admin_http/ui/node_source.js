@@ -7,7 +7,7 @@
 //   reader.trouble(trouble)   `{kind, text}` if it cannot read, or null if it can again
 //   reader.events(events)     all that happened until then, in place of what was told before
 // `run_source.js` does the same with the virtual clock of a simulated run: it `isPast`, so its clock stands still between
-// two pictures. Nothing else on the page knows where data comes from.
+// two pictures, and these have its `traffic`. Nothing else on the page knows where data comes from.
 
 import { frames } from "./stream.js";
 
@@ -15,14 +15,12 @@ const PARTS = {
   doctor: "/api/doctor",
   topology: "/api/topology",
   members: "/api/members",
-  traffic: "/api/traffic",
   proposals: "/api/consensus/proposals",
 };
 
 /** A role with grants may not read these. The page does without them, and does not fill the audit log with retries. */
 const FOR_VIEWERS = {
   doctor: { findings: [], isHidden: true },
-  traffic: { ok: [], failed: [] },
 };
 
 const LOOK_MS = 3000;
@@ -108,13 +106,13 @@ export class NodeSource {
     return FOR_VIEWERS[name];
   }
 
-  /** A response of the API, or `{error}`: the rest of the page does not depend on it. */
+  /** A response of the API, or `{error, status}`: the rest of the page does not depend on it. */
   async read(path, query = {}) {
     try {
       return await this.#get(`${path}?${new URLSearchParams(query)}`, keepLargeIntegers);
     } catch (error) {
       if (!(error instanceof Trouble)) throw error;
-      return { error: error.told.text || "the node does not respond" };
+      return { error: error.told.text || "the node does not respond", status: error.status };
     }
   }
 

@@ -1,16 +1,18 @@
 // The page: one source, one model, several views. `main.js` shows a running node, `run.js` a simulated run.
 
-import { Charts } from "./charts.js";
+import { urlOf } from "./address.js";
+import { drawRun } from "./charts.js";
 import { Details } from "./details.js";
 import { ago, byId, clock, count, now, setNow, tick } from "./dom.js";
 import { Feed } from "./feed.js";
 import { drawFindings } from "./findings.js";
-import { modelOf, tally } from "./model.js";
+import { modelOf, SUMMED_UP, tally } from "./model.js";
 import { WorldMap } from "./map.js";
-import { Services } from "./services.js";
+import { drawPools } from "./pools.js";
 import { Store } from "./store.js";
-import { drawClusters, drawProposals } from "./tables.js";
+import { drawProposals } from "./proposals.js";
 import { drawTolerance } from "./tolerance.js";
+import { Traffic } from "./traffic.js";
 import { inWords, Tree } from "./tree.js";
 
 let source;
@@ -18,9 +20,8 @@ const choose = (id) => details.open(id, model);
 const details = new Details(choose);
 const tree = new Tree(choose);
 const map = new WorldMap(choose);
-const charts = new Charts();
 const feed = new Feed();
-const services = new Services();
+const traffic = new Traffic(map);
 const store = new Store();
 let model;
 let lostAt = 0;
@@ -30,7 +31,7 @@ function draw() {
   byId("name").textContent = model.federation;
   byId("seen").textContent = `as seen from ${model.me}`;
   drawVerdict();
-  drawFindings(model, choose, source.read && ((name) => services.open(name)));
+  drawFindings(model, choose, source.read && ((name) => (location.hash = name === SUMMED_UP ? "#services" : urlOf(name))));
   tree.draw(model);
   map.draw(model);
   details.draw(model);
@@ -46,6 +47,7 @@ function drawVerdict() {
   const text = `${verdict}. ${count(nodes, "node")}: ${inWords(tally(model.nodes.values(), "state"))}.`;
   const element = byId("verdict");
   if (element.textContent !== text) element.textContent = text; // a screen reader reads each change aloud
+  byId("to-findings").hidden = !model.causes.length;
   element.className = critical ? "critical" : warnings ? "warning" : model.hidesFindings ? "" : "good";
   document.title = `${model.causes.length ? `(${model.causes.length}) ` : ""}${model.federation} · mpreg`;
 }
@@ -94,13 +96,13 @@ export function show(from) {
       model = modelOf(picture);
       byId("main").hidden = false;
       draw();
-      charts.draw(picture.traffic, source.isPast ? "all nodes" : model.me);
       const read = source.read?.bind(source);
-      services.draw(model, read && ((query) => read("/api/services", query)));
+      if (read) traffic.draw(model, read);
+      else drawRun(picture.traffic);
       store.draw(model, read);
       drawTolerance(model, read);
       drawProposals(picture.proposals.proposals);
-      drawClusters(model.clusters, model.summaries);
+      drawPools(picture.federation.pools);
     },
     event: (event) => feed.add(event),
     events: (events) => feed.show(events),

@@ -25,10 +25,10 @@ const SENTENCES = {
   StateChanged: ({ key, deleted }) => [`key ${key} was ${deleted ? "deleted" : "written"}`],
   Published: ({ topic, origin }) => [`${origin} published to ${topic}`],
   ClusterChanged: ({ cluster, change, status, reason }) => [
-    `cluster ${cluster} was ${change}${status ? `: ${status}` : ""}${because(reason)}`,
+    `instance ${cluster} was ${change}${status ? `: ${status}` : ""}${because(reason)}`,
     change === "expired" || status === "unhealthy" ? "warning" : "",
   ],
-  ClusterTakenOver: ({ cluster, hub }, node) => [`${node} took over cluster ${cluster} from ${hub}`, "warning"],
+  ClusterTakenOver: ({ cluster, hub }, node) => [`${node} took over instance ${cluster} from ${hub}`, "warning"],
   BreakerChanged: ({ service, backend, state, reason }) => [
     `circuit breaker of ${backend} for ${service} is ${state.replace("_", "-")}${state === "open" ? because(reason) : ""}`,
     { open: "warning", closed: "good" }[state],

@@ -134,7 +134,7 @@ function bar(row) {
     return part;
   });
   const isCalm = counts.length === 1 && counts[0][0] === "alive";
-  const words = isCalm ? `${row.size.toLocaleString("en")} below` : `below: ${inWords(counts)}`;
+  const words = isCalm ? count(row.size, "node") : `${count(row.size, "node")}: ${inWords(counts)}`;
   return el("span", { class: "below" }, el("span", { class: "bar", "aria-hidden": "true" }, ...parts), words);
 }
 

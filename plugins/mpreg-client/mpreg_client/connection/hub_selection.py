@@ -104,9 +104,9 @@ class HubSelector:
             return True
         return False
 
-    async def shortcut(self, hub: str, at: Endpoint, federation: str) -> Link:
+    async def shortcut(self, hub: str, at: Endpoint, federation: str, home: str) -> Link:
         """Return a link to the hub of a shortcut. Raises `BrokenLinkError`, or the hub's refusal."""
-        return await Link.open(*at, self._name, federation, self._fresh_token(), self._tls, hub)
+        return await Link.open(*at, self._name, federation, self._fresh_token(), self._tls, hub, home)
 
     def _fresh_token(self) -> str:
         try:

@@ -123,7 +123,15 @@ class Link:
 
     @classmethod
     async def open(
-        cls, host: str, port: int, name: str, federation: str, token: str, tls: SSLContext | None, shortcut_to: str = ""
+        cls,
+        host: str,
+        port: int,
+        name: str,
+        federation: str,
+        token: str,
+        tls: SSLContext | None,
+        shortcut_to: str = "",
+        home: str = "",
     ) -> "Link":
         """Connect and send `ClientHello`. Raises `BrokenLinkError`, or the error with which the hub refused.
 
@@ -141,7 +149,7 @@ class Link:
                 raise BrokenLinkError(f"another program listens at {Endpoint(host, port)}")
             link._on_welcome(
                 await link._exchange(
-                    ClientHello(federation, WIRE_VERSION, token, bool(shortcut_to), has_metadata=True), hint
+                    ClientHello(federation, WIRE_VERSION, token, bool(shortcut_to), has_metadata=True, home=home), hint
                 )
             )
         except BaseException:

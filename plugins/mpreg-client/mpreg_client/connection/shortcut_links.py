@@ -211,9 +211,12 @@ class ClientShortcuts:
 
     async def _connect(self, path: HubPath, scope: anyio.CancelScope) -> None:
         assert path.endpoint is not None
+        home = self._home()
         with scope:
             try:
-                link = await self._selector.shortcut(path.hub, path.endpoint, self._federation)
+                link = await self._selector.shortcut(
+                    path.hub, path.endpoint, self._federation, home.hub if home else ""
+                )
             except (BrokenLinkError, MpregError) as error:
                 if path.scope is scope:
                     self._retire(path, error.message if isinstance(error, MpregError) else str(error))

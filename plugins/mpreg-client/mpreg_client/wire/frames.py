@@ -80,7 +80,7 @@ class ClientHello(Struct, frozen=True, array_like=True, tag=1):
     """The first message of a connection. `token` authenticates the client, if the node asks for that.
 
     If it `is_shortcut`, the client has another hub, and a refusal costs it nothing. If it `has_metadata`, it knows
-    headers, tags and keys.
+    headers, tags and keys. `home` names that other hub, in whose region the client's calls count.
     """
 
     federation: Name
@@ -88,6 +88,7 @@ class ClientHello(Struct, frozen=True, array_like=True, tag=1):
     token: str = ""
     is_shortcut: bool = False
     has_metadata: bool = False
+    home: Name = ""
 
 
 class ClientRequest(Struct, frozen=True, array_like=True, tag=2, gc=False):

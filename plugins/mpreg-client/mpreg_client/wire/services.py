@@ -64,10 +64,13 @@ NEVER_REPEATED = frozenset((GATEWAY_STREAM,))
 LAYOUT = "mpreg.operations.layout"
 """Returns a hub's pools and services, for the cost of failures."""
 
+CALLS = "mpreg.operations.calls"
+"""Returns the counts of the recent calls that began at a node."""
+
 SECURITY_TUNNEL, SECURITY_ISSUERS = "mpreg.security.tunnel", "mpreg.security.issuers"
 """Carries end-to-end TLS between two nodes; returns the hubs that renew certificates."""
 
-CONTINUED = GATHERS | GATEWAY | {LAYOUT, SECURITY_ISSUERS, SECURITY_TUNNEL}
+CONTINUED = GATHERS | GATEWAY | {CALLS, LAYOUT, SECURITY_ISSUERS, SECURITY_TUNNEL}
 """A draining node still takes these. Other nodes need them to see and reach what is at and below it."""
 
 SCRAPE_TARGET = "mpreg.scrape_target"

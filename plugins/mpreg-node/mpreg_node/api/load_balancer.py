@@ -83,10 +83,13 @@ class LoadBalancer:
                     return
             await anyio.sleep(seconds(BREAKDOWN_POLL_NS.delay(1)))
 
-    def count(self, requests: Sequence[tuple[str, str, int]]) -> None:
-        """Add ended requests to the services' metrics. Each has its service, error code or "", and latency in ns."""
+    def count(self, requests: Sequence[tuple[str, str, int, str, str]]) -> None:
+        """Add ended requests to the services' metrics. Each has its service, error code or "", and latency in ns.
+
+        The hub and the endpoint of its instance follow. Both are empty if it reached none.
+        """
         with self._step() as core:
-            core.picker.count(requests)
+            core.picker.count(self._name, requests)
 
     def saturated(self, service: str) -> tuple[str, ...]:
         """Return the keys of the instances that are known to have no room. The surplus of others may avoid them."""

@@ -38,6 +38,7 @@ from mpreg_core.names import PARTS, Endpoint, tier_name
 from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS
 from mpreg_node.kernel.actions import Action, Transmit, WriteRecord
 from mpreg_node.kernel.bindings import NODE_JOURNAL, NodeSettings, PartsOf, StrategyBinding, decode_remembered
+from mpreg_node.kernel.call_counts import CallCounts
 from mpreg_node.kernel.context import CounterKey
 from mpreg_node.kernel.core_errors import CoreErrors
 from mpreg_node.kernel.frames import Goodbye
@@ -148,6 +149,7 @@ class NodeState:
         self.paths = Paths()
         self.writes = WriteTimes()
         self.counters: dict[CounterKey, int] = {}
+        self.calls = CallCounts()
         self.core_errors = CoreErrors(self)
         self._drops = EventThrottle()
         self.actions: list[Action] = []

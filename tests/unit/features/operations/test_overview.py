@@ -78,7 +78,7 @@ async def test_a_node_knows_its_own_pools_better_than_others(federation):
     async def lie(*call, **how):
         return [PoolSeen("regional:us", "regional", "liar", 1e300, [])]
 
-    found = await Overview(fed.world.nodes["r-us"].core.state, lie).pools()
+    found = await Overview(fed.world.nodes["r-us"].core.state, lie, lambda _: {}).pools()
     assert {pool.id: pool.seen_by for pool in found} == {"global": "r-us", "regional:us": "r-us"}
 
 
@@ -93,7 +93,7 @@ async def test_many_who_ask_at_once_cost_the_hubs_below_one_answer(federation):
         await anyio.sleep(0.01)
         return []
 
-    overview = Overview(fed.world.nodes["g"].core.state, ask)
+    overview = Overview(fed.world.nodes["g"].core.state, ask, lambda _: {})
     async with anyio.create_task_group() as tasks:
         for _ in range(20):
             tasks.start_soon(overview.on_query, OverviewCall(timeout=1e-9))

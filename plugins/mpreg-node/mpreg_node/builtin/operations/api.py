@@ -7,11 +7,12 @@ from typing import Any
 import anyio
 
 from mpreg_client.runtime.traces import new_trace
-from mpreg_client.wire.services import DROPPED, LAYOUT, DroppedCall
+from mpreg_client.wire.services import CALLS, DROPPED, LAYOUT, DroppedCall
 from mpreg_core import (
     Body,
     FindingView,
     MpregError,
+    PoolId,
     PoolSeen,
     Request,
     Setting,
@@ -22,6 +23,7 @@ from mpreg_core import (
 from mpreg_core.api.node import OperationsApi
 from mpreg_node import FeatureAccess
 from mpreg_node.api.rpc import answering, decode_call
+from mpreg_node.builtin.operations.calls import CallCollector, CallsQuery
 from mpreg_node.builtin.operations.overview import OVERVIEW, Overview, OverviewCall
 from mpreg_node.builtin.operations.registrations import REGISTRATION, RegistrationCall, Registrations
 from mpreg_node.builtin.operations.sources import settings
@@ -43,15 +45,24 @@ class Api(OperationsApi):
     def __init__(self, operations: Operations, access: FeatureAccess) -> None:
         self._operations = operations
         self._access = access
-        self._overview = Overview(operations.state, access.ask)
+        self._overview = Overview(operations.state, access.ask, self._strategies)
+        self.calls = CallCollector(operations.context, access, self._overview.pools)
         self._survey = Survey(operations.context, access.ask)
         self._traces = TraceCollector(operations.state, operations.requests, access.ask)
         self.registrations = Registrations(access)
         access.serve(REGISTRATION, answering(RegistrationCall, self.registrations.on_query))
         access.serve(OVERVIEW, answering(OverviewCall, self._overview.on_query))
         access.serve(LAYOUT, answering(LayoutCall, self._survey.on_query))
+        access.serve(CALLS, answering(CallsQuery, self.calls.on_query))
         access.serve(ENDED, answering(ResultQuery, self._traces.on_query))
         access.serve(DROPPED, self._on_dropped)
+
+    def _strategies(self, pool: PoolId) -> dict[str, str]:
+        for it in self._access.node.status().pools:
+            if it.id == pool:
+                balancer = self._operations.context.balancers.of_pool(it.tier).strategy
+                return dict([*it.strategies.items(), ("balancer", balancer)])
+        return {}
 
     async def _on_dropped(self, request: Request) -> None:
         count = decode_call(request, DroppedCall).count

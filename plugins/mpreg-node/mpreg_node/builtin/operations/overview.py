@@ -54,7 +54,10 @@ class Overview:
     `_answers` caches the last responses with their times, because each costs work at all hubs below.
     """
 
-    def __init__(self, state: NodeState, ask: Callable[..., Awaitable[Any]]) -> None:
+    def __init__(
+        self, state: NodeState, ask: Callable[..., Awaitable[Any]], strategies: Callable[[PoolId], dict[str, str]]
+    ) -> None:
+        self._strategies = strategies
         self._state = state
         self._ask_node = ask
         self._last_seen: dict[PoolId, PoolSeen] = {}
@@ -104,8 +107,10 @@ class Overview:
             answers.append(found)
 
     def _seen(self, stack: PoolStack) -> PoolSeen:
-        state = self._state
-        return PoolSeen(stack.pool, stack.tier, state.id, time.time(), members_seen(state, stack))
+        state, strategies = self._state, self._strategies(stack.pool)
+        return PoolSeen(
+            stack.pool, stack.tier, state.id, time.time(), members_seen(state, stack), strategies=strategies
+        )
 
 
 def _leads_below(member: Member, stack: PoolStack) -> bool:

@@ -227,7 +227,7 @@ class Clients(Feature):
         self.on_closed(source)  # an earlier one from there is gone
         to_renew = identity.expires_ms - state.wall_ms <= RENEW_MS
         session = self.sessions[source] = ClientSession(source, name, identity, state.now_ns, to_renew, access=access)
-        session.has_metadata = hello.has_metadata
+        session.has_metadata, session.caller = hello.has_metadata, (hello.home, name)
         apply_roles(session)
         self._round.hurry(state.now_ns + CHECK_NS)
         self._schedule_check(session)

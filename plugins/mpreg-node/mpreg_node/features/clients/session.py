@@ -34,6 +34,8 @@ class ClientSession:
     """That of `access`, kept for the path of a request."""
     is_closed: bool = False
     has_metadata: bool = True
+    caller: tuple[str, str] = ("", "")
+    """Its own hub, if this connection is a shortcut, and its name."""
     requests: dict[int, str] = field(default_factory=dict)  # number -> the request's id
     offers: dict[str, Offer] = field(default_factory=dict)  # also those that are suspended for lack of a grant
     services: dict[str, None] = field(default_factory=dict)

@@ -25,6 +25,7 @@ from mpreg_node.features.operations.regions import Regions
 from mpreg_node.features.operations.remote_diagnosis import RemoteDiagnosis
 from mpreg_node.features.operations.scheduling_lag import SchedulingLag
 from mpreg_node.features.operations.service_findings import ServiceFindings
+from mpreg_node.features.operations.service_loads import sample_loads
 from mpreg_node.features.operations.spread import GossipTest
 from mpreg_node.features.operations.tolerance import tolerated
 from mpreg_node.features.probes.strategies import mismatches, stopped
@@ -74,6 +75,7 @@ class Operations(Feature):
 
     def on_examined(self, event: Examined) -> None:
         """Turn the node's health report into findings, which are published to the federation."""
+        sample_loads(self.context)
         if event.security is not None:
             self.checkups.security = event.security
         own = findings_of(event.report, self.state.id, self.state.wall_ms, self._evidence())

@@ -34,6 +34,7 @@ class ConnectedClient(Protocol):
     calls: dict[str, None]
     is_closed: bool
     has_metadata: bool
+    caller: tuple[str, str]
 
 
 class Attempt(Struct):

@@ -27,7 +27,7 @@ from mpreg_node.features.requests.overload_counts import ShedOutcome
 from mpreg_node.features.requests.picks import Pick, Picks
 from mpreg_node.features.requests.placement import BOUND_NS
 from mpreg_node.features.requests.remote_limits import RemoteInstance, RemoteLimits
-from mpreg_node.features.requests.replies import count_call
+from mpreg_node.features.requests.replies import count_call, counted_code
 from mpreg_node.features.requests.reported_streams import LEASE_NS, ReportedStreams
 from mpreg_node.features.requests.request_state import PendingRequest
 from mpreg_node.features.requests.search import Search
@@ -266,10 +266,11 @@ class Picker(Feature):
         opened = self._claims[number].opened
         return bool(opened) and opened[0].timing == "idle"
 
-    def count(self, calls: Sequence[tuple[str, str, int]]) -> None:
-        """Count requests that have ended: service, error code or empty, latency in ns."""
-        for service, code, latency_ns in calls:
-            count_call(self._state, self._spelled(service), code, 0, latency_ns)
+    def count(self, listener: str, calls: Sequence[tuple[str, str, int, str, str]]) -> None:
+        """Count requests that have ended, as `LoadBalancer.count` describes them."""
+        for service, code, latency_ns, hub, endpoint in calls:
+            key = self._spelled(service), ("", listener), hub or self._state.id, endpoint, counted_code(code)
+            count_call(self._state, key, 0, latency_ns)
 
     def end(
         self,

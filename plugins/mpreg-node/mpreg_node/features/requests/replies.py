@@ -6,13 +6,17 @@ from mpreg_client.wire.error_details import details_of
 from mpreg_client.wire.outcomes import ERRORS, FULL, HANDLER_FAILED, REPLY_DROPPED
 from mpreg_client.wire.parts import INTERRUPTED, service_of
 from mpreg_client.wire.services import UNCOUNTED
+from mpreg_core.api.catalog import BUCKETS_PER_DOUBLING
 from mpreg_core.contracts.events import RequestDone
 from mpreg_core.frames.codec import CLIENT_CHANNEL
 from mpreg_core.ids import NodeId
 from mpreg_core.names import PARTS, Endpoint
 from mpreg_node.compat.peers import has_metadata
+from mpreg_node.features.requests.attempt import HERE
+from mpreg_node.features.requests.breakers import Caller
 from mpreg_node.features.requests.frames import PartFrame, ReplyFrame
 from mpreg_node.features.requests.request_state import Outcome, PendingRequest, refusal
+from mpreg_node.kernel.call_counts import CallKey
 from mpreg_node.kernel.state import NodeState, endpoint_of
 from mpreg_node.wire.channels import REQUEST_CHANNEL
 
@@ -25,18 +29,18 @@ _OUTCOMES = {code: (code or "ok", ("mpreg_requests_total", (("outcome", code or 
 
 def deliver_reply(state: NodeState, pending: PendingRequest, reply: ReplyFrame) -> None:
     """Deliver the reply of a request. Requests of local callers are counted in the metrics."""
-    if reply.code and _is_unknown_refusal(state, pending, reply):
+    if (code := reply.code) and _is_unknown_refusal(state, pending, reply):
         reply = structs.replace(reply, code=HANDLER_FAILED.code, delivered=True, retry_after_ms=0, shed="")
     if pending.previous is not None:
         send_back(state, pending.previous, pending.endpoint, reply)
         return
-    service, client, duration_ns = pending.flow.service, pending.client, state.now_ns - pending.started_ns
-    if pending.envelope.credit:
-        _count_stream(state, pending, reply)
-    elif service not in UNCOUNTED and not ((code := reply.code) and pending.bounces(reply)):
-        count_call(
-            state, service, code and _counted_code(reply), len(reply.path) - 1, duration_ns, pending.envelope.trace
-        )
+    client, envelope, duration_ns = pending.client, pending.envelope, state.now_ns - pending.started_ns
+    caller = ("", envelope.client) if client is None else client.caller
+    if code or envelope.credit:
+        _count_error_or_stream(state, pending, reply, caller)
+    elif (service := pending.flow.service) not in UNCOUNTED:
+        key = service, caller, reply.where, reply.instance, ""
+        count_call(state, key, len(reply.path) - 1, duration_ns, envelope.trace)
     if pending.answer is not None:
         pending.answer(Outcome(reply, duration_ns))
     elif client is not None and not client.is_closed:
@@ -44,24 +48,46 @@ def deliver_reply(state: NodeState, pending: PendingRequest, reply: ReplyFrame) 
         state.send_to((client.source,), CLIENT_CHANNEL, "routing", reply.answer(pending.number))
 
 
-def _count_stream(state: NodeState, pending: PendingRequest, reply: ReplyFrame) -> None:
-    """Count a call with parts once, however often it was interrupted, and however many tries it took to resume it."""
-    is_unresumed = pending.stream is None and pending.flow.service.startswith(PARTS)
-    if not (reply.code == INTERRUPTED.code or is_unresumed or pending.bounces(reply)):
-        service, latency_ns = service_of(pending.flow.service), pending.latency_ns(state.now_ns)
-        count_call(state, service, _counted_code(reply), len(reply.path) - 1, latency_ns, pending.envelope.trace)
+def _count_error_or_stream(state: NodeState, pending: PendingRequest, reply: ReplyFrame, caller: Caller) -> None:
+    """Count a call with parts once, however often it was interrupted, and however many tries it took to resume it.
+
+    A declared error counts as a success, so that it raises no alert.
+    """
+    service = pending.flow.service
+    if pending.envelope.credit:
+        if reply.code == INTERRUPTED.code or (pending.stream is None and service.startswith(PARTS)):
+            return
+        service = service_of(service)
+    elif service in UNCOUNTED:
+        return
+    if not pending.bounces(reply):
+        code = counted_code(reply.code) if reply.code and reply.effective_code else ""
+        key = service, caller, reply.where, _instance_of(pending, reply), code
+        count_call(state, key, len(reply.path) - 1, pending.latency_ns(state.now_ns), pending.envelope.trace)
 
 
-def _counted_code(reply: ReplyFrame) -> str:
-    """A declared error counts as a success, so that it raises no alert."""
-    return reply.code if reply.code and reply.effective_code else ""
+def _instance_of(pending: PendingRequest, reply: ReplyFrame) -> str:
+    """Return the instance that has answered, or the local one that has failed to. Empty if none is known."""
+    if reply.instance or reply.is_from_handler:
+        return reply.instance or reply.where
+    attempt = pending.attempt_to(HERE)
+    return "" if attempt is None else attempt.instance or reply.where
 
 
-def count_call(state: NodeState, service: str, code: str, hops: int, latency_ns: int, trace: str = "") -> None:
-    """Count a call that began at this node. `code` is empty for a success."""
-    outcome, counter = _OUTCOMES.get(code) or _OUTCOMES[HANDLER_FAILED.code]
+def counted_code(code: str) -> str:
+    """Return the code under which an error counts."""
+    return code if code in _OUTCOMES else HANDLER_FAILED.code
+
+
+def count_call(state: NodeState, key: CallKey, hops: int, latency_ns: int, trace: str = "") -> None:
+    """Count a call that began at this node. The key has a `counted_code`, which is empty for a success."""
+    outcome, counter = _OUTCOMES[key[-1]]
     state.counters[counter] = state.counters.get(counter, 0) + 1
-    state.report(RequestDone(service, outcome, hops, latency_ns, trace))
+    if state.now_ns >= (calls := state.calls).until_ns:
+        calls.advance(state.now_ns, state.wall_offset_ns)
+    histogram = calls.current.get(key) or calls.group(key)
+    histogram[((latency_ns // 1000) ** BUCKETS_PER_DOUBLING).bit_length()] += 1
+    state.report(RequestDone(key[0], outcome, hops, latency_ns, trace))
 
 
 def _is_unknown_refusal(state: NodeState, pending: PendingRequest, reply: ReplyFrame) -> bool:

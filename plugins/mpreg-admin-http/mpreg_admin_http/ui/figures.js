@@ -1,0 +1,51 @@
+// Rates, shares and latencies as text, and the tables that show them.
+
+import { byId, el, list, put } from "./dom.js";
+
+export const NO_CALLS = { requests: 0, errors: 0, remote: 0, p50_ms: null, p99_ms: null };
+const ROWS = 20; // so many more come with each click
+const LOOKS = { healthy: "good", degraded: "warning", unknown: "warning", unhealthy: "critical", ejected: "critical" };
+
+/** Only 0 is shown as 0. */
+export const number = (value) => value.toLocaleString("en", value < 1 ? { maximumSignificantDigits: 2 } : { maximumFractionDigits: 1 });
+export const rate = (value) => `${number(value)} req/s`;
+export const latency = (ms) => (ms == null ? "–" : ms < 1000 ? `${number(ms < 10 ? ms : Math.round(ms))} ms` : `${number(ms / 1000)} s`);
+export const percent = (part, all) => (all ? `${number((100 * part) / all)} %` : "–");
+
+export const badge = (status) => el("span", { class: `badge ${LOOKS[status] ?? ""}` }, status);
+export const quiet = (text) => (text ? el("p", { class: "quiet" }, text) : null);
+
+/** The columns of a row that has `figures` of a `window`. `errorsOf(row)` is the URL that explains its errors. */
+export const figureColumns = (errorsOf) => [
+  ["Req/s", ({ figures, window }) => (window ? number(figures.requests / window) : "–"), "number"],
+  ["Errors", (row) => errorShare(row.figures, errorsOf(row)), "number"],
+  ["p50", ({ figures }) => latency(figures.p50_ms), "number"],
+  ["p99", ({ figures }) => latency(figures.p99_ms), "number"],
+];
+
+export const errorShare = ({ errors, requests }, href) =>
+  errors ? el("a", { class: "critical", href }, percent(errors, requests)) : percent(0, requests);
+
+/** Like `put`, but equal content stays, and so keeps the focus. */
+export function update(element, ...children) {
+  const wanted = element.cloneNode();
+  put(wanted, ...children);
+  if (!element.isEqualNode(wanted)) put(element, ...wanted.childNodes);
+}
+
+/** Fill a table. A column is `[title, row => content, class]`, and a row has a `key`. On a phone, each cell has its title. */
+export function drawTable(id, columns, rows, first = ROWS) {
+  const table = byId(id);
+  const shown = first + (table.extra ?? 0);
+  table.hidden = rows.length === 0;
+  update(table.createTHead(), el("tr", {}, ...columns.map(([title, , kind]) => el("th", { class: kind }, title))));
+  const cell = ([title, , kind], at) => (at ? el("td", { class: kind, "data-label": title }) : el("th", { scope: "row" }));
+  const fill = (tr, row) => columns.forEach(([, content], at) => update(tr.cells[at], ...[content(row)].flat()));
+  list(table.tBodies[0] ?? table.createTBody(), rows.slice(0, shown), (row) => row.key, () => el("tr", {}, ...columns.map(cell)), fill);
+  if (rows.length <= shown) return table.deleteCaption();
+  update(table.createCaption(), el("button", { type: "button", class: "link" }, `${number(rows.length - shown)} more`));
+  table.caption.firstChild.onclick = () => {
+    table.extra = shown - first + ROWS;
+    drawTable(id, columns, rows, first);
+  };
+}

@@ -1,0 +1,93 @@
+// Reads the federation's traffic, and gives the same response to every view, so that their figures agree.
+
+import { errorsOf, linkedService, wantsErrors } from "./address.js";
+import { byId, clock, count, el, listed } from "./dom.js";
+import { errorShare, latency, NO_CALLS, percent, rate, update } from "./figures.js";
+import { drawFlows } from "./flows.js";
+import { drawService } from "./service.js";
+import { Services } from "./services.js";
+
+const UNKNOWN = { total: NO_CALLS, services: {}, flows: [], instances: [], versions: {}, callers: [], errors: [], history: [], unreachable: [], older: [] };
+
+export class Traffic {
+  #services = new Services();
+  #map;
+  #model;
+  #read = null;
+  #name = null;
+  #asked = 0;
+  #isReading = false;
+  #mustScroll = wantsErrors();
+
+  constructor(map) {
+    this.#map = map;
+    byId("window").addEventListener("change", () => this.#load());
+    addEventListener("hashchange", () => {
+      this.#mustScroll = wantsErrors();
+      if (this.#read) this.#load();
+    });
+    byId("main").addEventListener("click", ({ target }) => {
+      if (wantsErrors() && target.hash === location.hash) byId("errors").scrollIntoView();
+    });
+  }
+
+  /** `read(path, query)` is that of the source. */
+  draw(model, read) {
+    this.#model = model;
+    this.#read = read;
+    if (!this.#isReading) this.#load();
+  }
+
+  async #load() {
+    const [asked, name] = [++this.#asked, linkedService()];
+    if (name !== this.#name) this.#open(name);
+    this.#isReading = true;
+    const [traffic, catalog] = await Promise.all([
+      this.#read("/api/federation/traffic", { service: name, window: byId("window").value }),
+      name && this.#read("/api/services", { name }),
+    ]);
+    if (asked !== this.#asked) return;
+    this.#isReading = false;
+    this.#show(name, { ...UNKNOWN, ...traffic }, catalog);
+    if (this.#mustScroll) byId("errors").scrollIntoView();
+    this.#mustScroll = false;
+  }
+
+  #open(name) {
+    this.#name = name;
+    byId("main").classList.toggle("has-service", Boolean(name));
+    byId("lead").hidden = false;
+    byId("lead-title").textContent = name || "All services";
+    this.#show(name, UNKNOWN, {});
+    if (name) scrollTo(0, 0);
+    else byId(location.hash.slice(1))?.scrollIntoView();
+  }
+
+  #show(name, traffic, catalog) {
+    drawTiles(traffic);
+    drawFlows(traffic);
+    this.#map.drawFlows(traffic);
+    if (name) drawService(name, traffic, catalog, this.#model);
+    else this.#services.draw(this.#model, traffic, (query) => this.#read("/api/services", query));
+  }
+}
+
+function drawTiles({ total, services, window, end, error, unreachable, older, unlisted }) {
+  const [worst] = Object.keys(services).sort((a, b) => services[b].errors - services[a].errors);
+  const tiles = {
+    Requests: window ? rate(total.requests / window) : "–",
+    Errors: errorShare(total, errorsOf(worst)),
+    "Latency p50": latency(total.p50_ms),
+    "Latency p99": latency(total.p99_ms),
+    "Served in another region": percent(total.remote, total.requests),
+  };
+  update(byId("tiles"), ...Object.entries(tiles).map(([title, value]) => el("div", {}, el("dt", {}, title), el("dd", {}, value))));
+  byId("lead-end").textContent = end ? `until ${clock(end)} UTC` : "";
+  const notes = [
+    error && `The traffic cannot be read: ${error}.`,
+    unreachable.length && `Calls from ${listed(unreachable)} are missing: no response.`,
+    older.length && `Calls from ${listed(older)} are missing: older releases do not count them.`,
+    unlisted && `Calls from ${count(unlisted, "more node")} are missing: the federation is too large to ask all.`,
+  ];
+  byId("lead-note").textContent = notes.filter(Boolean).join(" ");
+}

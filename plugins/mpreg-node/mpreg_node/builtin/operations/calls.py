@@ -1,0 +1,171 @@
+"""Collects the counts of recent calls on demand, with one query to each node of the overview.
+
+No hub adds up the responses of others, so one of an older release hides only its own callers.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Awaitable, Callable, Sequence
+from statistics import fmean
+from typing import Annotated
+
+import anyio
+from msgspec import Meta, Struct
+
+from mpreg_client.wire.services import CALLS
+from mpreg_core import MpregError, NodeId, NotFoundError, PoolSeen
+from mpreg_core.frames.numbers import Natural
+from mpreg_core.names import Name
+from mpreg_node import FeatureAccess, FeatureContext
+from mpreg_node.features.operations.service_loads import load_of
+from mpreg_node.kernel.call_counts import STEP_S, STEPS, CallKey, Load, Step
+
+QUERY_S, ALL_S = 1.5, 4.0
+"""Time-outs for one node, and for all."""
+
+ASKED_AT_ONCE, CACHED_QUERIES = 64, 16
+
+OLDER_STEPS = 12
+"""A node that does not know the query is not asked again for so many steps."""
+
+
+class CallsQuery(Struct, frozen=True):
+    """The calls of the last `steps` before the step `end`: of one service with its history, or else of all."""
+
+    service: Name
+    steps: Annotated[int, Meta(ge=1, le=STEPS)]
+    end: int
+
+
+class CallGroup(Struct, frozen=True, array_like=True):
+    """Calls of `caller` at the node `origin` that ended alike at `node`. `instance` is empty if none answered."""
+
+    service: str
+    origin: str
+    caller: str
+    node: str
+    instance: str
+    code: str
+    latencies: list[tuple[Natural, Natural]]
+
+
+class Point(Struct, frozen=True, array_like=True):
+    """One step of a service at a node."""
+
+    errors: Natural
+    latencies: list[tuple[Natural, Natural]]
+    load: Load
+
+
+class NodeCalls(Struct, frozen=True):
+    """A node's response. `history` has `STEPS` points, or none if the node has nothing to do with the service."""
+
+    groups: list[CallGroup]
+    history: list[Point]
+
+
+class FederationCalls(Struct):
+    """The responses of all nodes, up to the wall-clock time `end`. `regions` has the region of each node.
+
+    The calls of the `unreachable` nodes, those of an `older` release and the `unlisted` ones are missing.
+    """
+
+    end: float
+    regions: dict[NodeId, str] = {}
+    nodes: list[NodeCalls] = []
+    unreachable: list[NodeId] = []
+    older: list[NodeId] = []
+    unlisted: int = 0
+
+
+class CallCollector:
+    """Client and server of the query. All readers within one step share its result."""
+
+    def __init__(
+        self, context: FeatureContext, access: FeatureAccess, pools: Callable[[], Awaitable[Sequence[PoolSeen]]]
+    ) -> None:
+        self._context, self._access, self._pools = context, access, pools
+        self._results: dict[CallsQuery, FederationCalls] = {}
+        self._older: dict[NodeId, int] = {}
+        self._turn = anyio.Lock()
+
+    async def collect(self, service: str, window_s: int) -> FederationCalls:
+        """Return the calls of the last complete steps. Without a `service`, return those of all services."""
+        async with self._turn:
+            query = CallsQuery(service, window_s // STEP_S, self._current_step())
+            if query not in self._results:
+                kept = [it for it in self._results.items() if it[0].end == query.end][-CACHED_QUERIES:]
+                self._results = {**dict(kept), query: await self._gather(query)}
+            return self._results[query]
+
+    def _current_step(self) -> int:
+        state = self._context.state
+        with self._access.step():
+            state.calls.advance(state.now_ns, state.wall_offset_ns)
+        return state.calls.number
+
+    async def _gather(self, query: CallsQuery) -> FederationCalls:
+        pools, limiter = await self._pools(), anyio.CapacityLimiter(ASKED_AT_ONCE)
+        members = [it for pool in sorted(pools, key=lambda pool: pool.at) for it in pool.members]
+        found = FederationCalls(query.end * STEP_S, {it.id: it.region for it in members}, [await self.on_query(query)])
+        self._older = {node: at for node, at in self._older.items() if 0 <= query.end - at < OLDER_STEPS}
+        silent = {it.id for it in members if it.status in ("alive", "suspect")} - {self._context.state.id}
+
+        async def ask(node: NodeId) -> None:
+            try:
+                async with limiter:
+                    calls = await self._access.ask(node, CALLS, query, NodeCalls, timeout_s=QUERY_S, idempotent=True)
+            except MpregError as error:
+                if isinstance(error, NotFoundError):
+                    self._older[node] = query.end
+            else:
+                found.nodes.append(calls)
+                silent.remove(node)
+
+        with anyio.move_on_after(ALL_S):
+            async with anyio.create_task_group() as tasks:
+                for node in sorted(silent - self._older.keys()):
+                    tasks.start_soon(ask, node)
+        found.unreachable, found.older = sorted(silent - self._older.keys()), sorted(silent & self._older.keys())
+        found.unlisted = sum(pool.unlisted for pool in pools)
+        return found
+
+    async def on_query(self, query: CallsQuery) -> NodeCalls:
+        """Return this node's counts. If the clocks disagree, its own last steps stand for those that were asked for."""
+        current, kept = self._current_step(), self._context.state.calls.steps
+        end = query.end if query.end == current - 1 else current
+        steps = [kept.get(number) or Step() for number in range(end - STEPS, end)]
+        history = await self._history(query.service, steps) if query.service else []
+        return NodeCalls(await self._groups(query.service, steps[-query.steps :]), history)
+
+    async def _groups(self, wanted: str, steps: Sequence[Step]) -> list[CallGroup]:
+        """For all services, the names of callers and instances are left out."""
+        sums: dict[CallKey, Counter[int]] = defaultdict(Counter)
+        for step in (it for it in steps if it.calls):
+            for service in (wanted,) if wanted else step.calls:
+                for (_, (origin, caller), node, instance, code), histogram in step.groups(service):
+                    served_by = ((wanted and instance) or node) if instance or not code else ""
+                    sums[service, (origin, wanted and caller), node, served_by, code].update(histogram)
+            await anyio.lowlevel.checkpoint()
+        return [
+            CallGroup(service, origin or self._context.state.id, caller, node, instance, code, _latencies(histogram))
+            for (service, (origin, caller), node, instance, code), histogram in sums.items()
+        ]
+
+    async def _history(self, service: str, steps: Sequence[Step]) -> list[Point]:
+        """An idle service has no samples, so its present limit stands for the one that it had."""
+        points, idle = [], Load(limit=load_of(self._context, service).limit)
+        for step in steps:
+            errors, total = 0, Counter[int]()
+            for (*_, code), histogram in step.groups(service):
+                total.update(histogram)
+                errors += sum(histogram.values()) if code else 0
+            loads = [sample.get(service, idle) for sample in step.loads] or [idle]
+            load = Load(fmean(it.running for it in loads), fmean(it.waiting for it in loads), loads[-1].limit)
+            points.append(Point(errors, _latencies(total), load))
+            if total:
+                await anyio.lowlevel.checkpoint()
+        return points if any(it.latencies or it.load != Load() for it in points) else []
+
+
+def _latencies(histogram: Counter[int]) -> list[tuple[int, int]]:
+    return [(max(0, key - 1), count) for key, count in histogram.items()]

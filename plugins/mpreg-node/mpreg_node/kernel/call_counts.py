@@ -1,0 +1,84 @@
+"""The recent calls that began at this node, by service, caller, instance and outcome.
+
+Only the first node of a call knows what its caller got. So a call counts once in the federation, whatever its retries.
+The steps follow the wall clock, so that those of all nodes can be added up. Nothing is sent unless somebody asks.
+"""
+
+from collections import defaultdict
+from typing import TypeAlias
+
+from msgspec import Struct, msgpack
+
+from mpreg_core.limits import CALL_GROUPS_MAX, NAME_CHARACTERS_MAX
+from mpreg_core.names import INTERNAL, PARTS
+from mpreg_core.units import NS_PER_S
+
+STEP_S, STEPS = 5, 60
+STEP_NS = STEP_S * NS_PER_S
+
+OTHERS = "mpreg.other"
+"""Stands for the names beyond `CALL_GROUPS_MAX`."""
+
+CallKey: TypeAlias = tuple[str, tuple[str, str], str, str, str]
+"""The service, the caller's node and name, the node at which the call ended, the instance there, and the error code."""
+
+Histogram: TypeAlias = dict[int, int]
+"""Calls by latency. The key is one more than the bucket of `Traffic.latencies`."""
+
+_groups = msgpack.Decoder(list[tuple[CallKey, Histogram]])
+
+
+class Load(Struct, frozen=True, array_like=True, gc=False):
+    """The calls of a service that run and wait at a node. `limit` is None if an instance there has none."""
+
+    running: float = 0.0
+    waiting: float = 0.0
+    limit: int | None = 0
+
+
+class Step(Struct):
+    """`calls` has the encoded groups of each service, which take a tenth of the memory. `loads` are samples."""
+
+    calls: dict[str, bytes] = {}
+    loads: list[dict[str, Load]] = []
+
+    def groups(self, service: str) -> list[tuple[CallKey, Histogram]]:
+        return _groups.decode(self.calls[service]) if service in self.calls else []
+
+
+class CallCounts:
+    """`current` has the calls of the step `number`, which lasts until `until_ns`."""
+
+    def __init__(self) -> None:
+        self.current: dict[CallKey, Histogram] = {}
+        self.steps: dict[int, Step] = {}
+        self.number = self.until_ns = 0
+
+    def group(self, key: CallKey) -> Histogram:
+        """Begin a group. If there are too many, it loses its caller's name and its instance, and then its service."""
+        service, (origin, _), node, instance, code = key
+        if len(self.current) >= CALL_GROUPS_MAX // 2:
+            key = service, (origin, OTHERS), node, OTHERS if instance or not code else "", code
+        if (len(self.current) >= CALL_GROUPS_MAX and key not in self.current) or len(service) > NAME_CHARACTERS_MAX:
+            key = OTHERS if _is_listed(service) else INTERNAL, ("", OTHERS), "", "", code
+        return self.current.setdefault(key, defaultdict(int))
+
+    def advance(self, now_ns: int, wall_offset_ns: int) -> None:
+        """Close the current step if its time is over."""
+        if now_ns < self.until_ns:
+            return
+        by_service = defaultdict(list)
+        for key, histogram in self.current.items():
+            if _is_listed(key[0]):
+                by_service[key[0]].append((key, histogram))
+        for service, groups in by_service.items():
+            step = self.steps[self.number]  # it has groups already if the clock was set back
+            step.calls[service] = msgpack.encode(step.groups(service) + groups)
+        self.number, past_ns = divmod(now_ns + wall_offset_ns, STEP_NS)
+        self.current, self.until_ns = {}, now_ns - past_ns + STEP_NS
+        self.steps = {number: it for number, it in self.steps.items() if 0 <= self.number - number <= STEPS + 1}
+        self.steps.setdefault(self.number, Step())
+
+
+def _is_listed(service: str) -> bool:
+    return service == OTHERS or not service.startswith((INTERNAL, PARTS))
