@@ -27,8 +27,8 @@ export class Chart {
       cursor: { y: false, drag: { x: false }, sync: { key: parent } },
       scales: { y: { range: (_, __, most) => [0, (most || 1) * 1.1] } },
       axes: [
-        { ...axis, size: 24, space: 70, values: times, grid: { show: false } },
-        { ...axis, size: (_, labels) => 10 + 6.5 * Math.max(2, ...(labels ?? []).map((it) => it.length)), values: (_, all) => all.map(format) },
+        { ...axis, size: 24, space: 62, values: times, grid: { show: false } },
+        { ...axis, size: (_, labels) => 10 + 6.5 * Math.max(4, ...(labels ?? []).map((it) => it.length)), values: (_, all) => all.map(format) },
       ],
       series: [{}, ...lines.map(line).map((it) => ({ ...it, points: { show: false, filter: lonePoints } }))],
     };

@@ -50,17 +50,17 @@ export function flowMarks({ flows, window }, placeOf) {
   return [...marks.map(([shape]) => shape), ...marks.map(([, label]) => label).filter(Boolean)];
 }
 
-/** An arrow bends upwards, away from the labels. One to the east bends more, so the two directions stay apart. */
+/** An arrow bends upwards, away from the labels. One to the east bends more, so the two directions stay apart, and so does a long one. */
 function arrow({ from, to, source, target }, text, width, hasLabel) {
   const [dx, dy] = [to.x - from.x, to.y - from.y];
-  const bend = (dx || dy) > 0 ? 0.5 : -0.12 - Math.abs(dx) / 2000;
+  const bend = (dx || dy) > 0 ? 0.25 + dx / 1000 : Math.min(0, 0.2 + dx / 700);
   const middle = { x: from.x + dx / 2 + dy * bend, y: Math.max(from.y + dy / 2 - dx * bend, 36 - from.y - dy / 2) };
   const angle = (end) => Math.atan2(middle.y - end.y, middle.x - end.x);
   const before = (end, gap) => `${end.x + gap * Math.cos(angle(end))} ${end.y + gap * Math.sin(angle(end))}`;
   const head = 7 + 1.3 * width;
   const line = { d: `M${before(from, GAP)}Q${middle.x} ${middle.y} ${before(to, GAP + head - 1)}`, "stroke-width": width };
   const tip = { points: `0 0 ${head} ${head / 2} ${head} ${-head / 2}`, transform: `translate(${before(to, GAP)}) rotate(${(angle(to) * 180) / Math.PI})` };
-  const top = { x: (from.x + 2 * middle.x + to.x) / 4, y: (from.y + 2 * middle.y + to.y) / 4 - 12 };
+  const top = { x: (from.x + 2 * middle.x + to.x) / 4, y: (from.y + 2 * middle.y + to.y) / 4 - 15 };
   return [
     svg("g", { class: "flow" }, svg("title", {}, `${source} to ${target}: ${text}`), svg("path", line), svg("path", { ...line, class: "moving" }), svg("polygon", tip)),
     hasLabel && svg("text", { class: "flow-label remote", ...top }, text),

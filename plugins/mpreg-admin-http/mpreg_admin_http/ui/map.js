@@ -123,7 +123,7 @@ function projectionFor(points) {
   const middle = Number.isFinite(near.scale()) ? near.invert([WIDTH / 2, HEIGHT / 2]) : points[0]; // all at one place
   near.scale(Math.min(near.scale(), world.scale() * ZOOM_MAX)).translate([0, 0]);
   const [x, y] = near(middle);
-  return near.translate([WIDTH / 2 - x, HEIGHT / 2 - y]).clipExtent([[0, 0], [WIDTH, HEIGHT]]);
+  return near.translate([WIDTH / 2 - x, HEIGHT / 2 - y]).clipExtent([[-WIDTH, -HEIGHT], [2 * WIDTH, 2 * HEIGHT]]); // its panel may be larger
 }
 
 /**

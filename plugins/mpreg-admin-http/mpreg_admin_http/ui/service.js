@@ -4,7 +4,7 @@ import { errorsOf } from "./address.js";
 import { Chart } from "./charts.js";
 import { byId, count, el, listed } from "./dom.js";
 import { badge, drawTable, figureColumns, latency, NO_CALLS, number, percent, quiet, rate, update } from "./figures.js";
-import { isOfService, SUMMED_UP } from "./model.js";
+import { SUMMED_UP } from "./model.js";
 
 const MEANINGS = {
   handler_failed: "The instance answered with an error.",
@@ -22,13 +22,11 @@ const charts = {
 };
 
 /** `traffic` is a response of `/api/federation/traffic`, and `catalog` one of `/api/services`. */
-export function drawService(name, traffic, catalog, model) {
+export function drawService(name, traffic, catalog) {
   const service = catalog.services?.[0];
   const instances = service?.instances ?? [];
-  const findings = model.findings.filter((finding) => isOfService(finding) && finding.where === name);
   const figures = figureColumns(() => errorsOf(name));
   update(byId("service-status"), ...(service ? [badge(service.status), ` ${service.available} of ${count(service.total, "instance")} available`] : []));
-  update(byId("service-findings"), ...findings.map(({ severity, what }) => el("p", { class: `finding ${severity}` }, what)));
   const silent = catalog.unreachable?.length ? `${listed(catalog.unreachable)} did not respond, so instances may be missing.` : "";
   byId("instances-note").textContent = catalog.error ? `No instances are listed: ${catalog.error}` : silent;
   drawCharts(traffic);

@@ -67,7 +67,7 @@ export class Traffic {
     drawTiles(traffic);
     drawFlows(traffic);
     this.#map.drawFlows(traffic);
-    if (name) drawService(name, traffic, catalog, this.#model);
+    if (name) drawService(name, traffic, catalog);
     else this.#services.draw(this.#model, traffic, (query) => this.#read("/api/services", query));
   }
 }

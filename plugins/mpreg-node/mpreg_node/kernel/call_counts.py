@@ -4,6 +4,9 @@ Only the first node of a call knows what its caller got. So a call counts once i
 The steps follow the wall clock, so that those of all nodes can be added up. Nothing is sent unless somebody asks.
 """
 
+from bisect import bisect_left
+from math import floor, log2
+from mpreg_core.api.catalog import BUCKETS_PER_DOUBLING
 from collections import defaultdict
 from typing import TypeAlias
 
@@ -11,10 +14,13 @@ from msgspec import Struct, msgpack
 
 from mpreg_core.limits import CALL_GROUPS_MAX, NAME_CHARACTERS_MAX
 from mpreg_core.names import INTERNAL, PARTS
-from mpreg_core.units import NS_PER_S
+from mpreg_core.units import NS_PER_MS, NS_PER_S
 
 STEP_S, STEPS = 5, 60
 STEP_NS = STEP_S * NS_PER_S
+
+BATCH_NS = 100 * NS_PER_MS
+"""Latencies are sorted into buckets in batches, which costs less than one at a time."""
 
 OTHERS = "mpreg.other"
 """Stands for the names beyond `CALL_GROUPS_MAX`."""
@@ -23,7 +29,7 @@ CallKey: TypeAlias = tuple[str, tuple[str, str], str, str, str]
 """The service, the caller's node and name, the node at which the call ended, the instance there, and the error code."""
 
 Histogram: TypeAlias = dict[int, int]
-"""Calls by latency. The key is one more than the bucket of `Traffic.latencies`."""
+"""Calls by latency, in the buckets of `Traffic.latencies`."""
 
 _groups = msgpack.Decoder(list[tuple[CallKey, Histogram]])
 
@@ -47,14 +53,15 @@ class Step(Struct):
 
 
 class CallCounts:
-    """`current` has the calls of the step `number`, which lasts until `until_ns`."""
+    """`batch` takes latencies in ns until `until_ns`. `current` has the earlier calls of the step `number`."""
 
     def __init__(self) -> None:
+        self.batch: dict[CallKey, list[int]] = defaultdict(list)
         self.current: dict[CallKey, Histogram] = {}
-        self.steps: dict[int, Step] = {}
+        self.steps: dict[int, Step] = {0: Step()}
         self.number = self.until_ns = 0
 
-    def group(self, key: CallKey) -> Histogram:
+    def _group(self, key: CallKey) -> Histogram:
         """Begin a group. If there are too many, it loses its caller's name and its instance, and then its service."""
         service, (origin, _), node, instance, code = key
         if len(self.current) >= CALL_GROUPS_MAX // 2:
@@ -64,9 +71,16 @@ class CallCounts:
         return self.current.setdefault(key, defaultdict(int))
 
     def advance(self, now_ns: int, wall_offset_ns: int) -> None:
-        """Close the current step if its time is over."""
-        if now_ns < self.until_ns:
-            return
+        """Count the batch, and close the current step if its time is over."""
+        for key, latencies_ns in self.batch.items():
+            _add(self.current.get(key) or self._group(key), sorted(latencies_ns))
+        self.batch.clear()
+        number, past_ns = divmod(now_ns + wall_offset_ns, STEP_NS)
+        self.until_ns = now_ns + min(BATCH_NS, STEP_NS - past_ns)
+        if number != self.number:
+            self._begin(number)
+
+    def _begin(self, number: int) -> None:
         by_service = defaultdict(list)
         for key, histogram in self.current.items():
             if _is_listed(key[0]):
@@ -74,10 +88,18 @@ class CallCounts:
         for service, groups in by_service.items():
             step = self.steps[self.number]  # it has groups already if the clock was set back
             step.calls[service] = msgpack.encode(step.groups(service) + groups)
-        self.number, past_ns = divmod(now_ns + wall_offset_ns, STEP_NS)
-        self.current, self.until_ns = {}, now_ns - past_ns + STEP_NS
-        self.steps = {number: it for number, it in self.steps.items() if 0 <= self.number - number <= STEPS + 1}
-        self.steps.setdefault(self.number, Step())
+        self.number, self.current = number, {}
+        self.steps = {at: it for at, it in self.steps.items() if 0 <= number - at <= STEPS + 1}
+        self.steps.setdefault(number, Step())
+
+
+def _add(histogram: Histogram, sorted_ns: list[int]) -> None:
+    begin = 0
+    while begin < len(sorted_ns):
+        bucket = floor(log2(max(1, sorted_ns[begin] / 1000)) * BUCKETS_PER_DOUBLING)
+        end = bisect_left(sorted_ns, 1000 * 2 ** ((bucket + 1) / BUCKETS_PER_DOUBLING), begin + 1)
+        histogram[bucket] += end - begin
+        begin = end
 
 
 def _is_listed(service: str) -> bool:

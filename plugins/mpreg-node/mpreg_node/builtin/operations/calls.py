@@ -147,7 +147,7 @@ class CallCollector:
                     sums[service, (origin, wanted and caller), node, served_by, code].update(histogram)
             await anyio.lowlevel.checkpoint()
         return [
-            CallGroup(service, origin or self._context.state.id, caller, node, instance, code, _latencies(histogram))
+            CallGroup(service, origin or self._context.state.id, caller, node, instance, code, [*histogram.items()])
             for (service, (origin, caller), node, instance, code), histogram in sums.items()
         ]
 
@@ -161,11 +161,7 @@ class CallCollector:
                 errors += sum(histogram.values()) if code else 0
             loads = [sample.get(service, idle) for sample in step.loads] or [idle]
             load = Load(fmean(it.running for it in loads), fmean(it.waiting for it in loads), loads[-1].limit)
-            points.append(Point(errors, _latencies(total), load))
+            points.append(Point(errors, [*total.items()], load))
             if total:
                 await anyio.lowlevel.checkpoint()
         return points if any(it.latencies or it.load != Load() for it in points) else []
-
-
-def _latencies(histogram: Counter[int]) -> list[tuple[int, int]]:
-    return [(max(0, key - 1), count) for key, count in histogram.items()]

@@ -6,7 +6,6 @@ from mpreg_client.wire.error_details import details_of
 from mpreg_client.wire.outcomes import ERRORS, FULL, HANDLER_FAILED, REPLY_DROPPED
 from mpreg_client.wire.parts import INTERRUPTED, service_of
 from mpreg_client.wire.services import UNCOUNTED
-from mpreg_core.api.catalog import BUCKETS_PER_DOUBLING
 from mpreg_core.contracts.events import RequestDone
 from mpreg_core.frames.codec import CLIENT_CHANNEL
 from mpreg_core.ids import NodeId
@@ -29,14 +28,14 @@ _OUTCOMES = {code: (code or "ok", ("mpreg_requests_total", (("outcome", code or 
 
 def deliver_reply(state: NodeState, pending: PendingRequest, reply: ReplyFrame) -> None:
     """Deliver the reply of a request. Requests of local callers are counted in the metrics."""
-    if (code := reply.code) and _is_unknown_refusal(state, pending, reply):
+    if reply.code and _is_unknown_refusal(state, pending, reply):
         reply = structs.replace(reply, code=HANDLER_FAILED.code, delivered=True, retry_after_ms=0, shed="")
     if pending.previous is not None:
         send_back(state, pending.previous, pending.endpoint, reply)
         return
     client, envelope, duration_ns = pending.client, pending.envelope, state.now_ns - pending.started_ns
     caller = ("", envelope.client) if client is None else client.caller
-    if code or envelope.credit:
+    if reply.code or envelope.credit:
         _count_error_or_stream(state, pending, reply, caller)
     elif (service := pending.flow.service) not in UNCOUNTED:
         key = service, caller, reply.where, reply.instance, ""
@@ -83,10 +82,9 @@ def count_call(state: NodeState, key: CallKey, hops: int, latency_ns: int, trace
     """Count a call that began at this node. The key has a `counted_code`, which is empty for a success."""
     outcome, counter = _OUTCOMES[key[-1]]
     state.counters[counter] = state.counters.get(counter, 0) + 1
-    if state.now_ns >= (calls := state.calls).until_ns:
-        calls.advance(state.now_ns, state.wall_offset_ns)
-    histogram = calls.current.get(key) or calls.group(key)
-    histogram[((latency_ns // 1000) ** BUCKETS_PER_DOUBLING).bit_length()] += 1
+    if state.now_ns >= state.calls.until_ns:
+        state.calls.advance(state.now_ns, state.wall_offset_ns)
+    state.calls.batch[key].append(latency_ns)
     state.report(RequestDone(key[0], outcome, hops, latency_ns, trace))
 
 
