@@ -409,10 +409,11 @@ class Driver:
         try:
             for action in work:  # it grows if an action causes a step
                 try:
-                    if type(action) is Occurrence:
-                        self._occurrences.append(action)
-                    elif type(action) is not Transmit:
-                        self._executors[type(action)](action)
+                    if type(action) is not Transmit:
+                        if type(action) is Occurrence:
+                            self._occurrences.append(action)
+                        else:
+                            self._executors[type(action)](action)
                     elif action.plane == "routing" and action.lane == "stream":  # most are, often several to one peer
                         for endpoint in action.to:
                             routed[endpoint].append(action.frame)

@@ -184,7 +184,7 @@ class Requests(Feature):
     def new_id(self) -> str:
         """Return the id for a request that begins at this node."""
         self._number += 1
-        return self._id_prefix + hex(self._number)[2:]
+        return f"{self._id_prefix}{self._number:x}"
 
     def client_of(self, request_id: str) -> ConnectedClient | None:
         """Return the client that waits for a request here."""
