@@ -52,7 +52,7 @@ def spills(load: Load, region: str) -> bool:
 
 async def until(condition: Callable[[], bool], what: str) -> None:
     with anyio.move_on_after(WAIT_S):
-        while not condition():  # noqa: ASYNC110
+        while not condition():
             await anyio.sleep(0.2)
         return
     raise TimeoutError(f"waited {WAIT_S} s for {what}")

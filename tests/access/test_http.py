@@ -213,7 +213,11 @@ class Door:
 def test_each_route_has_a_rule_and_a_test():
     assert [name for name, route in ALL.items() if route.rule is None] == []
     granted = {name for name, route in ALL.items() if route.rule is not BUILT_IN_ONLY and route.role != "none"}
-    assert granted == {*NEEDS, *(f"GET /api/{it}" for it in (*LISTS, *NAMELESS, "backup")), "GET /openapi.json"}
+    assert granted == {
+        *NEEDS,
+        *(f"GET /api/{it}" for it in (*LISTS, *NAMELESS, "backup", "federation/traffic")),
+        "GET /openapi.json",
+    }
 
 
 def test_each_event_has_a_rule():
@@ -540,7 +544,7 @@ async def test_the_dashboard_shows_a_team_its_own_things(node):
             page.open(f"http://127.0.0.1:{door.port}/")
             page.wait("!document.getElementById('login').hidden")
             page.run("token.value = arguments[0]; login.requestSubmit()", door.token("blog"))
-            for section in ("services", "store", "proposals", "clusters", "feed"):
+            for section in ("services", "store", "proposals", "feed"):
                 page.wait(f"document.getElementById('{section}').textContent.includes('blog')")
             return page.text("body")
 
@@ -550,6 +554,24 @@ async def test_the_dashboard_shows_a_team_its_own_things(node):
         text = await anyio.to_thread.run_sync(look)
     assert "Problems are hidden from your role" in text
     assert "zebra" not in text
+
+
+@pytest.mark.slow
+async def test_the_traffic_has_only_the_services_of_a_role(node):
+    async def echo(request):
+        return None
+
+    async with Door(node, TEAMS) as door:
+        for name in ("blog", "zebra"):
+            await door.node.serve(name, echo)
+            await door.node.request(name, None)
+        path = "/api/federation/traffic"
+        while "zebra" not in (await door.ask("admin", "GET", path))[1]:
+            await anyio.sleep(0.2)
+        _, text = await door.ask("blog", "GET", path)
+        assert "zebra" not in text
+        assert json.loads(text)["total"]["requests"] == 1
+        assert [(await door.ask("blog", "GET", path, service=it))[0] for it in ("blog", "zebra")] == [200, 403]
 
 
 @pytest.mark.slow

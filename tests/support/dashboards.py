@@ -10,6 +10,8 @@ from anyio.from_thread import start_blocking_portal
 from mpreg_admin_http.options import AdminHttpOptions
 from mpreg_admin_http.plugin import SPEC
 from mpreg_core import MemberSeen, PoolSeen
+from mpreg_node.builtin.operations.calls import CallGroup, FederationCalls, NodeCalls, Point
+from mpreg_node.kernel.call_counts import STEPS, Load
 
 
 @pytest.fixture
@@ -38,6 +40,14 @@ def served(node, context_of):
 
 def seen(id, tier="cluster", status="alive", parent="a"):
     return MemberSeen(id, tier, "eu", status, parent, "0.1.0", 4.0)
+
+
+def called(node, name, **missing):
+    """Let the node report 200 calls from `a` in eu. The service, its caller and its instance at `a` have this name."""
+    ends = (("a", name, "", 100), ("a", name, "handler_failed", 20), ("u", "far", "", 40), ("a", "", "overloaded", 40))
+    groups = [CallGroup(name, "a", name, at, instance, code, [(44, count)]) for at, instance, code, count in ends]
+    history = [Point(30, [(44, 100)], Load(3, 1, 4))] * STEPS
+    node.calls = FederationCalls(1e9, {"a": "eu", "u": "us"}, [NodeCalls(groups, history)], **missing)
 
 
 def show(node, *members, unlisted=0):

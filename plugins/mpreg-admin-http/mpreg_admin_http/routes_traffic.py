@@ -80,7 +80,7 @@ class FederationTraffic(Struct):
     Calls are missing if they began at a node that is `unreachable`, of an `older` release, or one of the `unlisted`.
     `unanswered` is the part of the `total` that no instance answered.
     Only a query for one service fills the fields from `instances` on. `versions` is by the tag `version`, and
-    `history` has five minutes in steps of `step` seconds.
+    `history` has five minutes in steps of `step` seconds. `balancers` are those that its callers' nodes use.
     """
 
     end: float
@@ -98,6 +98,7 @@ class FederationTraffic(Struct):
     callers: list[NamedFigures] = []
     errors: list[ErrorSource] = []
     history: list[TrafficStep] = []
+    balancers: list[str] = []
 
 
 async def federation_traffic(call: Call[TrafficQuery, Nothing]) -> FederationTraffic:
@@ -124,6 +125,7 @@ async def federation_traffic(call: Call[TrafficQuery, Nothing]) -> FederationTra
         if not (sees_all or call.access.may("serve", service)):  # the other callers may be of other teams
             groups = [structs.replace(it, caller="") for it in groups]
         _add_details(answer, groups, regions, await _instances(call))
+        answer.balancers = sorted({it.balancer for it in found.nodes if it.groups and it.balancer})
         steps = zip(*(it.history for it in found.nodes if len(it.history) == STEPS), strict=True)
         answer.history = [_step(found.end + ago * STEP_S, points) for ago, points in enumerate(steps, 1 - STEPS)]
     return answer

@@ -1,6 +1,6 @@
 // What the doctor finds: what is wrong, since when, what it affects, and what to do.
 
-import { ago, byId, el, list, prose, put } from "./dom.js";
+import { ago, byId, count, el, list, prose, put } from "./dom.js";
 import { isOfService } from "./model.js";
 
 const SHOWN_MAX = 6;
@@ -26,6 +26,7 @@ const keyOf = (finding) => `${finding.kind} ${finding.where} ${finding.what}`;
 function fill(element, { severity, what, where, since, affects, do: advice, symptoms = [], isLink }, choose) {
   const place = el(isLink ? "button" : "span", { type: isLink && "button", class: isLink && "link" }, where);
   if (isLink) place.addEventListener("click", () => choose(where));
+  const isOpen = element.querySelector("details")?.open;
   element.className = severity;
   put(
     element,
@@ -33,7 +34,6 @@ function fill(element, { severity, what, where, since, affects, do: advice, symp
     el("p", { class: "quiet" }, place, " · ", ago(since)),
     affects ? el("p", {}, el("span", { class: "quiet" }, "Affects: "), ...prose(affects)) : null,
     advice ? el("p", {}, el("span", { class: "quiet" }, "Fix: "), ...prose(advice)) : null,
-    ...symptoms.slice(0, SHOWN_MAX).map((symptom) => el("p", { class: "quiet" }, `Symptom: ${symptom.what}`)),
-    symptoms.length > SHOWN_MAX ? el("p", { class: "quiet" }, `and ${symptoms.length - SHOWN_MAX} more`) : null,
+    symptoms.length ? el("details", { class: "quiet", open: isOpen }, el("summary", {}, count(symptoms.length, "symptom")), ...symptoms.map(({ what }) => el("p", {}, what))) : null,
   );
 }

@@ -3,7 +3,7 @@
 
 import { byId, count, svg } from "./dom.js";
 import { flowMarks } from "./flows.js";
-import { inOrder, STATES, tally, TIERS } from "./model.js";
+import { inOrder, tally, TIERS } from "./model.js";
 import { roundTrip } from "./round_trips.js";
 import { inWords } from "./tree.js";
 
@@ -73,14 +73,16 @@ export class WorldMap {
   #drawPlace({ x, y, key, hub, nodes, counts, name }, hasLabel) {
     const radius = Math.min(5 + Math.sqrt(nodes.length), 12);
     const about = `${name}: ${count(nodes.length, "node")}, ${inWords(counts)}`;
-    const trouble = counts.filter(([state]) => state !== "alive").map(([state, number]) => ` ${STATES[state].sign}${number}`);
+    const inState = (...states) => nodes.filter(({ look }) => states.includes(look)).length;
+    const troubled = nodes.length - inState("alive", "draining");
+    const trouble = inState("failed", "unknown") === nodes.length ? ": unreachable" : troubled ? `: ${troubled} unhealthy` : "";
     const button = { role: "button", tabindex: 0, "data-place": key, "aria-label": about };
     const place = svg(
       "g",
       { class: "place", transform: `translate(${x} ${y})` },
       svg("title", {}, about),
       svg("g", button, svg("circle", { class: `rim ${hub.look}`, r: radius + 1.5 }), ...slices(counts, nodes.length, radius)),
-      hasLabel || trouble.length ? svg("text", { y: this.#traffic.flows.length ? 26 : radius + 5, dy: ".8em", "aria-hidden": "true" }, name + trouble.join("")) : null,
+      hasLabel || trouble ? svg("text", { class: trouble && "ill", y: this.#traffic.flows.length ? 26 : radius + 5, dy: ".8em", "aria-hidden": "true" }, name + trouble) : null,
     );
     const open = () => this.#choose(nodes[0].id);
     place.addEventListener("click", open);

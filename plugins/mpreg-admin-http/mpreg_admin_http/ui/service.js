@@ -26,11 +26,12 @@ export function drawService(name, traffic, catalog) {
   const service = catalog.services?.[0];
   const instances = service?.instances ?? [];
   const figures = figureColumns(() => errorsOf(name));
-  update(byId("service-status"), ...(service ? [badge(service.status), ` ${service.available} of ${count(service.total, "instance")} available`] : []));
+  const balancer = traffic.balancers.length ? ` · balancer ${listed(traffic.balancers)}` : "";
+  update(byId("service-status"), ...(service ? [badge(service.status), ` ${service.available} of ${count(service.total, "instance")} available`, balancer] : []));
   const silent = catalog.unreachable?.length ? `${listed(catalog.unreachable)} did not respond, so instances may be missing.` : "";
   byId("instances-note").textContent = catalog.error ? `No instances are listed: ${catalog.error}` : silent;
   drawCharts(traffic);
-  drawErrors(traffic);
+  drawErrors(traffic, instances);
   drawInstances(instances, traffic, figures);
   drawVersions(instances, traffic, figures);
   drawCallers(traffic, figures);
@@ -51,16 +52,20 @@ function drawCharts({ history, step }) {
 const keyOf = (...parts) => JSON.stringify(parts);
 const nameOf = (name) => (name === SUMMED_UP ? "all others" : name);
 
-function drawErrors({ errors, total }) {
-  byId("errors").hidden = errors.length === 0;
+function drawErrors({ errors, total, history }, instances) {
+  const hasEarlier = history.reduce((sum, step) => sum + step.errors, 0) > total.errors;
+  const failing = instances.filter(({ traffic }) => traffic.error_rate).map(({ id }) => id);
+  const hintOf = ({ instance, code }) => !instance && code !== "overloaded" && failing.length && `Attempts failed at ${listed(failing)}.`;
+  byId("errors").hidden = !(errors.length || hasEarlier);
+  byId("errors-earlier").hidden = !hasEarlier;
   const columns = [
     ["Error", ({ code }) => [code, quiet(MEANINGS[code])]],
-    ["Instance", ({ instance }) => nameOf(instance) || "none answered"],
+    ["Instance", ({ instance, hint }) => [nameOf(instance) || "none answered", quiet(hint)]],
     ["Reported by", ({ node }) => node],
     ["Requests", ({ requests }) => number(requests), "number"],
     ["Share of all", ({ requests, all }) => percent(requests, all), "number critical"],
   ];
-  drawTable("errors-table", columns, errors.map((it) => ({ ...it, all: total.requests, key: keyOf(it.code, it.node, it.instance) })));
+  drawTable("errors-table", columns, errors.map((it) => ({ ...it, all: total.requests, hint: hintOf(it), key: keyOf(it.code, it.node, it.instance) })));
 }
 
 /** An instance that has gone keeps its row while it has calls, and so do the calls that none answered. So the rows add up. */

@@ -63,8 +63,9 @@ export class Services {
     const names = this.#afters.length ? [] : text ? [text] : this.#named;
     this.#isReading = true;
     try {
-      const page = await this.#read({ ...filter, after: this.#afters.at(-1) ?? before(text), limit: PAGE });
-      const onPage = (page.services ?? []).filter(({ name }) => name.startsWith(text));
+      const page = await this.#read({ ...filter, after: this.#afters.at(-1) ?? before(text), limit: PAGE + 1 });
+      const matches = (page.services ?? []).filter(({ name }) => name.startsWith(text));
+      const onPage = matches.slice(0, PAGE);
       const missing = names.filter((name) => !onPage.some((each) => each.name === name));
       const extra = await Promise.all(missing.map((name) => this.#read({ ...filter, name })));
       if (asked !== this.#asked) return;
@@ -72,7 +73,7 @@ export class Services {
       const unserved = missing.filter((name, at) => extra[at].error && !status && this.#figures.has(name));
       const bare = (name) => ({ name, status: extra[missing.indexOf(name)].status === 404 ? "no instance" : "unknown", available: 0, total: 0 });
       this.#rows = [...new Map([...found, ...onPage, ...unserved.map(bare)].map((service) => [service.name, service])).values()];
-      this.#next = page.next?.startsWith(text) ? page.next : null;
+      this.#next = matches.length > PAGE ? onPage.at(-1).name : null;
       this.#show(page, Boolean(text || status || this.#afters.length));
     } finally {
       if (asked === this.#asked) this.#isReading = false;

@@ -7,7 +7,7 @@ import { drawFlows } from "./flows.js";
 import { drawService } from "./service.js";
 import { Services } from "./services.js";
 
-const UNKNOWN = { total: NO_CALLS, services: {}, flows: [], instances: [], versions: {}, callers: [], errors: [], history: [], unreachable: [], older: [] };
+const UNKNOWN = { total: NO_CALLS, services: {}, flows: [], instances: [], versions: {}, callers: [], errors: [], history: [], balancers: [], unreachable: [], older: [] };
 
 export class Traffic {
   #services = new Services();
@@ -22,6 +22,10 @@ export class Traffic {
   constructor(map) {
     this.#map = map;
     byId("window").addEventListener("change", () => this.#load());
+    byId("errors-earlier").addEventListener("click", () => {
+      byId("window").lastElementChild.selected = true;
+      this.#load();
+    });
     addEventListener("hashchange", () => {
       this.#mustScroll = wantsErrors();
       if (this.#read) this.#load();

@@ -5,13 +5,13 @@ The steps follow the wall clock, so that those of all nodes can be added up. Not
 """
 
 from bisect import bisect_left
-from math import floor, log2
-from mpreg_core.api.catalog import BUCKETS_PER_DOUBLING
 from collections import defaultdict
+from math import floor, log2
 from typing import TypeAlias
 
 from msgspec import Struct, msgpack
 
+from mpreg_core.api.catalog import BUCKETS_PER_DOUBLING
 from mpreg_core.limits import CALL_GROUPS_MAX, NAME_CHARACTERS_MAX
 from mpreg_core.names import INTERNAL, PARTS
 from mpreg_core.units import NS_PER_MS, NS_PER_S

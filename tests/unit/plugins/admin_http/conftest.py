@@ -72,6 +72,7 @@ from mpreg_core.api.node import Status
 from mpreg_node.api.catalog import catalog_of, check_call
 from mpreg_node.api.event_ring import EventRing
 from mpreg_node.api.instance_fetch import Gathered
+from mpreg_node.builtin.operations.calls import FederationCalls, NodeCalls
 from mpreg_node.features.locks.views import LockSeen, Waiting
 from mpreg_node.features.registry.selection import CallerLocation
 
@@ -208,6 +209,7 @@ class FakeNode:
         self.decisions: list[Decision] = []
         self.asked: list[tuple[Any, ...]] = []
         self.hangs = False
+        self.calls = FederationCalls(1e9)
         self.instances: list[Instance] = []
         self.unreachable: list[str] = []
         self.counted: dict[tuple[str, tuple[tuple[str, str], ...]], float] = {}
@@ -248,8 +250,18 @@ class FakeNode:
     def feature(self, name: str) -> Any:
         if name == "operations":
             others = SimpleNamespace(fetch=self._no_member)
-            return SimpleNamespace(tolerance=self._tolerance, force_leave=self._no_member, registrations=others)
+            calls = SimpleNamespace(collect=self._calls)
+            return SimpleNamespace(
+                tolerance=self._tolerance, calls=calls, force_leave=self._no_member, registrations=others
+            )
         return SimpleNamespace(all={"queues": self._queues_seen, "locks": self._locks_seen}[name])
+
+    async def _calls(self, service: str, _: int) -> FederationCalls:
+        nodes = [
+            NodeCalls([it for it in node.groups if service in ("", it.service)], node.history)
+            for node in self.calls.nodes
+        ]
+        return structs.replace(self.calls, nodes=nodes)
 
     async def _no_member(self, node: str, *_: object) -> None:
         raise NotFoundError(f"there is no member {node!r}")

@@ -17,6 +17,7 @@ SURFACE = [
     "GET /api/doctor",
     "GET /api/federation",
     "GET /api/federation/events",
+    "GET /api/federation/traffic",
     "GET /api/topology",
     "GET /api/plugins",
     "GET /api/config",
@@ -106,9 +107,10 @@ CALLS = [
     ("GET", "/api/doctor", None, 200, {"findings": [{
         "severity": "critical", "what": "hub r does not answer", "where": "r", "since": 5.0, "affects": "much",
         "do": "start it", "kind": "dead_hub"}]}),
+    ("GET", "/api/federation/traffic", None, 200, {"window": 60, "flows": []}),
     ("GET", "/api/federation/events", None, 200, {"events": []}),
     ("GET", "/api/federation", None, 200, {"pools": [{
-        "id": "local:a", "tier": "local", "seen_by": "a", "at": 5.0, "unlisted": 0, "members": [{
+        "id": "local:a", "tier": "local", "seen_by": "a", "at": 5.0, "unlisted": 0, "strategies": {}, "members": [{
             "id": "a", "tier": "local", "region": "eu", "status": "alive", "parent": None, "version": "0.1.0",
             "since": 4.0}]}]}),
     ("GET", "/api/topology", None, 200, {"edges": [{"from": "a", "to": "b", "pool": "local:a", "rtt_ms": 2.5}]}),

@@ -5,12 +5,10 @@ from types import SimpleNamespace
 
 import pytest
 from browser import browser, is_installed
-from dashboards import seen, served, show
+from dashboards import called, seen, served, show
 from msgspec.structs import replace
 
-from mpreg_admin_http.traffic import TrafficAnswer
 from mpreg_core import (
-    Cluster,
     Concurrency,
     Coordinates,
     Decision,
@@ -23,7 +21,6 @@ from mpreg_core import (
     NotFoundError,
     PoolSeen,
     Reply,
-    RequestDone,
     StateEntry,
     Traffic,
     UnauthenticatedError,
@@ -54,6 +51,12 @@ def page(window):
     yield window
     window.open("about:blank")
     window.complaints()
+
+
+def rows(page, section):
+    """The first line of each cell of a section's table, once it has rows."""
+    found = f"[...document.querySelectorAll('#{section} tbody tr')]"
+    return page.wait(f"{found}.map((row) => [...row.cells].map((it) => it.innerText.trim().split('\\n')[0]))")
 
 
 def names(page):
@@ -199,9 +202,11 @@ def test_a_node_with_a_critical_finding_is_marked_in_words_also_among_many(node,
         page.wait("document.querySelectorAll('#tree [role=treeitem]').length")
         assert names(page) == ["a", "hub", "n77"]
         assert page.text("#tree [data-key='node n77']").split() == ["▲", "n77", "eu", "critical", "problem"]
-        assert page.text("#tree [data-key='node hub'] .below") == "below: 1 with a critical problem, 99 alive"
+        assert page.text("#tree [data-key='node hub'] .below") == "100 nodes: 1 with a critical problem, 99 alive"
         page.wait("document.querySelector('#map-picture .land')?.getAttribute('d')")
-        assert "eu ▲1" in page.run("return [...document.querySelectorAll('.place text')].map((it) => it.textContent)")
+        assert "eu: 1 unhealthy" in page.run(
+            "return [...document.querySelectorAll('.place text')].map((it) => it.textContent)"
+        )
 
 
 def test_symptoms_are_below_their_cause_and_the_tolerance_is_shown(node, served, page):
@@ -212,11 +217,12 @@ def test_symptoms_are_below_their_cause_and_the_tolerance_is_shown(node, served,
     ]
     with served() as running:
         page.open(running.url)
-        page.wait("document.querySelectorAll('#tolerance li').length")
+        page.wait("document.querySelectorAll('#tolerance td').length")
         assert page.text("#verdict").startswith("1 warning.")
-        assert "Symptom: r is silent" in page.text("#findings-list li:only-child")
+        click(page, "#findings summary")
+        assert "r is silent" in page.text("#findings-list li:only-child")
         assert page.text("#tolerance-counts").endswith("1 node, 0 regions.")
-        assert page.text("#tolerance li") == "Without region eu: no quorum in global; no instance of <b>pay"
+        assert rows(page, "tolerance") == [["region eu", "<b>pay", "global", "\N{EN DASH}"]]
 
 
 def test_the_map_shows_each_place_once_and_what_failed_there(node, served, page):
@@ -234,33 +240,25 @@ def test_the_map_shows_each_place_once_and_what_failed_there(node, served, page)
         assert page.complaints() == []
 
 
-def test_it_shows_the_services_below_other_hubs_and_tells_two_places_of_a_region_apart(node, served, page):
+def test_it_tells_two_places_of_a_region_apart(node, served, page):
     dublin, rome = Coordinates(53.3, -6.3), Coordinates(41.9, 12.5)
     members = [seen("b", "local"), seen("c"), seen("d", "local"), seen("e")]
     show(node, *(replace(each, coordinates=at) for each, at in zip(members, (dublin, dublin, rome, rome), strict=True)))
-    node.hubs = lambda: [HubView("b", "local", "eu", "alive", False, None, None, 1, 1, ("mail", "pay"), ())]
     with served() as running:
         page.open(running.url)
         page.wait("document.querySelector('#map-picture .land')?.getAttribute('d')")
-        assert "below b mail, pay · eu" in " ".join(page.text("#clusters").split())
         labels = page.run("return [...document.querySelectorAll('.place text')].map((it) => it.textContent)")
         assert {"b +1", "d +1"} <= set(labels)
 
 
-def test_it_shows_requests_decisions_and_clusters(node, served, page, monkeypatch):
-    monkeypatch.setattr("mpreg_admin_http.traffic.STEP_S", 0.5)
+def test_it_shows_decisions(node, served, page):
     votes = {"a": True, "b": False}
     node.decisions = [Decision("p", "max_load", {"x": 1}, "a", "pending", votes, 2, 3, 4.0, None, 0.6)]
-    node.registered = {"shop": Cluster(id="shop", services=("orders",), status="unhealthy", hub="a")}
     with served() as running:
-        for outcome in ("ok", "ok", "ok", "timeout"):
-            running.say(RequestDone("orders", outcome, 1, 4_000_000))
         page.open(running.url)
-        page.wait("document.querySelectorAll('#traffic canvas').length === 2")
-        assert page.text("#traffic-title") == "Requests from a"
+        page.wait("document.querySelector('#proposals li')")
         assert "max_load" in page.text("#proposals")
         assert "pending with 1 vote (quorum 2) For: a Against: b" in " ".join(page.text("#proposals").split())
-        assert "shop unhealthy" in page.text("#clusters")
         assert page.complaints() == []
 
 
@@ -326,9 +324,9 @@ def test_of_thousands_of_services_the_sick_ones_come_first_and_the_others_by_pag
     node.findings = lambda: [FindingView("critical", "zoo is down", "zoo", 5.0, "", "", "no_healthy_instance")]
     with served() as running:
         page.open(running.url)
-        assert page.wait(f"{SERVICES}.length && {SERVICES}") == ["zoo", *(f"s{number:04}" for number in range(25))]
+        assert page.wait(f"{SERVICES}.length && {SERVICES}") == ["zoo", *(f"s{number:04}" for number in range(10))]
         click(page, "#services-next")
-        page.wait(f"{SERVICES}[0] === 's0025'")
+        page.wait(f"{SERVICES}[0] === 's0010'")
         assert page.text("#services-note") == "Page 2."
         for text, wanted in (("s499", [f"s499{digit}" for digit in range(10)]), ("i77", ["s0077"]), ("x", [])):
             page.run("const it = document.getElementById('services-search'); it.value = ''; it.focus()")
@@ -337,12 +335,12 @@ def test_of_thousands_of_services_the_sick_ones_come_first_and_the_others_by_pag
             assert not page.text("#services-next")
         assert page.text("#services-note") == "No service matches."
         click(page, "#findings-list button")
-        page.wait(f"{SERVICES}.join() === 'zoo' && document.querySelector('#services .instance b').innerText === 'z'")
+        assert rows(page, "instances")[0][:2] == ["z", "unhealthy"]
 
 
-def test_a_service_shows_its_traffic_checks_and_breakers_as_text(node, served, page):
+def test_a_service_shows_its_checks_and_breakers_as_text(node, served, page):
     show(node)
-    busy = Traffic(12.0, 1.5, 2.2, 2.2, ((44, 50), (68, 2)), Concurrency("adaptive", None, 3, 0, 40.0))
+    busy = Traffic(12.0, 1.5, 2.2, 2.2, ((44, 50), (68, 2)), Concurrency("adaptive", 4, 3, 1, 40.0))
     ejected = {"breaker": "open", "breaker_reason": HOSTILE, "check": HOSTILE, "output": HOSTILE}
     node.instances = [
         *(instance(HOSTILE, f"i{number}") for number in range(59)),
@@ -350,16 +348,16 @@ def test_a_service_shows_its_traffic_checks_and_breakers_as_text(node, served, p
     ]
     with served() as running:
         page.open(running.url)
-        page.wait(f"{SERVICES}.length")
-        row = page.text("#services tbody tr").split("\t")
-        assert row == [HOSTILE, "degraded", "59/60", "eu", "12.0", "1.5", "2.2 ms", "143 ms"]
-        assert page.text("#services .limits p") == "limit: adaptive · 3 in flight · queue time 40 ms"
-        click(page, "#services tbody button")
-        first = page.text("#services .instance")
-        assert (first.count(HOSTILE), "breaker open" in first, "ejected" in first) == (7, True, True)
-        assert page.text("#services .instance button") == "10 more instances"
-        assert page.run("return document.querySelectorAll('#services img').length") == 0
+        assert rows(page, "services")[0][:3] == [HOSTILE, "degraded", "59/60"]
+        click(page, "#services tbody a")
+        assert rows(page, "instances")[0][1:4] == ["ejected", "eu", "3 of 4 (adaptive), 1 queued"]
+        first = page.text("#instances tbody th")
+        assert (first.count(HOSTILE), "breaker open" in first, "Attempts failed" in first) == (7, True, True)
+        click(page, "#instances button")
+        assert (len(rows(page, "instances")), page.text("#instances button")) == (40, "20 more")
+        assert page.run("return document.querySelectorAll('img').length") == 0
         assert page.complaints() == []
+        click(page, "#lead a")
 
         async def refusing(*_, **__):
             raise UnavailableError("r did not answer")
@@ -372,37 +370,76 @@ def test_a_service_shows_its_traffic_checks_and_breakers_as_text(node, served, p
 def test_a_service_has_a_url_that_opens_it(node, served, page):
     show(node)
     node.instances = [instance(HOSTILE, "odd"), *(instance(f"s{number:02}", f"i{number}") for number in range(40))]
-    opened = "document.querySelector('#services .instance b')?.innerText"
+    opened = "document.querySelector('.has-service #instances tbody th')?.firstChild.data"
     with served() as running:
         page.open(running.url)
         page.wait(f"{SERVICES}.length")
-        click(page, "#services tbody button")
+        click(page, "#services tbody a")
         clicked = page.run("return location.href")
         page.run("history.back()")
-        page.wait(f"!{opened} && {SERVICES}.length === 25")
+        page.wait(f"!{opened} && {SERVICES}.length === 10")
         for url, wanted in ((clicked, "odd"), (f"{running.url}#services/s39", "i39")):
             page.open("about:blank")
             page.open(url)
-            page.wait(f"{opened} === '{wanted}' && {SERVICES}.length === 1")
-            page.wait("document.querySelector('#services .instance').getBoundingClientRect().bottom < innerHeight")
+            page.wait(f"{opened} === '{wanted}'")
         assert page.complaints() == []
         page.run("location.hash = '#services/100%'")
-        page.wait("document.getElementById('services-note').innerText === 'No service matches.'")
+        page.wait("document.getElementById('instances-note').innerText.includes('there is no service')")
 
 
 def words(page, selector):
     return " ".join(page.text(selector).split())
 
 
-def test_charts_have_units_and_their_legends_have_the_latest_values(node, served, page, monkeypatch):
-    traffic = TrafficAnswer(1e9, 10.0, [10, 120], [0, 5], [1.0, 2.5], [3.0, 1500.0])
-    monkeypatch.setattr("mpreg_admin_http.traffic.Traffic.report", lambda *_: traffic)
+def test_all_figures_agree_and_an_error_leads_to_its_instance_and_kind(node, served, page):
+    far = replace(seen("u", "local"), region="us", coordinates=Coordinates(39.0, -77.5))
+    show(node, far, replace(seen("b"), coordinates=Coordinates(48.9, 2.4)))
+    node.instances = [instance(HOSTILE, HOSTILE, tags={"version": "2"})]
+    called(node, HOSTILE)
+    total = ["20", "30 %", "2.2 ms", "2.2 ms"]
     with served() as running:
         page.open(running.url)
-        page.wait("document.getElementById('traffic-charts').innerText.includes('1.5 s')")
-        assert page.text("#traffic-now") == "12.5 req/s, 4.0 % errors, p50 2.5 ms, p99 1.5 s"
-        values = page.run("return [...document.querySelectorAll('.u-value')].map((each) => each.textContent)")
-        assert values == ["01:46:50", "12 req/s", "0.5 req/s", "01:46:50", "2.5 ms", "1.5 s"]
+        page.wait("document.querySelector('#services a.critical')")
+        assert rows(page, "services") == [[HOSTILE, "healthy", "1/1", *total]]
+        assert page.text("#tiles").splitlines()[1::2] == ["20 req/s", *total[1:], "20 %"]
+        assert words(page, "#flows tbody") == "eu 20 60 % locally 20 % in us 20 % not answered"
+        marks = "return [...document.querySelectorAll('.flow title, .flow-label')].map((it) => it.textContent)"
+        assert page.run(marks) == ["eu to us: 4 req/s", "12 req/s local", "4 req/s"]
+        click(page, "#services a.critical")
+        assert rows(page, "errors") == [
+            ["overloaded", "none answered", "a", "40", "20 %"],
+            ["handler_failed", HOSTILE, "a", "20", "10 %"],
+        ]
+        by_instance = [(it[0], it[1], it[4]) for it in rows(page, "instances")]
+        assert by_instance == [(HOSTILE, "healthy", "12"), ("far", "gone", "4"), ("No instance answered", "", "4")]
+        assert [it[:3] for it in rows(page, "versions")] == [["unknown", "0", "4"], ["2", "1", "12"]]
+        assert rows(page, "callers") == [[HOSTILE, "eu", *total]]
+        assert page.run("return ['#charts canvas', 'img'].map((it) => document.querySelectorAll(it).length)") == [4, 0]
+        click(page, "#errors-earlier")
+        page.wait("document.querySelector('#tiles dd').innerText === '0.67 req/s'")
+        assert page.complaints() == []
+
+
+def test_it_says_that_there_are_no_services_and_whose_calls_are_missing(node, served, page):
+    show(node)
+    node.instances = []
+    with served() as running:
+        page.open(running.url)
+        page.wait("document.getElementById('services-note').innerText.startsWith('There are no services yet')")
+        called(node, "constructor", unreachable=["x"], older=["y"])
+        assert rows(page, "services")[0][:4] == ["constructor", "no instance", "0/0", "20"]
+        assert all(f"Calls from {it} are missing" in page.text("#lead-note") for it in "xy")
+
+
+def test_pools_with_the_same_strategies_share_a_row(node, served, page):
+    async def federation():
+        used = {"a": {"gossip": "epidemic"}, "b": {"gossip": HOSTILE}, "c": {"gossip": "epidemic"}, "old": {}}
+        return [PoolSeen(hub, "local", hub, 5.0, [], strategies=it) for hub, it in used.items()]
+
+    node.federation = federation
+    with served() as running:
+        page.open(running.url)
+        assert {it[0]: it[4] for it in rows(page, "pools")} == {"a, c": "epidemic", "b": HOSTILE, "old": "unknown"}
 
 
 def test_proposals_for_internal_keys_are_words_and_no_json(node, served, page):

@@ -2,7 +2,7 @@
 
 import pytest
 from browser import browser, is_installed
-from dashboards import seen, served, show
+from dashboards import called, seen, served, show
 
 from mpreg_core import Cluster, Decision, FindingView, Instance, MemberChanged, StateEntry
 
@@ -73,6 +73,7 @@ def page(window, node):
         FindingView(severity, f"{LONG} is silent", LONG, 5.0, "much", f"start {LONG}", "x")
         for severity in ("critical", "warning")
     ]
+    called(node, LONG + "healthy", older=[LONG])
     yield window
     window.open("about:blank")
     window.complaints()
@@ -83,7 +84,12 @@ def open_page(page, running, size, theme="light"):
     page.emulate("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": theme}])
     page.open(running.url)
     page.wait("document.querySelectorAll('#tree [role=treeitem]').length > 1")
-    page.wait("document.querySelector('#services tbody') && document.querySelector('#store tbody tr')")
+    page.wait("document.querySelector('#services tbody a.critical') && document.querySelector('#store tbody tr')")
+
+
+def open_service(page):
+    page.run("document.querySelector('#tiles a').click()")
+    page.wait("document.querySelector('#errors tbody tr') && document.querySelector('#charts canvas')")
 
 
 @pytest.mark.parametrize("many", [7, 1_000])
@@ -95,6 +101,8 @@ def test_nobody_scrolls_sideways_on_a_phone(node, served, page, many):
         assert page.run(TOO_WIDE) == []
         page.run("document.querySelectorAll('#tree [role=treeitem]')[1].click()")
         assert page.text("#details-title").startswith(LONG)
+        assert page.run(TOO_WIDE) == []
+        open_service(page)
         assert page.run(TOO_WIDE) == []
 
 
@@ -108,6 +116,8 @@ def test_all_text_stands_out_from_its_ground(node, served, page, theme):
         assert page.run(PALE) == []
         page.run("document.querySelectorAll('#tree [role=treeitem]')[1].click()")
         assert page.run(PALE) == []
+        open_service(page)
+        assert page.run(PALE) == []
     page.wait("!document.getElementById('trouble').hidden")
     assert [each for each in page.run(PALE) if "cannot reach" in each] == []
 
@@ -117,18 +127,22 @@ def test_the_tab_key_goes_through_the_page_from_top_to_bottom(node, served, page
     with served() as running:
         open_page(page, running, DESK)
         order = []
-        for _ in range(13):
+        for _ in range(17):
             page.keys("\ue004")
             order.append(
                 page.run("const it = document.activeElement; return it.role ?? (it.id || it.name || it.className)")
             )
         assert order == [
             "skip",
-            "search",
-            "treeitem",
+            "to-findings",
+            "window",
+            "critical",
             "services-search",
             "services-status",
-            *["link"] * 3,
+            *[""] * 3,
+            "critical",
+            "search",
+            "treeitem",
             "store-kind",
             "store-prefix",
             "feed-all",

@@ -3,8 +3,9 @@
 No hub adds up the responses of others, so one of an older release hides only its own callers.
 """
 
+import time
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from statistics import fmean
 from typing import Annotated
 
@@ -23,6 +24,9 @@ QUERY_S, ALL_S = 1.5, 4.0
 """Time-outs for one node, and for all."""
 
 ASKED_AT_ONCE, CACHED_QUERIES = 64, 16
+
+SILENT_S = 10.0
+"""The members of a pool whose last report is older are not asked."""
 
 OLDER_STEPS = 12
 """A node that does not know the query is not asked again for so many steps."""
@@ -61,6 +65,7 @@ class NodeCalls(Struct, frozen=True):
 
     groups: list[CallGroup]
     history: list[Point]
+    balancer: str = ""
 
 
 class FederationCalls(Struct):
@@ -75,6 +80,10 @@ class FederationCalls(Struct):
     unreachable: list[NodeId] = []
     older: list[NodeId] = []
     unlisted: int = 0
+
+
+def _live(pools: Iterable[PoolSeen]) -> set[NodeId]:
+    return {it.id for pool in pools for it in pool.members if it.status in ("alive", "suspect")}
 
 
 class CallCollector:
@@ -108,7 +117,8 @@ class CallCollector:
         members = [it for pool in sorted(pools, key=lambda pool: pool.at) for it in pool.members]
         found = FederationCalls(query.end * STEP_S, {it.id: it.region for it in members}, [await self.on_query(query)])
         self._older = {node: at for node, at in self._older.items() if 0 <= query.end - at < OLDER_STEPS}
-        silent = {it.id for it in members if it.status in ("alive", "suspect")} - {self._context.state.id}
+        silent = _live(pools) - {self._context.state.id}
+        asked = (silent & _live(it for it in pools if time.time() - it.at < SILENT_S)) - self._older.keys()
 
         async def ask(node: NodeId) -> None:
             try:
@@ -123,7 +133,7 @@ class CallCollector:
 
         with anyio.move_on_after(ALL_S):
             async with anyio.create_task_group() as tasks:
-                for node in sorted(silent - self._older.keys()):
+                for node in sorted(asked):
                     tasks.start_soon(ask, node)
         found.unreachable, found.older = sorted(silent - self._older.keys()), sorted(silent & self._older.keys())
         found.unlisted = sum(pool.unlisted for pool in pools)
@@ -135,7 +145,8 @@ class CallCollector:
         end = query.end if query.end == current - 1 else current
         steps = [kept.get(number) or Step() for number in range(end - STEPS, end)]
         history = await self._history(query.service, steps) if query.service else []
-        return NodeCalls(await self._groups(query.service, steps[-query.steps :]), history)
+        balancer = next(it.strategy for it in self._context.balancers.at_work() if it.service in (query.service, "*"))
+        return NodeCalls(await self._groups(query.service, steps[-query.steps :]), history, balancer)
 
     async def _groups(self, wanted: str, steps: Sequence[Step]) -> list[CallGroup]:
         """For all services, the names of callers and instances are left out."""
