@@ -88,7 +88,7 @@ class Load:
         begun_s, served_in = anyio.current_time(), None
         if (hub := self._hub_for(region)) is not None:
             with suppress(MpregError):  # it counts as failed
-                reply = await hub.request(SERVICE, "Hello", timeout=TIMEOUT_S, idempotent=True)
+                reply = await hub.request(SERVICE, "Hello", timeout=TIMEOUT_S, idempotent=True, wait_for_ready=True)
                 served_in = self._fleet.region_of(reply.path)
         ended_s = anyio.current_time()
         self._recent(region).append(_Call(ended_s, ended_s - begun_s, served_in))
