@@ -118,7 +118,7 @@ def test_a_dead_node_is_not_forgotten_if_the_hub_dies_that_told_of_it(federation
     fed.world.run(20)
     for name in ("g", "l-us-2", "c-eu-1-1"):
         known = {each.kind: each for each in all_known(fed.world.nodes[name].core)}
-        assert known["lost_nodes"].what == "the state of the nodes below r-us is unknown: l-us-1"
+        assert known["lost_nodes"].what == "the state of the nodes that connect through r-us is unknown: l-us-1"
         assert not known["lost_nodes"].is_critical, "nothing more is missing than before"
 
 

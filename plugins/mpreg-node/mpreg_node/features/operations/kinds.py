@@ -126,7 +126,7 @@ KINDS: dict[str, Kind] = {
         "Install the same version of the plugin on all nodes and restart them, or select another balancer.",
     ),
     "lost_nodes": Kind(
-        "the state of the nodes below {where} is unknown: {lost}",
+        "the state of the nodes that connect through {where} is unknown: {lost}",
         "They may be dead, or cut off with their hub. Services that only they served are unavailable.",
         "Check that their machines are up. Restart the hub, or let them join another one.",
         follows=OUTAGE,
