@@ -27,7 +27,7 @@ from mpreg_node import Feature
 from mpreg_node.plugins.discovery import load_plugins
 from mpreg_node.plugins.registry import Plugins
 from mpreg_node.wire.seal import Sealer
-from mpreg_recorder.allowlist import NotAllowedError, find, maker, may_make, part_module
+from mpreg_recorder.allowlist import NotAllowedError, find, maker, may_make, part_module, struct
 
 DRIVER = "mpreg_node.runtime.driver"
 
@@ -62,7 +62,9 @@ class Freezer(pickle.Pickler):
 
     def reducer_override(self, value: Any) -> Any:
         """Return how to rebuild the value, or `NotImplemented` if `pickle` can do that itself."""
-        if isinstance(value, (msgspec.Struct, type)):  # by far the most frequent
+        if isinstance(value, msgspec.Struct):  # by far the most frequent
+            return _without_defaults(value) if value.__struct_config__.omit_defaults else NotImplemented
+        if isinstance(value, type):
             return NotImplemented
         kind = type(value)
         if "external_id" in getattr(value, "__dict__", ()):
@@ -207,6 +209,21 @@ def fill(function: FunctionType, parts: tuple[Any, Any, Any, str]) -> None:
         raise NotAllowedError(f"the recording changes {function!r}")
     function.__defaults__, function.__kwdefaults__, attributes, function.__qualname__ = parts
     function.__dict__.update(attributes or {})
+
+
+def _without_defaults(value: msgspec.Struct) -> Any:
+    """Reduce a struct so that it is encoded as before. `omit_defaults` omits a default itself, but not a copy of it."""
+    fields = msgspec.structs.asdict(value)
+    for name, default in zip(reversed(value.__struct_fields__), reversed(value.__struct_defaults__), strict=False):
+        if fields[name] is default:
+            del fields[name]
+    return make_struct, (type(value), fields)
+
+
+@maker
+def make_struct(kind: type[msgspec.Struct], fields: dict[str, Any]) -> Any:
+    """Rebuild a struct from the fields that do not have their defaults."""
+    return struct(kind, fields)
 
 
 def _cached(function: Any) -> Any:

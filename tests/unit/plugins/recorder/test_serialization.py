@@ -4,9 +4,12 @@ import importlib
 import sys
 from random import Random
 
+import msgspec
 import pytest
 
+from mpreg_core import HealthCheck
 from mpreg_recorder import allowlist, serialization
+from mpreg_recorder.serialization import freeze, thaw
 from mpreg_testkit import Fleet, installed_parts
 
 BEFORE = """
@@ -54,3 +57,8 @@ def test_a_node_can_be_frozen_while_it_gives_a_newcomer_all_its_values():
         serialization.thaw(serialization.freeze(core)).state.stacks["global"].gossip.machine._repair_sender._transfers
     )
     assert [*thawed["new"].items] == [*rests()["new"].items] != []
+
+
+@pytest.mark.parametrize("text", [b'{"id":"a"}', b'{"id":"a","timeout":10.0}', b'{"id":"a","interval":2.0}'])
+def test_a_thawed_struct_omits_the_same_defaults(text):
+    assert msgspec.json.encode(thaw(freeze(msgspec.json.decode(text, type=HealthCheck)))) == text
