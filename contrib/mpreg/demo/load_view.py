@@ -45,8 +45,8 @@ class LoadView:
         table = Table(box=None, pad_edge=False, padding=(0, 1), collapse_padding=True, header_style="", width=79)
         table.add_column("callers in", width=17, no_wrap=True)
         table.add_column("requests a second", ratio=1, no_wrap=True, overflow="crop")
-        for name, (mark, colour) in (("home", _HOME), ("spilled", _ELSEWHERE), ("failed", _FAILED)):
-            table.add_column(Text(f" {mark} {name}", colour), justify="right")
+        for heading, (mark, colour) in (("home", _HOME), ("spilled", _ELSEWHERE), ("failed", _FAILED)):
+            table.add_column(Text(f" {mark} {heading}", colour), justify="right")
         table.add_column("p50", justify="right", width=6)
         for region in self._fleet.shape.region_names:
             name = Text(region, "bold" if region == self._load.peak else "")
