@@ -51,13 +51,14 @@ def test_the_load_spills_and_the_printed_commands_change_that():
             export, stop, start, swap, swap_back = (it for it in advice if it.startswith(("  export", "  mpreg")))
             assert "expected one of the regions us-east, eu-west" in typed("mpreg request demo.stop moon").stderr
             for line, outcome in (
-                (stop, r"eu-west: it is stopped, and spills [^;]*$"),
+                (stop, r"eu-west \(stopped\): us-east serves .* to ap-south$"),
                 (swap, r"it serves [1-9].*spills nothing; \d+/s fail"),
                 (swap_back, r"it serves [1-9].*spills \d+/s to [^;]*$"),
                 (start, r"eu-west: it serves [1-9]"),
             ):
                 assert typed(line).returncode == 0, line
                 assert sees(outcome), outcome
+            assert typed("mpreg request prices tea").returncode == 0, "the tour's service returns with its region"
         finally:
             process.terminate()
             process.stdout.read()

@@ -1,7 +1,7 @@
 """The demo's nodes: each runs in a task of its own, can be killed as if its process died, and started again."""
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -19,6 +19,7 @@ from mpreg_core import (
     MpregError,
     NodeId,
     Plane,
+    Request,
     StrategyFailed,
 )
 from mpreg_node import ConfigProblems, Node
@@ -43,6 +44,7 @@ class Seat:
     place: Place
     node: RunningNode | None = None
     endpoints: Mapping[Plane, Endpoint] = field(default_factory=dict)
+    services: list[Callable[[], Awaitable[None]]] = field(default_factory=list)  # each starts to serve one
     scope: anyio.CancelScope = field(default_factory=anyio.CancelScope)
     leave: anyio.Event = field(default_factory=anyio.Event)
     gone: anyio.Event = field(default_factory=anyio.Event)
@@ -104,6 +106,7 @@ class Fleet:
     async def start_region(self, region: str) -> None:
         """Start the nodes of a region that do not run."""
         await self._start_missing(self.shape.inside(region))
+        self.stopped.discard(region)
 
     async def kill_region(self, region: str) -> None:
         """Kill the nodes of a region at once, except a global hub."""
@@ -122,6 +125,16 @@ class Fleet:
     async def start(self, node: NodeId) -> None:
         """Start the node of a place; it answers on its ports when this returns."""
         await self._tasks.start(self._run, self.seats[node])
+        for serve in self.seats[node].services:
+            await serve()
+
+    async def serve(
+        self, node: NodeId, service: str, handler: Callable[[Request], Awaitable[Any]], **options: Any
+    ) -> None:
+        """Serve at a node, now and after each of its restarts."""
+        services = self.seats[node].services
+        services.append(lambda: self[node].serve(service, handler, **options))
+        await services[-1]()
 
     async def kill(self, node: NodeId) -> None:
         """Stop a node without notifying its peers, as in a crash."""

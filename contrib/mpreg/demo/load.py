@@ -11,10 +11,11 @@ import anyio
 from anyio.abc import TaskGroup
 
 from mpreg.demo.fleet import Fleet
+from mpreg.demo.shape import FIRST, Place
 from mpreg_core import MpregError, Request
-from mpreg_node.api.running_node import RunningNode
 
 SERVICE = "model"
+POLICY = f"mpreg.policy/{SERVICE}"
 SLOTS = 4
 """The calls that the instances of one region run at once."""
 
@@ -58,6 +59,21 @@ class Load:
         regions = self._fleet.shape.region_names
         return regions[int((anyio.current_time() - self._begun_s) / PEAK_S) % len(regions)]
 
+    @property
+    def balancer(self) -> str | None:
+        """The balancer that a user has named in the service's policy."""
+        for entry in self._fleet[FIRST].state.list(POLICY, scope="federation")[0]:
+            match entry.value:
+                case {"balancer": str(name) | {"strategy": str(name)}} if entry.key == POLICY:
+                    return name
+        return None
+
+    def hub_for(self, region: str) -> Place:
+        """Return the hub of a region's callers. While it is stopped, they fail over to another, as a client does."""
+        shape = self._fleet.shape
+        hubs = (*shape.of("local", region), *shape.of("local"))
+        return next((hub for hub in hubs if hub.region not in self._fleet.stopped), shape.places[0])
+
     def flow(self, region: str) -> Flow:
         """Return what became of the recent requests of a region's callers."""
         calls = self._recent(region)
@@ -85,26 +101,22 @@ class Load:
             await anyio.sleep(random.uniform(0.5, 1.5) / (PEAK_PER_S if region == self.peak else QUIET_PER_S))
 
     async def _call(self, region: str) -> None:
-        begun_s, served_in = anyio.current_time(), None
-        if (hub := self._hub_for(region)) is not None:
-            with suppress(MpregError):  # it counts as failed
-                reply = await hub.request(SERVICE, "Hello", timeout=TIMEOUT_S, idempotent=True, wait_for_ready=True)
-                served_in = self._fleet.region_of(reply.path)
+        """Count the call for the region of its hub, as the dashboard does."""
+        hub, begun_s, served_in = self.hub_for(region), anyio.current_time(), None
+        with suppress(MpregError):  # it counts as failed
+            reply = await self._fleet[hub.id].request(
+                SERVICE, "Hello", timeout=TIMEOUT_S, idempotent=True, wait_for_ready=True
+            )
+            served_in = self._fleet.region_of(reply.path)
         ended_s = anyio.current_time()
-        self._recent(region).append(_Call(ended_s, ended_s - begun_s, served_in))
-
-    def _hub_for(self, region: str) -> RunningNode | None:
-        """Return a hub of the region. While it is stopped, its callers use another, as a client with several does."""
-        shape = self._fleet.shape
-        hubs = (*shape.of("local", region), *shape.of("local"))
-        return next((self._fleet[hub.id] for hub in hubs if hub.region not in self._fleet.stopped), None)
+        self._recent(hub.region).append(_Call(ended_s, ended_s - begun_s, served_in))
 
 
 async def serve_in(fleet: Fleet, region: str) -> None:
     """Start the instances of a region."""
     leaves = fleet.shape.of("cluster", region)[:2]
     for leaf in leaves:
-        await fleet[leaf.id].serve(SERVICE, _model, concurrency=SLOTS // len(leaves), tags={"version": "1"})
+        await fleet.serve(leaf.id, SERVICE, _model, concurrency=SLOTS // len(leaves), tags={"version": "1"})
 
 
 async def _model(request: Request) -> str:

@@ -7,11 +7,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from rich.console import Group, RenderableType
+from rich.constrain import Constrain
 from rich.table import Table
 from rich.text import Text
 
 from mpreg.demo.fleet import Fleet
-from mpreg.demo.load import CAPACITY_PER_S, SERVICE, Flow, Load
+from mpreg.demo.load import CAPACITY_PER_S, POLICY, SERVICE, Flow, Load
 from mpreg.demo.view import title
 from mpreg_cli.http import API_URL
 
@@ -28,31 +29,37 @@ class LoadView:
 
     def __rich__(self) -> RenderableType:
         """The whole picture as it is now."""
-        news = Text(self.news(), "bold", no_wrap=True, overflow="ellipsis")
-        return Group(title(self._fleet), INTRODUCTION, "", self._table(), "", news, "", *self.advice)
+        balancer = Text(f"Its balancer is now `{name}`." if (name := self._load.balancer) else "")
+        table, news = Constrain(self._table(), 79), Text(self.news(), "bold")
+        return Group(title(self._fleet), INTRODUCTION, balancer, table, "", news, "", *self.advice)
 
     def news(self) -> str:
         """Say where the requests of the region at its peak run."""
         peak = self._load.peak
-        flow = self._load.flow(peak)
-        parts = [f"{rate:.0f}/s to {it}" for it, rate in flow.served.items() if it != peak and round(rate)]
-        spilled = f"spills {', '.join(parts)}" if parts else "spills nothing"
-        home = "is stopped" if peak in self._fleet.stopped else f"serves {flow.served.get(peak, 0):.0f}/s"
+        home = self._load.hub_for(peak).region
+        if home in self._fleet.stopped:
+            return "No region is running, so all requests fail"
+        flow = self._load.flow(home)
+        parts = [f"{rate:.0f}/s to {it}" for it, rate in flow.served.items() if it != home and round(rate)]
         failed = f"; {flow.failed:.0f}/s fail" if round(flow.failed) else ""
-        return f"Peak in {peak}: it {home}, and {spilled}{failed}"
+        subject = f"Peak in {peak}: it" if home == peak else f"Peak in {peak} (stopped): {home}"
+        return f"{subject} serves {flow.served.get(home, 0):.0f}/s, and spills {', '.join(parts) or 'nothing'}{failed}"
 
     def _table(self) -> Table:
-        table = Table(box=None, pad_edge=False, padding=(0, 1), collapse_padding=True, header_style="", width=79)
+        table = Table(box=None, pad_edge=False, padding=(0, 1), collapse_padding=True, header_style="", expand=True)
         table.add_column("callers in", width=17, no_wrap=True)
         table.add_column("requests a second", ratio=1, no_wrap=True, overflow="crop")
         for heading, (mark, colour) in (("home", _HOME), ("spilled", _ELSEWHERE), ("failed", _FAILED)):
-            table.add_column(Text(f" {mark} {heading}", colour), justify="right")
+            table.add_column(Text(f" {mark} {heading}", colour), justify="right", no_wrap=True)
         table.add_column("p50", justify="right", width=6)
         for region in self._fleet.shape.region_names:
             name = Text(region, "bold" if region == self._load.peak else "")
             if region in self._fleet.stopped:
                 name.append(" stopped", "red")
-            table.add_row(name, *_cells(region, self._load.flow(region)))
+            home = self._load.hub_for(region).region
+            table.add_row(
+                name, *(_cells(region, self._load.flow(region)) if home == region else [f"they moved to {home}"])
+            )
         return table
 
 
@@ -77,7 +84,6 @@ def _advice(fleet: Fleet) -> Iterator[Text]:
     if f"http://{api}" != API_URL:
         preparation.append(f"export MPREG_API=http://{api}")
     region = fleet.shape.region_names[:2][-1]
-    policy = f"mpreg.policy/{SERVICE}"
     advice = {
         "In another terminal, stop a region, and start it again:": [
             *preparation,
@@ -85,7 +91,7 @@ def _advice(fleet: Fleet) -> Iterator[Text]:
             f"mpreg request demo.start {region}",
         ],
         "Or swap the balancer for one that never spills, and swap back:": [
-            f"""mpreg state put {policy} '{{"balancer":"{name}"}}' --scope federation""" for name in ("home", "nearest")
+            f"""mpreg state put {POLICY} '{{"balancer":"{name}"}}' --scope federation""" for name in ("home", "nearest")
         ],
     }
     for task, commands in advice.items():

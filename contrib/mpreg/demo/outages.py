@@ -3,7 +3,6 @@
 import anyio
 
 from mpreg.demo.fleet import Fleet
-from mpreg.demo.load import serve_in
 from mpreg.demo.shape import FIRST
 from mpreg_core import InvalidInputError, Request
 
@@ -32,8 +31,6 @@ class Outages:
         async with self._changing:
             with anyio.CancelScope(shield=True):
                 await self._fleet.start_region(region)
-                await serve_in(self._fleet, region)
-                self._fleet.stopped.discard(region)
         return f"{region} runs"
 
     def _region(self, request: Request) -> str:

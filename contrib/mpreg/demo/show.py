@@ -88,7 +88,9 @@ async def show(wanted: Wanted, console: Console) -> Step | None:
                     with anyio.move_on_after(end_s - perf_counter()):
                         await _keep_load(tour, fleet, screen, wanted)
                 showing.cancel_scope.cancel()
-            _summary(tour, console)
+            if not console.is_interactive or isinstance(screen.picture, TourView):  # else the steps are there already
+                _summary(tour, console)
+            screen.keep("Stopping the nodes")
             with anyio.CancelScope(shield=True):
                 await fleet.stop_all()
             nodes.cancel_scope.cancel()
@@ -120,7 +122,7 @@ async def _keep_load(tour: Tour, fleet: Fleet, screen: Screen, wanted: Wanted) -
     hint = "Ctrl-C to stop" if wanted.duration_s is None else f"ends after {wanted.duration_s:g} s"
     screen.picture = view = LoadView(fleet, load, hint)
     screen.keep(steps_table(tour.steps, fold=True))
-    screen.narrate(f"the tour is over; a load runs in {', '.join(fleet.shape.region_names)}")
+    screen.say(f"the tour is over; a load runs in {', '.join(fleet.shape.region_names)}")
     dashboard = [f"The dashboard is at http://{fleet.served['http']}"] if "http" in fleet.served else []
     screen.narrate("\n".join([INTRODUCTION, "", *dashboard, *map(str, view.advice), ""]))
     async with anyio.create_task_group() as tasks:

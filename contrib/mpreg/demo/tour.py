@@ -59,8 +59,8 @@ class Tour:
             Step("state", "a write replicates to every node", self._state, 15),
             Step("proposal", "the hubs commit a value by quorum", self._proposal, 15),
             Step("gossip", "a test message reaches a pool", self._gossip, 15),
-            Step("hub loss", "a hub dies, its leaf fails over", self._hub_loss, 60),
-            Step("failback", "the hub returns, its leaf fails back", self._hub_back, 60),
+            Step("hub loss", "a hub dies, its child fails over", self._hub_loss, 60),
+            Step("failback", "the hub returns, its child fails back", self._hub_back, 60),
         )
 
     @property
@@ -121,7 +121,7 @@ class Tour:
             return {"price": 42, "asked_by": request.caller}
 
         self._awaited = f"{here.id} to find the service `prices` of {there.id}"
-        await fleet[there.id].serve("prices", price)
+        await fleet.serve(there.id, "prices", price)
         while not (found := await fleet[here.id].discover("prices", near=here.coordinates)):
             await anyio.sleep(POLL_S)
         return f"{here.id} found `prices` at {found[0].hub} after {_ms(begun)}"
@@ -194,7 +194,7 @@ class Tour:
         )
         moved, home = _ms(begun), child.status().parent_hub
         await self._answered(child_id)
-        return f"{lost.id} killed; its leaf failed over to {home} in {moved}"
+        return f"{lost.id} killed; its child failed over to {home} in {moved}"
 
     async def _hub_back(self) -> str:
         fleet, lost = self._fleet, self._victim

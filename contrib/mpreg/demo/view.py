@@ -39,11 +39,12 @@ class TourView:
         hubs = shape.of("global")
         root = Tree(self._line(hubs), guide_style="dim", hide_root=False)
         for place in shape.of("regional"):
-            branch = root.add(self._line([place]))
+            line = self._line([place])
+            branch = root.add(line)
             locals_ = shape.of("local", place.region)
             if len(shape.region_names) > REGIONS_IN_FULL or len(locals_) > REGIONS_IN_FULL:
                 up = sum(self._fleet.seats[local.id].node is not None for local in locals_)
-                branch.add(Text(f"{up} of {len(locals_)} local hubs running"))
+                line.append(f"{up} of {len(locals_)} local hubs running", "dim")
                 continue
             for local in locals_:
                 branch.add(self._line([local, *homes.get(local.id, ())]))

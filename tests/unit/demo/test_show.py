@@ -47,7 +47,7 @@ def test_a_hub_that_does_not_die_fails_the_step_of_its_loss_and_ends_the_tour(mo
     assert failed.seen == "timed out after 0.3 s, waiting for us-east to declare us-east-2 failed"
     lines = printed.splitlines()
     assert "✗ hub loss  timed out after 0.3 s, waiting for us-east" in printed
-    assert "· failback  the hub returns, its leaf fails back" in lines, "later steps are not played"
+    assert "· failback  the hub returns, its child fails back" in lines, "later steps are not played"
 
 
 def test_a_step_that_the_shape_cannot_show_is_skipped_and_says_why():
