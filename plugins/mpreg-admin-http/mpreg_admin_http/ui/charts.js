@@ -1,7 +1,7 @@
 // Line charts over time, and those of a simulated run.
 
 import { byId, clock, el } from "./dom.js";
-import { latency, percent, rate } from "./figures.js";
+import { duration, latency, percent, rate } from "./figures.js";
 
 const { uPlot } = globalThis; // a vendored script of the page
 const HEIGHT = 140;
@@ -20,6 +20,7 @@ export class Chart {
   constructor(parent, title, format, ...lines) {
     byId(parent).append(el("figure", {}, el("figcaption", {}, title), this.#place));
     const axis = { stroke: colour("--quiet"), font: "11px system-ui", grid: { stroke: colour("--line"), width: 1 }, ticks: { show: false } };
+    const tick = format === latency ? duration : format; // a grid line is exact
     const value = (_, it) => (it == null ? "" : format(it));
     const line = ([label, name, dash], at) => ({ label, value, dash, stroke: colour(name), fill: at ? null : colour(name, "22"), width: 2 });
     this.#options = {
@@ -28,7 +29,7 @@ export class Chart {
       scales: { y: { range: (_, __, most) => [0, (most || 1) * 1.1] } },
       axes: [
         { ...axis, size: 24, space: 62, values: times, grid: { show: false } },
-        { ...axis, size: (_, labels) => 10 + 6.5 * Math.max(4, ...(labels ?? []).map((it) => it.length)), values: (_, all) => all.map(format) },
+        { ...axis, size: (_, labels) => 10 + 6.5 * Math.max(4, ...(labels ?? []).map((it) => it.length)), values: (_, all) => all.map(tick) },
       ],
       series: [{}, ...lines.map(line).map((it) => ({ ...it, points: { show: false, filter: lonePoints } }))],
     };

@@ -57,6 +57,6 @@ export class Feed {
 
 function line({ at, node, pool, event, isRemote }) {
   const { text, kind } = sentence(event, node);
-  const place = `${pool ? ` in ${pool}` : ""}${isRemote && event.type !== "MemberChanged" && !text.includes(node) ? `, reported by ${node}` : ""}`;
+  const place = `${pool ? ` in pool ${pool}` : ""}${isRemote && event.type !== "MemberChanged" && !text.includes(node) ? `, reported by ${node}` : ""}`;
   return el("li", { class: kind }, el("code", {}, clock(at)), " ", text, place ? el("span", { class: "quiet" }, place) : null);
 }

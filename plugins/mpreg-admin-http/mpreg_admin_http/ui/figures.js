@@ -4,14 +4,20 @@ import { byId, el, list, put } from "./dom.js";
 
 export const NO_CALLS = { requests: 0, errors: 0, remote: 0, p50_ms: null, p99_ms: null };
 const ROWS = 20; // so many more come with each click
-const LOOKS = { healthy: "good", degraded: "warning", unknown: "warning", unhealthy: "critical", ejected: "critical" };
+const NOTABLE_ERRORS = 0.01; // as a share of the requests
+const LOOKS = { healthy: "good", "has errors": "warning", degraded: "warning", unknown: "warning", unhealthy: "critical", ejected: "critical" };
 
 /** Only 0 is shown as 0. */
 export const number = (value) => value.toLocaleString("en", value < 1 ? { maximumSignificantDigits: 2 } : { maximumFractionDigits: 1 });
 export const rate = (value) => `${number(value)} req/s`;
-export const latency = (ms) => (ms == null ? "–" : ms < 1000 ? `${number(ms < 10 ? ms : Math.round(ms))} ms` : `${number(ms / 1000)} s`);
+export const duration = (ms) => (ms < 1000 ? `${number(ms)} ms` : `${number(ms / 1000)} s`);
+/** A percentile comes from a histogram whose buckets are a fifth wide, so it has two digits at most. */
+export const latency = (ms) => (ms == null ? "–" : duration(Number(ms.toPrecision(2))));
 export const percent = (part, all) => (all ? `${number((100 * part) / all)} %` : "–");
 
+export const hasErrors = ({ errors, requests }) => errors > NOTABLE_ERRORS * requests;
+/** Health checks can pass while requests fail. */
+export const statusWith = (status, figures) => (status === "healthy" && hasErrors(figures) ? "has errors" : status);
 export const badge = (status) => el("span", { class: `badge ${LOOKS[status] ?? ""}` }, status);
 export const quiet = (text) => (text ? el("p", { class: "quiet" }, text) : null);
 

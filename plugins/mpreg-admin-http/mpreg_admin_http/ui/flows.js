@@ -45,16 +45,22 @@ export function flowMarks({ flows, window }, placeOf) {
     const label = svg("text", { class: "flow-label home", x: place.x, y: place.y + 26, dy: "2em" }, `${rate(requests / window)} local`);
     return [svg("circle", { class: "stays", cx: place.x, cy: place.y, r: radius }), label];
   });
+  const lost = flows.filter((flow) => kindOf(flow) === "unserved" && placeOf(flow.source));
+  const losses = [...new Set(lost.map(({ source }) => placeOf(source)))].slice(0, LABELS_MAX).map((place) => {
+    const requests = sum(lost.filter(({ source }) => placeOf(source) === place));
+    return svg("text", { class: "flow-label unserved", x: place.x, y: place.y + 26, dy: "3.2em" }, `${rate(requests / window)} not answered`);
+  });
   const arrows = placed.filter(({ from, to }) => from !== to).slice(0, ARROWS_MAX);
   const marks = [...stays, ...arrows.map((flow, at) => arrow(flow, rate(flow.requests / window), 1.5 + 5 * Math.sqrt(flow.requests / most), at < LABELS_MAX))];
-  return [...marks.map(([shape]) => shape), ...marks.map(([, label]) => label).filter(Boolean)];
+  return [...marks.map(([shape]) => shape), ...marks.map(([, label]) => label).filter(Boolean), ...losses];
 }
 
 /** An arrow bends upwards, away from the labels. One to the east bends more, so the two directions stay apart, and so does a long one. */
 function arrow({ from, to, source, target }, text, width, hasLabel) {
   const [dx, dy] = [to.x - from.x, to.y - from.y];
   const bend = (dx || dy) > 0 ? 0.25 + dx / 1000 : Math.min(0, 0.2 + dx / 700);
-  const middle = { x: from.x + dx / 2 + dy * bend, y: Math.max(from.y + dy / 2 - dx * bend, 36 - from.y - dy / 2) };
+  const highest = dx > 0 ? 32 : 68; // leaves room for the label, and for the other direction
+  const middle = { x: from.x + dx / 2 + dy * bend, y: Math.max(from.y + dy / 2 - dx * bend, 2 * highest - from.y - dy / 2) };
   const angle = (end) => Math.atan2(middle.y - end.y, middle.x - end.x);
   const before = (end, gap) => `${end.x + gap * Math.cos(angle(end))} ${end.y + gap * Math.sin(angle(end))}`;
   const head = 7 + 1.3 * width;

@@ -10,6 +10,8 @@ function strategies({ runs, swap, undone, engine }) {
   return running.map(([name, pick]) => `${family(name)} is ${strategyOf(pick)}`).join(", ") || "as configured";
 }
 
+const setting = ([name, value]) => (typeof value === "object" ? `${name} set` : `${name} ${value}`);
+const policy = (value) => Object.entries(value).map(setting).join(", ") || "removed";
 const lease = (verb) => (value) => (value.holder ? `${verb} ${value.holder}` : "released");
 
 /** The part of a key before its `/` -> a title, and a function that describes a value. */
@@ -17,8 +19,8 @@ const KINDS = new Map([
   ["mpreg.strategies", ["Strategies", strategies]],
   ["mpreg.lead", ["Pool leader", ({ hub, instead_of: of }) => `${hub}${of ? `, standing in for ${of}` : ""}`]],
   ["mpreg.restored", ["Backup", () => "restored"]],
-  ["mpreg.policy", ["Service policy", (value) => (Object.keys(value).length ? "set" : "removed")]],
-  ["mpreg.failover", ["Failover policy", (value) => (Object.keys(value).length ? "set" : "removed")]],
+  ["mpreg.policy", ["Service policy", policy]],
+  ["mpreg.failover", ["Failover policy", policy]],
   ["mpreg.locks", ["Lock", lease("acquired by")]],
   ["mpreg.leaders", ["Election", lease("won by")]],
   ["mpreg.semaphores", ["Semaphore", lease("acquired by")]],

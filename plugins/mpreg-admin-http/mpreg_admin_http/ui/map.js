@@ -1,4 +1,5 @@
 // The world map: where the nodes are, how they are, and where requests flow. Without requests, it shows the round trips.
+// If requests flow through a region without coordinates, the regions stand in a ring instead.
 // Nodes that are near each other on the map are one place. The tree shows the same in words.
 
 import { byId, count, svg } from "./dom.js";
@@ -46,13 +47,15 @@ export class WorldMap {
   draw(model) {
     this.#model = model;
     const placed = [...model.nodes.values()].map((node) => ({ node, at: placeOf(node, model) })).filter(({ at }) => at);
-    byId("map").hidden = placed.length === 0;
+    const isRing = needsRing(model, placed, this.#traffic.flows);
+    byId("map").hidden = !isRing && placed.length === 0;
     const projection = projectionFor(placed.map(({ at }) => at));
-    const { places, of } = group(placed, projection);
+    const { places, of } = isRing ? group(inRing(model), (at) => at) : group(placed, projection);
     const hasFlows = this.#traffic.flows.length > 0;
     const links = hasFlows ? [] : linksOf(model, of);
     byId("map-flows").hidden = !hasFlows;
     byId("map-trips").hidden = !links.length;
+    if (isRing) for (const place of places) if (place.nodes.length === 1) place.name = place.hub.region;
     const shown = JSON.stringify([places.map(({ x, y, hub, counts, name }) => [x, y, hub.look, counts, name]), links, this.#traffic]);
     if (shown === this.#shown) return;
     this.#shown = shown;
@@ -60,13 +63,15 @@ export class WorldMap {
     const path = d3.geoPath(projection);
     const hadFocus = document.activeElement?.dataset.place;
     const missing = model.nodes.size - placed.length;
-    byId("map-note").textContent = missing ? `${count(missing, "node")} without coordinates.` : "";
+    const advice = isRing ? " Set node.coordinates in each region to get a world map." : "";
+    byId("map-note").textContent = missing ? `${count(missing, "node")} without coordinates.${advice}` : "";
     byId("map-picture").replaceChildren(
-      svg("path", { class: "land", d: (this.#land && path(this.#land)) ?? "" }),
+      svg("path", { class: "land", d: (!isRing && this.#land && path(this.#land)) || "" }),
       ...links.map((link) => drawLink(link, path)),
       ...flowMarks(this.#traffic, (region) => regions.get(region)),
       ...places.map((place) => this.#drawPlace(place, places.length <= LABELS_MAX)),
     );
+    separateLabels();
     if (hadFocus) byId("map-picture").querySelector(`[data-place="${CSS.escape(hadFocus)}"]`)?.focus();
   }
 
@@ -88,6 +93,21 @@ export class WorldMap {
     place.addEventListener("click", open);
     place.addEventListener("keydown", (event) => event.key === "Enter" && open());
     return place;
+  }
+}
+
+/** A name that covers another moves above its place. A label that still covers one is left out: the tables have it. */
+function separateLabels() {
+  const labels = (selector) => [...byId("map-picture").querySelectorAll(selector)];
+  const box = (label) => label.getBoundingClientRect();
+  const overlap = (a, b) => a.left < b.right && b.left < a.right && Math.abs(a.top - b.top) < 0.8 * a.height;
+  const taken = [];
+  const isCovering = (label) => taken.some((other) => overlap(box(label), other));
+  const names = labels(".place text").sort((a, b) => b.matches(".ill") - a.matches(".ill") || box(b).top - box(a).top);
+  for (const label of [...names, ...labels(".unserved"), ...labels(".remote"), ...labels(".home")]) {
+    if (names.includes(label) && isCovering(label)) label.setAttribute("y", -32);
+    if (isCovering(label)) label.remove();
+    else taken.push(box(label));
   }
 }
 
@@ -115,6 +135,23 @@ function slices(counts, all, radius) {
 function placeOf(node, model) {
   const at = node.coordinates ?? (node.tier === "cluster" ? model.nodes.get(node.parent)?.coordinates : null);
   return at ? [at.longitude, at.latitude] : null;
+}
+
+const regionsOf = (nodes) => [...new Set([...nodes].map(({ region }) => region))].sort();
+
+function needsRing(model, placed, flows) {
+  const [all, located] = [regionsOf(model.nodes.values()), regionsOf(placed.map(({ node }) => node))];
+  const isMissing = (region) => region && all.includes(region) && !located.includes(region);
+  return all.length > 1 && flows.some(({ source, target }) => isMissing(source) || isMissing(target));
+}
+
+/** Each node with the point of its region in the picture. */
+function inRing(model) {
+  const regions = regionsOf(model.nodes.values());
+  return [...model.nodes.values()].map((node) => {
+    const angle = (2 * Math.PI * regions.indexOf(node.region)) / regions.length;
+    return { node, at: [WIDTH * (0.5 - 0.36 * Math.cos(angle)), HEIGHT * (0.46 - 0.3 * Math.sin(angle))] };
+  });
 }
 
 /** The part of the world where the nodes are. */

@@ -21,9 +21,13 @@ const details = new Details(choose);
 const tree = new Tree(choose);
 const map = new WorldMap(choose);
 const feed = new Feed();
-const traffic = new Traffic(map);
+const traffic = new Traffic(map, (names) => {
+  failing = names;
+  if (!byId("main").classList.contains("stale")) drawVerdict();
+});
 const store = new Store();
 let model;
+let failing = []; // the services whose requests fail
 let lostAt = 0;
 
 function draw() {
@@ -41,14 +45,14 @@ function draw() {
 function drawVerdict() {
   const critical = model.causes.filter((finding) => finding.severity === "critical").length;
   const warnings = model.causes.length - critical;
-  const parts = [critical && count(critical, "critical problem"), warnings && count(warnings, "warning")];
-  const verdict = parts.filter(Boolean).join(", ") || (model.hidesFindings ? "Problems are hidden from your role" : "Nothing is wrong");
+  const parts = [critical && count(critical, "critical problem"), warnings && count(warnings, "warning"), failing.length && `${count(failing.length, "service")} with errors`];
+  const verdict = [model.hidesFindings && !model.causes.length && "Problems are hidden from your role", ...parts].filter(Boolean).join(", ") || "Nothing is wrong";
   const nodes = model.nodes.size + model.unlisted;
   const text = `${verdict}. ${count(nodes, "node")}: ${inWords(tally(model.nodes.values(), "state"))}.`;
   const element = byId("verdict");
   if (element.textContent !== text) element.textContent = text; // a screen reader reads each change aloud
   byId("to-findings").hidden = !model.causes.length;
-  element.className = critical ? "critical" : warnings ? "warning" : model.hidesFindings ? "" : "good";
+  element.className = critical ? "critical" : warnings || failing.length ? "warning" : model.hidesFindings ? "" : "good";
   document.title = `${model.causes.length ? `(${model.causes.length}) ` : ""}${model.federation} · mpreg`;
 }
 

@@ -4,7 +4,7 @@ import { byId, listed } from "./dom.js";
 import { drawTable } from "./figures.js";
 import { TIERS } from "./model.js";
 
-const FAMILIES = { balancer: "Balancer", routing: "Routing", failure_detector: "Failure detector", gossip: "Gossip", consensus: "Consensus", transport: "Transport" };
+const FAMILIES = { balancer: "Default balancer", routing: "Routing", failure_detector: "Failure detector", gossip: "Gossip", consensus: "Consensus", transport: "Transport" };
 
 export function drawPools(pools) {
   const rows = new Map();

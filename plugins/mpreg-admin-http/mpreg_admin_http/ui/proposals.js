@@ -26,7 +26,7 @@ function fillProposal(element, { key, value, proposer, status, votes, needed, cr
     el("p", {}, `${status} with ${count(yes.length, "vote")} (quorum ${needed})`),
     yes.length ? el("p", { class: "quiet" }, `For: ${cut(yes.join(", "))}`) : null,
     no.length ? el("p", {}, `Against: ${cut(no.join(", "))}`) : null,
-    el("p", { class: "quiet" }, `by ${proposer} in ${pool}, `, ago(created)),
+    el("p", { class: "quiet" }, `by ${proposer} in pool ${pool}, `, ago(created)),
   );
 }
 

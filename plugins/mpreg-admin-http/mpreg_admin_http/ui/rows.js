@@ -58,7 +58,7 @@ export function found(model, text) {
     const at = rows.length;
     rows.push({ id, level, isOpen: true });
     for (const child of node.children) if (rows.length < FOUND_MAX) add(child, level + 1);
-    const about = `${node.id} ${node.tier} ${node.region} ${node.state}`.toLowerCase();
+    const about = `${node.id} ${node.tier === "cluster" ? "leaf cluster" : node.tier} ${node.region} ${node.state}`.toLowerCase();
     const isFound = words.every((word) => about.includes(word));
     if (rows.length === at + 1 && !isFound) rows.pop();
     else rows[at].isOpen = rows.length > at + 1;

@@ -3,7 +3,7 @@
 const CHANGES = {
   joined: ["joined", "good"],
   recovered: ["recovered", "good"],
-  refuted: ["refuted its suspicion", "good"],
+  refuted: ["is no longer suspect", "good"],
   suspect: ["is suspect", "warning"],
   failed: ["failed", "critical"],
   left: ["left", ""],
@@ -17,7 +17,7 @@ const SENTENCES = {
     parent ? [`${node} attached to ${parent}${reason === "joined" ? "" : because(reason)}`] : [`${node} has no parent hub${because(reason)}`, "critical"],
   PoolJoined: ({ via }, node) => [via ? `${node} joined through ${via}` : `${node} leads the pool`, "good"],
   PoolLeft: ({ reason }, node) => [`${node} left the pool${because(reason)}`],
-  JoinRefused: ({ by, reason, hint }, node) => [`${by} refused ${node}${because(reason)}${hint ? `; ${hint}` : ""}`, "warning"],
+  JoinRefused: ({ by, reason, hint }, node) => [`${node} could not join ${by}${because(reason)}${hint ? `; ${hint}` : ""}`, "warning"],
   SuccessionChanged: ({ leads, reason }, node) => [`${node} ${leads ? "now leads" : "no longer leads"} the pool${because(reason)}`, "warning"],
   LeaderChanged: ({ leader }) => (leader ? [`${leader} is the consensus leader`] : ["no consensus leader", "warning"]),
   Decided: ({ key, proposer, status }) => [`proposal for ${key.slice(key.indexOf("/") + 1)} by ${proposer}: ${status}`, status === "committed" ? "good" : "warning"],

@@ -3,12 +3,12 @@
 import { errorsOf } from "./address.js";
 import { Chart } from "./charts.js";
 import { byId, count, el, listed } from "./dom.js";
-import { badge, drawTable, figureColumns, latency, NO_CALLS, number, percent, quiet, rate, update } from "./figures.js";
+import { badge, drawTable, figureColumns, latency, NO_CALLS, number, percent, quiet, rate, statusWith, update } from "./figures.js";
 import { SUMMED_UP } from "./model.js";
 
 const MEANINGS = {
-  handler_failed: "The instance answered with an error.",
-  overloaded: "No instance had room.",
+  handler_failed: "The instance answered with an error, such as an exception or an HTTP 500.",
+  overloaded: "No instance that the balancer allows had room.",
   timeout: "No reply came before the deadline.",
   no_route: "No instance could be reached.",
   unavailable: "An instance or a node on the way was lost or not ready.",
@@ -27,7 +27,7 @@ export function drawService(name, traffic, catalog) {
   const instances = service?.instances ?? [];
   const figures = figureColumns(() => errorsOf(name));
   const balancer = traffic.balancers.length ? ` · balancer ${listed(traffic.balancers)}` : "";
-  update(byId("service-status"), ...(service ? [badge(service.status), ` ${service.available} of ${count(service.total, "instance")} available`, balancer] : []));
+  update(byId("service-status"), ...(service ? [badge(statusWith(service.status, traffic.total)), ` ${service.available} of ${count(service.total, "instance")} available`, balancer] : []));
   const silent = catalog.unreachable?.length ? `${listed(catalog.unreachable)} did not respond, so instances may be missing.` : "";
   byId("instances-note").textContent = catalog.error ? `No instances are listed: ${catalog.error}` : silent;
   drawCharts(traffic);
@@ -74,7 +74,7 @@ function drawInstances(instances, { instances: served, unanswered, window, older
   const rows = instances.map((it, at) => {
     const figures = counted.get(keyOf(it.id, it.node))?.figures ?? NO_CALLS;
     counted.delete(keyOf(it.id, it.node));
-    return { ...it, key: at, state: stateOf(it), figures, notes: notesOf(it, figures, older.length > 0) };
+    return { ...it, key: at, state: statusWith(stateOf(it), figures), figures, notes: notesOf(it, figures, older.length > 0) };
   });
   rows.sort((a, b) => (a.state === "healthy") - (b.state === "healthy") || b.figures.errors - a.figures.errors || a.id.localeCompare(b.id));
   for (const [key, it] of counted) rows.push({ ...it, key, id: nameOf(it.name), state: it.name !== SUMMED_UP && "gone" });
@@ -98,7 +98,7 @@ function stateOf({ status, breaker, is_failing }) {
 /** The instance's own node sees what no caller can assign to it: failures that a retry hid, and most time-outs. */
 function notesOf({ kind, node, endpoints, tags, check, output, breaker, breaker_reason: reason, traffic }, figures, hasOlder) {
   return [
-    [kind === "node" ? "node" : `${kind} at ${node}`, ...endpoints, ...Object.entries(tags).map((tag) => tag.join("="))].join(" · "),
+    [`${kind === "node" ? "runs in" : "registered at"} node ${node}`, ...endpoints, ...Object.entries(tags).map((tag) => tag.join("="))].join(" · "),
     check && `check ${check}`,
     output,
     breaker !== "closed" && `circuit breaker ${breaker.replace("_", "-")}: ${reason}`,
@@ -122,7 +122,7 @@ function drawVersions(instances, { versions, window }, figures) {
 
 function drawCallers({ callers, window }, figures) {
   byId("callers").hidden = callers.length === 0;
-  const who = ({ name, node }) => (name ? [nameOf(name), quiet(`at ${node}`)] : node);
+  const who = ({ name, node }) => (name ? [nameOf(name), quiet(`at node ${node}`)] : node);
   const rows = callers.map((it) => ({ ...it, window, key: keyOf(it.name, it.node) }));
   drawTable("callers-table", [["Caller", who], ["Region", ({ region }) => region], ...figures], rows, 8);
 }

@@ -2,12 +2,12 @@
 
 import { errorsOf, urlOf } from "./address.js";
 import { byId, el, listed } from "./dom.js";
-import { badge, drawTable, figureColumns, NO_CALLS, quiet } from "./figures.js";
+import { badge, drawTable, figureColumns, NO_CALLS, quiet, statusWith } from "./figures.js";
 import { isOfService, SUMMED_UP } from "./model.js";
 
 const PAGE = 10;
 const TYPING_MS = 250;
-const ORDER = ["unhealthy", "no instance", "unknown", "degraded", "healthy"];
+const ORDER = ["unhealthy", "no instance", "unknown", "degraded", "has errors", "healthy"];
 const COLUMNS = [
   ["Service", ({ key }) => (key === SUMMED_UP ? [el("a", { href: urlOf(key) }, "other calls"), quiet("too varied to count by name")] : el("a", { href: urlOf(key) }, key))],
   ["Status", ({ key, status }) => (key === SUMMED_UP ? null : badge(status)), "plain"],
@@ -97,6 +97,7 @@ export class Services {
   /** The order does not depend on the rates, so that rows stay where they are. */
   #drawRows() {
     const rows = this.#rows.map(({ name, status, available, total }) => ({ key: name, status, available, total, window: this.#window, figures: this.#figures.get(name) ?? NO_CALLS }));
+    for (const row of rows) row.status = statusWith(row.status, row.figures);
     const rank = ({ status, figures }) => 3 * ORDER.indexOf(status) + !figures.errors + !figures.requests;
     drawTable("services-table", COLUMNS, rows.sort((a, b) => rank(a) - rank(b) || (a.key < b.key ? -1 : 1)), Infinity);
   }

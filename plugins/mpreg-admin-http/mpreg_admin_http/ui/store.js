@@ -113,7 +113,7 @@ export class Store {
       page.error && `The ${name} cannot be read: ${page.error}.`,
       !page.error && !rows.length && `No ${name}${prefix ? " with this prefix" : ""}.`,
       (this.#next || this.#afters.length) && `Page ${this.#afters.length + 1}.`,
-      !page.error && `Only the scopes of ${this.#me} are listed.`,
+      !page.error && `This list has only what node ${this.#me} can see.`,
     ];
     byId("store-note").textContent = notes.filter(Boolean).join(" ");
     byId("store-next").hidden = !this.#next;

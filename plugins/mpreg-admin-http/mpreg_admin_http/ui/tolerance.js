@@ -5,7 +5,7 @@ import { drawTable } from "./figures.js";
 
 const READ_MS = 30000; // each read asks all hubs
 const SHOWN = 4;
-const COSTS = { services: "Services down", pools: "Quorum lost", nodes: "Nodes cut off" };
+const COSTS = { services: "Services down", pools: "Pools without quorum", nodes: "Nodes cut off" };
 const COLUMNS = [["If this fails", ({ key }) => key], ...Object.entries(COSTS).map(([field, title]) => [title, (loss) => listed(loss[field], 2) || "–"])];
 
 let readAt = -Infinity;

@@ -2,16 +2,19 @@
 
 import { errorsOf, linkedService, wantsErrors } from "./address.js";
 import { byId, clock, count, el, listed } from "./dom.js";
-import { errorShare, latency, NO_CALLS, percent, rate, update } from "./figures.js";
+import { errorShare, hasErrors, latency, NO_CALLS, percent, rate, update } from "./figures.js";
 import { drawFlows } from "./flows.js";
 import { drawService } from "./service.js";
 import { Services } from "./services.js";
 
+const WINDOWS = [...byId("window").options].map(({ value }) => value);
 const UNKNOWN = { total: NO_CALLS, services: {}, flows: [], instances: [], versions: {}, callers: [], errors: [], history: [], balancers: [], unreachable: [], older: [] };
 
 export class Traffic {
   #services = new Services();
   #map;
+  #onFailing;
+  #isWindowChosen = false;
   #model;
   #read = null;
   #name = null;
@@ -19,13 +22,12 @@ export class Traffic {
   #isReading = false;
   #mustScroll = wantsErrors();
 
-  constructor(map) {
+  /** `onFailing(names)` gets the services on the page whose requests fail. */
+  constructor(map, onFailing) {
+    this.#onFailing = onFailing;
     this.#map = map;
-    byId("window").addEventListener("change", () => this.#load());
-    byId("errors-earlier").addEventListener("click", () => {
-      byId("window").lastElementChild.selected = true;
-      this.#load();
-    });
+    byId("window").addEventListener("change", ({ target }) => this.#chooseWindow(target.value));
+    byId("errors-earlier").addEventListener("click", () => this.#chooseWindow(WINDOWS.at(-1)));
     addEventListener("hashchange", () => {
       this.#mustScroll = wantsErrors();
       if (this.#read) this.#load();
@@ -42,12 +44,28 @@ export class Traffic {
     if (!this.#isReading) this.#load();
   }
 
+  #chooseWindow(window) {
+    this.#isWindowChosen = true;
+    byId("window").value = window;
+    this.#load();
+  }
+
+  /** Until the reader chooses a window, the longest replaces an empty one. So a burst is still there when they look. */
+  async #readTraffic(service) {
+    const read = (window) => this.#read("/api/federation/traffic", { service, window });
+    if (this.#isWindowChosen) return read(byId("window").value);
+    const recent = await read(WINDOWS[0]);
+    if (recent.error || recent.total.requests) return recent;
+    const longest = await read(WINDOWS.at(-1));
+    return longest.total?.requests ? longest : recent;
+  }
+
   async #load() {
     const [asked, name] = [++this.#asked, linkedService()];
     if (name !== this.#name) this.#open(name);
     this.#isReading = true;
     const [traffic, catalog] = await Promise.all([
-      this.#read("/api/federation/traffic", { service: name, window: byId("window").value }),
+      this.#readTraffic(name),
       name && this.#read("/api/services", { name }),
     ]);
     if (asked !== this.#asked) return;
@@ -68,6 +86,7 @@ export class Traffic {
   }
 
   #show(name, traffic, catalog) {
+    this.#onFailing(Object.keys(traffic.services).filter((each) => hasErrors(traffic.services[each])));
     drawTiles(traffic);
     drawFlows(traffic);
     this.#map.drawFlows(traffic);
@@ -86,12 +105,13 @@ function drawTiles({ total, services, window, end, error, unreachable, older, un
     "Served in another region": percent(total.remote, total.requests),
   };
   update(byId("tiles"), ...Object.entries(tiles).map(([title, value]) => el("div", {}, el("dt", {}, title), el("dd", {}, value))));
-  byId("lead-end").textContent = end ? `until ${clock(end)} UTC` : "";
+  if (window && window !== Number(byId("window").value)) byId("window").value = window;
+  byId("lead-end").textContent = end ? `as of ${clock(end)} UTC` : error ? "" : "Loading …";
   const notes = [
     error && `The traffic cannot be read: ${error}.`,
-    unreachable.length && `Calls from ${listed(unreachable)} are missing: no response.`,
-    older.length && `Calls from ${listed(older)} are missing: older releases do not count them.`,
-    unlisted && `Calls from ${count(unlisted, "more node")} are missing: the federation is too large to ask all.`,
+    unreachable.length && `Requests from ${listed(unreachable)} are missing: no response.`,
+    older.length && `Requests from ${listed(older)} are missing: older releases do not count them.`,
+    unlisted && `Requests from ${count(unlisted, "more node")} are missing: the federation is too large to ask all.`,
   ];
   byId("lead-note").textContent = notes.filter(Boolean).join(" ");
 }

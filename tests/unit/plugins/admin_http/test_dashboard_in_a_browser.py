@@ -73,7 +73,7 @@ def test_it_shows_what_is_wrong_who_is_there_and_what_happens(node, served, page
         assert all(word in finding for word in ("hub r does not answer", "much", "start it"))
         assert names(page) == ["a", "b", "c"], "what has failed comes first"
         running.say(MemberChanged("failed", node.views[1].member, "alive", "probe"))
-        page.wait("document.getElementById('feed-list').innerText.includes('b failed in local:a')")
+        page.wait("document.getElementById('feed-list').innerText.includes('b failed in pool local:a')")
         resources = page.run("return performance.getEntriesByType('resource').map((each) => each.name)")
         assert all(name.startswith(running.url) for name in resources)
         assert page.complaints() == []
@@ -251,6 +251,16 @@ def test_it_tells_two_places_of_a_region_apart(node, served, page):
         assert {"b +1", "d +1"} <= set(labels)
 
 
+def test_the_names_of_neighbours_do_not_cover_each_other(node, served, page):
+    places = {"a-long-name-in-the-west": 0.0, "a-long-name-in-the-east": 4.0}
+    show(node, *(replace(seen(name), coordinates=Coordinates(50.0, at)) for name, at in places.items()))
+    with served() as running:
+        page.open(running.url)
+        boxes = page.wait("[...document.querySelectorAll('.place text')].map((it) => it.getBoundingClientRect())")
+        upper, lower = sorted(boxes, key=lambda it: it["top"])
+        assert upper["bottom"] <= lower["top"]
+
+
 def test_it_shows_decisions(node, served, page):
     votes = {"a": True, "b": False}
     node.decisions = [Decision("p", "max_load", {"x": 1}, "a", "pending", votes, 2, 3, 4.0, None, 0.6)]
@@ -400,24 +410,51 @@ def test_all_figures_agree_and_an_error_leads_to_its_instance_and_kind(node, ser
     with served() as running:
         page.open(running.url)
         page.wait("document.querySelector('#services a.critical')")
-        assert rows(page, "services") == [[HOSTILE, "healthy", "1/1", *total]]
+        assert rows(page, "services") == [[HOSTILE, "has errors", "1/1", *total]]
         assert page.text("#tiles").splitlines()[1::2] == ["20 req/s", *total[1:], "20 %"]
         assert words(page, "#flows tbody") == "eu 20 60 % locally 20 % in us 20 % not answered"
         marks = "return [...document.querySelectorAll('.flow title, .flow-label')].map((it) => it.textContent)"
-        assert page.run(marks) == ["eu to us: 4 req/s", "12 req/s local", "4 req/s"]
+        assert page.run(marks) == ["eu to us: 4 req/s", "12 req/s local", "4 req/s", "4 req/s not answered"]
+        assert "1 service with errors" in page.text("#verdict")
         click(page, "#services a.critical")
         assert rows(page, "errors") == [
             ["overloaded", "none answered", "a", "40", "20 %"],
             ["handler_failed", HOSTILE, "a", "20", "10 %"],
         ]
         by_instance = [(it[0], it[1], it[4]) for it in rows(page, "instances")]
-        assert by_instance == [(HOSTILE, "healthy", "12"), ("far", "gone", "4"), ("No instance answered", "", "4")]
+        assert by_instance == [(HOSTILE, "has errors", "12"), ("far", "gone", "4"), ("No instance answered", "", "4")]
         assert [it[:3] for it in rows(page, "versions")] == [["unknown", "0", "4"], ["2", "1", "12"]]
         assert rows(page, "callers") == [[HOSTILE, "eu", *total]]
         assert page.run("return ['#charts canvas', 'img'].map((it) => document.querySelectorAll(it).length)") == [4, 0]
         click(page, "#errors-earlier")
         page.wait("document.querySelector('#tiles dd').innerText === '0.67 req/s'")
         assert page.complaints() == []
+
+
+def test_a_past_burst_between_regions_without_coordinates_is_on_the_map(node, served, page):
+    show(node, replace(seen("u", "local"), region="us"))
+    called(node, "chat")
+    operations, feature = node.feature("operations"), node.feature
+
+    async def collect(service, window):
+        return node.calls if window > 60 else replace(node.calls, nodes=[])
+
+    operations.calls = SimpleNamespace(collect=collect)
+    node.feature = lambda name: operations if name == "operations" else feature(name)
+    with served() as running:
+        page.open(running.url)
+        assert page.wait("document.querySelector('.flow title')?.textContent") == "eu to us: 0.13 req/s"
+        assert "Set node.coordinates" in page.text("#map")
+        assert page.run("const it = document.getElementById('window'); it.focus(); return it.value") == "300"
+        page.keys("1")
+        page.wait("document.querySelector('#tiles dd').innerText === '0 req/s'")
+
+
+def test_a_latency_has_two_digits_at_most(served, page):
+    with served() as running:
+        page.open(running.url)
+        shown = page.run("return import('./ui/figures.js').then((it) => [0.234, 481, 999, 15400].map(it.latency))")
+        assert shown == ["0.23 ms", "480 ms", "1 s", "15 s"]
 
 
 def test_it_says_that_there_are_no_services_and_whose_calls_are_missing(node, served, page):
@@ -428,7 +465,7 @@ def test_it_says_that_there_are_no_services_and_whose_calls_are_missing(node, se
         page.wait("document.getElementById('services-note').innerText.startsWith('There are no services yet')")
         called(node, "constructor", unreachable=["x"], older=["y"])
         assert rows(page, "services")[0][:4] == ["constructor", "no instance", "0/0", "20"]
-        assert all(f"Calls from {it} are missing" in page.text("#lead-note") for it in "xy")
+        assert all(f"Requests from {it} are missing" in page.text("#lead-note") for it in "xy")
 
 
 def test_pools_with_the_same_strategies_share_a_row(node, served, page):
@@ -450,6 +487,7 @@ def test_proposals_for_internal_keys_are_words_and_no_json(node, served, page):
         ("mpreg.locks/a/b", {"holder": "till-1", "id": "x"}),
         ("mpreg.locks/a/b", None),
         ("mpreg.new", {"secret": 1}),
+        ("mpreg.policy/chat", {"balancer": "home"}),
     ]
     node.decisions = [
         Decision(f"p{at}", key, value, "a", "committed", {"a": True}, 1, 1, 4.0 - at, 4.0)
@@ -466,6 +504,7 @@ def test_proposals_for_internal_keys_are_words_and_no_json(node, served, page):
             "Lock a/b: acquired by till-1",
             "Lock a/b: released",
             "mpreg.new: internal record",
+            "Service policy chat: balancer home",
         ]
 
 
@@ -483,7 +522,7 @@ def test_the_feed_has_what_happened_in_other_pools_before_the_page_was_opened(no
     with served() as running:
         page.open(running.url)
         page.wait("document.querySelectorAll('#feed-list li').length === 2")
-        assert page.text("#feed-list .critical") == f"00:00:05 {HOSTILE} failed in regional:r"
+        assert page.text("#feed-list .critical") == f"00:00:05 {HOSTILE} failed in pool regional:r"
         assert page.complaints() == []
 
 
