@@ -232,7 +232,7 @@ SHORTCUTS_MAX = 64  # paths of one hub or client, and hubs that share one flow
 FLOWS_MAX = 4_096  # of one hub or client
 """Harmless: the tree carries the other requests."""
 CALL_GROUPS_MAX = 1_000  # combinations of service, caller, instance and outcome that a node counts in 5 s
-"""Harmless: the dashboard shows the other calls as one sum."""
+"""Harmless: the dashboard sums up the other calls as `mpreg.other`."""
 RELAYS_MAX = 4  # regional hubs that share the traffic of a region
 """Harmless: further standby hubs only stand by."""
 

@@ -108,7 +108,8 @@ async def federation_traffic(call: Call[TrafficQuery, Nothing]) -> FederationTra
     found: FederationCalls = await call.node.feature("operations").calls.collect(service, call.query.window)
     groups = [it for node in found.nodes for it in node.groups if sees_all or call.access.may("discover", it.service)]
     regions = defaultdict(str, found.regions)
-    flows = _by(groups, lambda it: (regions[it.origin], it.instance and regions[it.node]))
+    located = [it for it in groups if regions[it.node] or not it.instance]  # the others would look unanswered
+    flows = _by(located, lambda it: (regions[it.origin], it.instance and regions[it.node]))
     answer = FederationTraffic(
         end=found.end,
         window=call.query.window,

@@ -31,6 +31,16 @@ def test_internal_calls_are_left_out():
     assert counted([key(), key("mpreg.put")]) == {"pay": [1]}
 
 
+def test_internal_calls_take_no_room_from_services():
+    puts = [key("mpreg.put", str(number)) for number in range(CALL_GROUPS_MAX)]
+    assert counted([*puts, key(caller="a"), key(caller="b")]) == {"pay": [1, 1]}
+
+
+def test_a_service_at_many_nodes_keeps_its_calls():
+    groups = counted(("pay", ("", "till"), str(node), "", "") for node in range(2 * CALL_GROUPS_MAX))["pay"]
+    assert len(groups) < CALL_GROUPS_MAX < sum(groups) == 2 * CALL_GROUPS_MAX
+
+
 def test_too_many_names_are_summed_up_and_no_call_is_lost():
     names = [str(number) for number in range(2 * CALL_GROUPS_MAX)]
     groups = counted(key(caller=it) for it in names)["pay"]

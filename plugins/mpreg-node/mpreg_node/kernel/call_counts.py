@@ -1,6 +1,7 @@
 """The recent calls that began at this node, by service, caller, instance and outcome.
 
-Only the first node of a call knows what its caller got. So a call counts once in the federation, whatever its retries.
+Only the first node of a call knows what its caller got. So a call counts once, however often nodes retry or hedge it.
+One that a client sends to a second hub can count at both, as it does in their metrics.
 The steps follow the wall clock, so that those of all nodes can be added up. Nothing is sent unless somebody asks.
 """
 
@@ -30,6 +31,9 @@ CallKey: TypeAlias = tuple[str, tuple[str, str], str, str, str]
 
 Histogram: TypeAlias = dict[int, int]
 """Calls by latency, in the buckets of `Traffic.latencies`."""
+
+EXACT, WITHOUT_NAMES, WITHOUT_NODES, WITHOUT_SERVICE = range(4)
+"""The levels of `coarsened`."""
 
 _groups = msgpack.Decoder(list[tuple[CallKey, Histogram]])
 
@@ -62,18 +66,19 @@ class CallCounts:
         self.number = self.until_ns = 0
 
     def _group(self, key: CallKey) -> Histogram:
-        """Begin a group. If there are too many, it loses its caller's name and its instance, and then its service."""
-        service, (origin, _), node, instance, code = key
-        if len(self.current) >= CALL_GROUPS_MAX // 2:
-            key = service, (origin, OTHERS), node, OTHERS if instance or not code else "", code
-        if (len(self.current) >= CALL_GROUPS_MAX and key not in self.current) or len(service) > NAME_CHARACTERS_MAX:
-            key = OTHERS if _is_listed(service) else INTERNAL, ("", OTHERS), "", "", code
-        return self.current.setdefault(key, defaultdict(int))
+        """Return the group for a new key. The more groups there are, the less of the key it keeps."""
+        if len(key[0]) <= NAME_CHARACTERS_MAX:
+            for level, share in ((EXACT, 0.5), (WITHOUT_NAMES, 0.75), (WITHOUT_NODES, 1)):
+                key = coarsened(key, level)
+                if key in self.current or len(self.current) < share * CALL_GROUPS_MAX:
+                    return self.current.setdefault(key, defaultdict(int))
+        return self.current.setdefault(coarsened(key, WITHOUT_SERVICE), defaultdict(int))
 
     def advance(self, now_ns: int, wall_offset_ns: int) -> None:
         """Count the batch, and close the current step if its time is over."""
         for key, latencies_ns in self.batch.items():
-            _add(self.current.get(key) or self._group(key), sorted(latencies_ns))
+            if not key[0].startswith((INTERNAL, PARTS)):
+                _add(self.current.get(key) or self._group(key), sorted(latencies_ns))
         self.batch.clear()
         number, past_ns = divmod(now_ns + wall_offset_ns, STEP_NS)
         self.until_ns = now_ns + min(BATCH_NS, STEP_NS - past_ns)
@@ -83,8 +88,7 @@ class CallCounts:
     def _begin(self, number: int) -> None:
         by_service = defaultdict(list)
         for key, histogram in self.current.items():
-            if _is_listed(key[0]):
-                by_service[key[0]].append((key, histogram))
+            by_service[key[0]].append((key, histogram))
         for service, groups in by_service.items():
             step = self.steps[self.number]  # it has groups already if the clock was set back
             step.calls[service] = msgpack.encode(step.groups(service) + groups)
@@ -102,5 +106,12 @@ def _add(histogram: Histogram, sorted_ns: list[int]) -> None:
         begin = end
 
 
-def _is_listed(service: str) -> bool:
-    return service == OTHERS or not service.startswith((INTERNAL, PARTS))
+def coarsened(key: CallKey, level: int) -> CallKey:
+    """Return a key that more calls share. It still has the error code, and says whether an instance answered."""
+    if level == EXACT:
+        return key
+    service, (origin, _), node, instance, code = key
+    if level >= WITHOUT_NODES:
+        origin = node = ""
+    instance = OTHERS if instance or not code else ""
+    return OTHERS if level == WITHOUT_SERVICE else service, (origin, OTHERS), node, instance, code

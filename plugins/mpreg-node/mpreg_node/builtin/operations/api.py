@@ -46,7 +46,7 @@ class Api(OperationsApi):
         self._operations = operations
         self._access = access
         self._overview = Overview(operations.state, access.ask, self._strategies)
-        self.calls = CallCollector(operations.context, access, self._overview.pools)
+        self.calls = CallCollector(operations.context, access, self._overview)
         self._survey = Survey(operations.context, access.ask)
         self._traces = TraceCollector(operations.state, operations.requests, access.ask)
         self.registrations = Registrations(access)

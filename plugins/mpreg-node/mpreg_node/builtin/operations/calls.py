@@ -3,30 +3,31 @@
 No hub adds up the responses of others, so one of an older release hides only its own callers.
 """
 
-import time
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from statistics import fmean
 from typing import Annotated
 
 import anyio
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, field, json
 
 from mpreg_client.wire.services import CALLS
 from mpreg_core import MpregError, NodeId, NotFoundError, PoolSeen
 from mpreg_core.frames.numbers import Natural
+from mpreg_core.limits import REQUEST_BYTES_MAX
 from mpreg_core.names import Name
 from mpreg_node import FeatureAccess, FeatureContext
+from mpreg_node.builtin.operations.overview import Overview
 from mpreg_node.features.operations.service_loads import load_of
-from mpreg_node.kernel.call_counts import STEP_S, STEPS, CallKey, Load, Step
+from mpreg_node.kernel.call_counts import STEP_S, STEPS, WITHOUT_SERVICE, CallKey, Load, Step, coarsened
 
 QUERY_S, ALL_S = 1.5, 4.0
 """Time-outs for one node, and for all."""
 
-ASKED_AT_ONCE, CACHED_QUERIES = 64, 16
+ASKED_AT_ONCE, QUERIES_AT_ONCE, CACHED_QUERIES = 64, 4, 16
 
-SILENT_S = 10.0
-"""The members of a pool whose last report is older are not asked."""
+LEVEL_BYTES = REQUEST_BYTES_MAX // 5
+"""Room in a response for the groups of each level of `coarsened`. The history takes the fifth part."""
 
 OLDER_STEPS = 12
 """A node that does not know the query is not asked again for so many steps."""
@@ -82,6 +83,13 @@ class FederationCalls(Struct):
     unlisted: int = 0
 
 
+class _Shared(Struct):
+    """The result of a query. The first reader that gets the `lock` gathers it."""
+
+    lock: anyio.Lock = field(default_factory=anyio.Lock)
+    calls: FederationCalls | None = None
+
+
 def _live(pools: Iterable[PoolSeen]) -> set[NodeId]:
     return {it.id for pool in pools for it in pool.members if it.status in ("alive", "suspect")}
 
@@ -89,22 +97,24 @@ def _live(pools: Iterable[PoolSeen]) -> set[NodeId]:
 class CallCollector:
     """Client and server of the query. All readers within one step share its result."""
 
-    def __init__(
-        self, context: FeatureContext, access: FeatureAccess, pools: Callable[[], Awaitable[Sequence[PoolSeen]]]
-    ) -> None:
-        self._context, self._access, self._pools = context, access, pools
-        self._results: dict[CallsQuery, FederationCalls] = {}
+    def __init__(self, context: FeatureContext, access: FeatureAccess, overview: Overview) -> None:
+        self._context, self._access, self._overview = context, access, overview
+        self._results: dict[CallsQuery, _Shared] = {}
         self._older: dict[NodeId, int] = {}
-        self._turn = anyio.Lock()
+        self._turns = anyio.Semaphore(QUERIES_AT_ONCE)
 
     async def collect(self, service: str, window_s: int) -> FederationCalls:
         """Return the calls of the last complete steps. Without a `service`, return those of all services."""
-        async with self._turn:
-            query = CallsQuery(service, window_s // STEP_S, self._current_step())
-            if query not in self._results:
-                kept = [it for it in self._results.items() if it[0].end == query.end][-CACHED_QUERIES:]
-                self._results = {**dict(kept), query: await self._gather(query)}
-            return self._results[query]
+        query = CallsQuery(service, window_s // STEP_S, self._current_step())
+        if query not in self._results:
+            kept = [it for it in self._results.items() if it[0].end == query.end][-CACHED_QUERIES:]
+            self._results = {**dict(kept), query: _Shared()}
+        shared = self._results[query]
+        async with shared.lock:
+            if shared.calls is None:
+                async with self._turns:
+                    shared.calls = await self._gather(query)
+            return shared.calls
 
     def _current_step(self) -> int:
         state = self._context.state
@@ -113,12 +123,13 @@ class CallCollector:
         return state.calls.number
 
     async def _gather(self, query: CallsQuery) -> FederationCalls:
-        pools, limiter = await self._pools(), anyio.CapacityLimiter(ASKED_AT_ONCE)
-        members = [it for pool in sorted(pools, key=lambda pool: pool.at) for it in pool.members]
+        current, earlier = await self._overview.current_and_silent()
+        pools, limiter = [*earlier, *current], anyio.CapacityLimiter(ASKED_AT_ONCE)
+        members = [it for pool in pools for it in pool.members]
         found = FederationCalls(query.end * STEP_S, {it.id: it.region for it in members}, [await self.on_query(query)])
-        self._older = {node: at for node, at in self._older.items() if 0 <= query.end - at < OLDER_STEPS}
+        self._older = {node: at for node, at in self._older.items() if abs(query.end - at) < OLDER_STEPS}
         silent = _live(pools) - {self._context.state.id}
-        asked = (silent & _live(it for it in pools if time.time() - it.at < SILENT_S)) - self._older.keys()
+        asked = (silent & _live(current)) - self._older.keys()
 
         async def ask(node: NodeId) -> None:
             try:
@@ -154,13 +165,28 @@ class CallCollector:
         for step in (it for it in steps if it.calls):
             for service in (wanted,) if wanted else step.calls:
                 for (_, (origin, caller), node, instance, code), histogram in step.groups(service):
-                    served_by = ((wanted and instance) or node) if instance or not code else ""
+                    served_by = ((wanted and instance) or node or instance) if instance or not code else ""
                     sums[service, (origin, wanted and caller), node, served_by, code].update(histogram)
             await anyio.lowlevel.checkpoint()
-        return [
-            CallGroup(service, origin or self._context.state.id, caller, node, instance, code, [*histogram.items()])
-            for (service, (origin, caller), node, instance, code), histogram in sums.items()
-        ]
+        return self._fitting(sums)
+
+    def _fitting(self, sums: dict[CallKey, Counter[int]]) -> list[CallGroup]:
+        """Return groups that fit into a response and have all calls. Those with the fewest calls are merged."""
+        groups, here = [], self._context.state.id
+        for level in range(WITHOUT_SERVICE + 1):
+            rest: dict[CallKey, Counter[int]] = defaultdict(Counter)
+            size = 0
+            for key, histogram in sorted(sums.items(), key=lambda it: -it[1].total()):
+                if size < LEVEL_BYTES or level == WITHOUT_SERVICE:
+                    service, (origin, caller), node, instance, code = key
+                    groups.append(
+                        CallGroup(service, origin or here, caller, node, instance, code, [*histogram.items()])
+                    )
+                    size += len(json.encode(groups[-1]))
+                else:
+                    rest[coarsened(key, level + 1)].update(histogram)
+            sums = rest
+        return groups
 
     async def _history(self, service: str, steps: Sequence[Step]) -> list[Point]:
         """An idle service has no samples, so its present limit stands for the one that it had."""

@@ -70,12 +70,20 @@ class Overview:
         asked_s = time.time()
         if asked_s - self._asked_s >= FRESH_S:
             self._asked_s = asked_s
-            reported = await self._gather(OverviewCall())
-            here = {
-                seen.id: seen for seen in bounded(map(self._seen, self._state.lowest_first()))
-            }  # this node's view of its own pools wins
-            self._last_seen = newest(self._last_seen.values(), reported, time.time()) | here
+            self._remember(await self._gather(OverviewCall()))
         return sorted(self._last_seen.values(), key=lambda seen: seen.id)
+
+    async def current_and_silent(self) -> tuple[list[PoolSeen], list[PoolSeen]]:
+        """Return the pools that report now, whatever their clocks say, and the last reports of the others."""
+        reported = await self.on_query(OverviewCall())
+        self._remember(reported)
+        current = {seen.id: seen for seen in reversed(reported)}  # this node's own reports come first, and win
+        return [*current.values()], [seen for seen in self._last_seen.values() if seen.id not in current]
+
+    def _remember(self, reported: Iterable[PoolSeen]) -> None:
+        """This node's view of its own pools wins."""
+        here = {seen.id: seen for seen in bounded(map(self._seen, self._state.lowest_first()))}
+        self._last_seen = newest(self._last_seen.values(), reported, time.time()) | here
 
     async def on_query(self, call: OverviewCall) -> list[PoolSeen]:
         """Answer another node's query."""
