@@ -118,8 +118,8 @@ class CallCollector:
 
     def _current_step(self) -> int:
         state = self._context.state
-        with self._access.step():
-            state.calls.advance(state.now_ns, state.wall_offset_ns)
+        with self._access.step() as core:  # the recorder logs only the calls of `core`
+            core.state.calls.advance(state.now_ns, state.wall_offset_ns)
         return state.calls.number
 
     async def _gather(self, query: CallsQuery) -> FederationCalls:
