@@ -17,7 +17,7 @@ import anyio
 
 from mpreg_core import MpregError, ns
 from mpreg_node.features.operations.kinds import KINDS
-from swarm import goodput, liveness, slow_pool, system, tables
+from swarm import goodput, liveness, slow_pool, system, tables, traffic
 from swarm.faults import FAULTS, shorten
 from swarm.federation import CLEANUP_S, Federation, Host, NodeHost, Violation
 from swarm.operations import OPERATIONS, POD
@@ -194,6 +194,9 @@ class Run:
             self._check_slow_pool()
         if len(federation.hubs) == 1:
             self._check_lone_disk(federation.hubs[0])
+        elif "requests" in self.plan.workloads:
+            self._note("the calls are counted")
+            traffic.check(federation, Random(f"{self.plan.seed}/traffic"))
 
     # waiting
 
