@@ -32,11 +32,17 @@ export const figureColumns = (errorsOf) => [
 export const errorShare = ({ errors, requests }, href) =>
   errors ? el("a", { class: "critical", href }, percent(errors, requests)) : percent(0, requests);
 
-/** Like `put`, but equal content stays, and so keeps the focus. */
+/** Like `put`, but only what differs is replaced, so the focus and selected text stay. */
 export function update(element, ...children) {
   const wanted = element.cloneNode();
   put(wanted, ...children);
-  if (!element.isEqualNode(wanted)) put(element, ...wanted.childNodes);
+  const [old, fresh] = [[...element.childNodes], [...wanted.childNodes]];
+  for (const [at, node] of fresh.entries()) {
+    if (!old[at]) element.append(node);
+    else if (!old[at].cloneNode().isEqualNode(node.cloneNode())) old[at].replaceWith(node);
+    else if (!old[at].isEqualNode(node)) update(old[at], ...node.childNodes);
+  }
+  for (const node of old.slice(fresh.length)) node.remove();
 }
 
 /** Fill a table. A column is `[title, row => content, class]`, and a row has a `key`. On a phone, each cell has its title. */

@@ -139,6 +139,7 @@ export class NodeSource {
     const answer = await fetch(url, { headers: all, signal, cache: "no-store" }).catch(unreachable);
     if (answer.ok) return answer;
     const said = await answer.json().catch(() => ({}));
+    if (!said?.error?.message && [502, 503, 504].includes(answer.status)) unreachable(); // a proxy answered for the node
     const kind = answer.status === 401 || answer.status === 403 ? "token" : "refused";
     throw new Trouble(kind, said?.error?.message ?? `HTTP status ${answer.status}`, answer.status);
   }

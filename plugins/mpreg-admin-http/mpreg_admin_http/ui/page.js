@@ -62,6 +62,7 @@ function onTrouble(trouble) {
   byId("login-why").textContent = wantsToken ? trouble.text : "";
   byId("main").classList.toggle("stale", trouble !== null);
   if (trouble) Object.assign(byId("verdict"), { textContent: "Status unknown.", className: "" });
+  if (trouble && model) document.title = `(?) ${model.federation} · mpreg`;
   const element = byId("trouble");
   if (!trouble || wantsToken) {
     lostAt = 0;

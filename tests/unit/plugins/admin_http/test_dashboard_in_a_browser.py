@@ -570,3 +570,39 @@ def test_locks_and_queues_are_browsed_and_a_missing_plugin_is_reported(node, ser
         click(page, "#store [value=locks]")
         page.wait("document.getElementById('store-note').innerText.includes('cannot be read: this node has no')")
         assert not page.text("#trouble"), "the rest of the page goes on"
+
+
+def test_a_link_keeps_the_focus_when_its_figure_changes(node, served, page):
+    show(node)
+    node.instances = [instance("chat", "chat")]
+    called(node, "chat")
+    with served() as running:
+        page.open(running.url)
+        for link, share in (("#services a.critical", "12.5 %"), ("#tiles a", "16.7 %")):
+            page.wait(f"document.querySelector('{link}')")
+            page.run(f"document.querySelector('{link}').focus()")
+            node.calls.nodes[0].groups.pop()
+            page.wait(f"document.querySelector('{link}').innerText === '{share}'")
+            assert page.run(f"return document.activeElement.matches('{link}')")
+
+
+def test_an_address_stays_selected_when_the_output_of_a_check_changes(node, served, page):
+    show(node)
+    node.instances = [instance("chat", "c", endpoints=("chat.example:80",), output="took 1 ms")]
+    with served() as running:
+        page.open(f"{running.url}#services/chat")
+        rows(page, "instances")
+        page.run("getSelection().selectAllChildren(document.querySelector('#instances tbody p'))")
+        node.instances = [replace(node.instances[0], output="took 2 ms")]
+        page.wait("document.getElementById('instances').innerText.includes('took 2 ms')")
+        assert "chat.example:80" in page.run("return String(getSelection())")
+
+
+@pytest.mark.parametrize("status", [502, 503, 504])
+def test_the_error_page_of_a_proxy_means_that_the_node_is_unreachable(served, page, status):
+    with served() as running:
+        page.open(running.url)
+        page.wait("document.querySelectorAll('#tree [role=treeitem]').length")
+        page.run(f"window.fetch = async () => new Response('<h1>No upstream</h1>', {{status: {status}}})")
+        assert "The data below is stale" in page.wait("document.getElementById('trouble').innerText")
+        assert page.run("return document.title").startswith("(?) ")
