@@ -21,8 +21,8 @@ $(STAMP): $(PROJECTS) contrib/constraints.txt contrib/tools/bootstrap.py
 	$(PYTHON) contrib/tools/bootstrap.py
 	@touch $@
 
-demo: install ## Run a federation on loopback; ARGS go to `mpreg demo`
-	.venv/bin/mpreg demo $(ARGS)
+demo: install ## Run three regions on loopback, or `mpreg demo` with ARGS
+	.venv/bin/mpreg demo $(or $(ARGS),--shape 1x3x2)
 
 test: install ## Run lint, types, the plugin combinations and the quick tests; ARGS go to tox
 	$(TOX) run-parallel --parallel 2 --parallel-live $(ARGS)

@@ -64,7 +64,7 @@ async def main(window: Browser, data: Path, port: int) -> None:
         fleet = Fleet(shape_of(SHAPE), load_plugins(), (), data, port, nodes)
         await fleet.start_all()
         await until(lambda: all(fleet[name].ready() for name in fleet.seats), "the nodes to join")
-        load, url = await prepare_load(fleet, fleet.shape), f"http://{fleet.served['http']}/"
+        load, url = await prepare_load(fleet), f"http://{fleet.served['http']}/"
         async with anyio.create_task_group() as loading:
             loading.start_soon(load.run)
             await until(lambda: spills(load, fleet.shape.region_names[-1]), "requests to spill")

@@ -36,7 +36,7 @@ def test_every_step_of_the_tour_holds():
 def test_the_load_spills_and_the_printed_commands_change_that():
     script = "from mpreg.demo import load; load.PEAK_S = 6.0; from mpreg_cli.program.main import run; run()"
     env = os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
-    command = [sys.executable, "-c", script, "demo", "--api-port", "0", "--duration", "200"]
+    command = [sys.executable, "-c", script, "demo", "--shape", "1x3x2", "--api-port", "0", "--duration", "200"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=env) as process:
 
         def sees(pattern):
@@ -58,7 +58,6 @@ def test_the_load_spills_and_the_printed_commands_change_that():
             ):
                 assert typed(line).returncode == 0, line
                 assert sees(outcome), outcome
-            assert typed("mpreg request prices tea").returncode == 0, "the tour's service returns with its region"
         finally:
             process.terminate()
             process.stdout.read()

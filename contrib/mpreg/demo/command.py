@@ -12,17 +12,12 @@ if TYPE_CHECKING:
     from mpreg.demo.tour import Step
 
 API_PORT = 8080
-SHAPE, GROWN = "1x2x2", "1x3x2"
 
 
 def command(
     shape: Annotated[
-        str | None,
-        typer.Option(
-            metavar="AxBxC",
-            help=f"Global hubs x regions x local hubs per region. Default: {SHAPE}, and a third region after the tour.",
-        ),
-    ] = None,
+        str, typer.Option(metavar="AxBxC", help="Global hubs x regions x local hubs per region.")
+    ] = "1x2x2",
     duration: Annotated[
         float | None,
         typer.Option(metavar="S", min=0, max=86_400, help="Exit after this time, but not before the tour ends."),
@@ -44,11 +39,11 @@ def command(
     from mpreg_core import ConfigError, InvalidInputError, MpregError, PluginError
 
     try:
-        first, grown = (shape_of(SHAPE), shape_of(GROWN)) if shape is None else (shape_of(shape), None)
+        wanted = shape_of(shape)
     except InvalidInputError as error:
         fail(str(error), USAGE)
     try:
-        failed = _show(first, grown, tuple(plugins or ()), _port(api_port), duration)
+        failed = _show(wanted, tuple(plugins or ()), _port(api_port), duration)
     except (ConfigError, PluginError) as error:
         fail(str(error), REFUSED)
     except MpregError as error:
@@ -58,9 +53,7 @@ def command(
     raise SystemExit(DONE)
 
 
-def _show(
-    shape: "Shape", grown: "Shape | None", specs: tuple[str, ...], api_port: int, duration_s: float | None
-) -> "Step | None":
+def _show(shape: "Shape", specs: tuple[str, ...], api_port: int, duration_s: float | None) -> "Step | None":
     import anyio
     from rich.console import Console
 
@@ -70,7 +63,7 @@ def _show(
     from mpreg_core.errors import first_of
     from mpreg_node.plugins.discovery import load_plugins
 
-    wanted = Wanted(shape, load_plugins(extra=[("home", home)]), specs, api_port, duration_s, grown)
+    wanted = Wanted(shape, load_plugins(extra=[("home", home)]), specs, api_port, duration_s)
     console = Console(highlight=False, markup=False, emoji=False)
     try:
         return anyio.run(show, wanted, console, backend_options={"use_uvloop": has_uvloop()})

@@ -97,12 +97,6 @@ class Fleet:
                 website = Cluster(id=f"{WEBSITE}-1", services=[WEBSITE], endpoints=[f"http://{self.served['http']}/"])
                 await self[FIRST].register(website)
 
-    async def grow(self, shape: Shape) -> None:
-        """Start the further nodes of a shape that contains the present one."""
-        self.seats = {place.id: Seat(place) for place in shape.places} | self.seats
-        self.shape = shape
-        await self._start_missing(shape.places)
-
     async def start_region(self, region: str) -> None:
         """Start the nodes of a region that do not run."""
         await self._start_missing(self.shape.inside(region))

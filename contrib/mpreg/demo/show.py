@@ -26,17 +26,13 @@ FRAMES_PER_S = 2
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """Settings of a run. It lasts `duration_s` seconds, and at least for the tour; with None, until it is stopped.
-
-    `grown` is the shape under load, if that is larger than the tour's.
-    """
+    """Settings of a run. It lasts `duration_s` seconds, and at least for the tour; with None, until it is stopped."""
 
     shape: Shape
     plugins: Plugins
     specs: tuple[str, ...] = ()
     api_port: int = 0
     duration_s: float | None = None
-    grown: Shape | None = None
 
 
 class Screen:
@@ -108,17 +104,16 @@ async def _play_tour(tour: Tour, fleet: Fleet, screen: Screen, end_s: float) -> 
     await tour.play(on_change, end_s)
 
 
-async def prepare_load(fleet: Fleet, shape: Shape) -> Load:
-    """Grow the fleet to a shape, start the services, and return the load for them."""
-    await fleet.grow(shape)
-    for region in shape.region_names:
+async def prepare_load(fleet: Fleet) -> Load:
+    """Start the services, and return the load for them."""
+    for region in fleet.shape.region_names:
         await serve_in(fleet, region)
     await Outages(fleet).serve()
     return Load(fleet)
 
 
 async def _keep_load(tour: Tour, fleet: Fleet, screen: Screen, wanted: Wanted) -> None:
-    load = await prepare_load(fleet, wanted.grown or wanted.shape)
+    load = await prepare_load(fleet)
     hint = "Ctrl-C to stop" if wanted.duration_s is None else f"ends after {wanted.duration_s:g} s"
     screen.picture = view = LoadView(fleet, load, hint)
     screen.keep(steps_table(tour.steps, fold=True))

@@ -71,6 +71,6 @@ def test_on_a_terminal_the_pictures_fit_a_screen_of_80_by_24(monkeypatch):
     monkeypatch.setattr(Live, "update", draw)
     monkeypatch.setattr(Load, "run", until_drawn)
     console = Console(file=io.StringIO(), width=80, force_terminal=True, force_interactive=True, height=24)
-    assert anyio.run(show, Wanted(shape_of("1x2x2"), load_plugins(), grown=shape_of("1x3x2")), console) is None
+    assert anyio.run(show, Wanted(shape_of("1x3x2"), load_plugins()), console) is None
     assert heights.keys() == {TourView, LoadView}
     assert max(heights.values()) <= 24
