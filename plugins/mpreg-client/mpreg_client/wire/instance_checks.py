@@ -40,7 +40,7 @@ def check_instance(instance: Cluster) -> None:
     check_concurrency(instance.streams, "streams")
     rules = _wrong_words, _wrong_check, wrong_numbers, _wrong_checks, _wrong_size
     for field, expected, got in chain.from_iterable(rule(instance) for rule in rules):
-        raise InvalidInputError(f"{field}: expected {expected}, got {got}", where=f"instance {instance.id}")
+        raise InvalidInputError(f"{field}: expected {expected}, got {got}", where=f"cluster {instance.id}")
 
 
 def wrong_numbers(instance: Cluster) -> Wrong:

@@ -176,7 +176,7 @@ class Registrations:
         hub = self._core.state.member(self._core.state.parent or "")
         if hub is not None and not has_protocol(hub, SINCE_PROTOCOL) and has_details(instance):
             message = f"an owner, checks and large tags need a hub newer than 0.2.0; upgrade {hub.id}"
-            raise InvalidInputError(message, where=f"instance {instance.id}")
+            raise InvalidInputError(message, where=f"cluster {instance.id}")
 
     async def _ask_for_room(self, instance: Cluster) -> Admission:
         """Raise if the hub would not list an instance of this node. A hub that does not respond refuses nothing."""
@@ -316,7 +316,7 @@ class Registrations:
             return [await self._forward(owner, call)]
         if call.verb != "deregister":
             raise UnavailableError(
-                f"its node {owner} has failed or has no hub; retry at that node", where=f"instance {call.id}"
+                f"its node {owner} has failed or has no hub; retry at that node", where=f"cluster {call.id}"
             )
         return []
 

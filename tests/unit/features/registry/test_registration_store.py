@@ -118,7 +118,7 @@ def test_a_heartbeat_brings_load_and_status(hub: Registered) -> None:
     kept = hub.at(2).heartbeat("c1", load=0.7)
     assert (kept.load, kept.status) == (0.7, "degraded")
     for wrong in ({"load": nan}, {"load": -0.1}, {"status": "fine"}):
-        with pytest.raises(InvalidInputError, match="instance c1"):
+        with pytest.raises(InvalidInputError, match="cluster c1"):
             hub.at(900).heartbeat("c1", **wrong)
     assert hub.expired(2 + TTL_NS) == ["c1"]
 

@@ -171,7 +171,7 @@ class HealthChecks:
 
     def report(self, name: ClusterId, key: str, status: ClusterStatus, output: str) -> None:
         """Set the result of a check, and restart its TTL. Raises `NotFoundError`, `InvalidInputError`."""
-        monitors, where = self._monitors.get(name, {}), f"instance {name}"
+        monitors, where = self._monitors.get(name, {}), f"cluster {name}"
         if key not in monitors:
             known = ", ".join(filter(None, monitors)) or "none"
             raise NotFoundError(f"there is no check {key!r:.80} (known: {known:.200})", where=where)

@@ -289,12 +289,12 @@ class RegistrationStore(Feature):
         state, settings = self._state, self._state.settings
         if self.is_mirror(instance):
             message = f"owner: expected this node, {state.id}, got {instance.owner}; register it at its owner"
-            raise InvalidInputError(message, where=f"instance {instance.id}")
+            raise InvalidInputError(message, where=f"cluster {instance.id}")
         if settings.tier == "cluster" and not instance.owner:
             raise InvalidInputError("instances register with a hub, this node is of tier leaf", where=state.id)
         check_instance(instance)
         if not self._may_check(instance):
-            raise InvalidInputError(f"check: {NO_COMMANDS}", where=f"instance {instance.id}")
+            raise InvalidInputError(f"check: {NO_COMMANDS}", where=f"cluster {instance.id}")
         self._check_id(instance)
         held = self._instances.get(instance.id)
         if held is None:
