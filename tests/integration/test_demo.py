@@ -58,6 +58,9 @@ def test_the_load_spills_and_the_printed_commands_change_that():
             ):
                 assert typed(line).returncode == 0, line
                 assert sees(outcome), outcome
+            for line in ("demo.stop ap-south", "demo.start ap-south", "prices tea --wait-for-ready"):
+                done = typed(f"mpreg request {line} --timeout 30")
+                assert done.returncode == 0, f"the tour's service returns with its region: {done.stderr}"
         finally:
             process.terminate()
             process.stdout.read()
