@@ -17,7 +17,7 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 
-RELEASES = ("eea0af2", "2c48a603", "b37f0c74", "2ff06b13")
+RELEASES = ("eea0af2", "2c48a603", "b37f0c74", "2ff06b13", "6acfb0e5")
 """The commits of the releases that this one stays compatible with, oldest first."""
 
 TIMEOUT_S = 180

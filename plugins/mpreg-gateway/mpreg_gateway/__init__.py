@@ -7,4 +7,4 @@
 5. `exchange.py` streams the request and the response. `proxy.py` retries, and `attempt.py` reports to the breakers.
 """
 
-__version__ = "0.4.0"
+__version__ = "0.5.0"
