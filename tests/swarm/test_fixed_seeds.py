@@ -1,4 +1,4 @@
-"""The seeds of the swarm that CI runs. `tox -e swarm` runs fresh ones."""
+"""The fixed seeds of the swarm. `tox -e swarm` runs fresh ones."""
 
 from dataclasses import replace
 
@@ -95,6 +95,12 @@ FAILED_WITH_ALL_PARTS = (
 )
 """They failed in their first round."""
 
+FAILED_AS_DRAWN = (
+    (638123898, "quorum"),  # the swarm tried operations at a client that was still stopping for its restart
+    (638123900, "quorum"),  # the swarm's requests ejected a version's only instance, and it still expected the split
+)
+"""New workloads change these plans, so `test_swarm_itself.py` also has each cause alone."""
+
 
 def as_it_failed(seed, engine, *without):
     plan = draw(seed, engine)
@@ -132,7 +138,8 @@ def test_the_checks_of_one_workload_hold(plan, workload):
 @pytest.mark.parametrize(
     "plan",
     [as_it_failed(*each) for each in FAILED_ONCE]
-    + [replace(without_apart(draw(*each)), rounds=1) for each in FAILED_WITH_ALL_PARTS],
+    + [replace(without_apart(draw(*each)), rounds=1) for each in FAILED_WITH_ALL_PARTS]
+    + [draw(*each) for each in FAILED_AS_DRAWN],
     ids=name_of,
 )
 def test_a_seed_that_failed_once(plan):

@@ -4,15 +4,20 @@ import os
 import shlex
 import subprocess
 import sys
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 
+import anyio
 import pytest
 import swarm
 from msgspec import structs
 from swarm import command
+from swarm.federation import Violation
 from swarm.plan import LIMITS, SETTINGS, Step, draw
 from swarm.run import Run
+from swarm.trouble import Trouble
+from swarm.workloads.versions import POLICY, Versions
 
 from mpreg_client.locks import barriers, leases
 from mpreg_client.wire.jobs import Kept
@@ -161,3 +166,50 @@ def test_a_failure_is_shrunk_and_its_command_replays_it(monkeypatch, capsys):
     assert words == ["tox", "-e", "swarm", "--", "--seed", str(plan.seed), "--engine", plan.engine, "--keep", "crash-2"]
     assert command.main(words[4:]) == 1
     assert "does not name" in capsys.readouterr().out
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("engine", ["quorum"])
+def test_a_client_that_stops_for_its_restart_is_awaited(federation):
+    async def stops_slowly(host):
+        try:
+            await anyio.sleep_forever()
+        finally:
+            with anyio.CancelScope(shield=True):
+                await anyio.sleep(7)
+
+    run, client = Run(federation.plan), federation.client("client", federation.hubs, stops_slowly)
+    run.federation, run.trouble = federation, Trouble(federation, print)
+    run._await_running([client])
+    client.stop()
+    client.start()
+    run._await_running([client])
+    assert (client.life, client.is_running) == (2, True)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("engine", ["quorum"])
+@pytest.mark.parametrize(("far_s", "is_excused"), [(0.15, True), (0, False)])
+def test_only_the_ejection_of_a_whole_version_excuses_a_missed_split(federation, far_s, is_excused):
+    async def serve(host):
+        async def handle(request):
+            return host.name[0]
+
+        await host.api.serve("cart", handle, tags={"version": host.name[0]})
+
+    hub, workload = federation.hubs[0], Versions("versions", Trouble(federation, print))
+    for name in ("1a", "1b", "2a"):
+        federation.client(name, [hub], serve, far_s * (name == "2a"))
+    federation.world.run(3)
+
+    async def check(node):
+        await node.state.put(POLICY, {"split": [{"tags": {"version": "2"}, "percent": 50}]}, scope="federation")
+        for version in "1112" * 50:
+            if not workload._ejected():
+                await node.request("cart", [0, None], tags={"version": version})
+        await workload.check_split(node, 100, {(hub.name, name): name[0] for name in ("1a", "1b", "2a")})
+        await anyio.sleep(0.1)
+
+    with nullcontext() if is_excused else pytest.raises(Violation, match="a split of 100 % has led to"):
+        federation.call(hub, check)
+    assert ("2a" in workload._ejected()) == is_excused

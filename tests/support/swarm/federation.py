@@ -77,6 +77,11 @@ class Host:
     def is_running(self) -> bool:
         return self.is_alive and self.api is not None and not self.is_stopping and not self.process.is_paused
 
+    @property
+    def will_run(self) -> bool:
+        """True if it is alive, and either is not stopping or starts again after that."""
+        return self.is_alive and (self._restarts or not self.is_stopping)
+
     def start(self) -> None:
         """Start it now, or as soon as it has stopped."""
         self._restarts = self.is_alive and self.is_stopping
@@ -196,6 +201,9 @@ class NodeHost(Host):
     def stack(self) -> Any:
         """Its part in the pool that decides; None if it has none now."""
         return self.api._state.stacks.get(self.federation.pool) if self.api is not None else None
+
+    def breakers(self) -> Any:
+        return self.api._driver.core.itself.requests.locator.planner.breakers
 
     def voters(self) -> set[str]:
         return set(stack.counted()) if (stack := self.stack()) is not None else set()

@@ -203,7 +203,7 @@ class Run:
     def _await_running(self, hosts: Sequence[Host]) -> None:
         """Also wait for the end of connections that were dropped in silence: until then, hosts are not connected."""
         federation = self.federation
-        hosts = [host for host in hosts if host in federation.hubs or (host.is_alive and not host.is_stopping)]
+        hosts = [host for host in hosts if host in federation.hubs or host.will_run]
 
         def are_running() -> bool:
             for hub in federation.hubs:
@@ -377,7 +377,7 @@ class Run:
 
     def _check_breakers(self) -> None:
         for hub in (it for it in self.federation.hubs if it.api is not None):
-            breakers = hub.api._driver.core.itself.requests.locator.planner.breakers
+            breakers = hub.breakers()
             services = breakers.services.values()
             tripped = {it for health in services for it in health.backends.values() if it.state != "closed"}
             if ({*breakers.tripped()}, {*breakers.failing()}) != (tripped, {it.name for it in services if it.failing}):

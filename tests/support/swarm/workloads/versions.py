@@ -93,5 +93,20 @@ class Versions(Workload):
         policy = next(iter(await client.state.list(POLICY, scope="federation")), None)
         if policy is not None and len(versions) == len(VERSIONS):
             percent = policy.value["split"][0]["percent"]
-            served = [(await client.request(SERVICE, [0, None])).payload for _ in range(20)]
-            self.require(abs(served.count("2") - percent / 5) <= 2, f"a split of {percent} % has led to {served}")
+            await self.check_split(client, percent, available)
+
+    async def check_split(self, client: Any, percent: int, available: dict[Any, str]) -> None:
+        """These requests can eject a far instance as slow. If its version has no other, the split cannot hold."""
+        served = []
+        for _ in range(20):
+            ejected = self._ejected()
+            if {version for names, version in available.items() if ejected.isdisjoint(names)} != {*VERSIONS}:
+                return
+            served.append((await client.request(SERVICE, [0, None])).payload)
+        self.require(abs(served.count("2") - percent / 5) <= 2, f"a split of {percent} % has led to {served}")
+
+    def _ejected(self) -> set[str]:
+        """The names of the instances and members that some node has ejected. The catalog would tell it too late."""
+        nodes = [it for it in (*self.federation.hubs, *self.federation.leaves) if it.is_running]
+        backends = [backend for node in nodes for backend in node.breakers().tripped()]
+        return {it.name for it in backends if it.is_ejected and it.service.name == SERVICE}
