@@ -15,6 +15,7 @@ import json
 import os
 import random
 import resource
+import shlex
 import shutil
 import signal
 import sys
@@ -28,6 +29,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
+from distributions import PROJECT
 from mutations import ROOT, Change, Code, Finder, give
 
 # They run on a developer's or an operator's machine, and not in a node.
@@ -321,11 +323,12 @@ def main() -> int:
     if not parts:
         parser.error(f"--only: expected a piece of a path in {', '.join(PARTS)}; got {', '.join(args.only)}")
     tests = sorted({str(path) for part in parts for path in (*ROOT.glob(PARTS[part]), SWARM)})
+    os.environ.pop("RETRY_FLAKY", None)  # a test that fails once has noticed the mistake
+    usual = [word for word in PROJECT["tool"]["pytest"]["ini_options"]["addopts"] if word != "-ra"]  # of the terminal
     options = [
-        "--import-mode=importlib",
+        f"-oaddopts={shlex.join(usual)}",
         "--capture=no",
         "-pno:terminal",
-        "-oaddopts=",
         "-otimeout=0",
         "-mnot bench and not planted and not compat",
         "-knot test_a_seed_that_failed_once",
