@@ -15,6 +15,8 @@ from mpreg_client import HandlerError
 CONVENTIONS = {
     it for module in (messaging_attributes, rpc_attributes) for it in vars(module).values() if type(it) is str
 }
+if not hasattr(rpc_attributes, "RPC_SYSTEM_NAME"):  # the conventions of the oldest SDK that we allow lack this name
+    CONVENTIONS.add("rpc.system.name")
 
 
 @pytest.fixture
