@@ -224,6 +224,7 @@ from mpreg_core.errors import UnauthenticatedError as UnauthenticatedError
 from mpreg_core.errors import UnavailableError as UnavailableError
 from mpreg_core.errors import UnknownStrategyError as UnknownStrategyError
 from mpreg_core.errors import did_you_mean as did_you_mean
+from mpreg_core.frames.codec import DECODE_ERRORS as DECODE_ERRORS
 from mpreg_core.frames.framing import Framer as Framer
 from mpreg_core.frames.framing import one_batch as one_batch
 from mpreg_core.frames.framing import stream_batches as stream_batches

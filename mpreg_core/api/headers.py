@@ -7,6 +7,7 @@ from typing import Annotated, Any, NoReturn, TypeAlias
 import msgspec
 
 from mpreg_core.errors import InvalidInputError
+from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.limits import HEADER_BYTES_MAX, HEADERS_MAX
 
 HeaderBlock: TypeAlias = Annotated[bytes, msgspec.Meta(max_length=HEADER_BYTES_MAX)]
@@ -109,7 +110,7 @@ def decode_headers(block: bytes | None) -> Headers:
         return NO_HEADERS
     try:
         return Headers(_decode(block) if _is_plain(block) else check_headers(_decode(block)))
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except DECODE_ERRORS as error:
         raise InvalidInputError(f"headers: expected a JSON object of strings: {error}") from None
 
 

@@ -36,8 +36,8 @@ _envelopes = msgspec.msgpack.Decoder(Envelope)
 encode_fields = _encoder.encode
 """Encodes the fields of a `ChannelFrame`, given as a tuple. The caller checks the size."""
 
-BAD_FRAME = (msgspec.MsgspecError, RecursionError, UnicodeDecodeError, OverflowError)
-"""All that a decoder raises on hostile input; deep nesting ends as RecursionError."""
+DECODE_ERRORS = (msgspec.MsgspecError, RecursionError, UnicodeDecodeError, OverflowError)
+"""All that a decoder of msgspec raises for invalid bytes. Invalid UTF-8 and deep nesting are no `DecodeError`."""
 
 
 class FrameError(ProtocolError):
@@ -60,7 +60,7 @@ class MessageDecoder:
         """The message. Raises `FrameError('bad_body')`."""
         try:
             message: Struct = self._decode(body)
-        except BAD_FRAME as error:
+        except DECODE_ERRORS as error:
             raise FrameError("bad_body", str(error)) from error
         return message
 
@@ -83,7 +83,7 @@ def channel_head(channel: int) -> bytes:
 def channel_decoder(messages: tuple[type[Struct], ...]) -> Callable[[bytes], ChannelFrame[Any]]:
     """Return a decoder of envelope and body in one pass, for frames with a `channel_head`.
 
-    It raises one of `BAD_FRAME`. `decode_frame` and a `MessageDecoder` then say what is wrong.
+    It raises one of `DECODE_ERRORS`. `decode_frame` and a `MessageDecoder` then say what is wrong.
     """
     return msgspec.msgpack.Decoder(ChannelFrame[reduce(or_, messages)]).decode  # type: ignore[misc]
 
@@ -135,7 +135,7 @@ def decode_frame(frame: bytes) -> Envelope:
         raise _oversized(frame)
     try:
         envelope = _envelopes.decode(frame)
-    except BAD_FRAME as error:
+    except DECODE_ERRORS as error:
         raise FrameError("bad_envelope", str(error)) from error
     if envelope.version != WIRE_VERSION:
         raise FrameError("wire_version", f"expected {WIRE_VERSION}, got {envelope.version}")

@@ -3,9 +3,10 @@
 from collections.abc import Collection
 from statistics import median_low
 
-from msgspec import DecodeError, Struct, msgpack
+from msgspec import Struct, msgpack
 
 from mpreg_core import STATE_BYTES_MAX, STATE_KEYS_MAX, Horizon, Proposal
+from mpreg_core.frames.codec import DECODE_ERRORS
 
 COMPACTION_KEY = "\0compaction"
 """The engine's own key. The value of its last decision begins with the horizon, so the next engine can take it over."""
@@ -35,7 +36,7 @@ def read_horizon(value: bytes) -> Horizon | None:
     """The horizon in the value of a decision of `COMPACTION_KEY`; None if there is none."""
     try:
         return _values.decode(value).horizon
-    except (DecodeError, RecursionError):
+    except DECODE_ERRORS:
         return None
 
 

@@ -7,7 +7,7 @@ from datetime import UTC
 
 import msgspec
 
-from mpreg_core import ApplicationOverloadedError, HandlerError
+from mpreg_core import DECODE_ERRORS, ApplicationOverloadedError, HandlerError
 
 EXCERPT_BYTES_MAX = 200
 
@@ -30,7 +30,7 @@ def _decoded(media_type: str, content: bytes) -> object:
     if not content:
         return None
     if not media_type.lower().startswith("application/octet-stream"):
-        with suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        with suppress(*DECODE_ERRORS):
             return msgspec.json.decode(content)
         with suppress(UnicodeDecodeError):
             return content.decode()

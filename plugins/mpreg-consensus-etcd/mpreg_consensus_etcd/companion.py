@@ -36,7 +36,7 @@ from mpreg_consensus_etcd.messages import (
     Write,
 )
 from mpreg_consensus_etcd.options import EtcdOptions
-from mpreg_core import Backoff, CompanionContext
+from mpreg_core import DECODE_ERRORS, Backoff, CompanionContext
 from mpreg_core.toolbox import COMPACTION_KEY
 
 logger = logging.getLogger(__name__)
@@ -331,7 +331,7 @@ class Companion:
         name = found.key.decode(errors="replace").removeprefix(self._keys)
         try:
             record = msgspec.msgpack.decode(found.value, type=Record) if found.value else None
-        except msgspec.MsgspecError:  # somebody else wrote it
+        except DECODE_ERRORS:  # somebody else wrote it
             record = None
         return Entry(name, found.mod_revision, record)
 

@@ -14,7 +14,7 @@ from msgspec import Meta, Struct
 
 from mpreg_consensus_etcd.network import Network
 from mpreg_consensus_etcd.options import EtcdOptions
-from mpreg_core import read_text_file
+from mpreg_core import DECODE_ERRORS, read_text_file
 
 T = TypeVar("T")
 OK = 200
@@ -306,7 +306,7 @@ class Gateway:
 def _decode(content: bytes | bytearray, kind: type[T]) -> T:
     try:
         return msgspec.json.decode(content, type=kind, strict=False)
-    except msgspec.MsgspecError as error:
+    except DECODE_ERRORS as error:
         raise EtcdError(f"the endpoint is not etcd, or is older than 3.4: {error}") from error
 
 
@@ -325,7 +325,7 @@ def _error(content: bytes, status: int) -> EtcdError:
     try:
         failure = msgspec.json.decode(content, type=ErrorResponse)
         text = failure.message or failure.error or f"HTTP status {status}"
-    except msgspec.MsgspecError:
+    except DECODE_ERRORS:
         text = f"HTTP status {status}: {' '.join(content[:200].decode(errors='replace').split())}".removesuffix(": ")
     return RevisionError(text) if "mvcc: required revision" in text else EtcdError(_meaning(text))
 

@@ -21,7 +21,7 @@ from mpreg_consensus_quorum.messages import END_KEY, NOOP, Decision, is_internal
 from mpreg_consensus_quorum.proposer import Proposer
 from mpreg_consensus_quorum.reader import Reader
 from mpreg_consensus_quorum.state import PaxosState
-from mpreg_core import ConsensusContext, Decided, NodeId, Proposal, ns
+from mpreg_core import DECODE_ERRORS, ConsensusContext, Decided, NodeId, Proposal, ns
 from mpreg_core.toolbox import COMPACTION_KEY, begun_ms, committed, encode_horizon, ending, next_number, read_ending
 
 PIECE_BYTES = 64 * 1024
@@ -142,7 +142,7 @@ class Closure:
         """True if this node computes the same digest. Otherwise sync with the voters."""
         try:
             end = _decode(proposal.value)
-        except msgspec.MsgspecError:
+        except DECODE_ERRORS:
             return False
         slots = self._state.ledger.slots
         are_refused = any(each.key in slots and each.id in slots[each.key].refusals for _, each in end.left)

@@ -36,7 +36,7 @@ from mpreg_consensus_quorum.proposer import Proposer
 from mpreg_consensus_quorum.reader import Reader
 from mpreg_consensus_quorum.records import Rebased
 from mpreg_consensus_quorum.state import PaxosState
-from mpreg_core import ITEM_BYTES_MAX, Compacted, Horizon, NodeId, Proposal, ns
+from mpreg_core import DECODE_ERRORS, ITEM_BYTES_MAX, Compacted, Horizon, NodeId, Proposal, ns
 from mpreg_core.toolbox import COMPACTION_KEY, begun_at, next_horizon
 
 TIMER = ("compaction", "")
@@ -270,6 +270,6 @@ class Compaction:
 def _read(proposal: Proposal) -> Plan | None:
     try:
         plan = _plans.decode(proposal.value)
-    except msgspec.MsgspecError:
+    except DECODE_ERRORS:
         return None
     return plan if all(is_key(key) and not is_internal(key) for key in plan.exempt) else None

@@ -9,7 +9,7 @@ from typing import Annotated, TypeAlias
 import msgspec
 from msgspec import Meta, Struct
 
-from mpreg_core import ITEM_BYTES_MAX, KEY_BYTES_MAX, Horizon, NodeId, Proposal
+from mpreg_core import DECODE_ERRORS, ITEM_BYTES_MAX, KEY_BYTES_MAX, Horizon, NodeId, Proposal
 from mpreg_core.toolbox import COMPACTION_KEY
 
 WIRE = 7
@@ -343,7 +343,7 @@ def voter_config_of(proposal: Proposal) -> VoterConfig | None:
         return None
     try:
         voter_config = _decode_config(proposal.value)
-    except msgspec.MsgspecError:
+    except DECODE_ERRORS:
         return None
     return voter_config if voter_config.ids and len(voter_config.ids) == len(voter_config.boots) else None
 

@@ -7,7 +7,7 @@ import msgspec
 from msgspec import Struct, structs
 
 from mpreg_consensus_quorum.messages import NO_CLUSTER, Accepted, Ballot, ClusterId, Decision, VoterConfig
-from mpreg_core import Horizon, NodeId, Proposal, StorageError
+from mpreg_core import DECODE_ERRORS, Horizon, NodeId, Proposal, StorageError
 
 
 class ConfigRecord(Struct, frozen=True, array_like=True, tag=8):
@@ -164,7 +164,7 @@ def decode_all(records: Iterable[bytes]) -> list[Record]:
     for number, record in enumerate(records):
         try:
             found.append(_decoder.decode(record))
-        except msgspec.MsgspecError as error:
+        except DECODE_ERRORS as error:
             raise StorageError(
                 f"this record was not written by this version of the quorum engine ({error}): restore the "
                 "right journal, or move this one away and join as a new node",

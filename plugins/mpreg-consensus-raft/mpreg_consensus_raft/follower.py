@@ -7,7 +7,7 @@ import msgspec
 from mpreg_consensus_raft.messages import AppendEntries, AppendEntriesResponse, InstallSnapshot, InstallSnapshotResponse
 from mpreg_consensus_raft.state import RaftState
 from mpreg_consensus_raft.state_machine import HELD_BYTES_MAX, SnapshotData, states
-from mpreg_core import NodeId
+from mpreg_core import DECODE_ERRORS, NodeId
 
 SNAPSHOT_BYTES_MAX = 2 * HELD_BYTES_MAX
 
@@ -128,7 +128,7 @@ class Follower:
         data, self._chunks, self._incoming = bytes(self._chunks), bytearray(), (0, 0)
         try:
             snapshot = states.decode(data)
-        except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError, OverflowError):
+        except DECODE_ERRORS:
             state.drop("malformed")
             return
         if (snapshot.index, snapshot.term) != (request.index, request.index_term):

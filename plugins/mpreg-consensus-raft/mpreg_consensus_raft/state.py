@@ -10,8 +10,6 @@ from math import inf
 from random import Random
 from typing import Literal
 
-import msgspec
-
 from mpreg_consensus_raft.log import Log
 from mpreg_consensus_raft.messages import (
     AHEAD_MS_MAX,
@@ -25,6 +23,7 @@ from mpreg_consensus_raft.messages import (
 from mpreg_consensus_raft.options import RaftOptions
 from mpreg_consensus_raft.state_machine import Batch, Checkpoint, SnapshotData, StateMachine, encode, records
 from mpreg_core import (
+    DECODE_ERRORS,
     NS_PER_MS,
     Effect,
     Effects,
@@ -303,7 +302,7 @@ class RaftState:
         for number, data in enumerate(found):
             try:
                 record = records.decode(data)
-            except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError, OverflowError) as error:
+            except DECODE_ERRORS as error:
                 raise StorageError(
                     f"this record was not written by this version of the raft engine ({error}): restore the "
                     "right journal, or move this one away and join as a new node",

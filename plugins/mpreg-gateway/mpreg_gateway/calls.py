@@ -6,7 +6,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from mpreg_client.wire.opaque import HEAD_BYTES, frame_chunk
-from mpreg_core import InvalidInputError
+from mpreg_core import DECODE_ERRORS, InvalidInputError
 from mpreg_core.limits import HOPS_MAX
 from mpreg_gateway.options import TIMEOUT_S_MAX
 from mpreg_node import FeatureAccess, NoRoom, Result, RouteState
@@ -140,7 +140,7 @@ def decode(payload: bytes, kind: Any) -> Any:
     """Decode a call or a response. Raises `InvalidInputError`."""
     try:
         return msgspec.msgpack.decode(memoryview(payload)[HEAD_BYTES:], type=kind)
-    except (msgspec.DecodeError, TypeError) as error:
+    except (*DECODE_ERRORS, TypeError) as error:
         raise InvalidInputError(f"expected a call of a gateway: {error}") from None
 
 

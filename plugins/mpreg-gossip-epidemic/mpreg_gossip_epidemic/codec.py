@@ -6,7 +6,7 @@ from typing import TypeVar
 
 import msgspec
 
-from mpreg_core import DATAGRAM_BYTES_MAX, FRAME_BYTES_MAX, Lane
+from mpreg_core import DATAGRAM_BYTES_MAX, DECODE_ERRORS, FRAME_BYTES_MAX, Lane
 from mpreg_gossip_epidemic.messages import PARTS_MAX, Carried, News, Packed
 
 DATAGRAM_BUDGET = DATAGRAM_BYTES_MAX - 80
@@ -87,5 +87,5 @@ def unpack(packed: Packed) -> News | None:
         if not inflate.eof or inflate.unused_data:
             return None
         return _decoder.decode(data)
-    except (zlib.error, msgspec.MsgspecError, RecursionError, UnicodeDecodeError, OverflowError):
+    except (*DECODE_ERRORS, zlib.error):
         return None

@@ -7,7 +7,6 @@ from typing import Any, get_args
 
 import anyio
 import msgspec
-from msgspec import MsgspecError
 from msgspec.structs import replace
 
 from mpreg_client.wire.jobs import (
@@ -26,7 +25,7 @@ from mpreg_client.wire.jobs import (
     encode,
     id_within,
 )
-from mpreg_core import InvalidInputError, MpregError, NotFoundError, Principal, Request, Scope
+from mpreg_core import DECODE_ERRORS, InvalidInputError, MpregError, NotFoundError, Principal, Request, Scope
 from mpreg_core.api.headers import decode_headers
 from mpreg_node import FeatureAccess
 from mpreg_queues.backup import QueueBackup, parts
@@ -121,7 +120,7 @@ class QueuesApi:
         payload: Any = request.payload
         try:
             call = calls.decode(payload)
-        except (MsgspecError, TypeError) as error:
+        except (*DECODE_ERRORS, TypeError) as error:
             raise InvalidInputError(f"expected a call about queues: {error}") from None
         if not isinstance(call, Put):
             return encode(await self.ask(call))

@@ -8,10 +8,11 @@ from contextlib import suppress
 from typing import Any
 
 import anyio
-from msgspec import MsgspecError, Struct, msgpack, to_builtins
+from msgspec import Struct, msgpack, to_builtins
 
 from mpreg_client.wire.jobs import SPREAD_S, Bind, Kept, check_binding
 from mpreg_core import (
+    DECODE_ERRORS,
     ForbiddenError,
     InvalidInputError,
     MpregError,
@@ -105,7 +106,7 @@ class Binder:
         payload: Any = request.payload
         try:
             spread = msgpack.decode(payload, type=Spread)
-        except (MsgspecError, TypeError, ValueError) as error:
+        except (*DECODE_ERRORS, TypeError, ValueError) as error:
             raise InvalidInputError(f"expected the keys of a binding: {error}") from None
         await self._access.perform(lambda _, reply: self._queues.merge(spread.versions, reply))
         await self._pass_on(spread)

@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from mpreg_core import DECODE_ERRORS
 from mpreg_recorder.input_log import STEP
 from mpreg_recorder.recording import BadRecordingError, Recording
 
@@ -38,7 +39,7 @@ def contents_of(recording: Recording, time: Callable[[int], str]) -> dict[str, A
             {"node": node, "frames": count, "first": time(first_ns[node]), "last": time(last_ns[node])}
             for node, count in sorted(frames.items())
         ]
-    except (msgspec.MsgspecError, ValueError, TypeError, LookupError, OverflowError):
+    except (*DECODE_ERRORS, ValueError, TypeError, LookupError):
         raise BadRecordingError("the recording is corrupt: save it again") from None
     return {
         "snapshot_bytes": len(recording.frozen),
@@ -52,7 +53,7 @@ def _sender(frame: bytes) -> str:
     """Return the node id in a frame's envelope, or an empty string if the frame is malformed."""
     try:
         return _envelopes.decode(frame)[2]
-    except (msgspec.MsgspecError, UnicodeError):
+    except (*DECODE_ERRORS, UnicodeError):
         return ""
 
 

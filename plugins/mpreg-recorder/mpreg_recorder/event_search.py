@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from mpreg_core import Endpoint, Member, MemberChanged, NodeId, Occurrence
+from mpreg_core import DECODE_ERRORS, Endpoint, Member, MemberChanged, NodeId, Occurrence
 from mpreg_node.api.event_log import EventLogger
 from mpreg_recorder.replay import Step
 
@@ -65,7 +65,7 @@ class EventSearch:
         for frame in frames:
             try:
                 source = _envelopes.decode(frame)[2]
-            except msgspec.MsgspecError:
+            except DECODE_ERRORS:
                 continue
             self._last_received[source] = Line(
                 step.now_ns, f"{source} was last seen, from {host}:{port} on the {plane} port"

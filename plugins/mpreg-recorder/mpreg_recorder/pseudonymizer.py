@@ -14,11 +14,11 @@ from math import isfinite
 from pickletools import genops
 from typing import Any
 
-import msgspec
-from msgspec import Struct, json, msgpack, structs
+from msgspec import MsgspecError, Struct, json, msgpack, structs
 
 from mpreg_client.wire import opaque
 from mpreg_client.wire.services import PutCall
+from mpreg_core import DECODE_ERRORS
 from mpreg_node.config.redact import redact, secrets_in
 from mpreg_node.kernel.item_store import make_item
 from mpreg_recorder.serialization import Freezer, thaw
@@ -116,7 +116,7 @@ class Pseudonymizer:
         """Pseudonymize JSON text."""
         try:
             found = json.encode(self.value(json.decode(data)), order="deterministic")
-        except (msgspec.MsgspecError, UnicodeError):
+        except (MsgspecError, UnicodeError):
             return data
         except RecursionError:
             found = b""
@@ -145,14 +145,14 @@ class Pseudonymizer:
             call.if_version = call.if_version and self.word(call.if_version)
             call.value = redact(call.value) if is_own(f"/{call.key}") else self.value(call.value)
             return json.encode(call)
-        except (msgspec.MsgspecError, RecursionError, UnicodeError):
+        except (*DECODE_ERRORS, UnicodeError):
             return self.content(payload)
 
     def _packed(self, data: bytes, *, own: bool) -> bytes:
         try:
             found = msgpack.decode(data)
             return msgpack.encode(self.message(found, own=own)) if msgpack.encode(found) == data else data
-        except (msgspec.MsgspecError, RecursionError, UnicodeError, TypeError):
+        except (*DECODE_ERRORS, UnicodeError, TypeError):
             return data
 
     def message(self, value: Any, *, own: bool = False) -> Any:
@@ -303,7 +303,7 @@ class _Freezer(Freezer):
 def _without_passwords(text: bytes) -> bytes:
     try:
         return json.encode(redact(json.decode(text)), order="deterministic")
-    except msgspec.MsgspecError:
+    except DECODE_ERRORS:
         return text
 
 

@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec import Struct
 
-from mpreg_core import Member, MemberChanged, NodeId, Occurrence, PoolId
+from mpreg_core import DECODE_ERRORS, Member, MemberChanged, NodeId, Occurrence, PoolId
 from mpreg_recorder.replay import Step
 
 PATIENCE_NS = 500_000_000
@@ -103,7 +103,7 @@ class Reachability:
         """End the silence of a frame's sender, and return its id."""
         try:
             source = _envelopes.decode(frame)[2]
-        except msgspec.MsgspecError:
+        except DECODE_ERRORS:
             return ""
         if silence := self._silence(source):
             silence.ended_ns = self.now_ns

@@ -9,11 +9,10 @@ from functools import cache
 from inspect import signature
 from typing import Any, NamedTuple
 
-import msgspec
 from msgspec import msgpack, structs
 
 from mpreg_client.wire import services
-from mpreg_core import Occurrence
+from mpreg_core import DECODE_ERRORS, Occurrence
 from mpreg_node.wire.seal import Sealer
 from mpreg_recorder.input_log import FROZEN, PLAIN, RESULT, SET, STEP, Segment, checksum, noted
 from mpreg_recorder.pseudonymizer import MARK, Pseudonymizer
@@ -135,7 +134,7 @@ class _Run:
         pseudonymizer = self._pseudonymizer
         try:
             version, channel, source, body, *position = msgpack.decode(frame)
-        except (msgspec.MsgspecError, ValueError, TypeError):
+        except (*DECODE_ERRORS, ValueError, TypeError):
             return pseudonymizer.noise(frame)
         original, body = body, pseudonymizer.body(channel, body)
         if self._is_of_nodes(channel, original):  # the bytes are no program's: nodes must be able to read them

@@ -36,7 +36,7 @@ from mpreg_client.wire.outcomes import error_of
 from mpreg_core.api.identity import identify
 from mpreg_core.api.state import Scope
 from mpreg_core.errors import ForbiddenError, UnavailableError, WrongFederationError
-from mpreg_core.frames.codec import BAD_FRAME, CLIENT_CHANNEL, FrameEncoder, channel_decoder
+from mpreg_core.frames.codec import CLIENT_CHANNEL, DECODE_ERRORS, FrameEncoder, channel_decoder
 from mpreg_core.frames.framing import HEADER, Framer, framed
 from mpreg_core.limits import OUTBOX_BYTES_MAX, WIRE_VERSION
 from mpreg_core.names import Endpoint
@@ -278,7 +278,7 @@ class Link:
             self._early += [
                 it.body for it in map(_decode, frames) if it.channel == CLIENT_CHANNEL and it.version == WIRE_VERSION
             ]
-        except BAD_FRAME:  # of a newer hub
+        except DECODE_ERRORS:  # of a newer hub
             self._early += [message for message in map(_decoded, frames) if message is not None]
         if self._framer.fault:
             is_http = chunk.startswith(b"HTTP/")
@@ -428,6 +428,6 @@ async def _connect(to: Endpoint, federation: str, tls: SSLContext | None) -> soc
 def _decoded(frame: bytes) -> Struct | None:
     try:
         whole = _decode(frame)
-    except BAD_FRAME:
+    except DECODE_ERRORS:
         return None
     return whole.body if (whole.channel, whole.version) == (CLIENT_CHANNEL, WIRE_VERSION) else None

@@ -3,7 +3,6 @@
 from typing import Annotated
 from uuid import uuid4
 
-import msgspec
 from msgspec import Meta, Struct, msgpack
 
 from mpreg_client.wire.error_details import details_of
@@ -12,6 +11,7 @@ from mpreg_client.wire.outcomes import error_of
 from mpreg_client.wire.payload import encode_payload
 from mpreg_client.wire.service_errors import service_error
 from mpreg_core.errors import InvalidInputError, MpregError
+from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.names import PARTS, SERVICE_CHARACTERS_MAX, Name
 
 LAST_SEGMENT = "mpreg-last-segment"
@@ -86,7 +86,7 @@ def segment_of(payload: bytes) -> Segment:
     """Decode the payload of a part. Raises `InvalidInputError`."""
     try:
         return _decoder.decode(memoryview(payload)[1:])
-    except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
+    except DECODE_ERRORS as error:
         raise InvalidInputError(f"expected a part of a stream, got something else: {error}") from None
 
 

@@ -8,6 +8,7 @@ import msgspec
 from mpreg_client.wire.services import CATALOG_PART
 from mpreg_core.api.catalog import InstanceStatus
 from mpreg_core.errors import ProtocolError, UnavailableError
+from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.frames.numbers import Natural
 from mpreg_core.names import Name
 
@@ -66,5 +67,5 @@ def _decode(payload: object, kind: type[T]) -> T:
         if not isinstance(payload, bytes | bytearray):
             raise msgspec.DecodeError("it is JSON")
         return msgspec.msgpack.decode(payload, type=kind)
-    except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError) as error:
+    except DECODE_ERRORS as error:
         raise ProtocolError(f"expected a part of the catalog, got other bytes: {error}") from None

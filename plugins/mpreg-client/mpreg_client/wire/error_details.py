@@ -2,7 +2,9 @@
 
 from typing import Annotated
 
-from msgspec import DecodeError, Meta, Struct, msgpack
+from msgspec import Meta, Struct, msgpack
+
+from mpreg_core.frames.codec import DECODE_ERRORS
 
 RETRY_AFTER_MS_MAX = 86_400_000
 
@@ -35,5 +37,5 @@ def details_of(payload: bytes) -> ErrorDetails:
     """Return the details in the payload of an error. If they are malformed, the error stands without them."""
     try:
         return _decoder.decode(payload) if payload else NO_DETAILS
-    except (DecodeError, RecursionError, UnicodeDecodeError):
+    except DECODE_ERRORS:
         return NO_DETAILS

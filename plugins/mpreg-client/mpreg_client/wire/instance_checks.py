@@ -8,12 +8,13 @@ from itertools import chain
 from typing import TypeAlias
 from urllib.parse import urlsplit
 
-from msgspec import MsgspecError, json
+from msgspec import json
 
 from mpreg_client.wire.arguments import check_concurrency
 from mpreg_core import limits
 from mpreg_core.api.clusters import CLUSTER_STATUSES, MAINTENANCE, Cluster, HealthCheck
 from mpreg_core.errors import InvalidInputError
+from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.ids import ZONE
 from mpreg_core.names import INTERNAL, is_id
 
@@ -103,7 +104,7 @@ def _wrong_checks(instance: Cluster) -> Wrong:
             yield "checks", "a `HealthCheck`", f"{check!r:.80}"
         try:
             json.decode(json.encode(check), type=HealthCheck)
-        except (MsgspecError, TypeError, UnicodeError) as error:
+        except (*DECODE_ERRORS, TypeError, UnicodeError) as error:
             yield "checks", "fields of the documented types", f"another: {error}"
     checks, ids = _defined(instance), set()
     if len(checks) > limits.CHECKS_MAX:

@@ -24,6 +24,7 @@ from mpreg_core.contracts.events import (
     RoundTrip,
     ServingChanged,
 )
+from mpreg_core.frames.codec import DECODE_ERRORS
 
 KEPT_MAX = 1024
 PAYLOAD_BYTES_MAX = 1024
@@ -179,7 +180,7 @@ def _by_name(value: object) -> object:
     if isinstance(value, bytes):
         try:
             return msgspec.json.decode(value)
-        except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
+        except DECODE_ERRORS:
             return {"bytes": _length(value)}
     return value
 

@@ -20,6 +20,7 @@ from mpreg_core.api.messages import Handler, Payload, Request
 from mpreg_core.api.state import StateEntry
 from mpreg_core.contracts.events import ServingChanged
 from mpreg_core.errors import InvalidInputError, UnavailableError
+from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_node.access.authorization import Action
 from mpreg_node.access.enforcement import Access
 from mpreg_node.api import client_views
@@ -219,7 +220,7 @@ class ServiceAccess:
     async def _queues(self, it: ClientCall) -> Any:
         try:
             call = jobs.calls.decode(it.request.payload)
-        except (msgspec.MsgspecError, TypeError, UnicodeDecodeError, RecursionError) as error:
+        except (*DECODE_ERRORS, TypeError) as error:
             raise InvalidInputError(f"{it.request.service}: expected a call about queues: {error}") from None
         match call:
             case jobs.Take():

@@ -16,6 +16,7 @@ from mpreg_core.contracts.consensus import ProposalView
 from mpreg_core.contracts.members import Member
 from mpreg_core.contracts.router import Policy, Target
 from mpreg_core.errors import NoRouteError
+from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.ids import Family, NodeId, PoolId
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_MS, seconds
@@ -289,5 +290,5 @@ def read_decree(encoded: bytes) -> tuple[Json, bool]:
     try:
         decree = _decrees.decode(encoded)
         return decode_value(decree.value), decree.renews is not None
-    except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):
+    except DECODE_ERRORS:
         return None, False

@@ -7,6 +7,7 @@ from msgspec import Struct
 
 from mpreg_core.api.state import Scope
 from mpreg_core.errors import ProtocolError
+from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_node.crdt.keys import FullKey, read_path
 
 
@@ -23,7 +24,7 @@ def read_snapshot(data: bytes) -> tuple[Snapshot, Sequence[tuple[FullKey, bytes]
     """A snapshot, and the version of each key in it. Raises `ProtocolError`."""
     try:
         snapshot = msgspec.msgpack.decode(data, type=Snapshot)
-    except (ValueError, msgspec.MsgspecError) as error:
+    except (*DECODE_ERRORS, ValueError) as error:
         raise ProtocolError(f"expected a snapshot of the store, got invalid bytes: {error}") from None
     return snapshot, read_entries(snapshot.entries)
 

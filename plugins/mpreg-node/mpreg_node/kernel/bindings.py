@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from msgspec import MsgspecError, Raw, Struct, msgpack, structs
+from msgspec import Raw, Struct, msgpack, structs
 
 from mpreg_core.api.clusters import Coordinates
 from mpreg_core.api.state import Scope
@@ -14,6 +14,7 @@ from mpreg_core.contracts.members import Address, Member
 from mpreg_core.contracts.merge import MergeFunction
 from mpreg_core.contracts.outside import CompanionContext, Outside
 from mpreg_core.errors import MpregError, PluginLoadError, in_words, place_of
+from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.ids import Family, NodeId, PoolId, PoolTier, Region, Tier
 from mpreg_core.limits import PROPOSALS_MAX
 from mpreg_core.units import NS_PER_S
@@ -161,7 +162,7 @@ def decode_remembered(records: Sequence[bytes]) -> PersistentState:
         return PersistentState()
     try:
         remembered = _remembered.decode(records[-1])
-    except MsgspecError:
+    except DECODE_ERRORS:
         return PersistentState()
     implied = _SCOPE_OF_RELEASE.get(len(_fields.decode(records[-1])))
     return structs.replace(remembered, data_scope=implied) if implied else remembered

@@ -7,7 +7,7 @@ from msgspec import Struct
 
 from mpreg_core.api.identity import Identity
 from mpreg_core.frames.codec import (
-    BAD_FRAME,
+    DECODE_ERRORS,
     Envelope,
     FrameError,
     MessageDecoder,
@@ -88,7 +88,7 @@ class Ingress:
                 return self.streamed(plane, endpoint, frame)
             try:
                 whole = decode(frame)
-            except BAD_FRAME:
+            except DECODE_ERRORS:
                 return self.streamed(plane, endpoint, frame)
             if not for_clients and (self._secured or whole.source == self._state.id):
                 self._check_node(whole.source)

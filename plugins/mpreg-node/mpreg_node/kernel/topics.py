@@ -3,16 +3,15 @@
 from collections.abc import Callable, Mapping
 from typing import NamedTuple, TypeAlias
 
-from msgspec import MsgspecError
-
 from mpreg_core.contracts.events import Delivered
 from mpreg_core.contracts.gossip import Item
+from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_node.kernel.item_store import topic_of
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.unverified_quota import TopicQuota
 
-UNREADABLE = (MsgspecError, RecursionError, UnicodeDecodeError, OverflowError, ValueError)
+UNREADABLE = (*DECODE_ERRORS, ValueError)
 """Exceptions that decoding another node's item may raise."""
 
 

@@ -14,10 +14,11 @@ Waiting for all voters without a limit would stop a pool of three whenever one i
 
 from typing import Annotated
 
-from msgspec import Meta, MsgspecError, Struct, msgpack
+from msgspec import Meta, Struct, msgpack
 
 from mpreg_core.contracts.events import JournalDamaged
 from mpreg_core.contracts.members import Member
+from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.ids import NodeId
 from mpreg_core.names import Endpoint
 from mpreg_core.toolbox import first_position
@@ -121,7 +122,7 @@ class Witness(Timer):
         records = self._journal.take()
         try:
             self._seen = _positions.decode(records[-1]) if records else {}
-        except MsgspecError:
+        except DECODE_ERRORS:
             self._seen = {}
         self._saved, self._records, self._save_ns = self._copy(), len(records), 0
         self._checks: dict[str, Check] = {}

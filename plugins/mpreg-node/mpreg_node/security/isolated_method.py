@@ -26,6 +26,7 @@ from mpreg_core.errors import (
     UnavailableError,
     place_of,
 )
+from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_node.access.pending import VerificationPendingError
 from mpreg_node.config.decode import HIDDEN
 from mpreg_node.config.model import NodeConfig
@@ -171,7 +172,7 @@ def _as_token(found: object) -> Identity:
         raise ContractViolationError(f"expected an Identity from identify, got {type(found).__name__}")
     try:
         identity = msgspec.msgpack.decode(msgspec.msgpack.encode(found), type=Identity)
-    except (msgspec.MsgspecError, TypeError, ValueError, OverflowError) as error:
+    except (*DECODE_ERRORS, TypeError, ValueError) as error:
         raise ContractViolationError(f"expected a valid Identity from identify: {error}") from None
     if identity.is_node or not 0 < len(identity.subject) <= limits.NAME_CHARACTERS_MAX:
         most = limits.NAME_CHARACTERS_MAX

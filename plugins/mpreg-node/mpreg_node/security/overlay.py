@@ -4,6 +4,7 @@ import msgspec
 from msgspec.structs import replace
 
 from mpreg_core.errors import ConfigError
+from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_node.config.checks import check
 from mpreg_node.config.model import AuthorizationSection, NodeConfig, SecuritySection
 from mpreg_node.config.problems import ConfigProblems, Layer, Origin, problem_at
@@ -54,7 +55,7 @@ def with_roles(config: NodeConfig, section: str) -> NodeConfig:
     """Replace `security.authorization` by a section in JSON. Raises `ConfigError`."""
     try:
         roles = msgspec.json.decode(section, type=AuthorizationSection)
-    except msgspec.MsgspecError as error:
+    except DECODE_ERRORS as error:
         raise ConfigError(str(error), where=".".join(ROLES)) from None
     config = replace(config, security=replace(config.security, authorization=roles))
     if problems := check(replace(config, origins={})):

@@ -7,6 +7,7 @@ import msgspec
 
 from mpreg_core.durable_files import OWNER_ONLY, make_folder, replacing
 from mpreg_core.errors import StorageError
+from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.sockets import reason_of
 from mpreg_node.config.model import NodeSection
 
@@ -28,7 +29,7 @@ def load(node: NodeSection, name: str, kind: type[T]) -> T:
         raise StorageError(
             f"cannot be read: {reason_of(error)}; run this as the node's user", where=str(path)
         ) from None
-    except (msgspec.MsgspecError, UnicodeDecodeError):
+    except DECODE_ERRORS:
         remedy = "the other nodes have a copy" if name == RECORD else "then print new join tokens"
         raise StorageError(
             f"expected JSON that a node wrote, got damage: remove it; {remedy}", where=str(path)

@@ -5,7 +5,6 @@ from contextlib import suppress
 from functools import partial
 
 import anyio
-import msgspec
 from msgspec import msgpack
 
 from mpreg_client.compat.polling import request_part
@@ -17,6 +16,7 @@ from mpreg_client.streams.protocol import STREAM
 from mpreg_client.wire.parts import IDLE_S
 from mpreg_core.api.messages import MessagesApi, Reply
 from mpreg_core.errors import HandlerError, MpregError
+from mpreg_core.frames.codec import DECODE_ERRORS
 
 
 class PolledStream:
@@ -62,7 +62,7 @@ class PolledStream:
             return
         try:
             batch = msgpack.decode(reply.payload, type=Batch)
-        except (msgspec.DecodeError, TypeError, UnicodeDecodeError) as error:
+        except (*DECODE_ERRORS, TypeError) as error:
             self.close(End())
             raise HandlerError(f"expected items of a stream, got something else: {error}", where=self.where) from None
         self._items += batch.items

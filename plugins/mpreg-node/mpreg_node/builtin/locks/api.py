@@ -9,7 +9,6 @@ from contextlib import suppress
 from typing import Any, get_args
 
 import anyio
-from msgspec import MsgspecError
 
 from mpreg_client.locks.semaphores import LINE, SEMAPHORES, size_of
 from mpreg_client.wire.services import LEASE_AGES
@@ -27,6 +26,7 @@ from mpreg_core import (
     ns,
     seconds,
 )
+from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_node import FeatureAccess
 from mpreg_node.api.linearizable import StateCall, forward
 from mpreg_node.api.rpc import answering, fitting
@@ -169,7 +169,7 @@ class LocksApi:
         payload: Any = request.payload
         try:
             return self._locks.leases.ages.answer(payload)
-        except (MsgspecError, TypeError) as error:
+        except (*DECODE_ERRORS, TypeError) as error:
             raise InvalidInputError(f"expected the ages of leases: {error}") from None
 
     # listing

@@ -17,7 +17,7 @@ from mpreg_client.wire.services import DELETE, PUT, DeleteCall, Late, PutCall, W
 from mpreg_client.wire.windows import STAMPS_PER_MS, LateWriteError, place_in
 from mpreg_core.api.state import StateEntry
 from mpreg_core.errors import MpregError
-from mpreg_core.frames.codec import BAD_FRAME
+from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.limits import ERROR_CHARACTERS_MAX
 from mpreg_core.units import MS_PER_S, NEVER_NS, ns
 from mpreg_node.crdt.counter import PNCounter
@@ -64,7 +64,7 @@ class ClientPuts(Feature, Timer):
     def _on_put(self, pending: PendingRequest) -> None:
         try:
             call = _decode_put(pending.envelope.payload)
-        except BAD_FRAME:
+        except DECODE_ERRORS:
             self._requests.dispatcher.invoke(pending)
             return
         if call.window is None or not self._is_plain(pending, call):
@@ -80,7 +80,7 @@ class ClientPuts(Feature, Timer):
     def _on_delete(self, pending: PendingRequest) -> None:
         try:
             self._hand_on(pending, _decode_delete(pending.envelope.payload).key)
-        except BAD_FRAME:
+        except DECODE_ERRORS:
             self._requests.dispatcher.invoke(pending)
 
     def _is_plain(self, pending: PendingRequest, call: PutCall) -> bool:

@@ -17,6 +17,7 @@ from msgspec import Struct
 from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_client.wire.services import LEASE_AGES
 from mpreg_core import NS_PER_MS, NS_PER_S, MpregError, NotFoundError, PoolId, ProtocolError, Scope
+from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.frames.numbers import Natural
 from mpreg_node.crdt.keys import FullKey
 from mpreg_node.crdt.registers import Decision
@@ -88,7 +89,7 @@ class LeaseAges:
             nonlocal run_ms
             try:
                 checkpoint = _checkpoints.decode(record)
-            except msgspec.MsgspecError as error:
+            except DECODE_ERRORS as error:
                 raise ProtocolError(f"expected a checkpoint of leases: {error}") from None
             run_ms = checkpoint.run_ms
             found.update({FullKey(scope, path): (at, run_ms - age_ms) for scope, path, at, age_ms in checkpoint.ages})
@@ -191,7 +192,7 @@ class LeaseAges:
         if outcome is None or outcome.reply.code not in ("", NotFoundError.code):  # an older release lacks the service
             self._late.setdefault(pool, {}).update((full, None) for full in keys if full in self.begun)
             return
-        with suppress(MpregError, TypeError, msgspec.MsgspecError):
+        with suppress(MpregError, TypeError, *DECODE_ERRORS):
             payload: Any = decode_payload(outcome.reply.payload)
             for scope, path, newest, age_ms in _ages.decode(payload):
                 full, at_ns = FullKey(scope, path), self._state.now_ns - age_ms * NS_PER_MS

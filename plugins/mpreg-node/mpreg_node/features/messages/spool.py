@@ -3,9 +3,10 @@
 from collections.abc import Iterable, Iterator
 from typing import TypeAlias
 
-from msgspec import MsgspecError, Struct, field, msgpack
+from msgspec import Struct, field, msgpack
 
 from mpreg_core.errors import ProtocolError
+from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.ids import NodeId, PoolId
 from mpreg_core.limits import CUSTODY_BYTES_MAX, CUSTODY_MESSAGES_MAX
 from mpreg_node.features.messages.records import MessageRecord
@@ -149,7 +150,7 @@ class Spool:
         """Replay a journal record of an earlier process run. Raises `ProtocolError`."""
         try:
             changes = _changes.decode(record)
-        except MsgspecError as error:
+        except DECODE_ERRORS as error:
             raise ProtocolError(f"expected a record of messages, got invalid bytes: {error}") from None
         for change in changes:
             if isinstance(change, SpooledMessage):

@@ -8,7 +8,7 @@ The public type of a registered instance is `Cluster`. Events, messages and metr
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Literal, NamedTuple, TypeAlias
 
-from msgspec import MsgspecError, Struct, msgpack
+from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
 from mpreg_client.wire.instance_checks import check_instance, check_reason, place, polled
@@ -17,6 +17,7 @@ from mpreg_core.contracts.events import ClusterChanged, ClusterMisplaced
 from mpreg_core.contracts.members import great_circle_km
 from mpreg_core.deprecation import renamed
 from mpreg_core.errors import ConflictError, InvalidInputError, NotFoundError, ProtocolError, UnavailableError
+from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.ids import ClusterId, NodeId
 from mpreg_core.limits import GUEST_CLUSTERS_MAX, SERVICES_PER_NODE_MAX
 from mpreg_core.units import ns
@@ -547,7 +548,7 @@ class RegistrationStore(Feature):
         """
         try:
             found = _records.decode(record)
-        except MsgspecError as error:
+        except DECODE_ERRORS as error:
             raise ProtocolError(f"expected a record of registered instances, got invalid bytes: {error}") from None
         for name in (*found.gone, *(instance.id for instance in found.instances)):
             self.tombstones.pop(name, None)

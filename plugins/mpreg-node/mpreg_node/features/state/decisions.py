@@ -36,6 +36,7 @@ from mpreg_core.errors import (
     ProtocolError,
     UnavailableError,
 )
+from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.ids import NodeId, PoolId
 from mpreg_core.limits import ITEM_BYTES_MAX, PROPOSALS_MAX
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
@@ -256,7 +257,7 @@ class Decisions(Feature):
         """Propose the value of an earlier decision again, or the removal if there is none. Raises as `propose`."""
         decree = Decree(full.scope, b"null", gone=True)
         if earlier is not None:
-            with suppress(msgspec.MsgspecError):  # the store never took it
+            with suppress(*DECODE_ERRORS):  # the store never took it
                 old = _decrees.decode(earlier.value)
                 decree = Decree(full.scope, old.value, old.gone, None, old.lease)
         self._submit(answer, full, decree, timeout_ns, exactly_next=True)

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 
-from msgspec import MsgspecError, msgpack, structs
+from msgspec import msgpack, structs
 
 from mpreg_core import (
     NS_PER_MS,
@@ -41,6 +41,7 @@ from mpreg_core import (
     UnavailableError,
 )
 from mpreg_core.errors import in_words
+from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_node.features.spec import FeatureContext
 from mpreg_node.features.state.decisions import DecisionMade
 from mpreg_node.features.swap.comparison import Compared, compare
@@ -142,7 +143,7 @@ class Swaps(Feature):
     def start(self) -> None:
         """Restore the strategies that were active when the node stopped, even if its configuration differs."""
         for record in self._journal.take()[-1:]:
-            with suppress(MsgspecError):  # a damaged record is ignored; the pool has the value
+            with suppress(*DECODE_ERRORS):  # a damaged record is ignored; the pool has the value
                 self._saved = _saved.decode(record)
         self._verified.known = dict(self._saved)
         for pool, strategies in self._saved.items():
