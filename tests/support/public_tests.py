@@ -396,11 +396,16 @@ class Tree:
                 replace(lines, node, "")
             for node in {it.node for it in module.statements if it in kept and it.imported}:
                 wanted = {it.name for it in module.statements if it.node is node and it in kept}
-                replace(lines, node, self._import(node, wanted))
+                self._rewrite(lines, node, wanted)
             for node in (node for it in module.statements if it in kept for node in it.nodes):
                 if isinstance(node, ast.ImportFrom) and (node.module or "").startswith("mpreg"):
-                    replace(lines, node, self._import(node, {name for name, _ in imports_of(node)}))
+                    self._rewrite(lines, node, {name for name, _ in imports_of(node)})
             file.write_text("\n".join(lines))
+
+    def _rewrite(self, lines, node, wanted):
+        """An import that needs no change keeps its text, for a test may compare its file with a page."""
+        if any(name not in wanted or self._public.get(path, path) != path for name, path in imports_of(node)):
+            replace(lines, node, self._import(node, wanted))
 
     def _import(self, node, wanted):
         lines = []
