@@ -56,7 +56,12 @@ def fuzz(name: str, seconds: int) -> None:
         new = mutated(data, rng) if rng.random() < 0.5 else None
         return new if new is not None and len(new) <= size_max else atheris.Mutate(data, size_max)
 
-    options = [f"-max_total_time={seconds}", f"-max_len={INPUT_BYTES_MAX}", "-print_final_stats=1", "-timeout=30"]
+    options = [
+        f"-max_total_time={seconds}" if seconds else "-runs=0",
+        f"-max_len={INPUT_BYTES_MAX}",
+        "-print_final_stats=1",
+        "-timeout=30",
+    ]
     atheris.Setup([sys.argv[0], *options, f"-artifact_prefix={KEPT}/", str(folder)], give, custom_mutator=change)
     atheris.Fuzz()
 
@@ -76,7 +81,9 @@ def run(name: str, seconds: int) -> bool:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="tox -e fuzz --", description="Looks for bytes that break a decoder.")
-    parser.add_argument("seconds", nargs="?", type=int, default=60, help="for each target; default: 60")
+    parser.add_argument(
+        "seconds", nargs="?", type=int, default=60, help="for each target; 0 tries no new input; default: 60"
+    )
     parser.add_argument("--only", action="append", choices=NAMES, help="one target; may be repeated")
     parser.add_argument("--target", choices=NAMES, help=argparse.SUPPRESS)
     args = parser.parse_args()
