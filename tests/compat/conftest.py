@@ -17,7 +17,7 @@ PROBES = Path(__file__).with_name("probes")
 
 def pytest_addoption(parser):
     group = parser.getgroup("old tests", "the tests of earlier releases, in tests/compat/test_old_tests.py")
-    group.addoption("--old-tests-part", action="store_true", help="run only the part that CI runs")
+    group.addoption("--old-tests-part", action="store_true", help="run only the last release's tests that have changed")
     group.addoption("--old-tests-match", default="", metavar="REGEX", help="run only those whose id has a match")
     group.addoption("--old-tests-at", metavar="COMMIT", help="run them against this commit instead of the working tree")
 

@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.compat, pytest.mark.timeout(3600)]
 
 TESTED = RELEASES[-2:]
 MODES = ("new-code", "old-client")
-SHARDS = 3
+SHARDS = 24
 PUBLIC_TESTS_MIN = 200
 """Each release has more, also in the folders of the part. With fewer, the selection is broken."""
 
@@ -46,6 +46,8 @@ def suite_of(old_tests, pytestconfig, tmp_path_factory):
         return pickle.loads(file.read_bytes())  # noqa: S301  # written above
 
     def suite_of(commit):
+        if pytestconfig.option.old_tests_part and commit != RELEASES[-1]:
+            pytest.skip("the part has only the last release")
         subject = once("subject", lambda folder: install(at, folder)) if at else HEAD
         return once(f"tests-{commit}", lambda folder: old_tests.prepare(commit, subject, folder, folders))
 

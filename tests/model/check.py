@@ -198,7 +198,9 @@ def main(arguments: list[str]) -> int:
     """Run the selected searches. Without the checker, name what is skipped."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("names", nargs="*", help=f"searches to run: {', '.join(each.name for each in SEARCHES)}")
-    parser.add_argument("--quick", action="store_true", help="run only the part that CI runs")
+    parser.add_argument(
+        "--quick", action="store_true", help="run only the searches that a change of `quorum` gets in CI"
+    )
     parser.add_argument("--verbose", action="store_true", help="print the situations reached, and each fault's steps")
     options = parser.parse_args(arguments)
     if unknown := set(options.names) - {each.name for each in SEARCHES}:

@@ -45,7 +45,7 @@ PART = {
     ),
     OLD_CLIENT: ("tests/integration/test_serv",),
 }
-"""Where the part that CI runs has its tests: those of programs, and those in which an old client serves requests."""
+"""Where `--old-tests-part` has its tests: those of programs, and those in which an old client serves requests."""
 
 PART_FOLDERS = (*PART[NEW_CODE], *PART[OLD_CLIENT])
 
@@ -98,7 +98,7 @@ class Suite:
     tests: dict
     """The ids of the public test functions, by mode."""
     part: dict
-    """Those that CI runs."""
+    """Those of `--old-tests-part`."""
     left_out: dict
     """The reason for each other test function."""
 
@@ -133,7 +133,7 @@ def has_client_and_node(verdict):
 
 
 def is_in_part(name, mode, verdict, new):
-    """In `NEW_CODE`, the part has the tests that were changed or removed. CI runs the others as today's own tests."""
+    """In `NEW_CODE`, the part has the tests that were changed or removed. The others are among today's own tests."""
     return name.startswith(PART[mode]) and (mode == OLD_CLIENT or not new.has_same(verdict))
 
 

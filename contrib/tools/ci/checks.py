@@ -1,0 +1,129 @@
+"""The stages of `.ci/stages.toml`, their checks, and the durations of `.ci/durations.json`."""
+
+import json
+import math
+import tomllib
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from pathlib import Path
+
+STAGES = ".ci/stages.toml"
+DURATIONS = ".ci/durations.json"
+
+SHARD_S = 120
+"""A test file that takes longer is recorded in shards of about this length."""
+
+COLLECT_S = 0.1
+"""The time in which the workers import a test file."""
+
+UNRECORDED_S = 60.0
+"""The assumed duration of a check that has no record."""
+
+Durations = dict[str, dict[str, list[float]]]
+"""Stage -> test file -> the seconds of each shard. A stage without test files has one entry, with an empty name."""
+
+
+@dataclass(frozen=True, eq=False)
+class Stage:
+    """A table of `.ci/stages.toml`, whose header explains the fields."""
+
+    name: str
+    command: str
+    always: bool = False
+    changes: Sequence[str] = ()
+    needs: Sequence[str] = ()
+    files: Sequence[str] = ()
+    without: Sequence[str] = ()
+    follows_source: bool = False
+    workers: int = 1
+    start_s: float = 0
+
+
+@dataclass(frozen=True)
+class Check:
+    """A whole stage, or the shard `index` of a test file. `seconds` is the time that it keeps one worker busy."""
+
+    stage: Stage
+    file: str = ""
+    index: int = 0
+    shards: int = 1
+    seconds: float = UNRECORDED_S
+    is_recorded: bool = False
+
+    def __str__(self) -> str:
+        shard = f" ({self.index + 1} of {self.shards})" if self.shards > 1 else ""
+        return f"{self.stage.name} {self.file}{shard}".strip()
+
+
+@dataclass(frozen=True)
+class Suite:
+    """All checks, in the order of the stages and of the paths. `install` precedes the others in each run."""
+
+    install: Check
+    checks: list[Check]
+    run_s: float
+    slice_s: float
+
+
+def matches(path: str, patterns: Iterable[str]) -> bool:
+    """True if a path has one of the patterns, in which `*` also matches slashes."""
+    return any(fnmatchcase(path, pattern) for pattern in patterns)
+
+
+def load(root: Path, paths: Iterable[str]) -> Suite:
+    """Read the stages, and find their test files among `paths`."""
+    table = tomllib.loads((root / STAGES).read_text(encoding="utf-8"))
+    durations, tree = read_durations(root), sorted(paths)
+    stages = [Stage(name, **fields) for name, fields in table["stages"].items()]
+    install, *checks = (check for stage in stages for check in _checks(stage, tree, durations.get(stage.name, {})))
+    return Suite(install, checks, 60 * table["run_minutes"], 60 * table["slice_minutes"])
+
+
+def _checks(stage: Stage, tree: Sequence[str], recorded: Mapping[str, Sequence[float]]) -> Iterator[Check]:
+    files = [path for path in tree if matches(path, stage.files) and not matches(path, stage.without)]
+    for file in files if stage.files else [""]:
+        if file not in recorded:
+            yield Check(stage, file)
+        for index, seconds in enumerate(recorded.get(file, ())):
+            yield Check(stage, file, index, len(recorded[file]), seconds, is_recorded=True)
+
+
+def by_stage(checks: Iterable[Check]) -> dict[Stage, list[Check]]:
+    stages = defaultdict(list)
+    for check in checks:
+        stages[check.stage].append(check)
+    return stages
+
+
+def expected_s(checks: Iterable[Check]) -> float:
+    """The time of a run. Stages follow each other, and a stage's workers share its checks."""
+    total = 0.0
+    for stage, own in by_stage(checks).items():
+        seconds = [check.seconds for check in own]
+        collect_s = COLLECT_S * len(own) if stage.files else 0
+        total += stage.start_s + max(collect_s + sum(seconds) / stage.workers, *seconds)
+    return total
+
+
+def shard_durations(cases: Sequence[float], *, is_grouped: bool) -> list[float]:
+    """The record of a file whose cases took so long. A file whose tests share their nodes stays whole."""
+    shards = 1 if is_grouped else max(1, min(len(cases), math.ceil(sum(cases) / SHARD_S)))
+    return [round(sum(cases[index::shards]), 1) for index in range(shards)]
+
+
+def read_durations(root: Path) -> Durations:
+    durations: Durations = json.loads((root / DURATIONS).read_text(encoding="utf-8"))
+    return durations
+
+
+def write_durations(root: Path, suite: Suite, measured: Durations) -> None:
+    """Add new records to the old ones, and drop those of checks that are gone. Each file has a line of its own."""
+    old, stages = read_durations(root), []
+    for stage, checks in by_stage([suite.install, *suite.checks]).items():
+        known = old.get(stage.name, {}) | measured.get(stage.name, {})
+        files = sorted({check.file for check in checks} & {*known})
+        lines = ",".join(f"\n    {json.dumps(file)}: {json.dumps(known[file])}" for file in files)
+        stages.append(f"  {json.dumps(stage.name)}: {{{lines}\n  }}")
+    (root / DURATIONS).write_text("{\n" + ",\n".join(stages) + "\n}\n", encoding="utf-8")

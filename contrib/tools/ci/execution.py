@@ -1,0 +1,169 @@
+"""Runs a stage, and finds out what of it failed."""
+
+import json
+import os
+import shutil
+import signal
+import subprocess
+import time
+from collections import defaultdict
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any, Literal, TypedDict
+
+from ci.checks import Check, Stage, expected_s, shard_durations
+
+WORK = ".tox/ci"
+
+HUNG_FACTOR, HUNG_EXTRA_S = 3, 900
+"""A stage is ended after this many times its expected duration, and so much longer. Then the next one can report."""
+
+STOP_S = 10
+"""The time from SIGINT to SIGKILL."""
+
+Verdict = Literal["passed", "skipped", "FAILED", "TIMED OUT", "INTERRUPTED", "NOT RUN"]
+
+
+class Case(TypedDict):
+    """A test case, as `tests/support/selection.py` reports it."""
+
+    id: str
+    position: int
+    is_grouped: bool
+    seconds: float
+    outcome: str
+
+
+@dataclass(frozen=True)
+class Job:
+    """A stage with what runs of it: the selection of `tests/support/selection.py`, and some tox environments or all."""
+
+    stage: Stage
+    expected_s: float
+    selection: dict[str, dict[str, Any]] = field(default_factory=dict)
+    environments: Sequence[str] = ()
+
+
+@dataclass(frozen=True)
+class Result:
+    """How a job ended. `is_complete` is true if `cases` has each selected case. `missing` has absent programs."""
+
+    job: Job
+    verdict: Verdict
+    seconds: float = 0
+    cases: Sequence[Case] = ()
+    is_complete: bool = False
+    failed_environments: Sequence[str] = ()
+    missing: Sequence[str] = ()
+
+    @property
+    def is_good(self) -> bool:
+        return self.verdict in ("passed", "skipped")
+
+    def ids(self, outcome: str) -> list[str]:
+        return sorted(case["id"] for case in self.cases if case["outcome"] == outcome)
+
+    def repetition(self) -> Job:
+        """The job that runs only what failed. If that is not known, it is the same job."""
+        if self.verdict != "FAILED":
+            return self.job
+        selection: dict[str, dict[str, Any]] = {}
+        for case in self.ids("failed") if self.is_complete else ():
+            selection.setdefault(case.partition("::")[0], {"cases": []})["cases"].append(case)
+        return replace(self.job, selection=selection or self.job.selection, environments=self.failed_environments)
+
+    def durations(self) -> dict[str, list[float]]:
+        """The records of a job that ran whole files. A failure may have been quick, so it leaves its file out."""
+        if not self.job.stage.files:
+            return {"": [round(self.seconds)]} if self.verdict == "passed" else {}
+        files = defaultdict(list)
+        for case in sorted(self.cases, key=lambda case: case["position"]):
+            files[case["id"].partition("::")[0]].append(case)
+        return {
+            file: shard_durations(
+                [case["seconds"] for case in files[file]], is_grouped=any(case["is_grouped"] for case in files[file])
+            )
+            for file in self.job.selection
+            if self.is_complete and all(case["outcome"] != "failed" for case in files[file])
+        }
+
+
+def job_of(stage: Stage, checks: Sequence[Check]) -> Job:
+    """The job of some checks of one stage. The longest files come first, so that the workers end together."""
+    selection: dict[str, dict[str, Any]] = {}
+    for check in sorted(checks, key=lambda check: -check.seconds):
+        if check.file:
+            selection.setdefault(check.file, {"shards": check.shards, "indexes": []})["indexes"].append(check.index)
+    return Job(stage, expected_s(checks), selection)
+
+
+def execute(root: Path, job: Job) -> Result:
+    """Run a job, with its output on ours."""
+    if missing := [program for program in job.stage.needs if shutil.which(program) is None]:
+        return Result(job, "skipped", missing=missing)
+    selection, outcomes, of_tox = (f"{WORK}/{job.stage.name}.{kind}.json" for kind in ("selection", "outcomes", "tox"))
+    (root / WORK).mkdir(parents=True, exist_ok=True)
+    (root / selection).write_text(json.dumps(job.selection))
+    for name in (outcomes, of_tox):
+        (root / name).unlink(missing_ok=True)
+    variables = {
+        "CI_SELECTION": f"-p selection --selection={selection} --outcomes={outcomes} --no-loadscope-reorder",
+        "TOX_RESULT_JSON": str(root / of_tox),
+        "TOXENV": ",".join(job.environments),
+    }
+    began = time.monotonic()
+    verdict = _call(job.stage.command, root, variables, HUNG_FACTOR * job.expected_s + HUNG_EXTRA_S)
+    ran = _read(root / outcomes)
+    environments = _read(root / of_tox).get("testenvs", {})
+    failed = [name for name, each in environments.items() if not each.get("result", {}).get("success", True)]
+    return Result(job, verdict, time.monotonic() - began, ran.get("cases", ()), ran.get("is_complete", False), failed)
+
+
+def _call(command: str, root: Path, variables: dict[str, str], timeout_s: float) -> Verdict:
+    """Run a shell command in a session of its own, and leave none of its processes behind."""
+    env = os.environ | variables
+    with subprocess.Popen(
+        command, shell=True, cwd=root, env=env, stdin=subprocess.DEVNULL, start_new_session=True
+    ) as process:
+        try:
+            return "FAILED" if process.wait(timeout_s) else "passed"
+        except subprocess.TimeoutExpired:
+            return "TIMED OUT"
+        except KeyboardInterrupt:
+            return "INTERRUPTED"
+        finally:
+            _end_group(process)
+
+
+def _end_group(process: subprocess.Popen[bytes]) -> None:
+    with suppress(ProcessLookupError):
+        if process.poll() is None:
+            os.killpg(process.pid, signal.SIGINT)
+            with suppress(subprocess.TimeoutExpired, KeyboardInterrupt):
+                process.wait(STOP_S)
+        os.killpg(process.pid, signal.SIGKILL)
+
+
+def _read(path: Path) -> dict[str, Any]:
+    """A JSON file. It is empty if the command ended before it had written the file."""
+    try:
+        return dict(json.loads(path.read_text()))
+    except (FileNotFoundError, json.JSONDecodeError):
+        return {}
+
+
+def keep_failures(root: Path, jobs: Sequence[Job]) -> None:
+    """Store what `--failed` runs."""
+    (root / WORK).mkdir(parents=True, exist_ok=True)
+    stored = {job.stage.name: [job.expected_s, job.selection, job.environments] for job in jobs}
+    (root / WORK / "failed.json").write_text(json.dumps(stored))
+
+
+def kept_failures(root: Path, stages: Sequence[Stage]) -> list[Job] | None:
+    """The jobs that `keep_failures` stored, or None before the first run."""
+    if not (root / WORK / "failed.json").exists():
+        return None
+    stored = _read(root / WORK / "failed.json")
+    return [Job(stage, *stored[stage.name]) for stage in stages if stage.name in stored]

@@ -1,0 +1,92 @@
+"""The tables of a plan and of a run."""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+
+from ci.checks import Check, Stage, Suite, by_stage, expected_s
+from ci.execution import Result
+from ci.plan import Plan
+
+STALE_FACTOR, STALE_EXTRA_S = 1.5, 30
+"""A stage that takes this many times its expected duration, and so much longer, is named in the report."""
+
+
+def minutes(seconds: float) -> str:
+    return "{}:{:02}".format(*divmod(round(seconds), 60))
+
+
+def _table(rows: Sequence[Sequence[str]]) -> Iterator[str]:
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    for row in rows:
+        yield "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()
+
+
+def _reasons(plan: Plan, stage: Stage) -> str:
+    counts = Counter(reason for check, reason in plan.reasons.items() if check.stage is stage)
+    return ", ".join(f"{reason} ({count})" if stage.files else reason for reason, count in counts.items())
+
+
+def of_plan(plan: Plan) -> Iterator[str]:
+    """Each check of a plan, and those of the change that did not fit."""
+    rows = [(reason, minutes(check.seconds), str(check)) for check, reason in plan.reasons.items()]
+    rows += [("over budget", minutes(check.seconds), str(check)) for check in plan.over_budget]
+    yield from _table([("selected by", "takes", "check"), *rows])
+    yield f"\nThe run should take {minutes(expected_s(plan.reasons))}. A stage's workers share its files."
+
+
+def of_stages(plan: Plan | None, results: Sequence[Result]) -> Iterator[str]:
+    """The stages of a run. A repetition of failures has no plan."""
+    rows = [("stage", "result", "time", "expected", "selected by", "cases")]
+    for result in results:
+        stage, counts = result.job.stage, Counter(case["outcome"] for case in result.cases)
+        cases = ", ".join(f"{count} {outcome}" for outcome, count in counts.most_common())
+        rows.append(
+            (
+                stage.name,
+                result.verdict,
+                minutes(result.seconds),
+                minutes(result.job.expected_s) if plan else "",
+                _reasons(plan, stage) if plan else "failure",
+                f"needs {' and '.join(result.missing)}" if result.missing else cases,
+            )
+        )
+    verdict = "passed" if all(result.is_good for result in results) else "FAILED"
+    taken_s, planned_s = sum(it.seconds for it in results), sum(it.job.expected_s for it in results)
+    yield from _table([*rows, ("total", verdict, minutes(taken_s), minutes(planned_s) if plan else "", "", "")])
+    yield ""
+
+
+def of_selection(suite: Suite, plan: Plan) -> Iterator[str]:
+    """How a plan came about, and what it leaves out."""
+    yield plan.title
+    if left := [check for check in suite.checks if check not in plan.reasons]:
+        yield f"Left out, for {minutes(expected_s(left))} in all: {_summary(left)}. --all runs everything."
+    if plan.over_budget:
+        yield (
+            f"Of these, the following belong to the change, but did not fit into the budget: "
+            f"{_summary(plan.over_budget)}. --plan lists them, and --minutes raises the budget."
+        )
+    if unrecorded := [check for check in suite.checks if not check.is_recorded]:
+        yield f"No duration is recorded for {_summary(unrecorded)}. To record them: .ci/run --record"
+
+
+def of_delays(results: Sequence[Result]) -> Iterator[str]:
+    late = [it for it in results if it.seconds > STALE_FACTOR * it.job.expected_s + STALE_EXTRA_S]
+    if names := ", ".join(it.job.stage.name for it in late if it.verdict == "passed"):
+        yield f"Much slower than recorded: {names}. If tests were added, record their files: .ci/run --record FILE"
+
+
+def of_failures(results: Sequence[Result]) -> Iterator[str]:
+    for result in results:
+        yield from (f"FLAKY {case}" for case in result.ids("flaky"))
+        yield from (f"FAILED {case}" for case in result.ids("failed"))
+        if result.failed_environments:
+            yield f"FAILED tox -e {','.join(result.failed_environments)}, in the stage {result.job.stage.name}"
+    if not all(result.is_good for result in results):
+        yield "To run only what failed or did not end: .ci/run --failed"
+
+
+def _summary(checks: Iterable[Check]) -> str:
+    """The stages, each with the number of its test files and shards."""
+    stages = by_stage(checks).items()
+    return ", ".join(f"{stage.name} ({len(own)})" if stage.files else stage.name for stage, own in stages)

@@ -1,0 +1,148 @@
+"""How `.ci/run` runs its stages, reports them, repeats what failed, and records durations."""
+
+import json
+import os
+import re
+import signal
+import sys
+from pathlib import Path
+
+import pytest
+
+pytestmark = pytest.mark.slow
+
+CASES = """
+import os, pytest
+
+@pytest.mark.parametrize("number", range(5))
+def test_it(number):
+    with open("ran", "a") as file:
+        print(number, file=file)
+    assert number != 3 or not os.path.exists("broken")
+"""
+FILE = "tests/a/test_a.py"
+
+
+def ran(project):
+    """The cases that have run since the last call."""
+    file = project.root / "ran"
+    numbers = sorted(map(int, file.read_text().split())) if file.exists() else []
+    file.unlink(missing_ok=True)
+    return numbers
+
+
+def verdicts(output):
+    rows = output.rpartition("=== ci: results\n\n")[2].partition("\n\n")[0].splitlines()[1:]
+    return dict(re.split(r"  +", row)[:2] for row in rows)
+
+
+def edit_stages(project, old, new):
+    stages = project.root / ".ci/stages.toml"
+    stages.write_text(stages.read_text().replace(old, new))
+
+
+@pytest.mark.parametrize("workers", ["", "-n 2 --dist loadgroup"])
+def test_each_stage_reports_after_a_failure_and_only_the_failures_run_again(project, workers):
+    edit_stages(project, "-p xdist", f"-p xdist {workers}")
+    project.commit({FILE: CASES + "pytestmark = pytest.mark.xdist_group('a')", "broken": ""})
+    status, output = project.run("--all")
+    assert status == 1
+    failed = dict.fromkeys(("quick", "slow", "total"), "FAILED")
+    assert verdicts(output) == {"install": "passed", "model": "passed", **failed}
+    assert "4 passed, 1 failed" in output.rpartition("=== ci")[2]
+    assert f"FAILED {FILE}::test_it[3]\n" in output.rpartition("=== ci")[2]
+    assert ran(project) == [0, 1, 2, 3, 4]
+    (project.root / "broken").unlink()
+    status, output = project.run("--failed")
+    assert (status, verdicts(output), ran(project)) == (0, dict.fromkeys(failed, "passed"), [3])
+    assert verdicts(project.run("--failed")[1]) == {"total": "passed"}
+
+
+def test_a_failed_case_that_was_renamed_runs_with_its_file(project):
+    project.commit({FILE: CASES, "broken": ""})
+    project.run("slow")
+    ran(project)
+    project.write({FILE: CASES.replace("test_it", "test_renamed")})
+    assert (project.run("--failed")[0], ran(project)) == (1, [0, 1, 2, 3, 4])
+
+
+def test_a_file_that_cannot_be_imported_fails_its_stage_until_it_is_mended(project):
+    project.commit({FILE: CASES, "tests/a/test_b.py": "import nothing_of_that_name"})
+    assert project.run("slow")[0] == project.run("--failed")[0] == 1
+    project.write({"tests/a/test_b.py": ""})
+    assert (project.run("--failed")[0], ran(project)) == (0, [0, 1, 2, 3, 4])
+
+
+def test_the_parts_of_all_run_each_case_once(project):
+    project.commit({FILE: CASES, "tests/a/test_without_cases.py": ""})
+    project.record({FILE: [400, 400, 400], "tests/a/test_without_cases.py": [400]})
+    assert project.run("--all", "--parts") == (0, "4\n")
+    runs = [(project.run("--all", "--part", str(part)), ran(project)) for part in (1, 2, 3, 4)]
+    assert [(status, cases) for (status, _), cases in runs] == [(0, [0, 3]), (0, [1, 4]), (0, [2]), (0, [])]
+    assert "Left out, for 20:01 in all: slow (3), model." in runs[0][0][1]
+
+
+def test_recording_splits_a_long_file_unless_its_tests_share_nodes(project, tools, monkeypatch):
+    monkeypatch.setattr(tools("checks"), "SHARD_S", 1e-9)
+    files = {FILE: CASES, "tests/a/test_grouped.py": CASES + "pytestmark = pytest.mark.xdist_group('a')"}
+    project.commit(files | {"tests/a/test_fails.py": "def test_it(): assert False", "tests/a/test_kept.py": CASES})
+    project.durations["slow"] = {"tests/a/test_kept.py": [7], "tests/a/test_gone.py": [8]}
+    project.record({})
+    assert "No duration is recorded for slow (3)" in project.run("--plan")[1]
+    assert project.run("--record")[0] == 1
+    recorded = json.loads((project.root / ".ci/durations.json").read_text())
+    shards = {Path(file).stem: len(seconds) for file, seconds in recorded["slow"].items()}
+    assert shards == {"test_a": 5, "test_grouped": 1, "test_kept": 1}
+    assert (recorded["slow"]["tests/a/test_kept.py"], recorded["install"]) == ([7], {"": [1]})
+    ran(project)
+    assert (project.run("--record", FILE)[0], ran(project)) == (0, [0, 1, 2, 3, 4])
+
+
+@pytest.fixture
+def interruptible():
+    """A shell starts a command in the background with SIGINT ignored."""
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    yield
+    signal.signal(signal.SIGINT, before)
+
+
+@pytest.mark.usefixtures("interruptible")
+@pytest.mark.parametrize(
+    ("command", "expected"),
+    [
+        ("exec sleep 60", {"quick": "TIMED OUT", "model": "passed"}),
+        ("kill -INT $PPID; exec sleep 60", {"quick": "INTERRUPTED", "model": "NOT RUN"}),
+    ],
+)
+def test_a_stage_that_hangs_or_is_interrupted_is_ended_and_runs_again(project, tools, monkeypatch, command, expected):
+    monkeypatch.setattr(tools("execution"), "HUNG_EXTRA_S", 0)
+    edit_stages(project, "test ! -e broken", f"test ! -e broken || {{ echo $$ > pid-ran; {command}; }}")
+    project.commit({"broken": ""})
+    status, output = project.run("--all")
+    assert (status, verdicts(output)) == (1, {"install": "passed", **expected, "total": "FAILED"})
+    with pytest.raises(ProcessLookupError):
+        os.kill(int((project.root / "pid-ran").read_text()), 0)
+    (project.root / "broken").unlink()
+    assert project.run("--failed")[0] == 0
+    assert (project.root / "model-ran").exists()
+
+
+def test_a_stage_without_its_program_is_named_as_skipped(project):
+    edit_stages(project, "[stages.model]", '[stages.model]\nneeds = ["no-such-program"]')
+    project.commit()
+    status, output = project.run("model")
+    assert (status, verdicts(output)["model"]) == (0, "skipped")
+    assert "needs no-such-program" in output
+
+
+def test_only_the_failed_environments_of_tox_run_again(project):
+    tox = Path(__file__).resolve().parents[2] / ".venv/bin/tox"
+    if not tox.exists():
+        pytest.skip("needs the tox of `make install`")
+    edit_stages(project, "test ! -e broken", f"'{tox}' run-parallel")
+    lines = ["[tox]", "env_list = 1, 2", "[testenv]", "package = skip", f"base_python = {sys.executable}"]
+    lines += ["allowlist_externals = sh", "commands = sh -c 'echo {env_name} >> ran; test {env_name} = 1'"]
+    project.commit({"tox.ini": "\n".join(lines)})
+    assert "FAILED tox -e 2, in the stage quick" in project.run("quick")[1]
+    assert ran(project) == [1, 2]
+    assert (project.run("--failed")[0], ran(project)) == (1, [2])
