@@ -88,6 +88,14 @@ def test_a_listed_stage_leaves_half_of_the_time_to_the_tests(project, model_s, t
 
 
 @pytest.mark.slow
+def test_a_short_stage_goes_before_a_long_one_of_the_same_change(project):
+    stages = (project.root / ".ci/stages.toml").read_text().replace("follows_source = true", 'changes = ["plugins/*"]')
+    project.commit(files_of("a", 2) | {".ci/stages.toml": stages})
+    project.commit({"plugins/mpreg-quorum/machine.py": ""})
+    assert project.plan("change")["change"] == ["model", *files_of("a", 2)]
+
+
+@pytest.mark.slow
 def test_each_check_has_its_turn_and_a_new_test_lengthens_only_the_rotation(project):
     def one_rotation(commits):
         turns = []

@@ -13,7 +13,7 @@ from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
 from ci import history
-from ci.checks import Check, Suite, matches
+from ci.checks import Check, Suite, by_stage, expected_s, matches
 
 PRODUCT = ("mpreg_core/*", "plugins/*", "contrib/mpreg/*")
 WHOLE_SYSTEM = ("tests/sim/*", "tests/swarm/*", "tests/integration/*")
@@ -25,8 +25,8 @@ PAGES, PAGE_TESTS = ("*.md",), ("tests/tidy/*", "tests/guide/*", "*_pages.py")
 class Related(NamedTuple):
     """The checks of a change, each kind in the order in which it gets the budget.
 
-    `listed` has the stages that list a changed path, for the newest change first. `grouped` has the groups of test
-    files, the cheap ones and those of new changes first.
+    `listed` has the stages that list a changed path, by the age of that change and then by their length. `grouped` has
+    the groups of test files, the cheap ones and those of new changes first.
     """
 
     listed: Sequence[Check]
@@ -36,7 +36,11 @@ class Related(NamedTuple):
 def related(root: Path, suite: Suite, change: history.Change) -> Related:
     optional = [check for check in suite.checks if not check.stage.always]
     newest_first = sorted(change.ages, key=lambda path: (change.ages[path], path))
-    listed = [check for path in newest_first for check in optional if matches(path, check.stage.changes)]
+    stages = []
+    for stage, checks in by_stage(optional).items():
+        if paths := [path for path in newest_first if matches(path, stage.changes)]:
+            stages.append(((change.ages[paths[0]], expected_s(checks)), checks))
+    listed = [check for _, checks in sorted(stages, key=lambda each: each[0]) for check in checks]
     by_file = defaultdict(list)
     for check in optional:
         if check.stage.follows_source:
@@ -53,7 +57,7 @@ def related(root: Path, suite: Suite, change: history.Change) -> Related:
         checks = sorted((check for file in files for check in by_file[file]), key=lambda check: check.seconds)
         ranked.append((sum(check.seconds for check in checks) * (1 + age), checks))
     ranked.sort(key=lambda each: each[0])
-    return Related(list(dict.fromkeys(listed)), list(dict.fromkeys(check for _, checks in ranked for check in checks)))
+    return Related(listed, list(dict.fromkeys(check for _, checks in ranked for check in checks)))
 
 
 class Rules:
