@@ -4,6 +4,7 @@ import json
 import os
 import re
 import signal
+import subprocess
 import sys
 from pathlib import Path
 
@@ -125,6 +126,34 @@ def test_a_stage_that_hangs_or_is_interrupted_is_ended_and_runs_again(project, t
     (project.root / "broken").unlink()
     assert project.run("--failed")[0] == 0
     assert (project.root / "model-ran").exists()
+
+
+@pytest.mark.usefixtures("interruptible")
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize(
+    ("moment", "command", "verdict"), [("__init__", "exec sleep 60", "INTERRUPTED"), ("__exit__", "true", "passed")]
+)
+def test_a_signal_at_the_start_or_end_of_a_stage_loses_no_report(
+    project, monkeypatch, number, moment, command, verdict
+):
+    edit_stages(project, "test ! -e broken", f": quick; {command}")
+    project.commit()
+    method, signalled, handler = getattr(subprocess.Popen, moment), [], signal.getsignal(number)
+
+    def with_signal(process, *args, **kwargs):
+        method(process, *args, **kwargs)
+        if ": quick" in process.args:
+            signalled.append(process)
+            signal.raise_signal(number)
+
+    monkeypatch.setattr(subprocess.Popen, moment, with_signal)
+    status, output = project.run("--all")
+    assert (status, verdicts(output)) == (
+        1,
+        {"install": "passed", "quick": verdict, "model": "NOT RUN", "total": "FAILED"},
+    )
+    assert [process.returncode is not None for process in signalled] == [True]
+    assert signal.getsignal(number) == handler
 
 
 def test_a_stage_without_its_program_is_named_as_skipped(project):

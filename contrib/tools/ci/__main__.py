@@ -1,7 +1,6 @@
 """The command line of `.ci/run`."""
 
 import argparse
-import signal
 import sys
 from collections.abc import Sequence
 from dataclasses import replace
@@ -9,7 +8,7 @@ from pathlib import Path, PurePosixPath
 
 from ci import history, report
 from ci.checks import DURATIONS, Check, Suite, by_stage, load, write_durations
-from ci.execution import Job, Result, execute, job_of, keep_failures, kept_failures
+from ci.execution import Job, Result, execute, job_of, keep_failures, kept_failures, noting_interrupts
 from ci.plan import PARTS, Plan, of_checks, of_commit, parts_of_all, whole_files
 from ci.relevance import related
 
@@ -117,15 +116,15 @@ def plan_of(root: Path, suite: Suite, options: argparse.Namespace) -> Plan:
 def run(root: Path, jobs: Sequence[Job]) -> list[Result]:
     """Run each job, also after a failure. Only an interrupt ends the run."""
     results: list[Result] = []
-    for job in jobs:
-        if any(result.verdict == "INTERRUPTED" for result in results):
-            results.append(Result(job, "NOT RUN"))
-        else:
-            print(
-                f"\n=== ci: {job.stage.name}, about {report.minutes(job.expected_s)}: {job.stage.command}", flush=True
-            )
-            results.append(execute(root, job))
-    keep_failures(root, [result.repetition() for result in results if not result.is_good])
+    with noting_interrupts() as interrupts:
+        for job in jobs:
+            if interrupts:
+                results.append(Result(job, "NOT RUN"))
+            else:
+                title = f"{job.stage.name}, about {report.minutes(job.expected_s)}: {job.stage.command}"
+                print(f"\n=== ci: {title}", flush=True)
+                results.append(execute(root, job, interrupts))
+        keep_failures(root, [result.repetition() for result in results if not result.is_good])
     return results
 
 
@@ -164,9 +163,6 @@ def main(root: Path, options: argparse.Namespace) -> int:
 
 
 if __name__ == "__main__":
-    for number in (signal.SIGTERM, signal.SIGHUP):  # a stage has a session of its own, so only this process gets them
-        if signal.getsignal(number) == signal.SIG_DFL:
-            signal.signal(number, signal.default_int_handler)
     try:
         sys.exit(main(ROOT, parser().parse_intermixed_args()))
     except UsageError as error:

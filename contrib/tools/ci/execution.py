@@ -7,8 +7,8 @@ import signal
 import subprocess
 import time
 from collections import defaultdict
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Literal, TypedDict
@@ -22,6 +22,9 @@ HUNG_FACTOR, HUNG_EXTRA_S = 3, 900
 
 STOP_S = 10
 """The time from SIGINT to SIGKILL."""
+
+POLL_S = 0.1
+"""The time in which an interrupt is noticed."""
 
 Verdict = Literal["passed", "skipped", "FAILED", "TIMED OUT", "INTERRUPTED", "NOT RUN"]
 
@@ -99,8 +102,28 @@ def job_of(stage: Stage, checks: Sequence[Check]) -> Job:
     return Job(stage, expected_s(checks), selection)
 
 
-def execute(root: Path, job: Job) -> Result:
-    """Run a job, with its output on ours."""
+@contextmanager
+def noting_interrupts() -> Iterator[Sequence[int]]:
+    """Collect the signals that end a run, unless they are ignored, as under `nohup`.
+
+    A stage has a session of its own, so only this process gets them. An exception in their place could come at any
+    line, also inside `Popen`, and would leave the stage running and the run without a report.
+    """
+    interrupts: list[int] = []
+    before = {
+        number: signal.signal(number, lambda number, _: interrupts.append(number))
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+        if signal.getsignal(number) != signal.SIG_IGN
+    }
+    try:
+        yield interrupts
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, handler)
+
+
+def execute(root: Path, job: Job, interrupts: Sequence[int]) -> Result:
+    """Run a job, with its output on ours. The first of the `interrupts` stops it, and the second kills it."""
     if missing := [program for program in job.stage.needs if shutil.which(program) is None]:
         return Result(job, "skipped", missing=missing)
     selection, outcomes, of_tox = (f"{WORK}/{job.stage.name}.{kind}.json" for kind in ("selection", "outcomes", "tox"))
@@ -114,36 +137,38 @@ def execute(root: Path, job: Job) -> Result:
         "TOXENV": ",".join(job.environments),
     }
     began = time.monotonic()
-    verdict = _call(job.stage.command, root, variables, HUNG_FACTOR * job.expected_s + HUNG_EXTRA_S)
+    verdict = _call(job.stage.command, root, variables, HUNG_FACTOR * job.expected_s + HUNG_EXTRA_S, interrupts)
     ran = _read(root / outcomes)
     environments = _read(root / of_tox).get("testenvs", {})
     failed = [name for name, each in environments.items() if not each.get("result", {}).get("success", True)]
     return Result(job, verdict, time.monotonic() - began, ran.get("cases", ()), ran.get("is_complete", False), failed)
 
 
-def _call(command: str, root: Path, variables: dict[str, str], timeout_s: float) -> Verdict:
+def _call(command: str, root: Path, variables: dict[str, str], timeout_s: float, interrupts: Sequence[int]) -> Verdict:
     """Run a shell command in a session of its own, and leave none of its processes behind."""
     env = os.environ | variables
     with subprocess.Popen(
         command, shell=True, cwd=root, env=env, stdin=subprocess.DEVNULL, start_new_session=True
     ) as process:
         try:
-            return "FAILED" if process.wait(timeout_s) else "passed"
-        except subprocess.TimeoutExpired:
-            return "TIMED OUT"
-        except KeyboardInterrupt:
-            return "INTERRUPTED"
-        finally:
-            _end_group(process)
-
-
-def _end_group(process: subprocess.Popen[bytes]) -> None:
-    with suppress(ProcessLookupError):
-        if process.poll() is None:
+            if _has_ended(process, timeout_s, lambda: bool(interrupts)):
+                return "FAILED" if process.returncode else "passed"
             os.killpg(process.pid, signal.SIGINT)
-            with suppress(subprocess.TimeoutExpired, KeyboardInterrupt):
-                process.wait(STOP_S)
-        os.killpg(process.pid, signal.SIGKILL)
+            verdict: Verdict = "INTERRUPTED" if interrupts else "TIMED OUT"
+            _has_ended(process, STOP_S, lambda: len(interrupts) > 1)
+            return verdict
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+
+
+def _has_ended(process: subprocess.Popen[bytes], timeout_s: float, is_interrupted: Callable[[], bool]) -> bool:
+    """Wait for a process. Return False if the timeout or an interrupt comes first."""
+    deadline = time.monotonic() + timeout_s
+    while process.returncode is None and time.monotonic() < deadline and not is_interrupted():
+        with suppress(subprocess.TimeoutExpired):
+            process.wait(POLL_S)
+    return process.returncode is not None
 
 
 def _read(path: Path) -> dict[str, Any]:
