@@ -3,6 +3,7 @@
 import signal
 import subprocess
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from itertools import product
 from pathlib import Path
 
@@ -76,14 +77,23 @@ def mixed(tmp_path_factory, old, probe):
 @pytest.mark.parametrize(("server", "hub"), [*product(AGES, AGES)])
 def test_an_overloaded_instance_keeps_its_limit_and_recovers(mixed, server, hub):
     service = f"{server}-at-{hub}"
+
+    def overload(caller, at):
+        """Check a burst, and return False if a new instance's burst had no refusal to check.
+
+        A queue refuses a request just before its deadline. On a busy machine, the caller's timeout may come first.
+        """
+        outcomes = mixed.burst(caller, at, service, 150, timeout=1.5)
+        assert {"ok"} < codes(outcomes) <= {"ok", "overloaded", "timeout"}
+        if server == "new":
+            assert max(it.get("payload", 0) for it in outcomes) == 2
+            assert all(it["definite"] for it in outcomes if it["code"] == "overloaded")
+        mixed.until_served(service, [at])
+        return server == "old" or "overloaded" in codes(outcomes)
+
     with mixed.serving(server, hub, service):
         for caller, at in (("old", "new"), ("new", "old")):
-            outcomes = mixed.burst(caller, at, service, 150, timeout=1.5)
-            assert {"ok"} < codes(outcomes) <= {"ok", "overloaded", "timeout"}
-            if server == "new":
-                assert max(it.get("payload", 0) for it in outcomes) == 2
-                assert {it["definite"] for it in outcomes if it["code"] == "overloaded"} == {True}
-            mixed.until_served(service, [at])
+            until(partial(overload, caller, at), f"the {caller} caller at the {at} hub is refused as overloaded")
         until(lambda: codes(mixed.burst("old", "old", service, 10)) == {"ok"}, "a small burst is served")
 
 
