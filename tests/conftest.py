@@ -58,6 +58,14 @@ def pytest_runtest_setup() -> None:
             return
 
 
+@pytest.fixture(scope="session", autouse=True)
+def own_temporary_root(tmp_path_factory: pytest.TempPathFactory) -> Generator[None]:
+    """Keep a pytest that a test starts from deleting the directories of earlier runs, within that test's timeout."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYTEST_DEBUG_TEMPROOT", str(tmp_path_factory.mktemp("nested")))
+        yield
+
+
 @pytest.fixture
 def monkeypatch(monkeypatch: pytest.MonkeyPatch) -> Generator[pytest.MonkeyPatch]:
     """As in pytest. From now on, this test gets no copy of a federation, and leaves none to other tests."""
