@@ -134,9 +134,12 @@ class Pseudonymizer:
             return data[:1] + self.noise(data[1:])
         if data.startswith(opaque.MARK):
             return data[: opaque.HEAD_BYTES].ljust(len(data), b"\0")
-        if data[0] >= ASCII:
-            return self._packed(data, own=own)
-        return _without_passwords(data) if own else self.text(data)
+        try:
+            if data[0] >= ASCII:
+                return self._packed(data, own=own)
+            return _without_passwords(data) if own else self.text(data)
+        except DECODE_ERRORS:  # they began as a value, so they may have a secret
+            return self.noise(data)
 
     def put(self, payload: bytes) -> bytes:
         """Pseudonymize a client's put. A node executes it in the step that reads it, so it stays a `PutCall`."""
@@ -152,7 +155,7 @@ class Pseudonymizer:
         try:
             found = msgpack.decode(data)
             return msgpack.encode(self.message(found, own=own)) if msgpack.encode(found) == data else data
-        except (*DECODE_ERRORS, UnicodeError, TypeError):
+        except (MsgspecError, RecursionError, UnicodeError, TypeError):
             return data
 
     def message(self, value: Any, *, own: bool = False) -> Any:
@@ -303,7 +306,7 @@ class _Freezer(Freezer):
 def _without_passwords(text: bytes) -> bytes:
     try:
         return json.encode(redact(json.decode(text)), order="deterministic")
-    except DECODE_ERRORS:
+    except MsgspecError:
         return text
 
 

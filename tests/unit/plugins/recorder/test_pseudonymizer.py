@@ -54,6 +54,13 @@ def test_equal_values_stay_equal_and_others_differ():
     assert Pseudonymizer(b"another secret").content(b'"Anna"') != PSEUDONYMIZER.content(b'"Anna"')
 
 
+@pytest.mark.parametrize("damage", [b'"\xff"', b"[" * 20_000 + b"]" * 20_000], ids=["invalid UTF-8", "deep nesting"])
+def test_a_password_is_hidden_in_a_value_that_cannot_be_decoded(damage):
+    value = b'{"password":"PLANTED","a":%b}' % damage
+    hidden = PSEUDONYMIZER.content(value, own=True)
+    assert (b"PLANTED" in hidden, len(hidden)) == (False, len(value))
+
+
 @pytest.mark.parametrize(("policy", "value"), [("set", {"add": [4711, "PLANTED"]}), ("map", {"PLANTED": {"b": 4711}})])
 def test_what_is_in_a_set_or_a_map_is_hidden(policy, value):
     store = StateStore("1", 1, {})
