@@ -166,7 +166,7 @@ def test_any_suite_keeps_its_budget_and_loses_no_check(tools, data):
         (["--base", "nowhere"], "--base: expected a commit of this clone, got 'nowhere'"),
         (["--base=--all"], "--base: expected a commit"),
         (["--all", "--part", "0"], "--part: expected 1 to 1, got 0"),
-        (["--part", "1"], "--part does not go with a run without --all"),
+        (["--part", "1"], "--part does not go with the run of a commit; add --all"),
         (["--all", "--base", "HEAD"], "--base does not go with --all"),
         (["--failed", "model"], "NAME does not go with --failed"),
         (["--failed"], "expected an earlier run"),
@@ -178,3 +178,21 @@ def test_a_wrong_command_line_is_refused(project, tools, words, error):
     project.commit()
     with pytest.raises(tools("__main__").UsageError, match=error):
         project.run(*words)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "old", "new", "error"),
+    [
+        ("stages.toml", "follows_source", "follow_source", "stages.toml: expected .*'follow_source'"),
+        ("stages.toml", "run_minutes", "minutes", "stages.toml: expected .*no 'run_minutes'"),
+        ("stages.toml", "[stages.model]", "[stages.model", "stages.toml: expected .*line"),
+        ("durations.json", '"slow"', "<<<<<<<", "durations.json: expected JSON.*line 1"),
+    ],
+)
+def test_a_mistake_in_a_file_is_named(project, tools, name, old, new, error):
+    project.commit()
+    file = project.root / ".ci" / name
+    file.write_text(file.read_text().replace(old, new))
+    with pytest.raises(tools("checks").FileError, match=error):
+        project.run("--plan")

@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path, PurePosixPath
 
 from ci import history, report
-from ci.checks import DURATIONS, Check, Suite, by_stage, load, write_durations
+from ci.checks import DURATIONS, Check, FileError, Suite, by_stage, load, write_durations
 from ci.execution import Job, Result, execute, job_of, keep_failures, kept_failures, noting_interrupts
 from ci.plan import PARTS, Plan, of_checks, of_commit, parts_of_all, whole_files
 from ci.relevance import related
@@ -62,9 +62,10 @@ def check_options(options: argparse.Namespace) -> None:
     elif set(options.names) - set(PARTS):
         mode, allowed = "a stage or a test file", {"names", "plan"}
     else:
-        mode, allowed = "a run without --all", {"names", "plan", "base", "minutes"}
+        mode, allowed = "the run of a commit", {"names", "plan", "base", "minutes"}
     for name in sorted(given - allowed):
-        raise UsageError(f"{'NAME' if name == 'names' else f'--{name}'} does not go with {mode}; leave one out")
+        remedy = "add --all" if name in ("part", "parts") and given <= {name, "plan", "minutes"} else "leave one out"
+        raise UsageError(f"{'NAME' if name == 'names' else f'--{name}'} does not go with {mode}; {remedy}")
     if options.minutes is not None and not options.minutes > 0:
         raise UsageError(f"--minutes: expected a number above 0, got {options.minutes:g}")
 
@@ -167,5 +168,7 @@ if __name__ == "__main__":
         sys.exit(main(ROOT, parser().parse_intermixed_args()))
     except UsageError as error:
         parser().error(str(error))
+    except FileError as error:
+        sys.exit(f".ci/run: {error}")
     except history.GitError as error:
         sys.exit(f".ci/run: expected a git clone with a commit; git says: {error}")

@@ -25,6 +25,10 @@ Durations = dict[str, dict[str, list[float]]]
 """Stage -> test file -> the seconds of each shard. A stage without test files has one entry, with an empty name."""
 
 
+class FileError(Exception):
+    """`STAGES` or `DURATIONS` cannot be used. The text says where, and what to do."""
+
+
 @dataclass(frozen=True, eq=False)
 class Stage:
     """A table of `.ci/stages.toml`, whose header explains the fields."""
@@ -74,11 +78,16 @@ def matches(path: str, patterns: Iterable[str]) -> bool:
 
 def load(root: Path, paths: Iterable[str]) -> Suite:
     """Read the stages, and find their test files among `paths`."""
-    table = tomllib.loads((root / STAGES).read_text(encoding="utf-8"))
+    try:
+        table = tomllib.loads((root / STAGES).read_text(encoding="utf-8-sig"))
+        stages = [Stage(name, **fields) for name, fields in table["stages"].items()]
+        run_s, slice_s = 60 * float(table["run_minutes"]), 60 * float(table["slice_minutes"])
+    except (OSError, ValueError, TypeError, KeyError) as error:
+        problem = f"no {error}" if isinstance(error, KeyError) else error
+        raise FileError(f"{STAGES}: expected TOML with the keys that its header lists, got: {problem}") from None
     durations, tree = read_durations(root), sorted(paths)
-    stages = [Stage(name, **fields) for name, fields in table["stages"].items()]
     install, *checks = (check for stage in stages for check in _checks(stage, tree, durations.get(stage.name, {})))
-    return Suite(install, checks, 60 * table["run_minutes"], 60 * table["slice_minutes"])
+    return Suite(install, checks, run_s, slice_s)
 
 
 def _checks(stage: Stage, tree: Sequence[str], recorded: Mapping[str, Sequence[float]]) -> Iterator[Check]:
@@ -114,7 +123,10 @@ def shard_durations(cases: Sequence[float], *, is_grouped: bool) -> list[float]:
 
 
 def read_durations(root: Path) -> Durations:
-    durations: Durations = json.loads((root / DURATIONS).read_text(encoding="utf-8"))
+    try:
+        durations: Durations = json.loads((root / DURATIONS).read_text(encoding="utf-8"))
+    except (OSError, ValueError) as error:
+        raise FileError(f"{DURATIONS}: expected JSON, got: {error}; restore it from git, and use --record") from None
     return durations
 
 
