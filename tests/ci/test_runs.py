@@ -74,6 +74,31 @@ def test_a_file_that_cannot_be_imported_fails_its_stage_until_it_is_mended(proje
     assert (project.run("--failed")[0], ran(project)) == (0, [0, 1, 2, 3, 4])
 
 
+@pytest.mark.parametrize(
+    ("workers", "code"),
+    [
+        ("-n 1 --max-worker-restart 0", "os._exit(1)"),
+        ("-n 1 --max-worker-restart 0", "def test_it(): os._exit(1)"),
+        ("", "def test_it(): os._exit(0)"),
+        ("", "def test_it(): pytest.exit('', returncode=0)"),
+    ],
+)
+def test_a_stage_that_ends_before_its_cases_fails_and_repeats_them(project, workers, code):
+    edit_stages(project, "-p xdist", f"-p xdist {workers}")
+    project.commit({"tests/a/test_0.py": f"import os, pytest\n{code}", FILE: CASES})
+    status, output = project.run("slow")
+    assert (status, ran(project)) == (1, [])
+    assert re.search("others did not run|none reported", output)
+    project.write({"tests/a/test_0.py": "def test_it(): pass"})
+    assert (project.run("--failed")[0], ran(project)) == (0, [0, 1, 2, 3, 4])
+
+
+def test_workers_pass_a_file_without_cases(project):
+    edit_stages(project, "-p xdist", "-p xdist -n 1")
+    project.commit({FILE: ""})
+    assert project.run("slow")[0] == 0
+
+
 def test_the_parts_of_all_run_each_case_once(project):
     project.commit({FILE: CASES, "tests/a/test_without_cases.py": ""})
     project.record({FILE: [400, 400, 400], "tests/a/test_without_cases.py": [400]})

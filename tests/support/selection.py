@@ -28,7 +28,7 @@ def pytest_configure(config):
         config.args = list(selected)
     config.pluginmanager.register(Selection(selected))
     if config.option.outcomes and not hasattr(config, "workerinput"):
-        config.pluginmanager.register(Outcomes(config.option.outcomes))
+        config.pluginmanager.register(Outcomes(config.option.outcomes, may_be_empty=bool(selected)))
 
 
 class Selection:
@@ -57,11 +57,6 @@ class Selection:
         report.about = item.stash[ABOUT]
         return report
 
-    def pytest_sessionfinish(self, session, exitstatus):
-        """A selected file may have no slow test."""
-        if self._selected and exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
-            session.exitstatus = pytest.ExitCode.OK
-
 
 def _chosen(cases, wanted):
     if "shards" in wanted:
@@ -71,15 +66,32 @@ def _chosen(cases, wanted):
 
 
 class Outcomes:
-    def __init__(self, path):
+    """The outcomes are complete if the collection has succeeded, and each collected case has ended.
+
+    pytest's exit status does not say that. If workers keep crashing, xdist gives up with "no tests" or "tests failed".
+    """
+
+    def __init__(self, path, *, may_be_empty):
         self._path = path
+        self._may_be_empty = may_be_empty  # a selected file may have no slow test
         self._cases = {}
-        self._is_complete = True
+        self._collected = None
+        self._ended = set()
+        self._has_collection_error = False
 
     def pytest_collectreport(self, report):
-        self._is_complete &= not report.failed
+        self._has_collection_error |= report.failed
+
+    def pytest_collection_finish(self, session):
+        self._collected = {item.nodeid for item in session.items}
+
+    @pytest.hookimpl(optionalhook=True)
+    def pytest_xdist_node_collection_finished(self, ids):
+        self._collected = set(ids)
 
     def pytest_runtest_logreport(self, report):
+        if report.failed or report.when == "teardown":
+            self._ended.add(report.nodeid)
         of_a_crash = {"id": report.nodeid, "position": 0, "is_grouped": False}  # xdist makes that report itself
         about = getattr(report, "about", of_a_crash)
         case = self._cases.setdefault(report.nodeid, {**about, "seconds": 0.0, "outcome": "passed"})
@@ -87,8 +99,14 @@ class Outcomes:
         if case["outcome"] != "failed" and (hasattr(report, "flaky") or not report.passed):
             case["outcome"] = "flaky" if report.passed else report.outcome
 
-    def pytest_sessionfinish(self, exitstatus):
-        """`is_complete` is true if each selected case has its entry."""
-        has_ended = exitstatus in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED, pytest.ExitCode.NO_TESTS_COLLECTED)
-        outcomes = {"is_complete": self._is_complete and has_ended, "cases": list(self._cases.values())}
-        self._path.write_text(json.dumps(outcomes))
+    def pytest_sessionfinish(self, session, exitstatus):
+        is_complete = (
+            exitstatus in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED, pytest.ExitCode.NO_TESTS_COLLECTED)
+            and not self._has_collection_error
+            and self._collected is not None
+            and self._collected <= self._ended
+        )
+        if is_complete and self._may_be_empty and exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
+            session.exitstatus = pytest.ExitCode.OK
+        ended = [case for name, case in self._cases.items() if name in self._ended]
+        self._path.write_text(json.dumps({"is_complete": is_complete, "cases": ended}))

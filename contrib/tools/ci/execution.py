@@ -65,6 +65,11 @@ class Result:
     def is_good(self) -> bool:
         return self.verdict in ("passed", "skipped")
 
+    @property
+    def lacks_cases(self) -> bool:
+        """True if the job has tests, and not each of them has reported."""
+        return bool(self.job.stage.files or self.cases) and not self.is_complete
+
     def ids(self, outcome: str) -> list[str]:
         return sorted(case["id"] for case in self.cases if case["outcome"] == outcome)
 
@@ -141,7 +146,8 @@ def execute(root: Path, job: Job, interrupts: Sequence[int]) -> Result:
     ran = _read(root / outcomes)
     environments = _read(root / of_tox).get("testenvs", {})
     failed = [name for name, each in environments.items() if not each.get("result", {}).get("success", True)]
-    return Result(job, verdict, time.monotonic() - began, ran.get("cases", ()), ran.get("is_complete", False), failed)
+    result = Result(job, verdict, time.monotonic() - began, ran.get("cases", ()), ran.get("is_complete", False), failed)
+    return replace(result, verdict="FAILED") if verdict == "passed" and result.lacks_cases else result
 
 
 def _call(command: str, root: Path, variables: dict[str, str], timeout_s: float, interrupts: Sequence[int]) -> Verdict:

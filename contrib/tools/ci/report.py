@@ -34,12 +34,21 @@ def of_plan(plan: Plan) -> Iterator[str]:
     yield f"\nThe run should take {minutes(expected_s(plan.reasons))}. A stage's workers share its files."
 
 
+def _cases(result: Result) -> str:
+    if result.missing:
+        return f"needs {' and '.join(result.missing)}"
+    outcomes = Counter(case["outcome"] for case in result.cases)
+    counts = [f"{count} {outcome}" for outcome, count in outcomes.most_common()]
+    if result.lacks_cases:
+        counts.append("others did not run" if counts else "none reported")
+    return ", ".join(counts)
+
+
 def of_stages(plan: Plan | None, results: Sequence[Result]) -> Iterator[str]:
     """The stages of a run. A repetition of failures has no plan."""
     rows = [("stage", "result", "time", "expected", "selected by", "cases")]
     for result in results:
-        stage, counts = result.job.stage, Counter(case["outcome"] for case in result.cases)
-        cases = ", ".join(f"{count} {outcome}" for outcome, count in counts.most_common())
+        stage = result.job.stage
         rows.append(
             (
                 stage.name,
@@ -47,7 +56,7 @@ def of_stages(plan: Plan | None, results: Sequence[Result]) -> Iterator[str]:
                 minutes(result.seconds),
                 minutes(result.job.expected_s) if plan else "",
                 _reasons(plan, stage) if plan else "failure",
-                f"needs {' and '.join(result.missing)}" if result.missing else cases,
+                _cases(result),
             )
         )
     verdict = "passed" if all(result.is_good for result in results) else "FAILED"
