@@ -59,6 +59,39 @@ def test_each_stage_reports_after_a_failure_and_only_the_failures_run_again(proj
     assert verdicts(project.run("--failed")[1]) == {"total": "passed"}
 
 
+def test_a_failure_stays_until_it_has_passed(project):
+    project.commit({FILE: CASES, "broken": ""})
+    project.record({FILE: [400, 400]})
+    assert [project.run("--all", "--part", part)[0] for part in "221"] == [1, 1, 1]
+    assert "Not passed, in this run or an earlier one: slow, quick." in project.run("model")[1]
+    ran(project)
+    assert (project.run("--failed")[0], ran(project)) == (1, [3])
+    (project.root / "broken").unlink()
+    assert "earlier one: quick." in project.run("--all", "--part", "2")[1]
+    project.run("quick")
+    assert "nothing to run again" in project.run("--failed")[1]
+
+
+def test_a_run_that_was_killed_goes_on_where_it_was(project, tools):
+    edit_stages(project, "test ! -e broken", "test ! -e broken || kill -KILL $PPID")
+    project.commit({"broken": ""})
+    code = "import sys; from ci.__main__ import *; main(Path(sys.argv[1]), parser().parse_args(['--all']))"
+    folder = Path(tools("checks").__file__).parents[1]
+    killed = subprocess.run([sys.executable, "-c", code, project.root], cwd=folder, check=False)
+    assert killed.returncode == -signal.SIGKILL
+    (project.root / "broken").unlink()
+    assert list(verdicts(project.run("--failed")[1])) == ["quick", "model", "total"]
+
+
+def test_a_failed_file_that_is_gone_is_named_and_the_others_run_again(project):
+    project.commit({FILE: CASES, "tests/a/test_b.py": CASES, "broken": ""})
+    project.run("slow")
+    ran(project)
+    project.git("rm", FILE)
+    assert f"{FILE} was to run again, but no longer exists" in project.run("--failed")[1]
+    assert ran(project) == [3]
+
+
 def test_a_failed_case_that_was_renamed_runs_with_its_file(project):
     project.commit({FILE: CASES, "broken": ""})
     project.run("slow")

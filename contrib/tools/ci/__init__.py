@@ -7,6 +7,7 @@ a long test file, or a whole stage that lists no test files. Read the modules in
     history.py     what git says: the changed files, and the commit's number
     relevance.py   which checks belong to a changed file
     plan.py        what fits into the budget; the rotation; the parts of `--all`
-    execution.py   runs a stage, and keeps what failed
+    execution.py   runs a stage
+    failures.py    what `--failed` runs
     report.py      the tables
 """

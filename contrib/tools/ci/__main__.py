@@ -8,7 +8,8 @@ from pathlib import Path, PurePosixPath
 
 from ci import history, report
 from ci.checks import DURATIONS, Check, FileError, Suite, by_stage, load, write_durations
-from ci.execution import Job, Result, execute, job_of, keep_failures, kept_failures, noting_interrupts
+from ci.execution import Job, Result, execute, job_of, noting_interrupts
+from ci.failures import Failures
 from ci.plan import PARTS, Plan, of_checks, of_commit, parts_of_all, whole_files
 from ci.relevance import related
 
@@ -41,7 +42,11 @@ def parser() -> argparse.ArgumentParser:
         "--part", type=int, metavar="K", help="with --all: run only this part, which fits into the budget"
     )
     parser.add_argument("--parts", action="store_true", help="with --all: print the number of parts")
-    parser.add_argument("--failed", action="store_true", help="run only what failed or did not end in the last run")
+    parser.add_argument(
+        "--failed",
+        action="store_true",
+        help="run only what has failed and not passed since, and what the last run did not finish",
+    )
     parser.add_argument(
         "--record",
         action="store_true",
@@ -114,18 +119,20 @@ def plan_of(root: Path, suite: Suite, options: argparse.Namespace) -> Plan:
     return replace(plan, title=title)
 
 
-def run(root: Path, jobs: Sequence[Job]) -> list[Result]:
+def run(root: Path, jobs: Sequence[Job], failures: Failures) -> list[Result]:
     """Run each job, also after a failure. Only an interrupt ends the run."""
     results: list[Result] = []
     with noting_interrupts() as interrupts:
+        failures.begin(jobs)
         for job in jobs:
             if interrupts:
                 results.append(Result(job, "NOT RUN"))
-            else:
-                title = f"{job.stage.name}, about {report.minutes(job.expected_s)}: {job.stage.command}"
-                print(f"\n=== ci: {title}", flush=True)
-                results.append(execute(root, job, interrupts))
-        keep_failures(root, [result.repetition() for result in results if not result.is_good])
+                continue
+            title = f"{job.stage.name}, about {report.minutes(job.expected_s)}: {job.stage.command}"
+            print(f"\n=== ci: {title}", flush=True)
+            results.append(result := execute(root, job, interrupts))
+            if result.verdict != "INTERRUPTED":
+                failures.finish(result)
     return results
 
 
@@ -142,14 +149,15 @@ def main(root: Path, options: argparse.Namespace) -> int:
     if plan and options.plan:
         print(*report.of_plan(plan), *report.of_selection(suite, plan), sep="\n")
         return 0
+    failures = Failures(root, stages)
     if plan:
         planned = by_stage(plan.reasons)
         jobs = [job_of(stage, planned[stage]) for stage in stages if stage in planned]
-    elif (failures := kept_failures(root, stages)) is None:
-        raise UsageError("--failed: expected an earlier run in this clone, found none; run .ci/run first")
+    elif failures.has_run:
+        jobs = sorted(failures.jobs(), key=lambda job: stages.index(job.stage))
     else:
-        jobs = failures
-    results = run(root, jobs)
+        raise UsageError("--failed: expected an earlier run in this clone, found none; run .ci/run first")
+    results = run(root, jobs, failures)
     print("\n=== ci: results\n", *report.of_stages(plan, results), sep="\n")
     if options.record:
         is_install_named = options.all or suite.install.stage.name in options.names  # else it mostly had nothing to do
@@ -158,7 +166,7 @@ def main(root: Path, options: argparse.Namespace) -> int:
         notes = [f"{DURATIONS} has the durations of what passed."]
     else:
         notes = [*report.of_selection(suite, plan), *report.of_delays(results)] if plan else []
-    for line in (*notes, *report.of_failures(results)):
+    for line in (*notes, *report.of_failures(results, failures)):
         print(line)
     return 0 if all(result.is_good for result in results) else 1
 

@@ -143,8 +143,8 @@ def execute(root: Path, job: Job, interrupts: Sequence[int]) -> Result:
     }
     began = time.monotonic()
     verdict = _call(job.stage.command, root, variables, HUNG_FACTOR * job.expected_s + HUNG_EXTRA_S, interrupts)
-    ran = _read(root / outcomes)
-    environments = _read(root / of_tox).get("testenvs", {})
+    ran = read_json(root / outcomes)
+    environments = read_json(root / of_tox).get("testenvs", {})
     failed = [name for name, each in environments.items() if not each.get("result", {}).get("success", True)]
     result = Result(job, verdict, time.monotonic() - began, ran.get("cases", ()), ran.get("is_complete", False), failed)
     return replace(result, verdict="FAILED") if verdict == "passed" and result.lacks_cases else result
@@ -177,24 +177,9 @@ def _has_ended(process: subprocess.Popen[bytes], timeout_s: float, is_interrupte
     return process.returncode is not None
 
 
-def _read(path: Path) -> dict[str, Any]:
+def read_json(path: Path) -> dict[str, Any]:
     """A JSON file. It is empty if the command ended before it had written the file."""
     try:
         return dict(json.loads(path.read_text()))
     except (FileNotFoundError, json.JSONDecodeError):
         return {}
-
-
-def keep_failures(root: Path, jobs: Sequence[Job]) -> None:
-    """Store what `--failed` runs."""
-    (root / WORK).mkdir(parents=True, exist_ok=True)
-    stored = {job.stage.name: [job.expected_s, job.selection, job.environments] for job in jobs}
-    (root / WORK / "failed.json").write_text(json.dumps(stored))
-
-
-def kept_failures(root: Path, stages: Sequence[Stage]) -> list[Job] | None:
-    """The jobs that `keep_failures` stored, or None before the first run."""
-    if not (root / WORK / "failed.json").exists():
-        return None
-    stored = _read(root / WORK / "failed.json")
-    return [Job(stage, *stored[stage.name]) for stage in stages if stage.name in stored]

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from ci.checks import Check, Stage, Suite, by_stage, expected_s
 from ci.execution import Result
+from ci.failures import Failures
 from ci.plan import Plan
 
 STALE_FACTOR, STALE_EXTRA_S = 1.5, 30
@@ -85,14 +86,18 @@ def of_delays(results: Sequence[Result]) -> Iterator[str]:
         yield f"Much slower than recorded: {names}. If tests were added, record their files: .ci/run --record FILE"
 
 
-def of_failures(results: Sequence[Result]) -> Iterator[str]:
+def of_failures(results: Sequence[Result], failures: Failures) -> Iterator[str]:
     for result in results:
         yield from (f"FLAKY {case}" for case in result.ids("flaky"))
         yield from (f"FAILED {case}" for case in result.ids("failed"))
         if result.failed_environments:
             yield f"FAILED tox -e {','.join(result.failed_environments)}, in the stage {result.job.stage.name}"
-    if not all(result.is_good for result in results):
-        yield "To run only what failed or did not end: .ci/run --failed"
+    for file in sorted(failures.gone):
+        yield f"{file} was to run again, but no longer exists. If it was moved: .ci/run NEW_PATH"
+    if stages := ", ".join(dict.fromkeys(job.stage.name for job in failures.jobs())):
+        yield f"Not passed, in this run or an earlier one: {stages}. To run only those checks: .ci/run --failed"
+    elif not results:
+        yield "There is nothing to run again."
 
 
 def _summary(checks: Iterable[Check]) -> str:
