@@ -65,6 +65,12 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
+      - name: Install the other Pythons
+        run: |
+          for version in 3.12 3.13 3.14; do
+            micromamba create -y -q -p "/opt/python$version" -c conda-forge "python=$version"
+            ln -s "/opt/python$version/bin/python$version" /usr/local/bin/
+          done
       - run: .ci/run ${{ matrix.options }}
 
   tox-matrix:

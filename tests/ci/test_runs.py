@@ -214,11 +214,14 @@ def test_a_signal_at_the_start_or_end_of_a_stage_loses_no_report(
     assert signal.getsignal(number) == handler
 
 
-def test_a_stage_without_its_program_is_named_as_skipped(project):
+@pytest.mark.parametrize(
+    ("word", "expected"), [("rotation", (0, "skipped")), ("model", (1, "FAILED")), ("--all", (1, "FAILED"))]
+)
+def test_only_the_run_of_a_commit_may_skip_a_stage_without_its_program(project, word, expected):
     edit_stages(project, "[stages.model]", '[stages.model]\nneeds = ["no-such-program"]')
     project.commit()
-    status, output = project.run("model")
-    assert (status, verdicts(output)["model"]) == (0, "skipped")
+    status, output = project.run(word)
+    assert (status, verdicts(output)["model"]) == expected
     assert "needs no-such-program" in output
 
 

@@ -151,8 +151,8 @@ def main(root: Path, options: argparse.Namespace) -> int:
         return 0
     failures = Failures(root, stages)
     if plan:
-        planned = by_stage(plan.reasons)
-        jobs = [job_of(stage, planned[stage]) for stage in stages if stage in planned]
+        planned, may_skip = by_stage(plan.reasons), "named" not in plan.reasons.values()
+        jobs = [job_of(stage, planned[stage], may_skip=may_skip) for stage in stages if stage in planned]
     elif failures.has_run:
         jobs = sorted(failures.jobs(), key=lambda job: stages.index(job.stage))
     else:

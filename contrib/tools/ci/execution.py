@@ -41,12 +41,16 @@ class Case(TypedDict):
 
 @dataclass(frozen=True)
 class Job:
-    """A stage with what runs of it: the selection of `tests/support/selection.py`, and some tox environments or all."""
+    """A stage with what runs of it: the selection of `tests/support/selection.py`, and some tox environments or all.
+
+    Without a program that the stage needs, the job is skipped if `may_skip`, and else it fails.
+    """
 
     stage: Stage
     expected_s: float
     selection: dict[str, dict[str, Any]] = field(default_factory=dict)
     environments: Sequence[str] = ()
+    may_skip: bool = False
 
 
 @dataclass(frozen=True)
@@ -98,13 +102,13 @@ class Result:
         }
 
 
-def job_of(stage: Stage, checks: Sequence[Check]) -> Job:
+def job_of(stage: Stage, checks: Sequence[Check], *, may_skip: bool) -> Job:
     """The job of some checks of one stage. The longest files come first, so that the workers end together."""
     selection: dict[str, dict[str, Any]] = {}
     for check in sorted(checks, key=lambda check: -check.seconds):
         if check.file:
             selection.setdefault(check.file, {"shards": check.shards, "indexes": []})["indexes"].append(check.index)
-    return Job(stage, expected_s(checks), selection)
+    return Job(stage, expected_s(checks), selection, may_skip=may_skip)
 
 
 @contextmanager
@@ -130,7 +134,7 @@ def noting_interrupts() -> Iterator[Sequence[int]]:
 def execute(root: Path, job: Job, interrupts: Sequence[int]) -> Result:
     """Run a job, with its output on ours. The first of the `interrupts` stops it, and the second kills it."""
     if missing := [program for program in job.stage.needs if shutil.which(program) is None]:
-        return Result(job, "skipped", missing=missing)
+        return Result(job, "skipped" if job.may_skip else "FAILED", missing=missing)
     selection, outcomes, of_tox = (f"{WORK}/{job.stage.name}.{kind}.json" for kind in ("selection", "outcomes", "tox"))
     (root / WORK).mkdir(parents=True, exist_ok=True)
     (root / selection).write_text(json.dumps(job.selection))
