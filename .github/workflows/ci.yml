@@ -27,12 +27,13 @@ jobs:
         env:
           BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
         shell: bash
+        # The change has at least the default's 20 commits, so that a push does not hide the failure of the one before.
         # A new branch has no earlier commit, and that of a forced push may be gone. Then the default base holds.
         run: |
           if [[ "$GITHUB_EVENT_NAME" = schedule || "$GITHUB_EVENT_NAME" = workflow_dispatch ]]; then
             parts=$(.ci/run --all --parts)
             runs=$(seq -f '--all --part %g' "$parts")
-          elif git cat-file -e "$BASE^{commit}" 2>/dev/null; then
+          elif commits=$(git rev-list --count --first-parent "$BASE..HEAD" 2>/dev/null) && ((commits > 20)); then
             runs="--base $BASE"
           else
             runs=""
