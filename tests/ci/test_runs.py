@@ -157,6 +157,24 @@ def test_recording_splits_a_long_file_unless_its_tests_share_nodes(project, tool
     assert (project.run("--record", FILE)[0], ran(project)) == (0, [0, 1, 2, 3, 4])
 
 
+def test_what_failed_or_was_skipped_keeps_its_record(project):
+    project.durations |= {"quick": {"": [500]}, "model": {"": [500]}}
+    edit_stages(project, "touch model-ran", "sleep 0.5")
+    project.commit({FILE: CASES + "pytestmark = pytest.mark.skip", "broken": ""})
+    project.run("--record", "--all")
+    recorded = json.loads((project.root / ".ci/durations.json").read_text())
+    assert (recorded["slow"], recorded["quick"]) == ({FILE: [60]}, {"": [500]})
+    assert 1 <= recorded["model"][""][0] < 500
+
+
+def test_a_file_that_has_outgrown_its_record_is_named(project, tools, monkeypatch):
+    monkeypatch.setattr(tools("report"), "STALE_EXTRA_S", 0)
+    project.durations["install"] = {"": [60]}
+    project.commit({FILE: CASES, "tests/a/test_b.py": CASES})
+    project.record({FILE: [0]})
+    assert f".ci/run --record {FILE}\n" in project.run("slow")[1]
+
+
 @pytest.fixture
 def interruptible():
     """A shell starts a command in the background with SIGINT ignored."""

@@ -165,7 +165,7 @@ def main(root: Path, options: argparse.Namespace) -> int:
         write_durations(root, suite, measured)
         notes = [f"{DURATIONS} has the durations of what passed."]
     else:
-        notes = [*report.of_selection(suite, plan), *report.of_delays(results)] if plan else []
+        notes = [*report.of_selection(suite, plan), *report.of_delays(plan, results)] if plan else []
     for line in (*notes, *report.of_failures(results, failures)):
         print(line)
     return 0 if all(result.is_good for result in results) else 1

@@ -86,20 +86,24 @@ class Result:
             selection.setdefault(case.partition("::")[0], {"cases": []})["cases"].append(case)
         return replace(self.job, selection=selection or self.job.selection, environments=self.failed_environments)
 
-    def durations(self) -> dict[str, list[float]]:
-        """The records of a job that ran whole files. A failure may have been quick, so it leaves its file out."""
-        if not self.job.stage.files:
-            return {"": [round(self.seconds)]} if self.verdict == "passed" else {}
+    def by_file(self) -> dict[str, list[Case]]:
+        """The cases of each selected file, in the file's order."""
         files = defaultdict(list)
         for case in sorted(self.cases, key=lambda case: case["position"]):
             files[case["id"].partition("::")[0]].append(case)
-        return {
-            file: shard_durations(
-                [case["seconds"] for case in files[file]], is_grouped=any(case["is_grouped"] for case in files[file])
-            )
-            for file in self.job.selection
-            if self.is_complete and all(case["outcome"] != "failed" for case in files[file])
-        }
+        return {file: files[file] for file in self.job.selection}
+
+    def durations(self) -> dict[str, list[float]]:
+        """The records of a job that ran whole files. A file that failed or was skipped has not shown its duration."""
+        if not self.job.stage.files:
+            return {"": [round(self.seconds)]} if self.verdict == "passed" else {}
+        records = {}
+        for file, cases in self.by_file().items():
+            outcomes = {case["outcome"] for case in cases}
+            if self.is_complete and "failed" not in outcomes and outcomes != {"skipped"}:
+                is_grouped = any(case["is_grouped"] for case in cases)
+                records[file] = shard_durations([case["seconds"] for case in cases], is_grouped=is_grouped)
+        return records
 
 
 def job_of(stage: Stage, checks: Sequence[Check], *, may_skip: bool) -> Job:

@@ -1,15 +1,16 @@
 """The tables of a plan and of a run."""
 
+import shlex
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 
 from ci.checks import Check, Stage, Suite, by_stage, expected_s
 from ci.execution import Result
 from ci.failures import Failures
-from ci.plan import Plan
+from ci.plan import Plan, whole_files
 
 STALE_FACTOR, STALE_EXTRA_S = 1.5, 30
-"""A stage that takes this many times its expected duration, and so much longer, is named in the report."""
+"""A test file or stage that takes this many times its expected duration, and so much longer, is named in the report."""
 
 
 def minutes(seconds: float) -> str:
@@ -80,10 +81,15 @@ def of_selection(suite: Suite, plan: Plan) -> Iterator[str]:
         yield f"No duration is recorded for {_summary(unrecorded)}. To record them: .ci/run --record"
 
 
-def of_delays(results: Sequence[Result]) -> Iterator[str]:
-    late = [it for it in results if it.seconds > STALE_FACTOR * it.job.expected_s + STALE_EXTRA_S]
-    if names := ", ".join(it.job.stage.name for it in late if it.verdict == "passed"):
-        yield f"Much slower than recorded: {names}. If tests were added, record their files: .ci/run --record FILE"
+def of_delays(plan: Plan, results: Sequence[Result]) -> Iterator[str]:
+    """The test files and stages that have outgrown their records."""
+    taken_s: dict[str, float] = {}
+    for result in (it for it in results if it.verdict == "passed"):
+        files = {file: sum(case["seconds"] for case in cases) for file, cases in result.by_file().items()}
+        taken_s |= files or {result.job.stage.name: result.seconds}
+    recorded_s = {check.file or check.stage.name: check.seconds for check in whole_files(plan.reasons)}
+    if late := [name for name in taken_s if taken_s[name] > STALE_FACTOR * recorded_s[name] + STALE_EXTRA_S]:
+        yield f"Some checks took much longer than recorded. If they have grown: .ci/run --record {shlex.join(late)}"
 
 
 def of_failures(results: Sequence[Result], failures: Failures) -> Iterator[str]:
