@@ -88,10 +88,11 @@ def test_a_listed_stage_leaves_half_of_the_time_to_the_tests(project, model_s, t
 
 
 @pytest.mark.slow
-def test_a_short_stage_goes_before_a_long_one_of_the_same_change(project):
+def test_a_short_stage_goes_before_a_long_one_of_a_slightly_newer_change(project):
     stages = (project.root / ".ci/stages.toml").read_text().replace("follows_source = true", 'changes = ["plugins/*"]')
     project.commit(files_of("a", 2) | {".ci/stages.toml": stages})
     project.commit({"plugins/mpreg-quorum/machine.py": ""})
+    project.commit({LEASES: ""})
     assert project.plan("change")["change"] == ["model", *files_of("a", 2)]
 
 
@@ -151,7 +152,7 @@ def test_any_suite_keeps_its_budget_and_loses_no_check(tools, data):
     for number in range(first, first + len(plan.slices(suite))):
         run = plan.of_commit(suite, number, related)
         assert checks.expected_s(run.reasons) <= 700.001
-        assert {*related.listed, *related.grouped} <= {*run.reasons, *run.over_budget}
+        assert {*related.stages, *related.tests} <= {*run.reasons, *run.over_budget}
         turns.update(plan.of_commit(suite, number, related, ["rotation"]).reasons.keys() - {install})
     assert turns == Counter(optional)
     parts = plan.parts_of_all(suite)

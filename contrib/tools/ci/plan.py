@@ -43,19 +43,23 @@ def slices(suite: Suite) -> list[list[Check]]:
 def of_commit(suite: Suite, number: int, related: Related, parts: Collection[Part] = PARTS) -> Plan:
     """The run of a commit.
 
-    The change gets the time that the other two parts leave, also if only some of the parts are to run. The listed
-    stages come first, but leave half of that time to the groups.
+    The change gets the time that the other two parts leave, also if only some of the parts are to run. Its stages
+    get the first half of that time, its tests the rest, and its stages again what the tests leave.
     """
     rotation = slices(suite)
     turn = number % len(rotation)
     always = [check for check in suite.checks if check.stage.always]
     taken = dict.fromkeys([suite.install, *always, *rotation[turn]])
-    half_s = (expected_s(taken) + suite.run_s) / 2
-    for checks, limit_s in ((related.listed, half_s), (related.grouped, suite.run_s), (related.listed, suite.run_s)):
+
+    def take(checks: Iterable[Check], limit_s: float) -> None:
         for check in checks:
             if check not in taken and expected_s([*taken, check]) <= limit_s:
                 taken[check] = None
-    of_change = dict.fromkeys([*related.listed, *related.grouped])
+
+    take(related.stages, (expected_s(taken) + suite.run_s) / 2)
+    take(related.tests, suite.run_s)
+    take(related.stages, suite.run_s)
+    of_change = dict.fromkeys([*related.stages, *related.tests])
     chosen = {"always": always, "change": [it for it in of_change if it in taken], "rotation": rotation[turn]}
     reasons: dict[Check, str] = {suite.install: "always"}
     for part in PARTS:

@@ -6,14 +6,14 @@ No rule keeps a record that could go stale: they read the paths, the tests' text
 import os
 import re
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import cache, partial
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
 from ci import history
-from ci.checks import Check, Suite, by_stage, expected_s, matches
+from ci.checks import Check, Suite, by_stage, matches
 
 PRODUCT = ("mpreg_core/*", "plugins/*", "contrib/mpreg/*")
 WHOLE_SYSTEM = ("tests/sim/*", "tests/swarm/*", "tests/integration/*")
@@ -25,12 +25,11 @@ PAGES, PAGE_TESTS = ("*.md",), ("tests/tidy/*", "tests/guide/*", "*_pages.py")
 class Related(NamedTuple):
     """The checks of a change, each kind in the order in which it gets the budget.
 
-    `listed` has the stages that list a changed path, by the age of that change and then by their length. `grouped` has
-    the groups of test files, the cheap ones and those of new changes first.
+    `stages` has the checks of the stages that list a changed path, and `tests` those of the groups of test files.
     """
 
-    listed: Sequence[Check]
-    grouped: Sequence[Check]
+    stages: Sequence[Check]
+    tests: Sequence[Check]
 
 
 def related(root: Path, suite: Suite, change: history.Change) -> Related:
@@ -39,8 +38,7 @@ def related(root: Path, suite: Suite, change: history.Change) -> Related:
     stages = []
     for stage, checks in by_stage(optional).items():
         if paths := [path for path in newest_first if matches(path, stage.changes)]:
-            stages.append(((change.ages[paths[0]], expected_s(checks)), checks))
-    listed = [check for _, checks in sorted(stages, key=lambda each: each[0]) for check in checks]
+            stages.append((checks, change.ages[paths[0]]))
     by_file = defaultdict(list)
     for check in optional:
         if check.stage.follows_source:
@@ -52,12 +50,18 @@ def related(root: Path, suite: Suite, change: history.Change) -> Related:
     for path, groups in zip(newest_first, found, strict=True):
         for group in filter(None, groups):
             ages.setdefault(tuple(group), change.ages[path])
-    ranked = []
-    for files, age in ages.items():
-        checks = sorted((check for file in files for check in by_file[file]), key=lambda check: check.seconds)
-        ranked.append((sum(check.seconds for check in checks) * (1 + age), checks))
-    ranked.sort(key=lambda each: each[0])
-    return Related(listed, list(dict.fromkeys(check for _, checks in ranked for check in checks)))
+    tests = [([check for file in files for check in by_file[file]], age) for files, age in ages.items()]
+    return Related(_ranked(stages), _ranked(tests))
+
+
+def _ranked(groups: Iterable[tuple[list[Check], int]]) -> list[Check]:
+    """The checks of groups, each with the age of its change. Short groups and those of new changes come first."""
+
+    def cost(checks: Iterable[Check], age: int) -> float:
+        return sum(check.seconds / check.stage.workers for check in checks) * (1 + age)
+
+    ranked = sorted(groups, key=lambda group: cost(*group))
+    return list(dict.fromkeys(check for checks, _ in ranked for check in sorted(checks, key=lambda it: it.seconds)))
 
 
 class Rules:
