@@ -188,6 +188,9 @@ def test_a_wrong_command_line_is_refused(project, tools, words, error):
         ("stages.toml", "follows_source", "follow_source", "stages.toml: expected .*'follow_source'"),
         ("stages.toml", "run_minutes", "minutes", "stages.toml: expected .*no 'run_minutes'"),
         ("stages.toml", "[stages.model]", "[stages.model", "stages.toml: expected .*line"),
+        ("stages.toml", '["plugins/mpreg-quorum/*"]', '"plugins/*"', "stages.model.changes: expected a list"),
+        ("stages.toml", "always = true", 'always = "false"', "stages.install.always: expected true or false"),
+        ("stages.toml", "follows_source = true", "workers = 0", "stages.slow.workers: expected .* above 0, got 0"),
         ("durations.json", '"slow"', "<<<<<<<", "durations.json: expected JSON.*line 1"),
     ],
 )

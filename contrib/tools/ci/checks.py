@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from pathlib import Path
+from typing import Any, get_type_hints
 
 STAGES = ".ci/stages.toml"
 DURATIONS = ".ci/durations.json"
@@ -80,7 +81,7 @@ def load(root: Path, paths: Iterable[str]) -> Suite:
     """Read the stages, and find their test files among `paths`."""
     try:
         table = tomllib.loads((root / STAGES).read_text(encoding="utf-8-sig"))
-        stages = [Stage(name, **fields) for name, fields in table["stages"].items()]
+        stages = [_stage(name, keys) for name, keys in dict(table["stages"]).items()]
         run_s, slice_s = 60 * float(table["run_minutes"]), 60 * float(table["slice_minutes"])
     except (OSError, ValueError, TypeError, KeyError) as error:
         problem = f"no {error}" if isinstance(error, KeyError) else error
@@ -88,6 +89,22 @@ def load(root: Path, paths: Iterable[str]) -> Suite:
     durations, tree = read_durations(root), sorted(paths)
     install, *checks = (check for stage in stages for check in _checks(stage, tree, durations.get(stage.name, {})))
     return Suite(install, checks, run_s, slice_s)
+
+
+def _stage(name: str, keys: Mapping[str, Any]) -> Stage:
+    """Refuse a value of the wrong type. A string in place of a list would be read as a pattern for each character."""
+    stage, types = Stage(name, **keys), get_type_hints(Stage)
+    for key, value in keys.items():
+        expected, is_valid = {
+            str: ("a string", type(value) is str),
+            bool: ("true or false", type(value) is bool),
+            int: ("a whole number above 0", type(value) is int and value > 0),
+            float: ("a number of 0 or more", type(value) in (int, float) and value >= 0),
+            Sequence[str]: ("a list of strings", type(value) is list and all(type(it) is str for it in value)),
+        }[types[key]]
+        if not is_valid:
+            raise FileError(f"{STAGES}: stages.{name}.{key}: expected {expected}, got {value!r}")
+    return stage
 
 
 def _checks(stage: Stage, tree: Sequence[str], recorded: Mapping[str, Sequence[float]]) -> Iterator[Check]:
