@@ -59,6 +59,24 @@ def test_each_stage_reports_after_a_failure_and_only_the_failures_run_again(proj
     assert verdicts(project.run("--failed")[1]) == {"total": "passed"}
 
 
+def test_the_run_of_a_commit_has_all_three_parts(project):
+    project.commit({FILE: CASES, "tests/b/test_b.py": ""})
+    project.commit({"plugins/mpreg-quorum/machine.py": "", "broken": ""})
+    status, output = project.run()
+    assert status == 1
+    for row in ("quick +FAILED .* always", "slow +FAILED .* rotation", "model +passed .* change"):
+        assert re.search(row, output)
+    assert "Left out, for 1:00 in all: slow (1)." in output
+
+
+def test_a_flaky_case_passes_and_is_named(project):
+    marking = "import pytest\n@pytest.hookimpl(tryfirst=True)\ndef pytest_runtest_logreport(report): report.flaky = ''"
+    project.commit({FILE: "def test_it(): pass", "conftest.py": marking})
+    status, output = project.run("slow")
+    assert status == 0
+    assert f"FLAKY {FILE}::test_it\n" in output
+
+
 def test_a_failure_stays_until_it_has_passed(project):
     project.commit({FILE: CASES, "broken": ""})
     project.record({FILE: [400, 400]})
@@ -187,12 +205,13 @@ def interruptible():
 @pytest.mark.parametrize(
     ("command", "expected"),
     [
-        ("exec sleep 60", {"quick": "TIMED OUT", "model": "passed"}),
+        ("trap '' INT; exec sleep 100", {"quick": "TIMED OUT", "model": "passed"}),
         ("kill -INT $PPID; exec sleep 60", {"quick": "INTERRUPTED", "model": "NOT RUN"}),
     ],
 )
 def test_a_stage_that_hangs_or_is_interrupted_is_ended_and_runs_again(project, tools, monkeypatch, command, expected):
     monkeypatch.setattr(tools("execution"), "HUNG_EXTRA_S", 0)
+    monkeypatch.setattr(tools("execution"), "STOP_S", 0.1)
     edit_stages(project, "test ! -e broken", f"test ! -e broken || {{ echo $$ > pid-ran; {command}; }}")
     project.commit({"broken": ""})
     status, output = project.run("--all")

@@ -25,6 +25,7 @@ def files_of(folder, count):
         (LEASES, "tests/other/test_it.py", "from mpreg_node.locks.leases import Lease"),
         (LEASES, "tests/other/test_it.py", "from mpreg_node.locks import barriers, leases"),
         (LEASES, "tests/sim/test_it.py", ""),
+        ("mpreg_core/backoff.py", "tests/swarm/test_it.py", ""),
         ("mpreg_core/frames/__init__.py", "tests/other/test_it.py", "import mpreg_core.frames"),
         ("tests/support/fleets.py", "tests/other/test_it.py", "from fleets import Fleet"),
         ("tests/other/conftest.py", "tests/other/below/test_it.py", ""),
@@ -133,6 +134,30 @@ def test_a_shallow_clone_is_told_that_its_rotation_stands_still(project, tmp_pat
     project.git("clone", "--quiet", "--depth=1", project.root.as_uri(), str(clone))
     project.root = clone
     assert "git fetch --unshallow" in project.run("--plan")[1]
+
+
+@pytest.mark.slow
+def test_a_merge_is_one_commit_with_the_changes_of_its_branch(project):
+    project.commit()
+    project.git("switch", "--create", "side")
+    project.commit({"plugins/mpreg-quorum/machine.py": ""})
+    project.commit()
+    project.git("switch", "-")
+    project.git("merge", "--no-ff", "--no-edit", "side")
+    assert "Commit number 2 " in project.run("--plan")[1]
+    assert project.plan("change")["change"] == ["model"]
+
+
+@pytest.mark.parametrize(("files_s", "expected"), [([40] * 10, 10 + 1 + 100), ([300, 1, 1], 10 + 300)])
+def test_workers_share_the_files_of_a_stage_but_not_one_file(tools, files_s, expected):
+    checks = tools("checks")
+    stage = checks.Stage("tests", "", files=("*",), workers=4, start_s=10)
+    assert checks.expected_s(checks.Check(stage, seconds=each) for each in files_s) == expected
+
+
+@pytest.mark.parametrize(("cases_s", "shards_s"), [([], [0]), ([1, 2], [3]), ([100, 20, 3], [103, 20]), ([500], [500])])
+def test_the_cases_of_a_long_file_are_dealt_to_its_shards_in_turn(tools, cases_s, shards_s):
+    assert tools("checks").shard_durations(cases_s, is_grouped=False) == shards_s
 
 
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow], max_examples=40)

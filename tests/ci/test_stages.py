@@ -1,7 +1,9 @@
 """This project's stages leave nothing out, and fit into their budgets."""
 
+import os
 import re
 import subprocess
+import sys
 from collections import Counter
 from configparser import ConfigParser
 from pathlib import Path
@@ -65,3 +67,17 @@ def test_each_tox_environment_runs_in_a_stage(stages):
     named = ",".join(name for stage in stages for name in re.findall(r" -e '?([^\s']+)", stage.command))
     run = listed("list", "--no-desc", "-d") | listed("config", "-k", "env_name", "-e", named)
     assert listed("list", "--no-desc") - run == set()
+
+
+@pytest.mark.slow
+def test_the_cases_of_a_file_with_shards_have_a_fixed_order(suite):
+    """Shards run in different processes. If the cases came from a set, some would be in no shard."""
+    files = sorted({check.file for check in suite.checks if check.shards > 1})
+
+    def collected(seed):
+        words = [sys.executable, "-m", "pytest", "--collect-only", "--verbosity=-1", "-m", "", *files]
+        env = os.environ | {"PYTHONHASHSEED": seed}
+        done = subprocess.run(words, cwd=ROOT, env=env, capture_output=True, text=True, check=True)
+        return [line for line in done.stdout.splitlines() if "::" in line]
+
+    assert collected("1") == collected("2") != []
