@@ -35,6 +35,12 @@ def test_each_test_file_is_in_one_stage(suite, files):
     assert Counter(check.file for check in suite.checks if check.file and check.index == 0) == Counter(tests)
 
 
+def test_a_change_of_any_test_file_selects_a_stage(tools, suite, stages):
+    listed = [pattern for stage in stages for pattern in stage.changes]
+    others = {it.file for it in suite.checks if it.file and not it.stage.always and not it.stage.follows_source}
+    assert [file for file in others if not tools("checks").matches(file, listed)] == []
+
+
 def test_each_pattern_matches_a_file(tools, stages, files):
     patterns = {pattern for stage in stages for pattern in (*stage.changes, *stage.without)}
     assert [it for it in patterns if not any(tools("checks").matches(path, [it]) for path in files)] == []
