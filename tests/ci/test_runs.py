@@ -69,6 +69,18 @@ def test_the_run_of_a_commit_has_all_three_parts(project):
     assert "Left out, for 1:00 in all: slow (1)." in output
 
 
+def test_a_change_runs_the_seed_that_was_committed_with_its_lines(project):
+    source, table = "plugins/mpreg-raft/leader.py", "tests/a/test_fixed_seeds.py"
+    before = CASES.replace("range(5)", "[\n    33,\n    4,\n]")
+    project.commit({source: "is_mended = False", table: before})
+    project.commit({source: "is_mended = True", table: before.replace("4,", "4,\n    3,")})
+    project.record({table: [550, 550]})
+    project.commit()
+    project.commit({source: "is_mended = False", "broken": ""})
+    assert project.plan("rotation")["rotation"] == [f"{table} (2 of 2)"]
+    assert (project.run("--base", "HEAD~1")[0], ran(project)) == (1, [3, 4])
+
+
 def test_a_flaky_case_passes_and_is_named(project):
     marking = "import pytest\n@pytest.hookimpl(tryfirst=True)\ndef pytest_runtest_logreport(report): report.flaky = ''"
     project.commit({FILE: "def test_it(): pass", "conftest.py": marking})

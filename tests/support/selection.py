@@ -2,7 +2,8 @@
 
 `--selection` names a JSON file that maps test files to what runs of each:
 
-- `{"shards": 5, "indexes": [0, 3]}`: the cases are dealt to five shards in turn, and two of the shards run.
+- `{"shards": 5, "indexes": [0, 3], "seeds": ["12"]}`: the cases are dealt to five shards in turn, and two of the shards
+  run. So does each case that has one of the seeds among its parameters, such as `test_it[12-raft]`.
 - `{"cases": [ID, ...]}`: these cases. If one of them no longer exists, the whole file runs.
 
 The files run in the order given. `--outcomes` names the JSON file that gets an entry for each case that ran.
@@ -58,9 +59,17 @@ class Selection:
         return report
 
 
+def _parameters(item):
+    return set(item.callspec.id.split("-")) if hasattr(item, "callspec") else set()
+
+
 def _chosen(cases, wanted):
     if "shards" in wanted:
-        return [item for position, item in enumerate(cases) if position % wanted["shards"] in wanted["indexes"]]
+        return [
+            item
+            for position, item in enumerate(cases)
+            if position % wanted["shards"] in wanted["indexes"] or _parameters(item) & set(wanted["seeds"])
+        ]
     named = [item for item in cases if item.stash[ABOUT]["id"] in wanted["cases"]]
     return named if len(named) == len(wanted["cases"]) else cases
 

@@ -48,7 +48,10 @@ class Stage:
 
 @dataclass(frozen=True)
 class Check:
-    """A whole stage, or the shard `index` of a test file. `seconds` is the time that it keeps one worker busy."""
+    """A whole stage, the shard `index` of a test file, or the file's cases of one `seed`.
+
+    `seconds` is the time that it keeps one worker busy. Only a change selects a seed, which is also in a shard.
+    """
 
     stage: Stage
     file: str = ""
@@ -56,8 +59,11 @@ class Check:
     shards: int = 1
     seconds: float = UNRECORDED_S
     is_recorded: bool = False
+    seed: str = ""
 
     def __str__(self) -> str:
+        if self.seed:
+            return f"{self.stage.name} {self.file} (seed {self.seed})"
         shard = f" ({self.index + 1} of {self.shards})" if self.shards > 1 else ""
         return f"{self.stage.name} {self.file}{shard}".strip()
 

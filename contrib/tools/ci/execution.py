@@ -111,7 +111,11 @@ def job_of(stage: Stage, checks: Sequence[Check], *, may_skip: bool) -> Job:
     selection: dict[str, dict[str, Any]] = {}
     for check in sorted(checks, key=lambda check: -check.seconds):
         if check.file:
-            selection.setdefault(check.file, {"shards": check.shards, "indexes": []})["indexes"].append(check.index)
+            wanted = selection.setdefault(check.file, {"shards": check.shards, "indexes": [], "seeds": []})
+            if check.seed:
+                wanted["seeds"].append(check.seed)
+            else:
+                wanted["indexes"].append(check.index)
     return Job(stage, expected_s(checks), selection, may_skip=may_skip)
 
 

@@ -83,3 +83,9 @@ def origins(root: Path, start: str, path: str) -> set[str]:
 def written_by(root: Path, commit: str) -> list[str]:
     """The paths that a commit has added or edited. Those that it only moved are not among them."""
     return _paths(root, "diff-tree", "-r", "--no-commit-id", "--name-only", "-M100%", "--diff-filter=AM", commit)
+
+
+def added_lines(root: Path, commit: str, path: str) -> list[str]:
+    """The lines that a commit has added to a file."""
+    patch = git(root, "diff-tree", "--patch", "--unified=0", "--output-indicator-new=>", commit, "--", path)
+    return re.findall(r"^>(.*)", patch, re.MULTILINE)

@@ -8,6 +8,7 @@ import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from functools import cache, partial
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
@@ -20,6 +21,12 @@ WHOLE_SYSTEM = ("tests/sim/*", "tests/swarm/*", "tests/integration/*")
 """These tests run all of the product, so they belong to each change of it."""
 
 PAGES, PAGE_TESTS = ("*.md",), ("tests/tidy/*", "tests/guide/*", "*_pages.py")
+
+SEED_TABLES, SEED_ROW = ("*_seeds.py",), re.compile(r"\s+\(?(\d+),")
+"""A fix adds the seed that found its fault to such a table. No run has time for the whole table."""
+
+SEED_S = 30.0
+"""The assumed duration of a seed."""
 
 
 class Related(NamedTuple):
@@ -39,22 +46,17 @@ def related(root: Path, suite: Suite, change: history.Change) -> Related:
     for stage, checks in by_stage(optional).items():
         if paths := [path for path in newest_first if matches(path, stage.changes)]:
             stages.append((checks, change.ages[paths[0]]))
-    by_file = defaultdict(list)
-    for check in optional:
-        if check.stage.follows_source:
-            by_file[check.file].append(check)
-    rules = Rules(root, change.start, list(by_file))
+    rules = Rules(root, change.start, [check for check in optional if check.stage.follows_source])
     with ThreadPoolExecutor(os.cpu_count()) as pool:  # they wait for git
         found = pool.map(lambda path: list(rules.groups(path)), newest_first)
-    ages: dict[tuple[str, ...], int] = {}
+    tests: dict[tuple[Check, ...], int] = {}
     for path, groups in zip(newest_first, found, strict=True):
-        for group in filter(None, groups):
-            ages.setdefault(tuple(group), change.ages[path])
-    tests = [([check for file in files for check in by_file[file]], age) for files, age in ages.items()]
-    return Related(_ranked(stages), _ranked(tests))
+        for group in groups:
+            tests.setdefault(tuple(group), change.ages[path])
+    return Related(_ranked(stages), _ranked(tests.items()))
 
 
-def _ranked(groups: Iterable[tuple[list[Check], int]]) -> list[Check]:
+def _ranked(groups: Iterable[tuple[Sequence[Check], int]]) -> list[Check]:
     """The checks of groups, each with the age of its change. Short groups and those of new changes come first."""
 
     def cost(checks: Iterable[Check], age: int) -> float:
@@ -65,15 +67,25 @@ def _ranked(groups: Iterable[tuple[list[Check], int]]) -> list[Check]:
 
 
 class Rules:
-    """The rules, over some test files. `start` is the commit before the change."""
+    """The rules, over the checks of some test files. `start` is the commit before the change."""
 
-    def __init__(self, root: Path, start: str, tests: Sequence[str]) -> None:
-        self._origins = partial(history.origins, root, start)
+    def __init__(self, root: Path, start: str, checks: Iterable[Check]) -> None:
+        self._origins = cache(partial(history.origins, root, start))
         self._written_by = cache(partial(history.written_by, root))
-        self._texts = {test: (root / test).read_text(encoding="utf-8", errors="replace") for test in tests}
-        self._paths = {test: PurePosixPath(test) for test in tests}
+        self._added_lines = cache(partial(history.added_lines, root))
+        self._checks: dict[str, list[Check]] = defaultdict(list)
+        for check in checks:
+            self._checks[check.file].append(check)
+        self._texts = {test: (root / test).read_text(encoding="utf-8", errors="replace") for test in self._checks}
+        self._paths = {test: PurePosixPath(test) for test in self._checks}
 
-    def groups(self, changed: str) -> Iterator[list[str]]:
+    def groups(self, changed: str) -> Iterator[list[Check]]:
+        for tests in self._files(changed):
+            yield [check for test in tests for check in self._checks[test]]
+        if matches(changed, PRODUCT):
+            yield from self._seeds_committed_with(changed)
+
+    def _files(self, changed: str) -> Iterator[list[str]]:
         if changed in self._texts:
             yield [changed]
             return
@@ -117,6 +129,14 @@ class Rules:
             written = set(self._written_by(commit))
             moved = {PurePosixPath(path).name for path in written if path not in self._paths}
             yield [test for test, it in self._paths.items() if test in written or it.name in moved]
+
+    def _seeds_committed_with(self, changed: str) -> Iterator[list[Check]]:
+        """For each of those commits, the seeds that it added to a table."""
+        for commit in sorted(self._origins(changed)):
+            for test in self._written_by(commit):
+                if test in self._checks and matches(test, SEED_TABLES):
+                    rows = filter(None, map(SEED_ROW.match, self._added_lines(commit, test)))
+                    yield [replace(self._checks[test][0], seed=row[1], seconds=SEED_S) for row in rows]
 
 
 def _bare(folder: str) -> str:
