@@ -274,7 +274,16 @@ def test_only_the_run_of_a_commit_may_skip_a_stage_without_its_program(project, 
     assert "needs no-such-program" in output
 
 
-def test_only_the_failed_environments_of_tox_run_again(project):
+def test_a_clone_has_one_run_at_a_time(project, tools):
+    project.commit()
+    with tools("__main__").exclusive(project.root):
+        assert project.run("--plan")[0] == 0
+        with pytest.raises(tools("__main__").UsageError, match="no other run in this clone"):
+            project.run()
+
+
+def test_only_the_failed_environments_of_tox_run_again(project, monkeypatch):
+    monkeypatch.setenv("TOX_SKIP_ENV", "2")
     tox = Path(__file__).resolve().parents[2] / ".venv/bin/tox"
     if not tox.exists():
         pytest.skip("needs the tox of `make install`")

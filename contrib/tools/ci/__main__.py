@@ -1,14 +1,16 @@
 """The command line of `.ci/run`."""
 
 import argparse
+import fcntl
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path, PurePosixPath
 
 from ci import history, report
 from ci.checks import DURATIONS, Check, FileError, Suite, by_stage, load, write_durations
-from ci.execution import Job, Result, execute, job_of, noting_interrupts
+from ci.execution import WORK, Job, Result, execute, job_of, noting_interrupts
 from ci.failures import Failures
 from ci.plan import PARTS, Plan, of_checks, of_commit, parts_of_all, whole_files
 from ci.relevance import related
@@ -136,19 +138,21 @@ def run(root: Path, jobs: Sequence[Job], failures: Failures) -> list[Result]:
     return results
 
 
-def main(root: Path, options: argparse.Namespace) -> int:
-    check_options(options)
-    suite = load(root, history.files(root))
-    if options.minutes is not None:
-        suite = replace(suite, run_s=60 * options.minutes)
+@contextmanager
+def exclusive(root: Path) -> Iterator[None]:
+    """Refuse a second run in a clone. It would replace the selections and the environments of the first."""
+    (root / WORK).mkdir(parents=True, exist_ok=True)
+    with (root / WORK / "lock").open("w") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise UsageError("expected no other run in this clone, found one; wait, or use another clone") from None
+        yield
+
+
+def run_and_report(root: Path, suite: Suite, plan: Plan | None, options: argparse.Namespace) -> int:
+    """Run a plan, or without one what has failed. Return the exit status."""
     stages = list(by_stage([suite.install, *suite.checks]))
-    if options.parts:
-        print(len(parts_of_all(suite)))
-        return 0
-    plan = None if options.failed else plan_of(root, suite, options)
-    if plan and options.plan:
-        print(*report.of_plan(plan), *report.of_selection(suite, plan), sep="\n")
-        return 0
     failures = Failures(root, stages)
     if plan:
         planned, may_skip = by_stage(plan.reasons), "named" not in plan.reasons.values()
@@ -169,6 +173,22 @@ def main(root: Path, options: argparse.Namespace) -> int:
     for line in (*notes, *report.of_failures(results, failures)):
         print(line)
     return 0 if all(result.is_good for result in results) else 1
+
+
+def main(root: Path, options: argparse.Namespace) -> int:
+    check_options(options)
+    suite = load(root, history.files(root))
+    if options.minutes is not None:
+        suite = replace(suite, run_s=60 * options.minutes)
+    if options.parts:
+        print(len(parts_of_all(suite)))
+        return 0
+    plan = None if options.failed else plan_of(root, suite, options)
+    if plan and options.plan:
+        print(*report.of_plan(plan), *report.of_selection(suite, plan), sep="\n")
+        return 0
+    with exclusive(root):
+        return run_and_report(root, suite, plan, options)
 
 
 if __name__ == "__main__":

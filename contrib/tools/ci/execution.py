@@ -144,7 +144,6 @@ def execute(root: Path, job: Job, interrupts: Sequence[int]) -> Result:
     if missing := [program for program in job.stage.needs if shutil.which(program) is None]:
         return Result(job, "skipped" if job.may_skip else "FAILED", missing=missing)
     selection, outcomes, of_tox = (f"{WORK}/{job.stage.name}.{kind}.json" for kind in ("selection", "outcomes", "tox"))
-    (root / WORK).mkdir(parents=True, exist_ok=True)
     (root / selection).write_text(json.dumps(job.selection))
     for name in (outcomes, of_tox):
         (root / name).unlink(missing_ok=True)
@@ -152,6 +151,7 @@ def execute(root: Path, job: Job, interrupts: Sequence[int]) -> Result:
         "CI_SELECTION": f"-p selection --selection={selection} --outcomes={outcomes} --no-loadscope-reorder",
         "TOX_RESULT_JSON": str(root / of_tox),
         "TOXENV": ",".join(job.environments),
+        "TOX_SKIP_ENV": "",
     }
     began = time.monotonic()
     verdict = _call(job.stage.command, root, variables, HUNG_FACTOR * job.expected_s + HUNG_EXTRA_S, interrupts)

@@ -49,7 +49,6 @@ class Failures:
     def _write(self) -> None:
         kinds = {"failed": self._failed, "unfinished": self._unfinished}
         stored = {kind: [vars(job) | {"stage": job.stage.name} for job in jobs] for kind, jobs in kinds.items()}
-        self._path.parent.mkdir(parents=True, exist_ok=True)
         self._path.write_text(json.dumps(stored))
 
 
