@@ -122,6 +122,12 @@ def test_a_failed_file_that_is_gone_is_named_and_the_others_run_again(project):
     assert ran(project) == [3]
 
 
+def test_a_shared_fixture_that_fails_at_its_end_fails_again(project):
+    fixture = "import pytest\n@pytest.fixture(scope='module')\ndef shared():\n    yield\n    assert False\n"
+    project.commit({FILE: fixture + "def test_first(shared): pass\ndef test_last(): pass"})
+    assert project.run("slow")[0] == project.run("--failed")[0] == 1
+
+
 def test_a_failed_case_that_was_renamed_runs_with_its_file(project):
     project.commit({FILE: CASES, "broken": ""})
     project.run("slow")

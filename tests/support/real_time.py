@@ -161,7 +161,9 @@ class RealTime:
 
     def _retried(self, item, nextitem, first):
         failure = _failure(first)
-        if failure is None:
+        # The last test of a file also ends the fixtures of the others. A retry would not repeat what they did.
+        is_last = nextitem is None or nextitem.parent is not item.parent
+        if failure is None or (is_last and first[-1].failed):
             return first
         for _ in range(RETRIES):
             item.session._setupstate.teardown_exact(None)  # shared fixtures begin anew, without what the last run left

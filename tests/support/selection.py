@@ -104,6 +104,7 @@ class Outcomes:
         of_a_crash = {"id": report.nodeid, "position": 0, "is_grouped": False}  # xdist makes that report itself
         about = getattr(report, "about", of_a_crash)
         case = self._cases.setdefault(report.nodeid, {**about, "seconds": 0.0, "outcome": "passed"})
+        case["has_failed_teardown"] = report.failed and report.when == "teardown"
         case["seconds"] += report.duration
         if case["outcome"] != "failed" and (hasattr(report, "flaky") or not report.passed):
             case["outcome"] = "flaky" if report.passed else report.outcome

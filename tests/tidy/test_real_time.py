@@ -168,3 +168,23 @@ def test_each_real_time_test_is_paused_once_with_all_its_threads(tmp_path):
     assert "failed with a pause after" in output
     assert "paused 3 of 3 real-time tests; to repeat: --pause 1.2 --pause-seed 1" in output
     assert runs["pure"] == runs["shared"] == 1
+
+
+SPOILED = """
+@pytest.fixture(scope="module")
+def server():
+    yield
+    assert False
+
+def test_first(server):
+    pass
+
+def test_last():
+    time.sleep(0)
+    run_number("last")
+"""
+
+
+def test_a_retry_does_not_hide_the_failed_teardown_of_a_shared_fixture(tmp_path):
+    code, _, runs = run(tmp_path, SPOILED, RETRY_FLAKY="1")
+    assert (code, runs) == (1, {"last": 1})

@@ -37,6 +37,7 @@ class Case(TypedDict):
     is_grouped: bool
     seconds: float
     outcome: str
+    has_failed_teardown: bool
 
 
 @dataclass(frozen=True)
@@ -78,8 +79,11 @@ class Result:
         return sorted(case["id"] for case in self.cases if case["outcome"] == outcome)
 
     def repetition(self) -> Job:
-        """The job that runs only what failed. If that is not known, it is the same job."""
-        if self.verdict != "FAILED":
+        """The job that runs only what failed. If that is not known, it is the same job.
+
+        pytest reports the failed teardown of a shared fixture with the last case, which may not be its cause.
+        """
+        if self.verdict != "FAILED" or any(case["has_failed_teardown"] for case in self.cases):
             return self.job
         selection: dict[str, dict[str, Any]] = {}
         for case in self.ids("failed") if self.is_complete else ():
