@@ -216,6 +216,7 @@ def test_a_wrong_command_line_is_refused(project, tools, words, error):
         ("stages.toml", '["plugins/mpreg-quorum/*"]', '"plugins/*"', "stages.model.changes: expected a list"),
         ("stages.toml", "always = true", 'always = "false"', "stages.install.always: expected true or false"),
         ("stages.toml", "follows_source = true", "workers = 0", "stages.slow.workers: expected .* above 0, got 0"),
+        ("stages.toml", "touch model-ran", "", "stages.model.command: expected a string that is not empty"),
         ("durations.json", '"slow"', "<<<<<<<", "durations.json: expected JSON.*line 1"),
     ],
 )

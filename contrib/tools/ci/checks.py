@@ -102,7 +102,7 @@ def _stage(name: str, keys: Mapping[str, Any]) -> Stage:
     stage, types = Stage(name, **keys), get_type_hints(Stage)
     for key, value in keys.items():
         expected, is_valid = {
-            str: ("a string", type(value) is str),
+            str: ("a string that is not empty", type(value) is str and value.strip() != ""),
             bool: ("true or false", type(value) is bool),
             int: ("a whole number above 0", type(value) is int and value > 0),
             float: ("a number of 0 or more", type(value) in (int, float) and value >= 0),
