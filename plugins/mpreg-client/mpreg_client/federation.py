@@ -18,6 +18,7 @@ from mpreg_client.locks.releases import Releases
 from mpreg_client.locks.semaphores import SEMAPHORES, place
 from mpreg_client.middleware.chain import MiddlewareChain
 from mpreg_client.middleware.operation import Middleware
+from mpreg_client.runtime.awaiters import current_task
 from mpreg_client.runtime.loops import Loops
 from mpreg_client.wire.arguments import check_texts, explains_wrong_calls
 from mpreg_client.wire.catalog import SERVICES_LISTED
@@ -48,14 +49,14 @@ WITHDRAW_S = 1.0
 PLACES_MAX = 1_000
 """Most permits of a semaphore, and most parties of a barrier."""
 
-_held: dict[tuple[int, int, str, Scope], int] = {}
+_held: dict[tuple[int, object, str, Scope], int] = {}
 """(client or node, task or thread, key, scope) -> how often that lock or semaphore is held."""
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_held.clear)  # they stay with the parent
 
 
 @contextmanager
-def once(owner: object, worker: int, key: str, scope: Scope, places: int = 1) -> Iterator[None]:
+def once(owner: object, worker: object, key: str, scope: Scope, places: int = 1) -> Iterator[None]:
     """Raise `InvalidInputError` on a self-deadlock: the task or thread holds the lock, or all the permits."""
     _check_number("places", places)
     mine = id(owner), worker, key, scope
@@ -595,7 +596,7 @@ class Federation(MessagesApi, ABC):
         self, kind: str, name: str, ttl_s: float, scope: Scope, timeout_s: float | None
     ) -> AsyncIterator[Lease]:
         make = self._leases(name, ttl_s, scope, timeout_s or None)
-        with once(self, anyio.get_current_task().id, kind + name, scope):
+        with once(self, current_task(), kind + name, scope):
             async with held(make(kind + name), timeout_s) as lease:
                 yield lease
 
@@ -603,7 +604,7 @@ class Federation(MessagesApi, ABC):
     async def _place(
         self, name: str, places: int, scope: Scope, make: Callable[[str], Lease], timeout_s: float | None
     ) -> AsyncIterator[Lease]:
-        with once(self, anyio.get_current_task().id, SEMAPHORES + name, scope, places):
+        with once(self, current_task(), SEMAPHORES + name, scope, places):
             async with place(self.state, name, places, scope, make, timeout_s) as lease:
                 yield lease
 

@@ -1,9 +1,10 @@
-"""Handlers side by side: their time, their being cancelled, and tasks that stay for the next."""
+"""Handlers side by side: their time, and their being cancelled."""
 
 import asyncio
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
+from math import inf
 from random import Random
 from types import SimpleNamespace
 
@@ -11,7 +12,7 @@ import anyio
 import pytest
 
 from mpreg_client.runtime import timers as timing
-from mpreg_client.runtime.calls import IDLE_MAX, HandlerPool
+from mpreg_client.runtime.calls import HandlerPool
 from mpreg_client.runtime.handler_call import Served, outcome_of, stops_task
 from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_core.limits import REQUEST_BYTES_MAX
@@ -34,7 +35,7 @@ class Told(dict):
 
 def start(calls, told, handler, call, timeout_s=60.0):
     calls.start(
-        call, partial(Served(handler).run, call, "s", RequestEnvelope(b'"x"', 1000), ("caller",)), timeout_s, told
+        call, partial(outcome_of, handler, call, "s", RequestEnvelope(b'"x"', 1000), ("caller",), inf), timeout_s, told
     )
 
 
@@ -87,16 +88,16 @@ async def test_a_handler_that_times_out_does_not_cost_those_that_come_after():
     async with anyio.create_task_group() as tasks:
         calls = HandlerPool(tasks)
         tasks.start_soon(calls.run)
-        for number in range(2 * IDLE_MAX):
+        for number in range(128):
             late = number % 2
             start(calls, told, sleeps if late else answers, f"a{number}", timeout_s=0.02 if late else 60.0)
-        await told.all(2 * IDLE_MAX)
-        for number in range(2 * IDLE_MAX):
+        await told.all(128)
+        for number in range(128):
             start(calls, told, answers, f"b{number}")
-        await told.all(4 * IDLE_MAX)
+        await told.all(256)
         tasks.cancel_scope.cancel()
     codes = [code for code, _ in told.values()]
-    assert codes.count("timeout") == IDLE_MAX
+    assert codes.count("timeout") == 64
 
 
 async def test_a_call_that_is_cancelled_before_it_began_does_not_begin():
@@ -107,6 +108,7 @@ async def test_a_call_that_is_cancelled_before_it_began_does_not_begin():
 
     async with anyio.create_task_group() as tasks:
         calls = HandlerPool(tasks)
+        tasks.start_soon(calls.run)
         start(calls, told, answers, "a")
         start(calls, told, answers, "b")
         calls.cancel("a")
@@ -163,6 +165,7 @@ async def test_nobody_is_told_when_all_ends():
 
     async with anyio.create_task_group() as tasks:
         calls = HandlerPool(tasks)
+        tasks.start_soon(calls.run)
         start(calls, told, sleeps, "c")
         await begun.wait()
         tasks.cancel_scope.cancel()
@@ -187,12 +190,14 @@ async def test_a_handler_sees_what_was_set_before_it_was_given_and_nothing_of_ot
     tenant.set("the caller")
     async with anyio.create_task_group() as tasks:
         calls = HandlerPool(tasks)
-        for number in range(3):  # the second and third one in the task of the first
+        tasks.start_soon(calls.run)
+        for number in range(3):
             calls.start(
                 f"c{number}",
-                partial(served.run, f"c{number}", "s", RequestEnvelope(b"1", 1000), ("caller",)),
+                partial(outcome_of, remembers, f"c{number}", "s", RequestEnvelope(b"1", 1000), ("caller",), inf),
                 60.0,
                 told,
+                context=served.context,
             )
             await told.all(number + 1)
         tasks.cancel_scope.cancel()
@@ -218,6 +223,7 @@ async def test_whatever_leaves_a_handler_ends_its_call_alone(left_by, anyio_back
         pytest.skip("trio cancels scopes, never a task that others await")
     async with anyio.create_task_group() as tasks:
         calls = HandlerPool(tasks)
+        tasks.start_soon(calls.run)
         start(calls, told, waits, "another")
         start(calls, told, fails, "c")
         await told.all(1)
@@ -237,7 +243,7 @@ async def test_ctrl_c_in_a_handler_is_no_error_of_the_handler():
         await outcome_of(is_interrupted, "c", "s", RequestEnvelope(b"1", 1000), ("caller",))
 
 
-async def test_a_handler_that_swallows_its_cancellation_leaves_no_dead_worker():
+async def test_a_handler_that_swallows_its_cancellation_harms_no_later_call():
     told, begun = Told(), anyio.Event()
 
     async def swallows(request):
@@ -252,6 +258,7 @@ async def test_a_handler_that_swallows_its_cancellation_leaves_no_dead_worker():
 
     async with anyio.create_task_group() as tasks:
         calls = HandlerPool(tasks)
+        tasks.start_soon(calls.run)
         start(calls, told, swallows, "a")
         await begun.wait()
         calls.cancel("a")
@@ -352,13 +359,14 @@ async def test_an_answer_that_cannot_be_sent_is_the_error_of_a_handler_that_ran(
     assert message.startswith(says)
 
 
-async def test_a_call_may_arrive_while_the_idle_tasks_are_being_cancelled():
+async def test_a_call_may_arrive_while_the_pool_is_being_cancelled():
     async def echo(request):
         return request.payload
 
     told = Told()
     async with anyio.create_task_group() as tasks:
         calls = HandlerPool(tasks)
+        tasks.start_soon(calls.run)
         start(calls, told, echo, "first")
         await told.all(1)
         tasks.cancel_scope.cancel()

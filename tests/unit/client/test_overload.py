@@ -14,7 +14,7 @@ from real_nodes import port_of, until
 
 from mpreg_client import Client, Request, sync
 from mpreg_client.runtime.calls import HandlerPool
-from mpreg_client.runtime.handler_call import Served, outcome_of
+from mpreg_client.runtime.handler_call import outcome_of
 from mpreg_client.runtime.slots import Slots
 from mpreg_client.wire.error_details import RETRY_AFTER_MS_MAX, details_of
 from mpreg_client.wire.frames import RequestEnvelope
@@ -273,7 +273,7 @@ async def test_the_loop_turns_between_handlers_that_block_it_and_other_services_
     async with anyio.create_task_group() as tasks:
         calls = HandlerPool(tasks)
         for call, timeout_s, slots in (("a", 60, busy), ("b", 60, busy), ("x", 0.01, busy), ("q", 60, quiet)):
-            run = partial(Served(work).run, call, *SENT, inf, calls.on_busy)
+            run = partial(outcome_of, work, call, *SENT, inf)
             calls.start(call, run, timeout_s, lambda call, *_: tasks.start_soon(send, call), slots)
         await until(lambda: "X" in order)
         tasks.cancel_scope.cancel()

@@ -300,7 +300,7 @@ class HubConnection:
             link.next_hub = "" if self.link is None else self.link.hub
             if link.next_hub:
                 self.pending.go_away(link)
-                for path in calls.paths.values():
+                for path in calls.paths:
                     path.next_hub = link.next_hub
                     path.on_part(GO_AWAY)
                 await anyio.sleep(MOVE_S)

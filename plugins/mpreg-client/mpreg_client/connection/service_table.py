@@ -9,8 +9,8 @@ from weakref import WeakValueDictionary
 
 from mpreg_client.connection.link import Link
 from mpreg_client.runtime.call_path import ServedPath
-from mpreg_client.runtime.calls import HandlerPool, Ran, Run
-from mpreg_client.runtime.handler_call import Served
+from mpreg_client.runtime.calls import HandlerPool, HandlerTask, Ran
+from mpreg_client.runtime.handler_call import Served, outcome_of
 from mpreg_client.runtime.slots import Slots
 from mpreg_client.wire.frames import Call, Handled, Offer
 from mpreg_client.wire.outcomes import NOT_SERVED
@@ -66,18 +66,16 @@ class ServiceTable:
         now_s = time.monotonic()
         deadline_s = link.deadline_of(call, now_s)
 
-        async def run(path: ServedPath | None = None) -> Ran:
-            outcome = await served.run(
-                call.call, call.service, call.envelope(), call.path, deadline_s, calls.on_busy, calls.task, path,
-                calls.is_cancelled,
-            )  # fmt: skip
+        async def run(task: HandlerTask) -> Ran:
+            outcome = await outcome_of(
+                served.handler, call.call, call.service, call.envelope(), call.path, deadline_s, task
+            )
             if not link.is_writable:
                 await link.wait_writable()
             return outcome
 
-        work: Run = run
+        path = None
         if call.credit > 0:
             path = ServedPath(call.credit, partial(link.put_part, call.call), link.name)
             path.buffer, path.next_hub = link, link.next_hub
-            work = partial(calls.with_path, call.call, path, partial(run, path))
-        calls.start(call.call, work, deadline_s - now_s + ROUNDING_S, ended, slots)
+        calls.start(call.call, run, deadline_s - now_s + ROUNDING_S, ended, slots, served.context, path)

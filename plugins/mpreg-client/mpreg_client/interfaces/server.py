@@ -4,16 +4,14 @@ import dis
 import inspect
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import aclosing, closing, nullcontext
-from contextvars import ContextVar
 from typing import Any
 
 from mpreg_client.interfaces.methods import Method, default_name, methods_of
+from mpreg_client.runtime.nesting import handled_request
 from mpreg_client.runtime.signatures import is_async, is_streaming
 from mpreg_client.wire.arguments import check_texts
 from mpreg_core.api.messages import Request, Response
 from mpreg_core.errors import HandlerError, InvalidInputError, did_you_mean
-
-_request: ContextVar[Request] = ContextVar("request")
 
 
 def current_request() -> Request:
@@ -31,7 +29,7 @@ def current_request() -> Request:
         await client.serve_all(Tenants, Tenants())
         assert await client.stub(Tenants, headers={"tenant": "acme"}).mine() == "acme"
     """
-    if (request := _request.get(None)) is None:
+    if (request := handled_request.get()) is None:
         message = "expected a call in a method that `serve_all` serves; another handler takes `request: Request`"
         raise InvalidInputError(message, where="current_request")
     return request
@@ -84,7 +82,7 @@ def _is_placeholder(function: Any, name: str, cls: type) -> bool:
 
 def _handler(method: Method, function: Callable[..., Any], is_blocking: bool) -> Callable[..., Any]:
     def begin(payload: Any, request: Request) -> Any:
-        _request.set(request)
+        handled_request.set(request)
         return method.call(function, payload)
 
     def checked(result: Any) -> Any:

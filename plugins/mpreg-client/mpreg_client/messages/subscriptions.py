@@ -104,16 +104,11 @@ class Subscriptions:
             if in_group:
                 feeds = [*feeds, in_group[0]]
                 in_group.append(in_group.pop(0))
-        message = (
-            received(
-                delivery.topic, delivery.payload, delivery.origin, delivery.id, delivery.identity, delivery.headers
-            )
-            if feeds
-            else None
-        )
-        if message is not None:
-            for feed in feeds:
-                feed.put(message)
+        it = delivery
+        for feed in feeds:  # a subscriber may change its payload, so each gets its own
+            if (message := received(it.topic, it.payload, it.origin, it.id, it.identity, it.headers)) is None:
+                return
+            feed.put(message)
 
     def _is_new(self, id: str) -> bool:
         if id in self._seen:

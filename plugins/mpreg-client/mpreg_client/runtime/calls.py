@@ -1,192 +1,211 @@
-"""The pool of tasks that run handlers, in a node or a client: each call has a deadline, and is cancelled by its id."""
+"""The running calls of a node or a client. Each has a task, a context and a deadline, and is cancelled by its id.
 
+Libraries keep a request's state under the current task, so no task runs two calls. On asyncio, the tasks are in no task
+group: a handler that cancelled its own task would cancel the whole group.
+"""
+
+import asyncio
+import logging
 import time
-from collections import deque
-from collections.abc import Awaitable, Callable
-from typing import TypeAlias
+from collections.abc import Callable, Coroutine
+from contextvars import Context, copy_context
+from dataclasses import dataclass
+from typing import Any, TypeAlias
 
 import anyio
 from anyio.abc import TaskGroup
 
-from mpreg_client.runtime.awaiters import current_task
+from mpreg_client.runtime.background import run_shielded
 from mpreg_client.runtime.call_path import ServedPath
 from mpreg_client.runtime.slots import Slots
-from mpreg_client.runtime.timers import Deadlines, OneShot, one_shots
+from mpreg_client.runtime.start_order import StartOrder
+from mpreg_client.runtime.timers import Deadlines
 from mpreg_client.wire.outcomes import FULL
+from mpreg_core.errors import UnavailableError
+from mpreg_core.sockets import running_asyncio_loop
+
+logger = logging.getLogger("mpreg.handlers")
 
 Ran: TypeAlias = tuple[str, bytes, str, bool] | tuple[str, bytes, str, bool, bytes]
 """A handler's result: error code or empty, payload, message, whether it may have had an effect, and any headers."""
 
-Run = Callable[[], Awaitable[Ran]]
+Run = Callable[["HandlerTask"], Coroutine[Any, Any, Ran]]
 """Runs a handler."""
 
 Ended = Callable[..., None]
 """Callback for a result: the call's id, then the fields of `Ran`."""
 
-IDLE_MAX = 64
-"""Most idle tasks in the pool. Starting a task costs more than many a call."""
-
-BUSY_S, PAUSE_TURNS = 0.005, 8
-"""After handlers have held the event loop for so long, none starts for so many turns of it. Meanwhile replies leave,
-cancellations arrive, and a timer has the turns that it needs to renew a lease."""
-
 EXPIRED: Ran = "timeout", b"", "the deadline passed before the handler started", False
 _TOO_LONG: Ran = "timeout", b"", "the handler took too long", True
+_TASK_ENDED: Ran = UnavailableError.code, b"", "the serving program cancelled or broke the handler's task", True
 
-_Work: TypeAlias = tuple[int, str, Run, Ended, float, Slots]
-"""A queued call: its number, its id, its handler, the callback for its result, its deadline, and its slots."""
+
+@dataclass(slots=True, eq=False)
+class HandlerTask:
+    """One run of a handler. A call's `id` may come again while its first handler is still ending, but no `number`."""
+
+    number: int
+    id: str
+    deadline_s: float
+    slots: Slots
+    path: ServedPath | None
+    ended: Ended
+    task: asyncio.Task[None] | None = None
+    """None on Trio."""
+    scope: anyio.CancelScope | None = None
+    """None until the task has begun."""
+    is_cancelled: bool = False
+    """True once nobody waits for it. Trio lets no other thread ask the scope."""
 
 
 class HandlerPool:
-    """Runs handlers in a task group. If that ends, they end, and no result is reported. `run` must be running.
-
-    A call's id comes from outside, and may come again while its first handler is still ending. So each running handler
-    has a number of its own.
-
-    A task takes one call after the other, so a burst of handlers that never wait costs few task switches. Another task
-    is always on its way while calls are queued, in case the handler does wait.
-    """
+    """Runs handlers while `run` runs in a task group. If that ends, they are cancelled, and report no result."""
 
     def __init__(self, tasks: TaskGroup) -> None:
         self._number = 0
-        self._numbers: dict[str, int] = {}  # by call, as long as somebody waits for it
-        self._scopes: dict[int, anyio.CancelScope | None] = {}  # by number; None: it has not begun yet
-        self.paths: dict[int, ServedPath] = {}  # by number, of the running calls that take parts
+        self._running: dict[int, HandlerTask] = {}
+        self._awaited: dict[str, HandlerTask] = {}  # by id
         self._tasks = tasks
-        self._queued: deque[_Work] = deque()
-        self._idle: list[OneShot[None]] = []  # one for each idle task
-        self._waking = 0  # tasks that will look at the queue at their next turn
-        self._busy_s = 0.0  # since the last pause
-        self._pause: anyio.Event | None = None
-        self._unlimited = self._last = Slots()  # `_last`: of the handler that started last
-        self.task: object = None  # of that handler too; asking asyncio for each call takes a system call in Python 3.11
-        self.is_cancelled: Callable[[], bool] | None = None  # of that handler too, while it runs
-        self._one_shot = one_shots()
-        self._deadlines = Deadlines[int](self._expire, self._scopes.__contains__)
+        self._loop = running_asyncio_loop()
+        self._new_scope = type(tasks.cancel_scope)  # `anyio.CancelScope` looks for the backend each time
+        self._context = copy_context()
+        self._order = StartOrder(tasks)
+        self._unlimited = Slots()
+        self._deadlines = Deadlines[int](self._expire, self._running.__contains__)
         self._has_ended = False
 
     async def run(self) -> None:
-        """Watch the deadlines, until the task group ends."""
+        """Watch the deadlines until the task group ends. Then cancel the handlers, and wait for them."""
         try:
             await self._deadlines.run()
         finally:
             self._has_ended = True
+            for it in tuple(self._running.values()):
+                it.is_cancelled = True
+                self._end(it, None)
+            await run_shielded(self._join)
+
+    async def _join(self) -> None:
+        if tasks := [it.task for it in self._running.values() if it.task is not None]:
+            with anyio.CancelScope(shield=True):
+                await asyncio.wait(tasks)
 
     def __len__(self) -> int:
-        return len(self._scopes)
+        return len(self._running)
 
-    def start(self, call: str, run: Run, timeout_s: float, ended: Ended, slots: Slots | None = None) -> None:
-        """Run a handler soon, in one of `slots`; after `timeout_s` its outcome is `timeout`."""
-        if call in self._numbers:
+    def start(
+        self,
+        call: str,
+        run: Run,
+        timeout_s: float,
+        ended: Ended,
+        slots: Slots | None = None,
+        context: Context | None = None,
+        path: ServedPath | None = None,
+        *,
+        may_block: bool = True,
+    ) -> None:
+        """Run a handler soon, in one of `slots` and a copy of `context`. After `timeout_s` its outcome is `timeout`.
+
+        A call that takes parts has a `path`. A handler that `may_block` the event loop is timed for `StartOrder`.
+        """
+        if self._has_ended:
+            return
+        if call in self._awaited:
             self.cancel(call)
-        self._numbers[call] = self._number = number = self._number + 1
-        self._scopes[number] = None
+        self._number = number = self._number + 1
+        it = HandlerTask(number, call, time.monotonic() + timeout_s, slots or self._unlimited, path, ended)
+        self._awaited[call] = self._running[number] = it
         self._deadlines.add(number, timeout_s)
-        self._queued.append((number, call, run, ended, time.monotonic() + timeout_s, slots or self._unlimited))
-        if not self._waking:
-            self._busy_s = 0.0  # the event loop has had its turn
-            self._wake()
+        self._order.add(number, it.slots)
+        context = (self._context if context is None else context).copy()
+        if self._loop is None:
+            context.run(self._tasks.start_soon, self._handle, it, run, may_block)
+        else:  # a program's task factory may not take `context=`
+            it.task = context.run(self._loop.create_task, self._handle(it, run, may_block))
 
-    async def with_path(self, call: str, path: ServedPath, run: Run) -> Ran:
-        """Run the handler of a call that takes parts."""
-        self.paths[number := self._numbers[call]] = path
-        try:
-            return await run()
-        finally:
-            del self.paths[number]
+    @property
+    def paths(self) -> list[ServedPath]:
+        """The paths of the running calls that take parts."""
+        return [it.path for it in self._running.values() if it.path is not None]
 
     def path_of(self, call: str) -> ServedPath | None:
         """Return the path of a running call."""
-        return self.paths.get(self._numbers.get(call, 0))
-
-    def on_busy(self, took_s: float) -> None:
-        """Count time for which a handler has held the event loop."""
-        self._busy_s += took_s
-        if self._busy_s >= BUSY_S and self._pause is None:
-            self._pause = anyio.Event()
-            self._tasks.start_soon(self._resume, self._pause)
-
-    async def _resume(self, pause: anyio.Event) -> None:
-        """End a pause. The calls of other services go first."""
-        for _ in range(PAUSE_TURNS):
-            await anyio.lowlevel.checkpoint()
-        ordered = sorted(self._queued, key=lambda work: work[-1] is self._last)
-        self._queued.clear()
-        self._queued.extend(ordered)
-        self._busy_s, self._pause = 0.0, None
-        pause.set()
-        if ordered and not self._waking:
-            self._wake()
-
-    def _wake(self) -> None:
-        self._waking += 1
-        if not self._idle:
-            self._tasks.start_soon(self._work)
-        elif not (idle := self._idle.pop()).done():  # else the task group is being cancelled
-            idle.set_result(None)
+        it = self._awaited.get(call)
+        return None if it is None else it.path
 
     def cancel(self, call: str) -> None:
         """Cancel a call: end its handler, or never start it. No result is reported."""
-        number = self._numbers.pop(call, None)
-        if number is not None:
-            if number in self.paths:
-                self.paths[number].is_cancelled = True
-            self._end(number)
+        if (it := self._awaited.pop(call, None)) is not None:
+            it.is_cancelled = True
+            if it.path is not None:
+                it.path.is_cancelled = True
+            self._end(it, None)
 
     def _expire(self, number: int) -> None:
-        if number not in self.paths or not self.paths[number].is_open:
-            self._end(number)
+        it = self._running[number]
+        if it.path is None or not it.path.is_open:
+            self._end(it, EXPIRED)
 
-    def _end(self, number: int) -> None:
-        scope = self._scopes.get(number)
-        if scope is not None:
-            scope.cancel()
+    def _end(self, it: HandlerTask, if_not_begun: Ran | None) -> None:
+        if it.scope is not None:
+            it.scope.cancel()
         else:
-            self._scopes.pop(number, None)
+            self._order.remove(it.number)
+            self._report(it, if_not_begun)
 
-    async def _work(self) -> None:
-        queued, task = self._queued, current_task()
-        number, call = 0, ""
+    async def _handle(self, it: HandlerTask, run: Run, may_block: bool) -> None:
+        if it.task is None and self._loop is not None:  # an eager task factory has begun it inside `start`
+            await asyncio.sleep(0)
+        if it.number not in self._running:
+            return
+        outcome: Ran | None = None
+        scope = it.scope = self._new_scope()
+        slots, has_slot, has_started = it.slots, False, False
+        try:
+            with scope:
+                if not self._order.try_start(it.number):
+                    await self._wait_for_turn(it)
+                has_slot = slots.try_acquire() or await slots.wait(it.deadline_s - time.monotonic())
+                if has_slot and self._order.is_paused:  # since the call began to wait for its slot
+                    await self._wait_for_turn(it)
+                if not has_slot:
+                    outcome = FULL.code, b"", f"{slots.limit} handlers of the service run already", False
+                elif has_started := time.monotonic() < it.deadline_s and not scope.cancel_called:
+                    outcome = await (self._order.timed(run(it)) if may_block else run(it))
+                else:
+                    outcome = EXPIRED
+        except Exception:  # if there is an outcome, the handler has left a cancel scope of its own open
+            logger.exception("the task of a handler failed", extra={"event": "TaskFailed"})
+        finally:
+            if has_slot:
+                slots.release()
+            if outcome is None and not (self._has_ended or self._tasks.cancel_scope.cancel_called):
+                outcome = _TASK_ENDED if not scope.cancel_called else _TOO_LONG if has_started else EXPIRED
+            self._report(it, outcome)
 
-        def is_cancelled() -> bool:  # Trio lets no other thread ask a cancel scope
-            return self._has_ended or self._numbers.get(call) != number
+    async def _wait_for_turn(self, it: HandlerTask) -> None:
+        self._order.add(it.number, it.slots)
+        try:
+            while not self._order.try_start(it.number):
+                first = self._running[self._order.first]
+                if first.task is not None and first.task.done():  # the program cancelled it before its first step
+                    self._end(first, _TASK_ENDED)
+                await self._order.wait(it.number)
+        finally:
+            self._order.remove(it.number)
 
-        with anyio.CancelScope() as scope:
-            while True:
-                self._waking -= 1
-                while queued and self._pause is None:
-                    number, call, run, ended, deadline_s, slots = queued.popleft()
-                    if queued and not self._waking:  # as many as are waiting: slow handlers start in few turns
-                        for _ in range(max(1, min(len(queued), len(self._scopes) - len(queued) - 1))):
-                            self._wake()
-                    outcome: Ran | None = EXPIRED
-                    has_slot = False
-                    try:
-                        if number in self._scopes:
-                            self._scopes[number] = scope
-                            has_slot = slots.try_acquire() or await slots.wait(deadline_s - time.monotonic())
-                            while self._pause is not None:  # it began while the call waited for its slot
-                                await self._pause.wait()
-                            if not has_slot:
-                                outcome = FULL.code, b"", f"{slots.limit} handlers of the service run already", False
-                            elif time.monotonic() < deadline_s and not scope.cancel_called:
-                                self._last, self.task, outcome = slots, task, None
-                                self.is_cancelled = is_cancelled
-                                outcome = await run()
-                    finally:
-                        if has_slot:
-                            slots.release()
-                        self._report(number, call, outcome, ended, scope)
-                    if scope.cancel_called:  # a handler may swallow its cancellation
-                        return
-                if len(self._idle) >= IDLE_MAX:
-                    return
-                self._idle.append(woken := self._one_shot())
-                await woken
+    def _report(self, it: HandlerTask, outcome: Ran | None) -> None:
+        del self._running[it.number]
+        if self._awaited.get(it.id) is it:
+            del self._awaited[it.id]
+            if outcome is not None:
+                try:
+                    self._context.run(it.ended, it.id, *outcome)  # what it starts must not inherit from the handler
+                except Exception as error:
+                    self._tasks.start_soon(_fail, error)
 
-    def _report(self, number: int, call: str, outcome: Ran | None, ended: Ended, scope: anyio.CancelScope) -> None:
-        self._scopes.pop(number, None)
-        if self._numbers.get(call) == number:
-            del self._numbers[call]
-            if outcome is not None or scope.cancel_called:
-                ended(call, *(outcome or _TOO_LONG))
+
+async def _fail(error: Exception) -> None:
+    """End the task group with a fault of mpreg itself."""
+    raise error

@@ -2,19 +2,15 @@
 
 import asyncio
 import logging
-import time
-from collections.abc import Callable, Coroutine, Generator, Mapping
-from contextvars import Context, copy_context
+from collections.abc import Mapping
+from contextvars import copy_context
 from math import inf
-from types import coroutine
-from typing import Any
 
 import anyio
 
 from mpreg_client.runtime.awaiters import current_task
-from mpreg_client.runtime.call_path import ServedPath
-from mpreg_client.runtime.calls import EXPIRED, Ran
-from mpreg_client.runtime.nesting import ExpiredError, RunningCall, running_call, running_calls
+from mpreg_client.runtime.calls import EXPIRED, HandlerTask, Ran
+from mpreg_client.runtime.nesting import ExpiredError, RunningCall, handled_request, running_call, running_calls
 from mpreg_client.runtime.signatures import taking_requests
 from mpreg_client.runtime.traces import trace_id_of
 from mpreg_client.values.marks import MARK, keep_marks
@@ -49,27 +45,13 @@ class Served:
     and none that its caller or another call has set.
     """
 
-    __slots__ = ("_context", "_handler")
+    __slots__ = ("context", "handler")
 
     def __init__(self, handler: Handler) -> None:
-        self._handler = taking_requests(handler)
-        self._context = copy_context()
-
-    def run(
-        self,
-        call: str,
-        service: str,
-        envelope: RequestEnvelope,
-        path: tuple[str, ...],
-        deadline_s: float = inf,
-        on_busy: Callable[[float], None] = lambda took_s: None,
-        task: object = None,
-        parts: ServedPath | None = None,
-        is_cancelled: Callable[[], bool] | None = None,
-    ) -> Coroutine[Any, Any, Ran]:
-        """Run the handler for a call that came along `path`. `on_busy`, `task` and `is_cancelled` are its pool's."""
-        running = outcome_of(self._handler, call, service, envelope, path, deadline_s, task, parts, is_cancelled)
-        return _run_in(self._context.copy(), running, on_busy)
+        self.handler = taking_requests(handler)
+        self.context = copy_context()
+        if handled_request in self.context:  # another handler has called `serve`
+            self.context.run(handled_request.set, None)
 
 
 async def outcome_of(
@@ -79,9 +61,7 @@ async def outcome_of(
     envelope: RequestEnvelope,
     path: tuple[str, ...],
     deadline_s: float = inf,
-    task: object = None,
-    parts: ServedPath | None = None,
-    is_cancelled: Callable[[], bool] | None = None,
+    pooled: HandlerTask | None = None,
 ) -> Ran:
     """Run a handler: an empty code and its answer, or an error's code and message.
 
@@ -89,7 +69,8 @@ async def outcome_of(
     Only the node's own services do one thing each, so their errors say whether it took effect.
     `DeclinedError` is the handler's own word that it did nothing: no request raises it.
     """
-    running_call.set(running := RunningCall(deadline_s, task or current_task(), parts, envelope.priority, is_cancelled))
+    task, parts = (None, None) if pooled is None else (pooled.task, pooled.path)
+    running_call.set(running := RunningCall(deadline_s, task or current_task(), parts, envelope.priority, pooled))
     running_calls[running] = service
     try:
         try:
@@ -110,17 +91,20 @@ async def outcome_of(
             raise
         return failure_of(error, service, envelope.trace, was_retried=running.was_retried(error))
     finally:
-        running.is_over, running.task, running.priority, running.is_cancelled = True, None, 0, None
+        running.is_over, running.task, running.priority, running.pooled = True, None, 0, None
         running_calls.pop(running, None)
     response = given if type(given) is Response else None
     try:
         answer = encode_payload(given if response is None else response.payload)
+        if len(answer) > REQUEST_BYTES_MAX:
+            too_large = f"expected a reply of at most {REQUEST_BYTES_MAX} bytes, got {len(answer)} once encoded"
+            return "payload_too_large", b"", too_large, True
+        return ("", answer, "", True) if response is None else with_headers(answer, response.headers, envelope)
     except InvalidInputError as error:
         return "handler_failed", b"", sendable(f"the handler's reply: {error.message}"), True
-    if len(answer) > REQUEST_BYTES_MAX:
-        too_large = f"expected a reply of at most {REQUEST_BYTES_MAX} bytes, got {len(answer)} once encoded"
-        return "payload_too_large", b"", too_large, True
-    return ("", answer, "", True) if response is None else with_headers(answer, response.headers, envelope)
+    except (Exception, SystemExit) as error:  # serializers are user code too
+        unsent = ValueError(f"its reply cannot be encoded: {in_words(error)}")
+        return failure_of(unsent.with_traceback(error.__traceback__), service, envelope.trace)
 
 
 def failure_of(error: BaseException, service: str, trace: str, *, was_retried: bool = False) -> Ran:
@@ -149,11 +133,8 @@ def failure_of(error: BaseException, service: str, trace: str, *, was_retried: b
 
 
 def with_headers(answer: bytes, headers: Mapping[str, str], request: RequestEnvelope) -> Ran:
-    """Return a success with headers, or an error if they are invalid or cannot reach the caller."""
-    try:
-        block = encode_headers(headers)
-    except InvalidInputError as error:
-        return "handler_failed", b"", sendable(f"the handler's reply: {error.message}"), True
+    """Return a success with headers, or an error if they cannot reach the caller. Raises `InvalidInputError`."""
+    block = encode_headers(headers)
     if request.headers is None and needs_support(block):
         why = too_old("a node on the route", "headers")
         return TOO_OLD.code, b"", f"the handler has run and replied with headers, but {why}", True
@@ -173,34 +154,6 @@ def sendable(text: str, characters_max: int = ERROR_CHARACTERS_MAX) -> str:
         text[:characters_max].encode(errors="backslashreplace").decode()
     )  # an escaped surrogate takes six characters
     return whole[:characters_max]
-
-
-@coroutine
-def _run_in(
-    context: Context, running: Coroutine[Any, Any, Ran], on_busy: Callable[[float], None]
-) -> Generator[Any, Any, Ran]:
-    """Await `running` with each of its steps in `context`: calls share tasks, and a task has one context.
-
-    `on_busy` gets the duration of the first and the last step. If all counted, one long computation that yields often
-    would keep other handlers from starting.
-    """
-    step, begun_s = context.run, time.monotonic()
-    try:
-        waits_for = step(running.send, None)
-        on_busy(time.monotonic() - begun_s)
-        while True:
-            try:
-                value = yield waits_for
-            except BaseException as error:
-                begun_s = time.monotonic()
-                waits_for = step(running.throw, error)
-            else:
-                begun_s = time.monotonic()
-                waits_for = step(running.send, value)
-    except StopIteration as end:
-        on_busy(time.monotonic() - begun_s)
-        outcome: Ran = end.value
-        return outcome
 
 
 def stops_task(error: BaseException) -> bool:

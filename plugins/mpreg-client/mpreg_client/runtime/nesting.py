@@ -13,7 +13,9 @@ from msgspec import Struct
 
 from mpreg_client.runtime.awaiters import is_awaited_by
 from mpreg_client.runtime.call_path import ServedPath
+from mpreg_client.runtime.calls import HandlerTask
 from mpreg_client.wire.arguments import check_priority
+from mpreg_core.api.messages import Request
 from mpreg_core.errors import MpregError, OverloadedError, RequestError, ServiceError
 from mpreg_core.names import INTERNAL, PARTS
 
@@ -32,7 +34,7 @@ class RunningCall(Struct, gc=False, eq=False):
     """Set if the caller takes parts."""
     priority: int = 0
     """That of the request while its handler runs, and then 0."""
-    is_cancelled: Callable[[], bool] | None = None
+    pooled: HandlerTask | None = None
     """Tells any thread whether the call is cancelled."""
     is_over: bool = False
     has_failed_request: bool = False
@@ -45,8 +47,8 @@ class RunningCall(Struct, gc=False, eq=False):
     @property
     def is_caller_gone(self) -> bool:
         """As `Request.is_caller_gone`."""
-        is_cancelled = self.is_cancelled
-        return self.is_over or not self.left_s or (is_cancelled is not None and is_cancelled())
+        pooled = self.pooled
+        return self.is_over or not self.left_s or (pooled is not None and pooled.is_cancelled)
 
     def timeout_for(self, timeout_s: float) -> float:
         """Return the timeout of a nested request. After the deadline, a handler no longer works for its caller."""
@@ -91,6 +93,9 @@ class OpenCall:
 
 
 running_call: ContextVar[RunningCall | None] = ContextVar("running_call", default=None)
+
+handled_request: ContextVar[Request | None] = ContextVar("handled_request", default=None)
+"""The result of `current_request`."""
 
 running_calls: dict[RunningCall, str] = {}
 """The calls that run in any thread of this process, and their services."""

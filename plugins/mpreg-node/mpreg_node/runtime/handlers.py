@@ -1,13 +1,13 @@
 """Runs the handlers of services, which are user code, outside the node's steps, and reports their results to it."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from functools import partial
 
 from anyio.abc import TaskGroup
 
 from mpreg_client.runtime.call_path import ServedPath
-from mpreg_client.runtime.calls import Ended, HandlerPool, Ran, Run
-from mpreg_client.runtime.handler_call import Served
+from mpreg_client.runtime.calls import Ended, HandlerPool
+from mpreg_client.runtime.handler_call import Served, outcome_of
 from mpreg_client.runtime.slots import Slots
 from mpreg_client.wire.outcomes import NOT_SERVED
 from mpreg_core.api.messages import Handler
@@ -61,33 +61,23 @@ class Handlers:
     def start(self, invoke: Invoke) -> None:
         """Run the handler, or post the request to the application's endpoint."""
         served = self._by_name.get(invoke.service)
-        run: Run
-        slots = None
+        call, timeout_s = invoke.call, seconds(invoke.deadline_ns - clock.now_ns())
         if invoke.endpoint:
-            run = partial(self.callers.post, invoke)
+            self._calls.start(call, lambda task: self.callers.post(invoke), timeout_s, self._handled, may_block=False)
         elif served is not None:
-            slots, deadline_s = self._slots[invoke.service], seconds(invoke.deadline_ns)
-            envelope = invoke.envelope()
-            run = partial(served.run, invoke.call, invoke.service, envelope, invoke.path, deadline_s)
-            if not invoke.service.startswith(INTERNAL):  # pauses would split the batches of writes
-                run = partial(self._run_user_code, run)
-                if envelope.credit > 0:
-                    path = ServedPath(envelope.credit, partial(self._send_part, invoke.call))
-                    run = partial(self._calls.with_path, invoke.call, path, partial(run, path))
+            service, envelope, path = invoke.service, invoke.envelope(), None
+            is_user_code = not service.startswith(INTERNAL)  # pauses would split the batches of writes
+            if is_user_code and envelope.credit > 0:
+                path = ServedPath(envelope.credit, partial(self._send_part, call))
+            run = partial(outcome_of, served.handler, call, service, envelope, invoke.path, seconds(invoke.deadline_ns))
+            slots = self._slots[service]
+            self._calls.start(call, run, timeout_s, self._handled, slots, served.context, path, may_block=is_user_code)
         elif not self._by_name:  # every node serves something as soon as it has started
             message = "the node has just started, and serves nothing yet; retry"
-            self._handled(invoke.call, UnavailableError.code, b"", message, False)
-            return
+            self._handled(call, UnavailableError.code, b"", message, False)
         else:
             message = missing_service(invoke.service)
-            self._handled(invoke.call, NOT_SERVED.code, b"", message, NOT_SERVED.delivered)
-            return
-        self._calls.start(invoke.call, run, seconds(invoke.deadline_ns - clock.now_ns()), self._handled, slots)
-
-    def _run_user_code(self, run: Callable[..., Awaitable[Ran]], path: ServedPath | None = None) -> Awaitable[Ran]:
-        """Complete the arguments of `Served.run`, which the pool knows only as the handler starts."""
-        calls = self._calls
-        return run(calls.on_busy, calls.task, path, calls.is_cancelled)
+            self._handled(call, NOT_SERVED.code, b"", message, NOT_SERVED.delivered)
 
     def check(self, action: CheckHealth) -> None:
         """Run an application's health check in a new task."""

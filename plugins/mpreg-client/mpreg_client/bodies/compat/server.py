@@ -3,6 +3,7 @@
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, suppress
+from functools import partial
 from uuid import uuid4
 
 import anyio
@@ -12,6 +13,7 @@ from anyio.abc import TaskGroup
 from mpreg_client.bodies.compat.messages import AHEAD, Ended, Fetch, Part, Stay
 from mpreg_client.bodies.compat.replies import Outgoing
 from mpreg_client.bodies.parts import BodyHandler
+from mpreg_client.runtime.background import spawn_detached
 from mpreg_client.runtime.handler_call import stops_task
 from mpreg_client.runtime.nesting import OpenCall, running_call
 from mpreg_client.runtime.slots import Slots
@@ -137,7 +139,7 @@ class PolledBodies:
             raise DeclinedError(f"{self._slots.limit} bodies are open at this program, which is the limit")
         incoming = Incoming()
         self._open[incoming.name] = incoming
-        self._tasks.start_soon(self._run, request, incoming)
+        self._tasks.start_soon(self._supervise, request, incoming)
         self._tasks.start_soon(self._stay, request, incoming)
         try:
             await incoming.stays.wait()
@@ -153,6 +155,19 @@ class PolledBodies:
         with suppress(MpregError):
             await self._server.request(self.parts, stay, target=here, timeout=timeout_s, idempotent=True)
         incoming.stays.set()
+
+    async def _supervise(self, request: Request, incoming: Incoming) -> None:
+        """Run the handler outside of the task group, which it would cancel along with its own task."""
+        spawn_detached(partial(self._run, request, incoming))
+        try:
+            await incoming.over.wait()
+            if not incoming.scope.cancel_called:
+                await self._remember()
+        finally:
+            incoming.scope.cancel()
+            with anyio.CancelScope(shield=True):
+                await incoming.over.wait()
+            del self._open[incoming.name]
 
     async def _run(self, request: Request, incoming: Incoming) -> None:
         vars(request)["call"] = OpenCall(lambda: incoming.is_cancelled or incoming.over.is_set())
@@ -174,15 +189,12 @@ class PolledBodies:
         except MpregError as error:
             incoming.end(error)
         except BaseException as error:  # user code: the caller gets the error
+            incoming.end(HandlerError(in_words(error)))
             if stops_task(error):
                 raise
-            incoming.end(HandlerError(in_words(error)))
         finally:
             self._slots.release()
             incoming.over.set()
-            if not incoming.scope.cancel_called:
-                await self._remember()
-            del self._open[incoming.name]
 
     async def _remember(self) -> None:
         """Wait until the retention of a finished body ends."""
