@@ -88,11 +88,9 @@ class Upload:
     async def read(self) -> AsyncGenerator[bytes]:
         """Yield the parts. Raises `RequestTimeoutError` if the next one does not come, and `PayloadTooLargeError`."""
         for number in count():
-            with anyio.move_on_after(IDLE_S) as idle:
-                part = await self._call.receive(WINDOW_BYTES)
-            if idle.cancelled_caught:
+            if not await self._call.wait_for_item(WINDOW_BYTES, IDLE_S):
                 raise RequestTimeoutError(f"no part {number} of the body came in {IDLE_S:g} s")
-            if part is None:
+            if (part := self._call.take()) is None:
                 return
             self._size += len(part)
             self.check_size()
@@ -121,11 +119,10 @@ async def _send_body(call: IncomingCall, body: AsyncIterator[bytes]) -> None:
         async for part in parts:
             if (size := size + len(part)) > BODY_BYTES_MAX:
                 raise PayloadTooLargeError(f"expected a reply of at most {BODY_BYTES_MAX} bytes")
-            with anyio.move_on_after(IDLE_S) as idle:
-                if not await call.send(part):
-                    return
-            if idle.cancelled_caught:
+            if not await call.wait_for_credit(IDLE_S):
                 raise RequestTimeoutError(f"the caller did not fetch parts of the reply for {IDLE_S:g} s")
+            if not await call.send(part):
+                return
 
 
 @asynccontextmanager

@@ -11,7 +11,6 @@ connection gets an answer while the old one stays silent: a firewall or a load b
 
 import logging
 import random
-import time
 from collections.abc import Sequence
 from functools import partial
 from math import inf
@@ -339,9 +338,12 @@ class HubConnection:
             waiting.send(self.link)
 
     async def _ping(self, link: Link) -> None:
+        """Keep the session alive. This counts pings, not seconds: a pause of this process is no silence of the hub."""
+        heard_at, unanswered = link.heard_at, 0
         while True:
             await anyio.sleep(PING_S)
-            if time.monotonic() - link.heard_at > SILENT_S:
+            heard_at, unanswered = link.heard_at, unanswered + 1 if link.heard_at == heard_at else 0
+            if unanswered * PING_S >= SILENT_S:
                 raise BrokenLinkError(f"{link.hub} has been silent for {SILENT_S:g} s")
             link.ping()
 

@@ -19,6 +19,7 @@ from mpreg_client.runtime.background import spawn_detached
 from mpreg_client.runtime.call_path import CallPath, Opening, is_interruption
 from mpreg_client.runtime.loops import call_in, current_event_loop
 from mpreg_client.runtime.nesting import parent_of, priority_of
+from mpreg_client.runtime.silence import Silence
 from mpreg_client.runtime.traces import current_trace
 from mpreg_client.wire.outcomes import explain_timeout
 from mpreg_client.wire.parts import GO_AWAY, INTERRUPTED, KEEPALIVE_S
@@ -37,6 +38,9 @@ from mpreg_core.errors import (
 
 RESUME_S, AFTER_HUB_S, AFTER_INSTANCE_S = 20.0, 5.0, 0.5
 """Time to resume a call. It is shorter if the lost node is the instance's hub, or the instance itself."""
+
+BLOCKED_S = 65.0
+"""Time from the last word of a silent instance until its call fails. Its hub keeps its session for 60 s."""
 
 ATTEMPT_S, ATTEMPT_S_MIN = 3.0, 1.0
 PAUSE_S = Backoff(0.02, 1.0)
@@ -92,7 +96,7 @@ class OutgoingCall(Duplex):
         self._requests: dict[CallPath, anyio.CancelScope] = {}  # in flight, the oldest first
         self._attempts = count(1)
         self._read_until_s = inf
-        self._why_lost = "its instance has ended, or can no longer be reached"
+        self._why_lost, self._is_silent = "its instance has ended, or can no longer be reached", False
         self._is_resuming, self._may_reopen = False, opening.idempotent
         self._give_up_s, self._move_s, self._moves = inf, 0.0, 0
 
@@ -132,12 +136,12 @@ class OutgoingCall(Duplex):
 
     async def receive(self, timeout_s: float = inf) -> bytes | None:
         """Return the next item, or None at the end. Raises the error that follows the items, or `NoItemError`."""
-        until_s = time.monotonic() + timeout_s
+        silence = Silence(timeout_s, time.monotonic())
         while (item := self.take()) is None and not self.is_over:
-            if time.monotonic() >= until_s:
+            if silence.is_too_long(time.monotonic()):
                 raise NoItemError
-            if until_s < self._read_until_s:
-                self._read_until_s = until_s
+            if silence.check_s < self._read_until_s:
+                self._read_until_s = silence.check_s
                 self._alarm.wake()
             await self.changed()
         if item is None and self.error is not None:
@@ -271,12 +275,20 @@ class OutgoingCall(Duplex):
             self._finish(error)
         elif is_current:
             self.path, self._give_up_s = None, time.monotonic() + self._time_to_resume(error, self.address)
+            self._wait_if_silent(error)
             self._start_resuming()
         elif is_last and isinstance(error, ConflictError):
             self._give_up_s, self._why_lost = 0.0, error.message
         elif is_last and _is_final(error):
             error.definite = False
             self._finish(error)
+
+    def _wait_if_silent(self, error: MpregError) -> None:
+        """A hub also interrupts a call whose instance is only blocked. It is worth a wait, unless it can start anew."""
+        heard_s = self.channel.heard_s
+        self._is_silent = error.code == INTERRUPTED.code and time.monotonic() - heard_s > 2 * KEEPALIVE_S
+        if self._is_silent and not self._can_reopen:
+            self._give_up_s = max(self._give_up_s, heard_s + BLOCKED_S)
 
     @staticmethod
     def _time_to_resume(error: MpregError, address: Address) -> float:
@@ -303,22 +315,30 @@ class OutgoingCall(Duplex):
             left_s = ATTEMPT_S if self.path else min(ATTEMPT_S, max(ATTEMPT_S_MIN, self._give_up_s - time.monotonic()))
             resume = Resume(self.channel.call, next(self._attempts))
             opening = Opening(self.address.service, resume, left_s, self._opening.credit, target)
+            due_s = time.monotonic() + left_s
             path = self._begin(structs.replace(opening, priority=self._opening.priority, is_inherited=True))
             while path in self._requests and path is not self.path:
                 await self.changed()
             if self.path is path or (self.path is not None and tries):
                 break
-            if self.path is None and time.monotonic() >= self._give_up_s:
+            if self.path is None and min(time.monotonic(), due_s) >= self._give_up_s:  # this process may have paused
                 self._give_up()
                 break
             await anyio.sleep(PAUSE_S.delay(tries) * random.uniform(0.5, 1.0))
         self._is_resuming = False
 
+    @property
+    def _can_reopen(self) -> bool:
+        return self._may_reopen and not (self._is_committed or self.is_closed)
+
     def _give_up(self) -> None:
         """Fail, or open the call once more if the retry rule allows it."""
-        if self._may_reopen and not (self._is_committed or self.is_closed):
+        if self._can_reopen:
             self._may_reopen, self.address = False, None
             self._begin(self._opening)
+        elif self._is_silent:
+            silent = f"its instance has sent nothing for {time.monotonic() - self.channel.heard_s:.0f} s"
+            self._finish(self._broken(f"{silent}: it is cut off, or a handler holds its event loop or the GIL"))
         else:
             self._finish(self._broken(self._why_lost))
 

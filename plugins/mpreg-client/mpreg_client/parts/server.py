@@ -18,6 +18,7 @@ from mpreg_client.runtime.background import DelayedTask, spawn_detached
 from mpreg_client.runtime.call_path import ServedPath
 from mpreg_client.runtime.handler_call import failure_of, stops_task
 from mpreg_client.runtime.nesting import OpenCall, running_call, running_calls, without_deadline
+from mpreg_client.runtime.silence import Silence
 from mpreg_client.runtime.slots import Slots
 from mpreg_client.wire.error_details import details_of
 from mpreg_client.wire.parts import GO_AWAY, IDLE_S, INTERRUPTED, service_of
@@ -71,15 +72,27 @@ class IncomingCall(Duplex):
         """True once no other instance can take the call."""
         return bool(self.channel.sender.spent or self.channel.receiver.granted or self.attempt)
 
-    async def receive(self, window: int) -> bytes | None:
-        """Return the caller's next item, or None at its end. The first call gives the caller its credit."""
+    async def wait_for_item(self, window: int, timeout_s: float) -> bool:
+        """Wait for the caller's next item or its end. The first call gives the caller its credit."""
         receiver = self.channel.receiver
         if not receiver.window:
             receiver.window = window
             self.notify()
-        while self.is_closed or not (receiver.items or receiver.end):  # a cancelled body must not look complete
-            await self.changed()
-        return self.take()
+        # a cancelled body must not look complete
+        return await self._wait_for(lambda: not self.is_closed and bool(receiver.items or receiver.end), timeout_s)
+
+    async def wait_for_credit(self, timeout_s: float) -> bool:
+        """Wait until `send` need not wait."""
+        return await self._wait_for(lambda: self.channel.sender.has_credit or self.is_closed, timeout_s)
+
+    async def _wait_for(self, is_done: Callable[[], bool], timeout_s: float) -> bool:
+        silence = Silence(timeout_s, time.monotonic())
+        while not is_done():
+            if silence.is_too_long(now_s := time.monotonic()):
+                return False
+            with anyio.move_on_after(silence.check_s - now_s):
+                await self.changed()
+        return True
 
     def notify(self) -> None:
         super().notify()
@@ -94,17 +107,18 @@ class IncomingCall(Duplex):
         channel.on_path(time.monotonic(), is_resumed=self.attempt > 0)
         if not self.attempt:
             await self._alarm.sleep(ACCEPT_S)
-        path.is_open = True
+        path.is_open, silence = True, Silence(IDLE_S, channel.heard_s)
         while self.path is path:
             if self.error is not None and not self.is_committed:  # hubs may try another instance
                 raise self.error
-            if time.monotonic() >= channel.heard_s + IDLE_S:
+            silence.on_heard(channel.heard_s)
+            if silence.is_too_long(time.monotonic()):
                 self.abort(ABANDONED)
             await self.flush()
             if channel.reset is not None or channel.is_flushed:
                 return await self._outcome()
             if self.path is path:
-                await self.sleep_until(min(channel.due_s, channel.heard_s + IDLE_S))
+                await self.sleep_until(min(channel.due_s, silence.check_s))
         raise End(INTERRUPTED.code, INTERRUPTED.when).error()
 
     async def _outcome(self) -> Response:
