@@ -1,6 +1,6 @@
 """The caller of a stream: opens it, reads its items, and cancels it if the program leaves early."""
 
-from collections.abc import Mapping
+from collections.abc import AsyncGenerator, Mapping
 from math import inf
 from traceback import clear_frames
 from typing import Any, Generic, Self
@@ -14,6 +14,7 @@ from mpreg_client.parts.messages import End
 from mpreg_client.runtime.call_path import Opening
 from mpreg_client.runtime.own_loop import OwnLoop
 from mpreg_client.streams.compat.caller import PolledStream
+from mpreg_client.streams.orphans import Reader, watch
 from mpreg_client.streams.protocol import STREAM, WINDOW_BYTES
 from mpreg_client.values.typed import read_reply
 from mpreg_client.wire.outcomes import error_of
@@ -36,11 +37,17 @@ class StreamCall(Struct, frozen=True):
     routing: RequestOptions
 
 
-class Stream(Generic[T]):
-    """The items of a handler with `yield`, from `Federation.stream`: an async iterator, and a context manager.
+def check_nothing_sent(value: object) -> None:
+    """Raise `InvalidInputError` for a value that a program sends into a stream, as into a generator."""
+    if value is not None:
+        raise InvalidInputError(f"expected None, got {value!r:.80}: a stream carries items only to its caller")
 
-    An async handler is cancelled when an `async with` around the stream ends, or the stream is no longer referenced.
-    A synchronous handler then ends at its next `yield`.
+
+class Stream(AsyncGenerator[T, None], Generic[T]):
+    """The items of a handler with `yield`, from `Federation.stream`: an async generator, and a context manager.
+
+    An async handler is cancelled by `aclose`, at the end of an `async with`, or when the stream is no longer
+    referenced. A synchronous handler then ends at its next `yield`. A cancelled read leaves the stream open.
 
     Example::
 
@@ -57,7 +64,10 @@ class Stream(Generic[T]):
         self._caller, self._chain, self._call = caller, chain, call
         self._operation: OpenOperation | None = None
         self._source: OutgoingCall | PolledStream | None = None  # it has no reference back, so a drop is noticed
+        self._opening: OutgoingCall | None = None  # until an instance has accepted it
         self._received = 0
+        self._reader = Reader()
+        self._is_closed = False
         self._own_loop: OwnLoop  # once it has a source
         self._lock = anyio.Lock(fast_acquire=True)
 
@@ -67,10 +77,44 @@ class Stream(Generic[T]):
         return self
 
     async def __aexit__(self, *error: object) -> None:
-        source = self._source
+        await self.aclose()
+
+    async def aclose(self) -> None:
+        """Cancel the handler, and free its slot. The stream yields no more items.
+
+        Example::
+
+            async def count(up_to: int) -> AsyncIterator[int]:
+                for number in range(up_to):
+                    yield number
+
+            await client.serve("numbers", count)
+            numbers = client.stream("numbers", 1_000_000, item=int)
+            assert await anext(numbers) == 0
+            await numbers.aclose()
+        """
+        source, self._is_closed = self._source, True
+        if self._opening is not None:
+            self._opening.close(End())
         self._close()
         if source is not None and self._own_loop.is_current:
             await source.wait_closed()
+
+    async def asend(self, value: None, /) -> T:
+        """Return the next item. A handler takes no values.
+
+        :meta private:
+        """
+        check_nothing_sent(value)
+        return await anext(self)
+
+    async def athrow(self, kind: Any, error: Any = None, trace: Any = None, /) -> T:
+        """Close the stream, and raise the exception. The handler does not see it.
+
+        :meta private:
+        """
+        await self.aclose()
+        return await super().athrow(kind, error, trace)  # type: ignore[safe-super]
 
     def __aiter__(self) -> Self:
         return self
@@ -83,7 +127,7 @@ class Stream(Generic[T]):
             if self._source is None or (encoded := self._source.take()) is None:
                 encoded = await self._receive()
             if encoded is not None and (source := self._source) is not None:
-                self._received += 1
+                self._received, self._reader.is_active = self._received + 1, True
                 item: Any = decode_payload(encoded)
                 typed: T = (
                     item if call.kind is ANYTHING else read_reply(call.service, item, call.kind, source.where, encoded)
@@ -93,6 +137,7 @@ class Stream(Generic[T]):
             self._close(error)
             raise
         except BaseException as cancelled:  # a task keeps its traceback, whose frames would keep a dropped stream open
+            self._reader.on_cancelled()
             del self
             clear_frames(cancelled.__traceback__)
             raise
@@ -102,6 +147,7 @@ class Stream(Generic[T]):
     def _close(self, error: Exception | None = None) -> None:
         source, self._source = self._source, None
         if source is not None:
+            self._reader = Reader()  # which nobody watches
             source.close(End(error.code, error.message) if isinstance(error, RequestTimeoutError) else End())
         if self._operation is not None:
             self._operation.end(error)
@@ -109,7 +155,7 @@ class Stream(Generic[T]):
     __del__ = _close
 
     async def _open(self) -> None:
-        if self._operation is not None:
+        if self._operation is not None or self._is_closed:
             return
         call, routing = self._call, self._call.routing
         self._operation = OpenOperation(self._chain.sending("request", call.service, call.payload, call.headers))
@@ -129,15 +175,21 @@ class Stream(Generic[T]):
                 routing.get("priority"),
                 routing.get("wait_for_ready", False),
             )
-            source = OutgoingCall(self._caller, opening)
+            source = self._opening = OutgoingCall(self._caller, opening)
             source.channel.sender.end = End()  # the caller has no items
             await source.open()
+            if self._is_closed:  # by another task
+                return
             self._source, self._own_loop = source, OwnLoop()
+            self._reader.on_wait()
+            watch(self._reader)
             self._poll_if_replied()
         except BaseException as error:
             self._close(error if isinstance(error, Exception) else None)  # a caller that leaves is no error
             self._operation = None  # else the next iteration would end as if there were no items
             raise
+        finally:
+            self._opening = None
 
     def _poll_if_replied(self) -> bool:
         """Return True if the instance has pushed no parts, and is polled from now on."""
@@ -156,6 +208,7 @@ class Stream(Generic[T]):
         call, source = self._call, self._source
         if source is None:
             return None
+        self._reader.on_wait()
         try:
             item = await source.receive(inf if call.timeout_s is None else call.timeout_s)
         except NoItemError:

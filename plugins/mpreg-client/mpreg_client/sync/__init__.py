@@ -2,8 +2,15 @@
 
 import threading
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, ExitStack, contextmanager, nullcontext
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator, Mapping, Sequence
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    ExitStack,
+    contextmanager,
+    nullcontext,
+    suppress,
+)
 from functools import partial, update_wrapper, wraps
 from inspect import getdoc, unwrap
 from operator import attrgetter
@@ -40,6 +47,7 @@ from mpreg_client.queues.queue import Jobs as AsyncJobs
 from mpreg_client.runtime.loops import EndLoops, stop_loops
 from mpreg_client.runtime.signals import SIGNAL_POLL_S, noting_signals
 from mpreg_client.streams.caller import Stream as AsyncStream
+from mpreg_client.streams.caller import check_nothing_sent
 from mpreg_client.sync.generators import CallerLeftError, unless_caller_left
 from mpreg_client.sync.thread import ClientThread, default_threads, is_exiting
 from mpreg_client.wire.arguments import check_choice, check_concurrency, explains_wrong_calls
@@ -50,7 +58,7 @@ from mpreg_core.api.catalog import InstanceStatus, Service
 from mpreg_core.api.members import Happening
 from mpreg_core.api.messages import Message, Payload, Reply, Request, RequestOptions, T, TypeForm
 from mpreg_core.api.state import ANYTHING, DEFAULT_SCOPE, NOTHING, Scope, StateChange, StateEntry
-from mpreg_core.errors import LeaseLostError
+from mpreg_core.errors import LeaseLostError, UnavailableError
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -560,21 +568,59 @@ class Jobs(Each[Any], Generic[T]):
             self._thread.post(self._items.close)
 
 
-class Stream(Each[V]):
-    """An iterator over the items of a stream. It is closed after a `with`, or when it is dropped."""
+class Stream(Each[V], Generator[V, None, None]):
+    """A generator of the items of a stream. It is closed by `close`, after a `with`, or when it is dropped."""
 
     _items: AsyncStream[V]
 
     def __iter__(self) -> Self:
         return self
 
+    def __next__(self) -> V:
+        self._items._reader.is_main_thread = threading.get_ident() == threading.main_thread().ident
+        return super().__next__()
+
     def __enter__(self) -> Self:
         self._run(lambda _: self._items.__aenter__())
         return self
 
     def __exit__(self, *error: object) -> None:
-        if self._process == getpid():
-            self._run(lambda _: self._items.__aexit__(*error))
+        self.close()
+
+    def close(self) -> None:
+        """Cancel the handler, and free its slot. The stream yields no more items.
+
+        Example::
+
+            def count(up_to: int) -> Iterator[int]:
+                yield from range(up_to)
+
+            client.serve("numbers", count)
+            numbers = client.stream("numbers", 1_000_000, item=int)
+            assert next(numbers) == 0
+            numbers.close()
+        """
+        if self._process == getpid() and self._thread.takes_calls:
+            with suppress(UnavailableError):  # the client closes, and its streams with it
+                self._run(lambda _: self._items.aclose())
+        else:
+            self.__del__()
+
+    def send(self, value: None, /) -> V:
+        """Return the next item. A handler takes no values.
+
+        :meta private:
+        """
+        check_nothing_sent(value)
+        return next(self)
+
+    def throw(self, kind: Any, error: Any = None, trace: Any = None, /) -> V:
+        """Close the stream, and raise the exception. The handler does not see it.
+
+        :meta private:
+        """
+        self.close()
+        return super().throw(kind, error, trace)  # type: ignore[safe-super]
 
     def __del__(self) -> None:
         if self._process == getpid():

@@ -55,6 +55,12 @@ class ClientThread:
         """The client of this process."""
         return self.start()[1]
 
+    @property
+    def takes_calls(self) -> bool:
+        """False if the client is closed, and in its own thread, where the garbage collector may run a finalizer."""
+        portal = self._running()
+        return portal is not None and not portal.is_own_thread
+
     def _running(self) -> Portal | None:
         portal = self._portal
         if (
