@@ -2,11 +2,14 @@
 
 # pyright: reportUnnecessaryTypeIgnoreComment=error
 
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from contextlib import aclosing, closing
 from dataclasses import dataclass
-from typing import Protocol, assert_type
+from typing import Generic, Protocol, TypeVar, assert_type
 
-from mpreg_client import Client, ServiceError, sync, with_options
+from mpreg_client import Client, ServiceError, Stream, sync, with_options
+
+T = TypeVar("T")
 
 
 @dataclass
@@ -29,6 +32,35 @@ class Prices:
 
     def history(self) -> Iterator[float]:
         yield 1.0
+
+
+class Chat(Protocol):
+    def generate(self) -> AsyncGenerator[str, None]: ...
+
+    def replay(self) -> Stream[str]: ...
+
+
+class Store(Generic[T]):
+    async def get(self, default: T) -> T:
+        return default
+
+
+class Names(Store[str]):
+    pass
+
+
+async def closing_streams(client: Client, blocking: sync.Client) -> None:
+    async with aclosing(client.stub(Chat).generate()) as tokens, client.stub(Chat).replay() as replayed:
+        assert_type((await anext(tokens), await anext(replayed)), tuple[str, str])
+    async with client.stub(Stock.levels)("tea") as levels, aclosing(client.stream("s", 1, item=int)) as numbers:
+        assert_type((await anext(levels), await anext(numbers)), tuple[float, int])
+    with closing(blocking.stub(Chat.generate)()) as words:
+        assert_type(next(words), str)
+
+
+async def inheriting(client: Client, blocking: sync.Client) -> None:
+    assert_type(await client.stub(Names.get, of=Names)("ada"), str)
+    blocking.stub(Names.get, of=Names)(1)  # type: ignore[arg-type]
 
 
 async def awaiting(client: Client) -> None:

@@ -10,6 +10,7 @@ from mpreg_client.federation import Counter as Counter
 from mpreg_client.federation import Federation as Federation
 from mpreg_client.interfaces.server import current_request as current_request
 from mpreg_client.interfaces.stubs import with_options as with_options
+from mpreg_client.interfaces.testing import fake_request as fake_request
 from mpreg_client.keys.watch import Watch as Watch
 from mpreg_client.locks.barriers import Barrier as Barrier
 from mpreg_client.locks.leases import Lease as Lease

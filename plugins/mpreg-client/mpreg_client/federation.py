@@ -19,6 +19,7 @@ from mpreg_client.locks.semaphores import SEMAPHORES, place
 from mpreg_client.middleware.chain import MiddlewareChain
 from mpreg_client.middleware.operation import Middleware
 from mpreg_client.runtime.awaiters import current_task
+from mpreg_client.runtime.background import unwrapped
 from mpreg_client.runtime.loops import Loops
 from mpreg_client.wire.arguments import check_texts, explains_wrong_calls
 from mpreg_client.wire.catalog import SERVICES_LISTED
@@ -218,14 +219,16 @@ class Federation(MessagesApi, ABC):
         name: str = "",
         concurrency: int | None = None,
         tags: Mapping[str, str] | None = None,
+        strict: bool = False,
     ) -> list[str]:
         """Serve each public method of an interface as the service `NAME.METHOD`. If one fails, none stays served.
 
         :param interface: a `Protocol` or a class. Its annotations are the types of the arguments and the replies.
         :param implementation: an object with those methods.
         :param name: the first part of the services' names. The default is the interface's name in snake case.
-        :param concurrency: as in `serve`, for each method.
+        :param concurrency: as in `serve`, for each method. A `SharedLimit` is for all of them together.
         :param tags: as in `serve`.
+        :param strict: refuse a call with an argument that its method lacks, unless that has the caller's default.
         :returns: the names of the services.
         :raises InvalidInputError: the object does not implement the interface, or a type cannot be validated.
 
@@ -240,13 +243,36 @@ class Federation(MessagesApi, ABC):
         """
         from mpreg_client.interfaces.server import handlers_of  # most programs need none
 
-        handlers = handlers_of(interface, implementation, name, is_blocking=False)
+        handlers = handlers_of(interface, implementation, name, is_blocking=False, is_strict=strict)
         async with AsyncExitStack() as undo:
             for service, handler in handlers.items():
                 await self.serve(service, handler, concurrency=concurrency, tags=tags)
                 undo.push_async_callback(self._withdraw, service)
             undo.pop_all()
         return list(handlers)
+
+    async def stop_serving_all(self, interface: Any, *, name: str = "") -> None:
+        """Withdraw all services of an interface at once. Requests in flight still get their replies.
+
+        :param interface: as in `serve_all`.
+        :param name: as in `serve_all`.
+
+        Example::
+
+            class Clock:
+                async def hour(self) -> int:
+                    return 12
+
+            await client.serve_all(Clock, Clock())
+            await client.stop_serving_all(Clock)
+        """
+        from mpreg_client.interfaces.methods import services_of
+
+        services = services_of(interface, name).values()
+        with unwrapped():
+            async with anyio.create_task_group() as tasks:
+                for service in services:
+                    tasks.start_soon(self.stop_serving, service)
 
     async def _withdraw(self, service: str) -> None:
         with anyio.move_on_after(WITHDRAW_S, shield=True), suppress(MpregError):
@@ -260,6 +286,7 @@ class Federation(MessagesApi, ABC):
         self,
         interface: Callable[Concatenate[Any, P], AsyncIterator[R] | Iterator[R]],
         *,
+        of: Any = None,
         name: str = "",
         **options: Unpack[RequestOptions],
     ) -> "Callable[P, Stream[R]]": ...
@@ -269,20 +296,27 @@ class Federation(MessagesApi, ABC):
         self,
         interface: Callable[Concatenate[Any, P], Awaitable[R]],
         *,
+        of: Any = None,
         name: str = "",
         **options: Unpack[RequestOptions],
     ) -> Callable[P, Coroutine[Any, Any, R]]: ...
 
     @overload
     def stub(
-        self, interface: Callable[Concatenate[Any, P], R], *, name: str = "", **options: Unpack[RequestOptions]
+        self,
+        interface: Callable[Concatenate[Any, P], R],
+        *,
+        of: Any = None,
+        name: str = "",
+        **options: Unpack[RequestOptions],
     ) -> Callable[P, Coroutine[Any, Any, R]]: ...
 
-    def stub(self, interface: Any, *, name: str = "", **options: Unpack[RequestOptions]) -> Any:
+    def stub(self, interface: Any, *, of: Any = None, name: str = "", **options: Unpack[RequestOptions]) -> Any:
         """Return an object whose methods call the services of an interface. This sends nothing.
 
         :param interface: a `Protocol` or a class. For one method, such as `Billing.total`, the result is a function,
             which type checkers know to be async or blocking as this client is.
+        :param of: the interface of that one method. Name it if it inherits the method from a base class.
         :param name: as in `serve_all`.
         :param options: those of `request`, for each call. A stream takes those that `stream` has.
         :returns: the stub. Its calls raise the errors of `request`.
@@ -297,7 +331,7 @@ class Federation(MessagesApi, ABC):
         """
         from mpreg_client.interfaces.stubs import make_stub
 
-        return make_stub(self, interface, name, options)
+        return make_stub(self, interface, of, name, options, is_async=True)
 
     # services
 

@@ -12,7 +12,20 @@ import anyio
 import pytest
 from real_nodes import port_of
 
-from mpreg_client import Client, HandlerError, InvalidInputError, Request, current_request, sync, with_options
+from mpreg_client import (
+    Client,
+    HandlerError,
+    InvalidInputError,
+    NoRouteError,
+    Principal,
+    Request,
+    Stream,
+    current_request,
+    fake_request,
+    sync,
+    with_options,
+)
+from mpreg_client.interfaces.methods import methods_of
 from mpreg_client.interfaces.server import handlers_of
 
 pytestmark = pytest.mark.anyio
@@ -161,3 +174,35 @@ def test_pyright_reports_the_mistakes_that_mypy_does():
 def test_a_collection_without_arguments_is_checked_too(kind, value):
     with pytest.raises(InvalidInputError, match="is of type date, and would arrive as str"):
         Client("127.0.0.1:1").stub(Store[kind]).echo(value).close()
+
+
+@pytest.mark.slow
+async def test_the_stub_of_an_inherited_method_needs_its_class_and_says_so(node):
+    async with node("hub", "global", "us") as hub:
+        await hub.serve_all(Days, Days())
+        assert await hub.stub(Days.echo, of=Days)(DAY) == DAY
+        with pytest.raises(NoRouteError, match=r"from Store.echo: .* `stub\(Interface.echo, of=Interface\)`"):
+            await hub.stub(Days.echo, timeout=0.2)(1)
+        with pytest.raises(NoRouteError, match="inherits"):
+            await anext(hub.stub(Forgetful.days, timeout=0.2)())
+        with pytest.raises(InvalidInputError, match="expected a public method of"):
+            hub.stub(Diary.write, of=Days)
+
+
+def test_a_method_may_be_declared_to_return_a_stream():
+    class Chat(Protocol):
+        def tokens(self) -> Stream[str]: ...
+
+        def blocking(self) -> sync.Stream[str]: ...
+
+    assert [(it.is_stream, it.gives) for it in methods_of(Chat).values()] == [(True, str)] * 2
+
+
+async def test_a_unit_test_chooses_the_caller_and_the_headers():
+    with fake_request(identity=Principal("ada", ("support",)), headers={"Tenant": "acme"}) as request:
+        assert await Diary().headers() == {"tenant": "acme"}
+        assert (current_request().identity.subject, request.is_caller_gone) == ("ada", False)
+    with pytest.raises(InvalidInputError, match="expected a call in a method"):
+        current_request()
+    with pytest.raises(InvalidInputError, match="expected a `Principal"), fake_request(identity="ada"):
+        pass

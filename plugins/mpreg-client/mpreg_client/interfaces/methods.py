@@ -3,18 +3,20 @@
 import inspect
 import re
 from collections import abc
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from copy import deepcopy
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, get_args, get_origin, get_type_hints
 
 import msgspec
 
 from mpreg_client.runtime.signatures import is_streaming
-from mpreg_client.values.annotations import alternatives, bindings_of, by_type, class_of, substituted
+from mpreg_client.values.annotations import SCALARS, alternatives, bindings_of, by_type, class_of, substituted
 from mpreg_client.values.models import is_field_info
 from mpreg_client.values.round_trip import change_as
 from mpreg_client.values.typed import check_type
+from mpreg_client.wire.arguments import check_texts
+from mpreg_client.wire.call_form import CallForm, bits, checksum
 from mpreg_core.api.messages import Request, Response
 from mpreg_core.errors import InvalidInputError
 
@@ -25,7 +27,7 @@ _WORD_BOUNDARY = re.compile(r"(?<=[a-z0-9])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])")
 class Method:
     """One method. `takes` is the type of its payload, and `gives` that of its reply or of each item.
 
-    A single positional parameter is the payload itself. Any other parameters are the members of an object.
+    If it `is_bare`, its single positional parameter is the payload itself. Else that is an object of `arguments`.
     """
 
     def __init__(self, function: Callable[..., Any], bindings: Mapping[Any, Any]) -> None:
@@ -39,10 +41,13 @@ class Method:
         parameters = list(inspect.signature(function).parameters.values())[1:]
         self.signature = inspect.Signature([it.replace(annotation=kinds.get(it.name, Any)) for it in parameters])
         self._parameters = list(self.signature.parameters.values())
-        self._is_bare = len(parameters) == 1 and parameters[0].kind is not inspect.Parameter.KEYWORD_ONLY
-        self.takes = self._payload_type(function.__name__)
+        self.is_bare = len(parameters) == 1 and parameters[0].kind is not inspect.Parameter.KEYWORD_ONLY
+        self._name = function.__name__
+        self._check_parameters()
+        self.takes = self._parameters[0].annotation if self.is_bare else self.arguments if parameters else Any
+        self._parameter = checksum(parameters[0].name) if self.is_bare else b""
         gives = kinds.get("return", Any)
-        self.is_stream = class_of(gives) in _STREAMS or is_streaming(function)
+        self.is_stream = _is_stream(class_of(gives)) or is_streaming(function)
         self.gives = (*get_args(gives), Any)[0] if self.is_stream else Any if gives is Response else gives
         try:
             check_type(self.takes)
@@ -50,7 +55,7 @@ class Method:
         except InvalidInputError as error:
             raise InvalidInputError(error.message, where=self.where) from None
 
-    def _payload_type(self, name: str) -> Any:
+    def _check_parameters(self) -> None:
         for it in self._parameters:
             if it.kind in (it.VAR_POSITIONAL, it.VAR_KEYWORD):
                 raise InvalidInputError(f"expected named parameters, got {it}; take a list or a dict", where=self.where)
@@ -62,34 +67,39 @@ class Method:
                     f"expected only the caller's arguments, got a Request as {it.name!r}; call `current_request()`"
                 )
                 raise InvalidInputError(message, where=self.where)
-        if self._is_bare:
-            return self._parameters[0].annotation
+
+    @cached_property
+    def arguments(self) -> Any:
+        """The record with a field for each parameter."""
         fields: list[Any] = [
             (it.name, it.annotation)
             if it.default is it.empty
             else (it.name, it.annotation, msgspec.field(default_factory=partial(deepcopy, it.default)))
             for it in self._parameters
         ]
-        return msgspec.defstruct(name, fields, kw_only=True) if fields else Any
+        return msgspec.defstruct(self._name, fields, kw_only=True)
 
-    def payload_of(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        """Return the payload of a call. Raises `InvalidInputError`."""
-        if self._is_bare and len(args) == 1 and not kwargs:
-            return self.checked(args[0], self.takes, self._parameters[0].name)
+    def payload_of(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, bytes]:
+        """Return the payload of a call, and its encoded `CallForm`. Raises `InvalidInputError`."""
+        if self.is_bare and len(args) == 1 and not kwargs:
+            return self.checked(args[0], self.takes, self._parameters[0].name), self._form_of(args)
         try:
             bound = self.signature.bind(*args, **kwargs)
         except TypeError as error:
             raise InvalidInputError(f"{self.where}{self.signature}: {error}") from None
         bound.apply_defaults()
-        if self._is_bare:
+        if self.is_bare:
             return self.payload_of(bound.args, {})
-        return self.checked(self.takes(**bound.arguments), self.takes, "arguments") if self._parameters else {}
+        payload = self.checked(self.takes(**bound.arguments), self.takes, "arguments") if self._parameters else {}
+        return payload, self._form_of(bound.arguments.values())
 
-    def call(self, implementation: Callable[..., Any], payload: Any) -> Any:
-        """Call an implementation with the arguments in a payload."""
-        if self._is_bare:
-            return implementation(payload)
-        return self.apply(implementation, {it.name: getattr(payload, it.name) for it in self._parameters})
+    def _form_of(self, values: Iterable[Any]) -> bytes:
+        chosen = [
+            not (value is it.default or (type(value) is type(it.default) in SCALARS and value == it.default))
+            for value, it in zip(values, self._parameters, strict=True)
+            if value is not msgspec.UNSET  # it has no member
+        ]
+        return CallForm(self._parameter, bits(chosen)).encode()
 
     def apply(self, function: Callable[..., Any], arguments: dict[str, Any]) -> Any:
         """Call a function with an argument for each parameter: by its name only if it is keyword-only."""
@@ -101,6 +111,17 @@ class Method:
         if change := change_as(value, kind, name):
             raise InvalidInputError(change, where=self.where)
         return value
+
+
+def _is_stream(cls: Any) -> bool:
+    """True for an abstract iterator, and for a generator such as the `Stream` of either client."""
+    return cls in _STREAMS or any(it in (abc.AsyncGenerator, abc.Generator) for it in getattr(cls, "__bases__", ()))
+
+
+def services_of(interface: Any, name: str) -> dict[str, str]:
+    """Return the service of each method. Raises `InvalidInputError`."""
+    check_texts(name=name)
+    return {it: f"{name or default_name(interface)}.{it}" for it in methods_of(interface)}
 
 
 @by_type

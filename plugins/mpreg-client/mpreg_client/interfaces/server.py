@@ -6,10 +6,10 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import aclosing, closing, nullcontext
 from typing import Any
 
-from mpreg_client.interfaces.methods import Method, default_name, methods_of
+from mpreg_client.interfaces.arguments import ArgumentReader
+from mpreg_client.interfaces.methods import Method, methods_of, services_of
 from mpreg_client.runtime.nesting import handled_request
 from mpreg_client.runtime.signatures import is_async, is_streaming
-from mpreg_client.wire.arguments import check_texts
 from mpreg_core.api.messages import Request, Response
 from mpreg_core.errors import HandlerError, InvalidInputError, did_you_mean
 
@@ -35,15 +35,16 @@ def current_request() -> Request:
     return request
 
 
-def handlers_of(interface: Any, implementation: object, name: str, *, is_blocking: bool) -> dict[str, Any]:
+def handlers_of(
+    interface: Any, implementation: object, name: str, *, is_blocking: bool, is_strict: bool = False
+) -> dict[str, Any]:
     """Return a handler for each service of an interface. Raises `InvalidInputError`."""
-    check_texts(name=name)
-    methods = methods_of(interface)
+    services, methods = services_of(interface, name), methods_of(interface)
     if isinstance(implementation, type):
         raise InvalidInputError(f"expected an object, got the class {implementation.__name__}; make an instance of it")
     return {
-        f"{name or default_name(interface)}.{each}": _handler(
-            method, _implemented(each, method, implementation, is_blocking), is_blocking
+        services[each]: _handler(
+            method, _implemented(each, method, implementation, is_blocking), is_blocking, is_strict
         )
         for each, method in methods.items()
     }
@@ -80,10 +81,12 @@ def _is_placeholder(function: Any, name: str, cls: type) -> bool:
     return is_constant and not code.co_names and not any("FAST" in it.opname for it in dis.get_instructions(code))
 
 
-def _handler(method: Method, function: Callable[..., Any], is_blocking: bool) -> Callable[..., Any]:
-    def begin(payload: Any, request: Request) -> Any:
+def _handler(method: Method, function: Callable[..., Any], is_blocking: bool, is_strict: bool) -> Callable[..., Any]:
+    reader = ArgumentReader(method, is_strict=is_strict)
+
+    def begin(request: Request) -> Any:
         handled_request.set(request)
-        return method.call(function, payload)
+        return method.apply(function, reader.read(request))
 
     def checked(result: Any) -> Any:
         try:
@@ -92,24 +95,22 @@ def _handler(method: Method, function: Callable[..., Any], is_blocking: bool) ->
             raise HandlerError(str(error)) from None
         return result
 
-    def reply(payload: Any, request: Request) -> Any:
-        return checked(begin(payload, request))
+    def reply(request: Request) -> Any:
+        return checked(begin(request))
 
-    async def reply_async(payload: Any, request: Request) -> Any:
-        return checked(await begin(payload, request))
+    async def reply_async(request: Request) -> Any:
+        return checked(await begin(request))
 
-    def stream(payload: Any, request: Request) -> Iterator[Any]:
-        items = begin(payload, request)
+    def stream(request: Request) -> Iterator[Any]:
+        items = begin(request)
         with closing(items) if hasattr(items, "close") else nullcontext():
             yield from map(checked, items)
 
-    async def stream_async(payload: Any, request: Request) -> AsyncIterator[Any]:
-        items = begin(payload, request)
+    async def stream_async(request: Request) -> AsyncIterator[Any]:
+        items = begin(request)
         async with aclosing(items) if hasattr(items, "aclose") else nullcontext():
             async for item in items:
                 yield checked(item)
 
     plain, awaited = (stream, stream_async) if method.is_stream else (reply, reply_async)
-    handler = plain if is_blocking else awaited
-    handler.__annotations__["payload"] = method.takes
-    return handler
+    return plain if is_blocking else awaited

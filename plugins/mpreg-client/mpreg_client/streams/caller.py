@@ -1,6 +1,7 @@
 """The caller of a stream: opens it, reads its items, and cancels it if the program leaves early."""
 
 from collections.abc import AsyncGenerator, Mapping
+from contextlib import nullcontext
 from math import inf
 from traceback import clear_frames
 from typing import Any, Generic, Self
@@ -17,6 +18,7 @@ from mpreg_client.streams.compat.caller import PolledStream
 from mpreg_client.streams.orphans import Reader, watch
 from mpreg_client.streams.protocol import STREAM, WINDOW_BYTES
 from mpreg_client.values.typed import read_reply
+from mpreg_client.wire.call_form import stub_call
 from mpreg_client.wire.outcomes import error_of
 from mpreg_client.wire.payload import decode_payload
 from mpreg_core.api.headers import check_headers
@@ -65,6 +67,7 @@ class Stream(AsyncGenerator[T, None], Generic[T]):
         self._operation: OpenOperation | None = None
         self._source: OutgoingCall | PolledStream | None = None  # it has no reference back, so a drop is noticed
         self._opening: OutgoingCall | None = None  # until an instance has accepted it
+        self._stub_call = stub_call.get()
         self._received = 0
         self._reader = Reader()
         self._is_closed = False
@@ -114,7 +117,7 @@ class Stream(AsyncGenerator[T, None], Generic[T]):
         :meta private:
         """
         await self.aclose()
-        return await super().athrow(kind, error, trace)  # type: ignore[safe-super]
+        return await super().athrow(kind, error, trace)
 
     def __aiter__(self) -> Self:
         return self
@@ -177,7 +180,8 @@ class Stream(AsyncGenerator[T, None], Generic[T]):
             )
             source = self._opening = OutgoingCall(self._caller, opening)
             source.channel.sender.end = End()  # the caller has no items
-            await source.open()
+            with self._stub_call or nullcontext():
+                await source.open()
             if self._is_closed:  # by another task
                 return
             self._source, self._own_loop = source, OwnLoop()

@@ -193,6 +193,7 @@ class Client(_Blocking):
 
     publish = _blocking(AsyncClient.publish)
     stop_serving = _blocking(AsyncClient.stop_serving)
+    stop_serving_all = _blocking(AsyncClient.stop_serving_all)
     report_load = _blocking(AsyncClient.report_load)
     propose = _blocking(AsyncClient.propose)
     discover = _blocking(AsyncClient.discover)
@@ -232,9 +233,10 @@ class Client(_Blocking):
         name: str = "",
         concurrency: int | None = None,
         tags: Mapping[str, str] | None = None,
+        strict: bool = False,
     ) -> list[str]:
         """Serve each public method of an interface. Those of the implementation are plain functions, as in `serve`."""
-        handlers = handlers_of(interface, implementation, name, is_blocking=True)
+        handlers = handlers_of(interface, implementation, name, is_blocking=True, is_strict=strict)
         with ExitStack() as undo:
             for service, handler in handlers.items():
                 self.serve(service, handler, concurrency=concurrency, tags=tags)
@@ -250,6 +252,7 @@ class Client(_Blocking):
         self,
         interface: Callable[Concatenate[Any, P], AsyncIterator[R] | Iterator[R]],
         *,
+        of: Any = None,
         name: str = "",
         **options: Unpack[RequestOptions],
     ) -> "Callable[P, Stream[R]]": ...
@@ -259,18 +262,24 @@ class Client(_Blocking):
         self,
         interface: Callable[Concatenate[Any, P], Awaitable[R]],
         *,
+        of: Any = None,
         name: str = "",
         **options: Unpack[RequestOptions],
     ) -> Callable[P, R]: ...
 
     @overload
     def stub(
-        self, interface: Callable[Concatenate[Any, P], R], *, name: str = "", **options: Unpack[RequestOptions]
+        self,
+        interface: Callable[Concatenate[Any, P], R],
+        *,
+        of: Any = None,
+        name: str = "",
+        **options: Unpack[RequestOptions],
     ) -> Callable[P, R]: ...
 
-    def stub(self, interface: Any, *, name: str = "", **options: Unpack[RequestOptions]) -> Any:
+    def stub(self, interface: Any, *, of: Any = None, name: str = "", **options: Unpack[RequestOptions]) -> Any:
         """Return an object whose methods call the services of an interface, and block. This does not connect."""
-        return make_stub(self, interface, name, options)
+        return make_stub(self, interface, of, name, options, is_async=False)
 
     def add_middleware(self, middleware: Middleware) -> None:
         """Wrap each request, message and job that this program sends or handles. This does not connect.
@@ -620,7 +629,7 @@ class Stream(Each[V], Generator[V, None, None]):
         :meta private:
         """
         self.close()
-        return super().throw(kind, error, trace)  # type: ignore[safe-super]
+        return super().throw(kind, error, trace)
 
     def __del__(self) -> None:
         if self._process == getpid():

@@ -6,7 +6,8 @@ from functools import wraps
 from typing import Any, TypeVar
 
 from mpreg_client.values.encoding import await_hint
-from mpreg_client.wire.payload import encode_payload
+from mpreg_client.wire.call_form import stub_call
+from mpreg_client.wire.payload import encode_payload, with_form
 from mpreg_core.api.messages import Payload
 from mpreg_core.errors import InvalidInputError, PayloadTooLargeError, did_you_mean
 from mpreg_core.limits import HEDGE_S_MIN, NAME_CHARACTERS_MAX, PRIORITY_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT_S_MAX
@@ -148,4 +149,6 @@ def request_payload(
         raise PayloadTooLargeError(
             f"expected a payload of at most {REQUEST_BYTES_MAX} bytes, got {len(encoded)} once encoded"
         )
+    if (call := stub_call.get()) is not None and call.payload is payload:
+        return with_form(encoded, call.form)
     return encoded

@@ -19,8 +19,10 @@ from mpreg_client.values.encoding import (
 from mpreg_client.values.hooks import BYTES, hooks_of
 from mpreg_client.values.marks import unmarked
 from mpreg_client.values.round_trip import quick_check, warn_of_change
+from mpreg_client.wire.call_form import split_form
 from mpreg_core.api.messages import Body, Json, Payload
 from mpreg_core.errors import HandlerError, InvalidInputError
+from mpreg_core.limits import REQUEST_BYTES_MAX
 
 JSON_TYPE, BYTES_TYPE = "application/json", "application/octet-stream"
 """The media types of both forms, for HTTP."""
@@ -58,6 +60,11 @@ def encode_payload(payload: Payload) -> bytes:
     return text
 
 
+def with_form(payload: bytes, form: bytes) -> bytes:
+    """Append an encoded `CallForm` to JSON, if it fits into a request. Bytes are always the value of one parameter."""
+    return payload if payload.startswith(_MARK) or len(payload) + len(form) > REQUEST_BYTES_MAX else payload + form
+
+
 def is_payload(payload: bytes) -> bool:
     """True if a message's payload can be decoded by every receiver."""
     try:
@@ -92,7 +99,7 @@ def carry(payload: Body) -> tuple[Json, bytes | None]:
 
 def to_content(payload: bytes) -> tuple[str, bytes]:
     """A payload as an HTTP body: its media type and content."""
-    return (BYTES_TYPE, payload[1:]) if payload.startswith(_MARK) else (JSON_TYPE, unmarked(payload))
+    return (BYTES_TYPE, payload[1:]) if payload.startswith(_MARK) else (JSON_TYPE, unmarked(split_form(payload)[0]))
 
 
 def from_content(media_type: str, content: bytes) -> bytes:
