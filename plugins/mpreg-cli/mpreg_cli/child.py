@@ -21,7 +21,7 @@ REPEAT_S = 0.4
 """Stop signals within this time count as one. `uv run` forwards a signal that its group got too, SIGINT after 0.2 s."""
 
 FIRST_SOCKET = 3
-AS_LISTENER = "/bin/sh", "-c", 'export LISTEN_PID=$$; exec "$@"', "sh"
+AS_LISTENER = "/bin/sh", "-c", 'export LISTEN_PID=$$; unset LISTEN_PIDFDID; exec "$@"', "sh"
 
 
 def activated_sockets() -> range:

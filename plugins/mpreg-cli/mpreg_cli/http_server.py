@@ -104,6 +104,7 @@ class HttpServer:
                         code = -signal.SIGKILL
                     tasks.cancel_scope.cancel()
                 await self._deregister()
+                await relay.flush(child.pid)
         if self._refusal is not None:
             raise self._refusal
         if self._serving.cancel_called and code in (0, -signal.SIGTERM, 128 + signal.SIGTERM):

@@ -8,6 +8,11 @@ from collections.abc import Mapping
 MICROSECONDS = 1_000_000
 
 
+def socket_address(address: str) -> str:
+    """Return the address that a value of `NOTIFY_SOCKET` stands for."""
+    return "\0" + address[1:] if address[0] == "@" else address
+
+
 def notify(*lines: str, env: Mapping[str, str] = os.environ) -> None:
     """Tell the service manager, if one runs this process and wants to know."""
     address = env.get("NOTIFY_SOCKET", "")
@@ -15,7 +20,7 @@ def notify(*lines: str, env: Mapping[str, str] = os.environ) -> None:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
             sock.setblocking(False)  # a manager that is busy must not stop the node
             try:
-                sock.sendto("\n".join(lines).encode(), "\0" + address[1:] if address[0] == "@" else address)
+                sock.sendto("\n".join(lines).encode(), socket_address(address))
             except OSError:
                 pass  # it will ask again, or end the process
 
