@@ -133,7 +133,12 @@ def environment() -> str:
     )
     text += "".join(f"| `{name}` | `{'.'.join(path)}` |\n" for name, path in VARIABLES.items())
     text += "\nThese variables are not configuration keys:\n\n| variable | is |\n|---|---|\n"
-    return text + "".join(f"| `{name}` | {VARIABLES_IN_WORDS[name]} |\n" for name in OTHER_VARIABLES)
+    text += "".join(f"| `{name}` | {VARIABLES_IN_WORDS[name]} |\n" for name in OTHER_VARIABLES)
+    return text + (
+        "\nA command goes on without a token or TLS file that it cannot use, and names the file if it then fails. "
+        "It always warns of a TLS file. If the CA or its revocation list is unusable, HTTPS trusts only "
+        "`SSL_CERT_FILE` or the system's CAs. `mpreg serve` then connects without TLS, or fails if it has a token.\n"
+    )
 
 
 def errors() -> str:

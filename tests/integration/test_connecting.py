@@ -1,15 +1,18 @@
 """Commands and clients read the same variables, follow their files, and explain a refused certificate."""
 
 import shutil
+import socket
 import subprocess
 import sys
 import time
 from contextlib import closing
 from pathlib import Path
+from select import select
 
 import pytest
 from certificates import files, others
 from joserfc import jwk, jwt
+from typer import BadParameter
 
 from mpreg_cli.http import NodeHttp, Refused, Unreachable
 from mpreg_client import UnavailableError, sync
@@ -144,10 +147,53 @@ def test_a_certificate_in_the_options_overrides_the_token_file(url, files, tmp_p
     (tmp_path / "token").write_text("of-another-program")
     monkeypatch.setenv("MPREG_TOKEN_FILE", str(tmp_path / "token"))
     cert, key = files.client("worker", "operator")
-    options = "--api", url, "--cert-file", cert, "--key-file", key
+    assert first_report_of_serve("--api", url, "--cert-file", cert, "--key-file", key).startswith("serving echo")
+
+
+def first_report_of_serve(*options):
     command = sys.executable, "-m", "mpreg_cli", "serve", "echo", *options, "--", "cat"
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as server:
         try:
-            assert server.stderr.readline().startswith("serving echo")
+            return next(it for it in server.stderr if not it.startswith("warning"))
         finally:
             server.kill()
+
+
+@pytest.mark.parametrize("name", ["TOKEN", "CA", "CERT", "KEY", "CRL"])
+@pytest.mark.parametrize("content", [None, b"not \xff yet"])
+def test_an_unusable_file_fails_only_the_calls_that_need_it(url, files, tmp_path, monkeypatch, name, content):
+    if content:
+        (tmp_path / "unmounted").write_bytes(content)
+    if name == "TOKEN":
+        monkeypatch.delenv("MPREG_CERT_FILE")
+        monkeypatch.delenv("MPREG_KEY_FILE")
+    monkeypatch.setenv(f"MPREG_{name}_FILE", str(tmp_path / "unmounted"))
+    with closing(NodeHttp(url, "")) as node, pytest.raises(BadParameter) as raised:
+        node.get("/api/status")
+    assert "unmounted" in raised.value.format_message()
+    if name in ("CA", "CRL"):
+        monkeypatch.setenv("SSL_CERT_FILE", files.ca)
+    with closing(NodeHttp(url, "")) as node:
+        assert node.get("/readyz", also=(503,))
+
+
+def test_a_missing_certificate_leaves_the_revocation_list_in_force(url, files, put, tmp_path, monkeypatch):
+    put(crl=files.revoked(tmp_path, "hub"))
+    monkeypatch.setenv("SSL_CERT_FILE", files.ca)
+    (tmp_path / "cert").unlink()
+    with closing(NodeHttp(url, "")) as node, pytest.raises(BadParameter):
+        node.get("/readyz")
+
+
+def test_serve_needs_the_token_file_only_without_a_certificate(url, tmp_path, monkeypatch):
+    monkeypatch.setenv("MPREG_TOKEN_FILE", str(tmp_path / "unmounted"))
+    assert first_report_of_serve().startswith("serving echo")
+    (tmp_path / "cert").unlink()
+    assert "unmounted" in first_report_of_serve()
+
+
+def test_serve_sends_no_token_in_plaintext_for_lack_of_its_ca(tmp_path, monkeypatch):
+    monkeypatch.setenv("MPREG_CA_FILE", str(tmp_path / "unmounted"))
+    with socket.create_server(("127.0.0.1", 0)) as port:
+        assert "unmounted" in first_report_of_serve("--token", "secret", "--hub", f"127.0.0.1:{port.getsockname()[1]}")
+        assert not select([port], [], [], 0)[0]

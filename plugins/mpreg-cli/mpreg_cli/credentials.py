@@ -1,12 +1,20 @@
-"""The token and the TLS context with which a command calls the HTTP API. They follow the files of `Client()`."""
+"""The token and the TLS context of a command. They follow the files of `Client()`.
 
+The environment may name those files for another program, or before they exist. So a command goes on without a file that
+it cannot use, and reports it if the node then refuses. A wrong option is an error at once.
+"""
+
+import os
 import ssl
 from contextlib import suppress
 from typing import NamedTuple
 
 import typer
 
+from mpreg_cli.program.exits import say
+from mpreg_cli.program.text import clean
 from mpreg_client.connection.environment import default_tls, default_token
+from mpreg_client.connection.reloading import ReloadingContext, TlsFiles
 from mpreg_core.errors import ConfigError
 
 
@@ -17,30 +25,83 @@ class Credentials(NamedTuple):
     tls: ssl.SSLContext | None
 
 
+class TokenSource:
+    """The token of an option or of the environment. `problem` says why its file gives none. Raises `ConfigError`."""
+
+    def __init__(self, token: str, cert: str = "", *, for_http: bool = False) -> None:
+        self._source, self._for_http = token or default_token(cert), for_http
+        self._token = "" if callable(self._source) else self._checked(self._source, "--token")
+        self.problem: ConfigError | None = None
+
+    def current(self) -> str:
+        """Read the file again. While it is being replaced, its previous content counts."""
+        if callable(self._source):
+            where, self.problem = f"MPREG_TOKEN_FILE={os.environ.get('MPREG_TOKEN_FILE')}", None
+            try:
+                self._token = self._checked(self._source(), where) or self._token
+            except OSError as error:
+                self.problem = ConfigError(f"expected a file with a token: {error}", where="MPREG_TOKEN_FILE")
+            except ConfigError as error:
+                self.problem = error
+        if self._token:
+            self.problem = None
+        return self._token
+
+    def _checked(self, token: str, where: str) -> str:
+        if self._for_http and (not (token.isascii() and token.isprintable()) or " " in token):
+            raise ConfigError("expected printable ASCII without spaces", where=where)
+        return token
+
+
+def usable_tls(
+    ca: str, cert: str, key: str, *, for_https: bool = False
+) -> tuple[ReloadingContext | None, ConfigError | None]:
+    """Return the context of `default_tls`, and why it lacks some variables. Raises `ConfigError` for an option.
+
+    The certificate is left out first. The CA of the variables is never trusted without their revocation list.
+    """
+    try:
+        return default_tls(ca, cert, key, for_https=for_https), None
+    except ConfigError as error:
+        problem = error
+    from mpreg_client.connection.tls import https_context, tls_context  # it imports anyio, which delays a command
+
+    build = https_context if for_https else tls_context
+    tls = ReloadingContext(TlsFiles(ca, cert, key, ""), build) if ca else None
+    default_ca, crl = (os.environ.get(it, "").strip() for it in ("MPREG_CA_FILE", "MPREG_CRL_FILE"))
+    with suppress(ConfigError):
+        tls = ReloadingContext(TlsFiles(ca or default_ca, cert, key, crl), build)
+    say(f"warning: some TLS files are not used: {clean(str(problem))}")
+    return tls, problem
+
+
 class CredentialSource:
-    """Reads the environment. The arguments come from options, and override it. Raises `typer.BadParameter`."""
+    """The credentials for the HTTP API. The arguments come from options. Raises `typer.BadParameter`."""
 
     def __init__(self, token: str, ca: str = "", cert: str = "", key: str = "", *, is_https: bool) -> None:
         try:
-            self._source = token.strip() or default_token(cert)
-            self._tls = default_tls(ca, cert, key, for_https=True) if is_https else None
+            self._token = TokenSource(token.strip(), cert, for_http=True)
+            self._tls, self._tls_problem = usable_tls(ca, cert, key, for_https=True) if is_https else (None, None)
         except ConfigError as error:
-            raise typer.BadParameter(error.message, param_hint=error.where or None) from None
-        self._token = self._read_token()
+            raise _wrong_use(error) from None
         self.cert_file = self._tls.files.cert if self._tls else ""
 
     def current(self) -> Credentials:
-        """Read what has changed. While a file is being replaced, its previous content counts."""
-        with suppress(typer.BadParameter):
-            self._token = self._read_token() or self._token
-        return Credentials(self._token, self._tls.current() if self._tls else None)
+        """Read what has changed."""
+        return Credentials(self._token.current(), self._tls.current() if self._tls else None)
 
-    def _read_token(self) -> str:
-        origin = "MPREG_TOKEN_FILE" if callable(self._source) else "--token"
-        try:
-            token = self._source() if callable(self._source) else self._source
-        except OSError as error:
-            raise typer.BadParameter(f"expected a file with a token: {error}", param_hint=origin) from None
-        if not (token.isascii() and token.isprintable()) or " " in token:
-            raise typer.BadParameter("expected printable ASCII without spaces", param_hint=origin)
-        return token
+    def require_tls(self) -> None:
+        """Raise `typer.BadParameter` if a TLS file was left out."""
+        if self._tls_problem is not None:
+            raise _wrong_use(self._tls_problem)
+
+    def require_identity(self) -> None:
+        """Raise `typer.BadParameter` if a file was left out that may have identified the caller."""
+        if self._token.problem is not None:
+            raise _wrong_use(self._token.problem)
+        if not self._token.current():
+            self.require_tls()
+
+
+def _wrong_use(error: ConfigError) -> typer.BadParameter:
+    return typer.BadParameter(error.message, param_hint=error.where or None)

@@ -58,7 +58,7 @@ class Renewed(Unreachable):
 
 
 class NodeHttp:
-    """One node's API at `url`. Raises `typer.BadParameter` if the URL or a credential is invalid.
+    """One node's API at `url`. Raises `typer.BadParameter` if the URL or a needed credential is invalid.
 
     `token` and `tls_files` (CA, certificate, key) override the environment. Each call uses the files' current content.
     """
@@ -191,6 +191,8 @@ class NodeHttp:
             raise self._odd(response) from None
 
     def _refusal(self, response: "httpx2.Response") -> Exception:
+        if response.status_code in (401, 403):
+            self._source.require_identity()
         try:
             return Refused(error_text(json.loads(response.content)["error"]))
         except (ValueError, KeyError, TypeError):
@@ -214,12 +216,14 @@ class NodeHttp:
         except (httpx2.ConnectError, httpx2.ConnectTimeout) as error:
             reason = _REASON.sub("", str(error)).lower() or f"no connection within {CONNECT_S:.0f} s"
             advice = "check that a node with mpreg-admin-http runs there, or set --api or MPREG_API"
-            trouble = _tls_trouble(error) or f"{reason}; {advice}"
-            raise Unreachable(f"cannot reach {self.url}: {trouble}") from None
+            if trouble := _tls_trouble(error):
+                self._source.require_tls()
+            raise Unreachable(f"cannot reach {self.url}: {trouble or f'{reason}; {advice}'}") from None
         except httpx2.ReadTimeout:
             raise Unreachable(f"{self.url}: no response within {timeout_s:g} s{effect}", quiet=True) from None
         except (httpx2.TransportError, httpx2.DecodingError) as error:
             if trouble := _tls_trouble(error):
+                self._source.require_tls()
                 raise Unreachable(f"cannot reach {self.url}: {trouble}") from None
             reason = (_REASON.sub("", str(error)) or type(error).__name__).rstrip(".")
             raise Unreachable(f"{self.url}: the connection broke: {reason}{effect}{self._advice()}") from None

@@ -204,10 +204,11 @@ def _own_seals(config: str | None) -> "DatagramCipher | None":
 
 def _context_of(files: Files) -> ssl.SSLContext:
     """Return the context of the options and the `MPREG_*` variables. Without a CA, it accepts any node."""
-    from mpreg_client.connection.environment import default_tls
+    from mpreg_cli.credentials import usable_tls
     from mpreg_core.sockets import check_pem_sizes
 
-    if (shared := default_tls(files.ca, files.cert, files.key)) is not None:
+    shared, _ = usable_tls(files.ca, files.cert, files.key)
+    if shared is not None:
         return shared
     check_pem_sizes(files.cert, files.key)
     context = ssl.create_default_context()

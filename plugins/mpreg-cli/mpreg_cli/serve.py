@@ -131,9 +131,10 @@ def command(
     """
     import anyio
 
+    from mpreg_cli.credentials import TokenSource, usable_tls
     from mpreg_client import Client
-    from mpreg_client.connection.environment import default_hubs, default_tls, default_token
-    from mpreg_core import ConfigError
+    from mpreg_client.connection.environment import default_hubs
+    from mpreg_core import ConfigError, MpregError, UnavailableError
 
     of_server = {"host": host, "check": check, "capacity": capacity, "concurrency": concurrency, "streams": streams}
     if port is None and (given := [option for option, value in of_server.items() if value]):
@@ -143,9 +144,14 @@ def command(
     if shutil.which(program[0]) is None:
         fail(f"command not found: {clean(program[0])}")
     try:
-        tls, current_token = default_tls(ca_file, cert_file, key_file), token or default_token(cert_file)
+        tokens = TokenSource(token, cert_file)
+        tls, tls_problem = usable_tls(ca_file, cert_file, key_file)
     except ConfigError as error:
         fail(clean(str(error)))
+    lacks_tls = tls is None and tls_problem is not None
+    if lacks_tls and (cert_file or tokens.current()):  # a token that was meant for TLS never travels without it
+        fail(clean(str(tls_problem)))
+    current_token = "" if lacks_tls else tokens.current
     source = ctx.get_parameter_source("api")
     names_api = source is not None and source.name == "COMMANDLINE"
     hubs = hub or (() if names_api else default_hubs()) or [_routing_of(api, token, ca_file, cert_file, key_file)]
@@ -174,6 +180,9 @@ def command(
         code = anyio.run(_connected, partial(Client, *hubs, name=name, token=current_token, tls=tls), serve)
     except KeyboardInterrupt:
         code = DONE
+    except MpregError as error:
+        text = "; ".join(str(it) for it in (error, tokens.problem, tls_problem) if it is not None)
+        fail(clean(text), UNREACHABLE if isinstance(error, UnavailableError) and tls_problem is None else NO)
     if code != DONE:
         raise SystemExit(code)
     say("stopped")
@@ -197,13 +206,8 @@ def _routing_of(api: str, token: str, *tls_files: str) -> str:
 
 
 async def _connected(connect: Callable[[], "Client"], serve: Callable[["Client"], Awaitable[int]]) -> int:
-    from mpreg_core import MpregError, UnavailableError
-
-    try:
-        async with connect() as client:
-            return await serve(client)
-    except MpregError as error:
-        fail(clean(str(error)), UNREACHABLE if isinstance(error, UnavailableError) else NO)
+    async with connect() as client:
+        return await serve(client)
 
 
 async def _serve_requests(
