@@ -133,10 +133,10 @@ def test_a_prefix_without_a_separator_is_a_warning(read, verb):
     assert [it.message.split("'")[1] for it in config.warnings] == ["pay", "1.10", "007"]
 
 
-@pytest.mark.parametrize("grant", ["call: #", "read:", "subscribe: ~"])
-def test_validate_refuses_an_empty_grant_with_which_a_node_still_starts(read, grant, tmp_path, capsys):
+@pytest.mark.parametrize("grant", ["call: #", "read:", "subscribe: ~", "read:\n        #  - orders/"])
+def test_validate_only_warns_of_an_empty_grant(read, grant, tmp_path, capsys):
     config, problems = read(grant)
     assert (problems, [it.line for it in config.warnings]) == ([], [GRANT])
     assert authorization_of(config).roles["blog"].by_verb[grant.partition(":")[0]].all == ()
-    assert not validate(str(tmp_path / "hub.yaml"))
+    assert validate(str(tmp_path / "hub.yaml"))
     assert capsys.readouterr().err.count("expected a grant") == 1

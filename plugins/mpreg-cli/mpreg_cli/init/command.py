@@ -53,10 +53,12 @@ def _write(file: str, out: Path) -> tuple[list["Machine"], bool]:
     from mpreg_cli.issuance import signing_authority
 
     written, ca = output.read_machines(out), out / output.CA
-    inventory = read_record(
-        file, Inventory, lambda it: list(check_inventory(it, is_new=not ca.exists())) or check_written(it, written)
-    )
+    inventory = read_record(file, Inventory, lambda it: list(check_inventory(it)) or check_written(it, written))
     if not written and not ca.exists():
+        if not all(inventory.federation.split(".")):
+            got = f"expected a name without '..' or a final '.', got {inventory.federation!r}"
+            why = "Go programs such as Prometheus cannot parse its certificates"
+            say(f"warning: {file}: federation: {got}: {why}; to use them, rename it and choose another --out")
         output.write_ca(out, inventory.federation)
     if not (ca / CA_KEY).exists():
         fail(f"expected the CA of the earlier run, but {ca / CA_KEY} is missing: put it back, or choose another --out")

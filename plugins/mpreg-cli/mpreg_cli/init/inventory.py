@@ -59,12 +59,9 @@ class Inventory(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
                 yield Host(canonical_host(entry.host), region, entry.zone, ("regions", region, index))
 
 
-def check_inventory(inventory: Inventory, *, is_new: bool = False) -> Iterator[tuple[Path, str]]:
-    """Yield the place and the message of each error. Only a federation that `is_new` can still change its name."""
+def check_inventory(inventory: Inventory) -> Iterator[tuple[Path, str]]:
+    """Yield the place and the message of each error."""
     yield from _check_name(("federation",), inventory.federation)
-    if is_new and is_id(inventory.federation) and not all(inventory.federation.split(".")):
-        got = f"expected a name without '..' or a final '.', got {inventory.federation!r}"
-        yield ("federation",), f"{got}: Go programs such as Prometheus cannot parse a certificate with it"
     if (count := len(inventory.regions)) < REGIONS_MIN:
         why = "with fewer, the loss of one can stop all; one small machine is enough for a region"
         yield ("regions",), f"expected at least {REGIONS_MIN} regions, got {count}: {why}"

@@ -34,7 +34,6 @@ def validate(file: str, specs: tuple[str, ...] = (), sets: tuple[str, ...] = (),
     from mpreg_core import MpregError
     from mpreg_node import ConfigProblems
     from mpreg_node.config.load import read_config
-    from mpreg_node.config.problems import ToleratedProblem
     from mpreg_node.plan import plan_of
     from mpreg_node.plugins.discovery import plugins_for
 
@@ -50,13 +49,11 @@ def validate(file: str, specs: tuple[str, ...] = (), sets: tuple[str, ...] = (),
         problems += error.problems
     except MpregError as error:
         problems.append(f"{file}: {error}")
-    problems += [each for each in warnings if isinstance(each, ToleratedProblem)]
     said = dict.fromkeys(map(str, problems))
     for problem in said:
         say(problem)
     for warning in warnings:
-        if not isinstance(warning, ToleratedProblem):
-            say(f"warning: {warning}")
+        say(f"warning: {warning}")
     verdict = "valid" if not said else f"{len(said)} problem{'s' if len(said) > 1 else ''}"
     print(f"{file}: {verdict}")
     return not said

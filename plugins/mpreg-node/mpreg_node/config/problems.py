@@ -57,7 +57,7 @@ class Problem(NamedTuple):
 
 
 class ToleratedProblem(Problem):
-    """An error with which an earlier release has started. A node only warns of it, and `mpreg validate` refuses it."""
+    """A likely mistake. It is a warning in a node's file, but `mpreg security` does not send it to all nodes."""
 
     __slots__ = ()
 

@@ -137,8 +137,6 @@ def test_a_region_that_looks_like_a_number_or_a_boolean_keeps_its_name(init, nam
         ("eu:", "../eu:", "3: regions.../eu: expected a name"),
         ("10.0.2.1", "{host: a, zone: b c}", "3: regions.eu[0].zone: expected a name"),
         ("10.0.2.1", "{host: a, zon: b}", "3: regions.eu[0].zon: unknown key"),
-        ("regions", "federation: a.\nregions", "1: federation: expected a name without '..' or a final '.'"),
-        ("regions", "federation: a..b\nregions", "1: federation: expected a name without '..' or a final '.'"),
         ("regions", "dns_allow: [10.0.0.1/8]\nregions", "1: dns_allow[0]: expected a network"),
         *(
             ("10.0.2.1", host, "3: regions.eu[0]: expected one machine's name or IP address")
@@ -225,3 +223,10 @@ def test_a_run_that_failed_can_be_repeated(init, monkeypatch):
         assert "no space left" in init(THREE).stderr
     assert [it.name for it in OUT.iterdir()] == ["ca"]
     assert init(THREE).stdout.count("mpreg run") == 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["a.", "a..b"])
+def test_a_name_that_go_cannot_parse_is_a_warning(init, name):
+    done = init(f"federation: {name}\n{THREE}")
+    assert (done.exit_code, done.stderr.count("expected a name without '..'")) == (0, 1)
