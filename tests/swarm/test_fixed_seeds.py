@@ -101,6 +101,8 @@ FAILED_AS_DRAWN = (
 )
 """New workloads change these plans, so `test_swarm_itself.py` also has each cause alone."""
 
+LATER_SETTINGS = {"hubs.cancels_lost_streams", "hubs.queues_streams", "hubs.detects_congestion"}
+
 
 def as_it_failed(seed, engine, *without):
     plan = draw(seed, engine)
@@ -110,6 +112,10 @@ def as_it_failed(seed, engine, *without):
 
 def without_apart(plan):
     return plan.keeping(set(plan.parts) - APART)
+
+
+def without_later_settings(plan):
+    return plan.keeping(set(plan.parts) - LATER_SETTINGS)
 
 
 def name_of(plan):
@@ -143,4 +149,4 @@ def test_the_checks_of_one_workload_hold(plan, workload):
     ids=name_of,
 )
 def test_a_seed_that_failed_once(plan):
-    check(plan)
+    check(without_later_settings(plan))

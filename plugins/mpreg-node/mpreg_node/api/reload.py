@@ -35,6 +35,7 @@ FIXED: Mapping[str, str] = {
     **dict.fromkeys(("network.membership_port", "network.consensus_port", "network.routing_port"), OPEN),
     "network.advertise_host": KNOWN,
     **dict.fromkeys(("hubs.application_networks", "hubs.application_statuses", "federation.voter_placement"), MADE),
+    "hubs.detects_congestion": MADE,
     "federation.default_scope": CONNECTED,
     **dict.fromkeys(("plugins.block", "plugins.require"), LOADED),
     "monitoring.tracing": MADE,

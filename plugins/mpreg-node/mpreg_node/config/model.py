@@ -190,6 +190,12 @@ class HubsSection(Section, frozen=True, kw_only=True):
       may call all but link-local addresses.
     - `application_statuses`: whether an application's 429 means `overloaded`, and another 4xx is final. If false, each
       status but 2xx is `handler_failed`, without `status` and `body`, as in 0.2.0.
+    - `cancels_lost_streams`: whether a stream or body is cancelled 0.75 s after its caller's connection closes. If
+      false, the caller has 20 s to reconnect, as in 0.3.0. A killed caller then keeps its slot for up to 30 s.
+    - `queues_streams`: whether a stream or body waits if open ones hold all slots of this node's instances. If false,
+      it goes elsewhere or is refused, as in 0.3.0.
+    - `detects_congestion`: whether requests avoid an instance with more slow calls than it is known to run at once. If
+      false, load moves them only once it is at a limit, as in 0.3.0.
     """
 
     max_regional_hubs: Count = 100
@@ -198,6 +204,9 @@ class HubsSection(Section, frozen=True, kw_only=True):
     check_commands: bool = False
     application_networks: tuple[str, ...] = ()
     application_statuses: bool = True
+    cancels_lost_streams: bool = True
+    queues_streams: bool = True
+    detects_congestion: bool = True
 
 
 class MemorySection(Section, frozen=True, kw_only=True):

@@ -449,10 +449,13 @@ class Clients(Feature):
 
     def _disconnect(self, source: Endpoint, why: MpregError) -> None:
         send_to_client(self._state, source, ClientWelcome(self._state.id, why.code, why.message))
-        self.on_closed(source)
+        self.on_closed(source, may_resume=False)
 
-    def on_closed(self, source: Endpoint) -> None:
-        """End a session: cancel its requests, deregister its services and fail its calls."""
+    def on_closed(self, source: Endpoint, *, may_resume: bool = True) -> None:
+        """End a session: cancel its requests, deregister its services and fail its calls.
+
+        A stream that is kept holds its slot until its caller resumes it, or its instance gives up.
+        """
         self._forget_hello(source)
         session = self.sessions.pop(source, None)
         if session is None:
@@ -460,8 +463,10 @@ class Clients(Feature):
         session.is_closed = True
         self._checks.cancel(source)
         self.subscriptions.retire(session)
-        for request_id in tuple(session.requests.values()):
-            self._requests.cancel(request_id)
+        keeps_streams = may_resume and not self._state.settings.cancels_lost_streams
+        for pending in filter(None, map(self._requests.admission.pending.get, tuple(session.requests.values()))):
+            if pending.stream is None or not keeps_streams:
+                self._requests.cancel(pending.id)
         self._services.retire(session, f"its connection to {self._state.id} has closed")
         for call in tuple(session.calls):
             lost = INSTANCE_LOST

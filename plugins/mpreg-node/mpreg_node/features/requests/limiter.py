@@ -106,7 +106,7 @@ class Limiter:
         self._adaptive: AdaptiveLimit | None = None
         self._adapted_until_ns = 0  # as in the queue, for its own limit
         self._settings = 0, False, 0
-        self._is_limited = False  # by its owner, so that no queue hides inside it
+        self._choose_window(is_limited=False)
         self._capacity, self._growth, self._refused_ns = UNLIMITED, 1.0, 0
         self._wanted_ns, self._silent_ns = -WANTED_NS, NEVER_NS
         self._update()
@@ -119,10 +119,14 @@ class Limiter:
         self._streams_max = min(streams or UNLIMITED, UNLIMITED)
         self._ceiling = min(concurrency or UNLIMITED, self._streams_max)
         self._adaptive = (self._adaptive or AdaptiveLimit()) if is_adaptive else None
-        self._is_limited = bool(concurrency or streams) and not is_adaptive
-        if self._is_limited:
-            self.parallelism.window, self.parallelism.is_tracking = UNLIMITED, False
+        self._choose_window(is_limited=bool(concurrency or streams) and not is_adaptive)
         self.review()
+
+    def _choose_window(self, *, is_limited: bool) -> None:
+        """A backend that `is_limited` by its owner needs no congestion window: no queue hides inside it."""
+        self._has_window = self.state.settings.detects_congestion and not is_limited
+        if not self._has_window:
+            self.parallelism.window, self.parallelism.is_tracking = UNLIMITED, False
 
     @property
     def is_adaptive(self) -> bool:
@@ -138,6 +142,11 @@ class Limiter:
     def has_room(self) -> bool:
         """True if the limit allows another call, and the backend is likely to take it."""
         return self.has_slot and not (self.refusal and self.would_refuse)
+
+    @property
+    def is_full_of_streams(self) -> bool:
+        """True if only the end of an open stream can free a slot. Another node says so by its refusal."""
+        return self.parallelism.open_streams >= self._streams_max or (self.refusal == "full" and self.would_refuse)
 
     @property
     def is_congested(self) -> bool:
@@ -239,7 +248,7 @@ class Limiter:
             self.answered_sent_ns = sent_ns
         if self.refusal and is_ok:
             self._on_heard()
-        if is_tracked := (took_ns > TRACKED_NS or self.parallelism.is_tracking) and not self._is_limited:
+        if is_tracked := (took_ns > TRACKED_NS or self.parallelism.is_tracking) and self._has_window:
             self.parallelism.on_call(now_ns, sent_ns, in_flight, is_ok=is_ok)
         if is_sample:
             self._adapt(took_ns, budget_ns, in_flight, is_late=is_late)
@@ -259,13 +268,13 @@ class Limiter:
 
     def on_silence(self) -> None:
         """As in `Parallelism`."""
-        if not self._is_limited:
+        if self._has_window:
             self.parallelism.on_silence()
         self._update()
 
     def on_slow_peer(self) -> None:
         """As in `Parallelism`."""
-        if not self._is_limited:
+        if self._has_window:
             self.parallelism.on_slow_peer(self._load.streaming)
         self._update()
 
@@ -285,7 +294,7 @@ class Limiter:
 
     def on_stream_end(self, sent_ns: int, streaming_ns: int, *, is_ok: bool) -> None:
         """Note the end of a call that was streaming since `streaming_ns`."""
-        if not self._is_limited:
+        if self._has_window:
             self.parallelism.on_stream(self.state.now_ns, sent_ns, is_ok=is_ok)
         if self._streams or (self.limit == UNLIMITED and self.has_refused):
             self._time_slot(self.state.now_ns - sent_ns or 1, 0, self.state.now_ns - streaming_ns)

@@ -97,8 +97,9 @@ class PartRelay:
 
     def _to_caller(self, pending: PendingRequest, payload: bytes, has_items: bool) -> None:
         state = self._state
-        if pending.client is not None:
-            state.send_to((pending.client.source,), CLIENT_CHANNEL, "routing", Part(pending.number, payload, has_items))
+        if (client := pending.client) is not None:
+            if not client.is_closed:
+                state.send_to((client.source,), CLIENT_CHANNEL, "routing", Part(pending.number, payload, has_items))
         elif pending.previous is not None:
             send_back(state, pending.previous, pending.endpoint, PartFrame(pending.id, payload, has_items))
         else:

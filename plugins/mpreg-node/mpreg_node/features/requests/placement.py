@@ -54,6 +54,8 @@ class Placement:
             return found
         if pending.attempts:  # a hedged request would only add to the load
             return None
+        if not self._may_wait(pending, found):
+            return self._refuse(pending, found, "full")
         spillover, view = pending.search.on_full(is_healthy=False), RequestView(pending)
         stay_ns = self._stay_ns(pending, found) if pending.may_spill else 0
         is_narrowed = pending.flow.hub or pending.flow.node  # else it finds new instances from here
@@ -62,7 +64,7 @@ class Placement:
             *lane_of(pending),
             since_ns=view.since_ns,
             deadline_ns=pending.deadline_ns,
-            search=partial(self.chooser.search, pending, within),
+            search=partial(self._search_again, pending, within),
             resume=partial(self._resume, pending, resume),
             rank=self.chooser.rank(pending),
             stay_ns=stay_ns,
@@ -76,6 +78,17 @@ class Placement:
             return self._refuse(pending, found, refusal)
         pending.state, pending.waiter, spillover.has_waited = TRANSITIONS[pending.state]["queue"], waiter, True
         return "queued"
+
+    def _may_wait(self, pending: PendingRequest, wait: Wait) -> bool:
+        if self._state.settings.queues_streams or not pending.envelope.credit:
+            return True
+        return not all(it.is_full_of_streams for it in wait.limiters)
+
+    def _search_again(self, pending: PendingRequest, within: Constraints) -> Placed | Wait:
+        found = self.chooser.search(pending, within)
+        if isinstance(found, Wait) and not self._may_wait(pending, found):
+            return self._refuse(pending, found, "full")
+        return found
 
     def _on_exhausted(self, pending: PendingRequest, refusal: ReplyFrame | None) -> ReplyFrame | None:
         """Return the refusal of the last backend. None if the request starts anew, because the full ones are gone."""

@@ -250,7 +250,8 @@ class Requests(Feature):
     def on_closed(self, source: Endpoint) -> None:
         """Cancel the streams of a node's own program, whose connection has ended. If it lives, it resumes them."""
         for pending in self.parts.of_program_at(source):
-            self.dispatcher.cancel(pending.attempts[0])
+            if self._state.settings.cancels_lost_streams:
+                self.dispatcher.cancel(pending.attempts[0])
             self.parts.interrupt(pending.id)
 
     def _cancel(self, pending: PendingRequest) -> None:
