@@ -4,6 +4,7 @@ from mpreg_client.bodies.caller import reply_body as reply_body
 from mpreg_client.bodies.caller import request_body as request_body
 from mpreg_client.bodies.replies import ReplyBody as ReplyBody
 from mpreg_client.bodies.server import serving_body as serving_body
+from mpreg_client.calls.shared_limit import SharedLimit as SharedLimit
 from mpreg_client.client import Client as Client
 from mpreg_client.connection.tls import tls_context as tls_context
 from mpreg_client.federation import Counter as Counter

@@ -51,7 +51,6 @@ from mpreg_client.values.typed import check_type
 from mpreg_client.wire import services as calls
 from mpreg_client.wire.arguments import (
     check_choice,
-    check_concurrency,
     check_pattern,
     check_texts,
     check_timeout,
@@ -595,7 +594,8 @@ class Client(Federation):
             gets `InvalidInputError`. It may then take the `Request` as a second parameter. To send headers, it returns
             a `Response`. With `yield`, it serves `stream`. If it raises `DeclinedError`, the request goes to another
             instance.
-        :param concurrency: the most calls that run at once. Without it, the limit adapts, up to 256 streams.
+        :param concurrency: the most calls that run at once. Without it, the limit adapts, up to 256 streams. A
+            `SharedLimit` also counts the calls of other services.
         :param tags: up to 16 names and values, such as `{"version": "2"}`, by which requests and splits select it.
         :param timeout: seconds to wait for the hub's response.
         :raises InvalidInputError: the name is invalid, the handler is not such an async function, its type cannot be
@@ -610,21 +610,27 @@ class Client(Federation):
             await client.serve("greet", greet)
             assert await client.request("greet", "Ada", reply=str) == "hello, Ada"
         """
-        check_concurrency(concurrency)
-        await self._serve(
-            Offer(0, service, True, concurrency or 0, concurrency is None, tags_of(tags)), adapt(handler), timeout
-        )
+        await self._serve(service, adapt(handler), concurrency, 0, tags, timeout)
 
-    async def _serve(self, offer: Offer, given: Handler | Producer, timeout: float) -> None:
-        service = offer.service
+    async def _serve(
+        self,
+        service: str,
+        given: Handler | Producer,
+        concurrency: int | None,
+        default: int,
+        tags: Mapping[str, str] | None,
+        timeout: float,
+    ) -> None:
+        """Without a `concurrency`, the limit adapts below the `default`, if there is one."""
+        concurrency, shared = self._handlers.limits.split(concurrency)
+        limit = concurrency or default or (STREAMS_OPEN_MAX if isinstance(given, Producer) else 0)
+        offer = Offer(0, service, True, limit, not concurrency, tags_of(tags), (), shared.number if shared else 0)
         check_texts(service=service)
         check_timeout(timeout)
         attached = self._attached
         attached.own_loop.check()
-        if isinstance(given, Producer) and not offer.concurrency:
-            offer = structs.replace(offer, concurrency=STREAMS_OPEN_MAX)
-        async with self._handlers.serving(service, given, offer.concurrency, is_set=not offer.is_adaptive) as handler:
-            self._serving.add(offer, handler)
+        async with self._handlers.serving(service, given, limit, shared, is_set=bool(concurrency)) as (handler, slots):
+            self._serving.add(offer, handler, slots)
             self._loops.services.add(service)
             try:
                 await self._done(lambda number: structs.replace(offer, number=number), timeout, again=True)

@@ -11,11 +11,12 @@ from anyio.abc import TaskGroup
 
 from mpreg_client.bodies.compat.server import PolledBodies
 from mpreg_client.bodies.parts import BODY_FOLLOWS, WINDOW_BYTES, BodyHandler, Open, opening, pieces
+from mpreg_client.calls.shared_limit import LimitTable
 from mpreg_client.middleware.chain import bypass, middleware_of
 from mpreg_client.parts.messages import STOP_S
 from mpreg_client.parts.server import CallServer, IncomingCall, served_path
 from mpreg_client.runtime.background import run_shielded, unwrapped
-from mpreg_client.wire.arguments import check_concurrency
+from mpreg_client.runtime.slots import Slots
 from mpreg_client.wire.parts import IDLE_S
 from mpreg_client.wire.payload import encode_payload
 from mpreg_core.api.messages import Body, MessagesApi, Payload, Request
@@ -32,11 +33,19 @@ from mpreg_core.limits import BODIES_OPEN_MAX, BODY_BYTES_MAX, REQUEST_BYTES_MAX
 class BodyServer:
     """The bodies of one service at one server. `open` handles the service, and `follow` the private one."""
 
-    def __init__(self, server: MessagesApi, service: str, handler: BodyHandler, tasks: TaskGroup, limit: int) -> None:
+    def __init__(
+        self,
+        server: MessagesApi,
+        service: str,
+        handler: BodyHandler,
+        tasks: TaskGroup,
+        limit: int,
+        shared: Slots | None = None,
+    ) -> None:
         chain = middleware_of(server)
         self._handler = handler
         self._bypass = bypass.get()
-        self.calls = CallServer(service, self._exchange, chain, limit, is_set=True)
+        self.calls = CallServer(service, self._exchange, chain, limit, shared, is_set=True)
         self._polled = PolledBodies(server, handler, tasks, self.calls.parts, self.calls.slots)
         self._open_polled = chain.around(self._polled.open)
 
@@ -153,11 +162,12 @@ async def serving_body(
         async with serving_body(client, "files.lines", count_lines):
             assert (await request_body(client, "files.lines", b"one line")).payload == 1
     """
-    check_concurrency(concurrency)
+    limits = server._handlers.limits if hasattr(server, "_handlers") else LimitTable()
+    _, shared = limits.split(concurrency)
     with unwrapped():
         async with anyio.create_task_group() as tasks:
             limit = concurrency or BODIES_OPEN_MAX
-            bodies = BodyServer(server, service, handler, tasks, limit)
+            bodies = BodyServer(server, service, handler, tasks, limit, shared)
             offered = (opening(service), service)  # a plain request gets an error that says why
             try:
                 await server.serve(bodies.calls.parts, bodies.follow)

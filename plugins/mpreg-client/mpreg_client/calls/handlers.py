@@ -5,11 +5,14 @@ from contextlib import aclosing, asynccontextmanager
 from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
+from mpreg_client.calls.shared_limit import LimitTable
 from mpreg_client.middleware.chain import MiddlewareChain
 from mpreg_client.runtime.background import spawn_detached
 from mpreg_client.runtime.signatures import check_handler, is_streaming, taking_requests
+from mpreg_client.runtime.slots import Slots
 from mpreg_client.streams.producer import Emit, Producer
 from mpreg_core.api.messages import Handler, MessagesApi, Request
+from mpreg_core.names import BODY
 
 if TYPE_CHECKING:
     from mpreg_client.streams.server import StreamServer
@@ -38,28 +41,30 @@ class HandlerFactory:
     def __init__(self, server: MessagesApi, chain: MiddlewareChain) -> None:
         self._server = server
         self._chain = chain
+        self.limits = LimitTable()
         self._streams: dict[str, StreamServer] = {}
         self._all: WeakSet[StreamServer] = WeakSet()  # also the retired ones
 
     @asynccontextmanager
     async def serving(
-        self, service: str, given: Handler | Producer, limit: int, *, is_set: bool
-    ) -> AsyncIterator[Handler]:
+        self, service: str, given: Handler | Producer, limit: int, shared: Slots | None, *, is_set: bool
+    ) -> AsyncIterator[tuple[Handler, Slots | None]]:
         """Yield the handler to register for a service. It replaces an earlier one, unless the block raises.
 
-        `limit` is the most open streams. It `is_set` if the program has asked for it.
+        `limit` is the most open streams. It `is_set` if the program has asked for it. The `shared` slots come with
+        the handler, unless it opens streams or bodies: those outlast their requests, so their server takes the slots.
         """
         if not isinstance(given, Producer):
-            yield self._chain.around(given)
+            yield self._chain.around(given), None if service.startswith(BODY) else shared
             self.retire(service)
             return
         from mpreg_client.streams.server import StreamServer  # most programs need none
 
-        streams = StreamServer(self._server, service, given, self._chain, limit, is_set=is_set)
+        streams = StreamServer(self._server, service, given, self._chain, limit, shared, is_set=is_set)
         self._all.add(streams)
         await self._server.serve(streams.calls.parts, streams.follow, concurrency=CALLS_PER_STREAM * limit)
         try:
-            yield streams.open
+            yield streams.open, None
         except BaseException:
             spawn_detached(streams.retire)
             raise

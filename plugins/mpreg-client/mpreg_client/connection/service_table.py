@@ -35,9 +35,9 @@ class ServiceTable:
         """The names without those that continue open calls, which must stay reachable during a drain."""
         return tuple(service for service in self.offers if not service.startswith(PARTS))
 
-    def add(self, offer: Offer, handler: Handler) -> None:
+    def add(self, offer: Offer, handler: Handler, shared: Slots | None = None) -> None:
         """Add a service. It replaces an earlier handler of the same name."""
-        slots = self._slots.setdefault(offer.service, Slots())
+        slots = shared or self._slots.setdefault(offer.service, Slots())
         self._served[offer.service] = Served(handler), slots
         slots.resize(offer.concurrency, is_adaptive=offer.is_adaptive, default=CLIENT_CALLS_MAX)
         self.offers[offer.service] = offer
@@ -45,7 +45,7 @@ class ServiceTable:
     def withdraw(self, service: str) -> None:
         """Offer a service no more. Its handler takes the calls that the hub has queued, until `remove`."""
         if self.offers.pop(service, None) is not None:
-            self._slots[service].drain()
+            self._served[service][1].drain()
 
     def remove(self, service: str) -> None:
         """Remove the handler of a withdrawn service, unless it is offered again."""

@@ -168,9 +168,18 @@ class CallServer:
     the program, a handler that cannot be cancelled, as in a thread, loses its slot when its caller leaves.
     """
 
-    def __init__(self, service: str, handler: CallHandler, chain: MiddlewareChain, limit: int, *, is_set: bool) -> None:
+    def __init__(
+        self,
+        service: str,
+        handler: CallHandler,
+        chain: MiddlewareChain,
+        limit: int,
+        shared: Slots | None,
+        *,
+        is_set: bool,
+    ) -> None:
         self.parts = parts_of(service)
-        self.slots = Slots()
+        self.slots = shared or Slots()
         self.slots.resize(limit)
         self._handler, self._chain, self._is_set = handler, chain, is_set
         self._calls: dict[str, IncomingCall] = {}

@@ -9,6 +9,7 @@ from mpreg_client.middleware.chain import MiddlewareChain
 from mpreg_client.parts.messages import STOP_S
 from mpreg_client.parts.server import CallServer, IncomingCall, served_path
 from mpreg_client.runtime.signatures import taking_requests
+from mpreg_client.runtime.slots import Slots
 from mpreg_client.streams.compat.server import PolledStreams
 from mpreg_client.streams.producer import Producer
 from mpreg_client.streams.protocol import STREAM, encode_item
@@ -23,11 +24,19 @@ class StreamServer:
     """The streams of one service at one client or node. `open` handles the service, and `follow` the private one."""
 
     def __init__(
-        self, server: MessagesApi, service: str, producer: Producer, chain: MiddlewareChain, limit: int, *, is_set: bool
+        self,
+        server: MessagesApi,
+        service: str,
+        producer: Producer,
+        chain: MiddlewareChain,
+        limit: int,
+        shared: Slots | None,
+        *,
+        is_set: bool,
     ) -> None:
         self._server = server
         self._producer = producer
-        self.calls = CallServer(service, self._produce, chain, limit, is_set=is_set)
+        self.calls = CallServer(service, self._produce, chain, limit, shared, is_set=is_set)
         self._polled = PolledStreams(server, self.calls.parts, producer, chain, self.calls.slots)
         self._on_poll = taking_requests(self._polled.follow)
 

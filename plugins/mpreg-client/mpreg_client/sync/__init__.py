@@ -50,9 +50,7 @@ from mpreg_client.streams.caller import Stream as AsyncStream
 from mpreg_client.streams.caller import check_nothing_sent
 from mpreg_client.sync.generators import CallerLeftError, unless_caller_left
 from mpreg_client.sync.thread import ClientThread, default_threads, is_exiting
-from mpreg_client.wire.arguments import check_choice, check_concurrency, explains_wrong_calls
-from mpreg_client.wire.frames import Offer
-from mpreg_client.wire.selectors import tags_of
+from mpreg_client.wire.arguments import check_choice, explains_wrong_calls
 from mpreg_client.wire.services import WatchAnswer, WatchCall
 from mpreg_core.api.catalog import InstanceStatus, Service
 from mpreg_core.api.members import Happening
@@ -220,10 +218,8 @@ class Client(_Blocking):
         The service has `concurrency` threads. Without it, it has 40, and its limit adapts below that.
         A thread is not cancelled when its caller leaves, so a long handler reads `Request.is_caller_gone`.
         """
-        check_concurrency(concurrency)
-        offer = Offer(0, service, True, concurrency or default_threads(), concurrency is None, tags_of(tags))
-        handle = self._thread.adapt(handler)
-        self._thread.run(lambda client: client._serve(offer, handle, timeout))
+        handle, threads = self._thread.adapt(handler), default_threads()
+        self._thread.run(lambda client: client._serve(service, handle, concurrency, threads, tags, timeout))
 
     def serve_all(
         self,

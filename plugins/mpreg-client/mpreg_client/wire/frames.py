@@ -152,6 +152,7 @@ class Offer(Struct, frozen=True, array_like=True, tag=3):
     """The client serves a service from now on, or no longer; `Done` follows.
 
     `concurrency` is the most calls that it runs at once, or 0. If it `is_adaptive`, the hub may find a lower limit.
+    The client's services with the same `shared_limit` have that `concurrency` together, unless it is 0.
     To report a new `load`, the client repeats its offer with the `number` 0.
     """
 
@@ -162,6 +163,7 @@ class Offer(Struct, frozen=True, array_like=True, tag=3):
     is_adaptive: bool = True
     tags: Tags = ()
     load: Load = ()
+    shared_limit: int = 0
 
 
 class Handled(Struct, frozen=True, array_like=True, tag=4, gc=False):

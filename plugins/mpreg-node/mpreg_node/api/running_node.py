@@ -16,11 +16,11 @@ from mpreg_client.messages.subscriptions import Subscriptions
 from mpreg_client.middleware.consumers import receiving
 from mpreg_client.runtime.call_path import CallPath, Opening
 from mpreg_client.runtime.signatures import taking_requests
+from mpreg_client.runtime.slots import Slots
 from mpreg_client.runtime.traces import current_trace
 from mpreg_client.streams.producer import Producer
 from mpreg_client.values.typed import check_type
 from mpreg_client.wire.arguments import (
-    check_concurrency,
     check_texts,
     check_timeout,
     check_wait_for_ready,
@@ -393,13 +393,14 @@ class RunningNode(Federation, NodeApi):
     ) -> None:
         check_timeout(timeout)
         check_texts(service=service)
-        check_concurrency(concurrency)
+        concurrency, shared = self._handlers.limits.split(concurrency)
         given = adapt(handler)
         streams = STREAMS_OPEN_MAX if isinstance(given, Producer) else 0
-        async with self._handlers.serving(service, given, concurrency or streams, is_set=bool(concurrency)) as adapted:
+        limit = concurrency or streams
+        async with self._handlers.serving(service, given, limit, shared, is_set=bool(concurrency)) as (adapted, slots):
             with self._driver.step() as core:
-                core.registry.serve(service, None, concurrency, tags_of(tags), streams)
-            self.add_handler(service, adapted, concurrency or 0)
+                core.registry.serve(service, None, concurrency, tags_of(tags), streams, shared.number if shared else 0)
+            self.add_handler(service, adapted, concurrency or 0, slots)
             self._loops.services.add(service)
 
     def _report_load(self, service: str, load: Load) -> None:
@@ -421,11 +422,11 @@ class RunningNode(Federation, NodeApi):
         with self._driver.step() as core:
             core.clients.audit(event)
 
-    def add_handler(self, service: str, handler: Handler, concurrency: int = 0) -> None:
+    def add_handler(self, service: str, handler: Handler, concurrency: int = 0, shared: Slots | None = None) -> None:
         """Set the handler of a service without advertising the service."""
         handler = taking_requests(handler)
         self._driver.handlers.add(
-            service, handler if self._traces is None else self._traces.handler(handler), concurrency
+            service, handler if self._traces is None else self._traces.handler(handler), concurrency, shared
         )
 
     async def stop_serving(self, service: str, *, timeout: float = 5.0) -> None:

@@ -40,7 +40,7 @@ class Handlers:
         self._send_part = send_part
         self._tasks = tasks
         self._handled = handled
-        self._by_name: dict[str, Served] = {}
+        self._by_name: dict[str, tuple[Served, Slots]] = {}
         self._slots: dict[str, Slots] = {}
         self._checked = checked
         self._calls = HandlerPool(tasks)
@@ -48,29 +48,29 @@ class Handlers:
         self.callers = callers or Callers()
         self.close = self.callers.close
 
-    def add(self, service: str, handler: Handler, concurrency: int = 0) -> None:
+    def add(self, service: str, handler: Handler, concurrency: int = 0, shared: Slots | None = None) -> None:
         """Set the handler of a service, replacing an earlier one."""
-        self._by_name[service] = Served(handler)
-        self._slots.setdefault(service, Slots()).resize(concurrency)
+        slots = shared or self._slots.setdefault(service, Slots())
+        self._by_name[service] = Served(handler), slots
+        slots.resize(concurrency)
 
     def drain(self, service: str) -> None:
         """Note that a service is withdrawn."""
-        if service in self._slots:
-            self._slots[service].drain()
+        if service in self._by_name:
+            self._by_name[service][1].drain()
 
     def start(self, invoke: Invoke) -> None:
         """Run the handler, or post the request to the application's endpoint."""
-        served = self._by_name.get(invoke.service)
         call, timeout_s = invoke.call, seconds(invoke.deadline_ns - clock.now_ns())
         if invoke.endpoint:
             self._calls.start(call, lambda task: self.callers.post(invoke), timeout_s, self._handled, may_block=False)
-        elif served is not None:
+        elif invoke.service in self._by_name:
+            served, slots = self._by_name[invoke.service]
             service, envelope, path = invoke.service, invoke.envelope(), None
             is_user_code = not service.startswith(INTERNAL)  # pauses would split the batches of writes
             if is_user_code and envelope.credit > 0:
                 path = ServedPath(envelope.credit, partial(self._send_part, call))
             run = partial(outcome_of, served.handler, call, service, envelope, invoke.path, seconds(invoke.deadline_ns))
-            slots = self._slots[service]
             self._calls.start(call, run, timeout_s, self._handled, slots, served.context, path, may_block=is_user_code)
         elif not self._by_name:  # every node serves something as soon as it has started
             message = "the node has just started, and serves nothing yet; retry"

@@ -4,6 +4,7 @@ from swarm.workloads.barriers import Barriers
 from swarm.workloads.bindings import Bindings
 from swarm.workloads.gateway import Gateway
 from swarm.workloads.grants import LostGrants
+from swarm.workloads.handlers import Handlers
 from swarm.workloads.interfaces import Interfaces
 from swarm.workloads.keys import Counters, ExpiringKeys, LargeWrites, OwnWrites, Registers, Watches, WriteBursts
 from swarm.workloads.locks import Locks, Semaphores
@@ -44,4 +45,5 @@ WORKLOADS = {
     "bindings": Bindings,
     "interfaces": Interfaces,
     "security": SecurityChanges,
+    "handlers": Handlers,
 }

@@ -54,6 +54,7 @@ class ClientServices:
             is_adaptive=offer.is_adaptive or not offer.concurrency,
             tags=dict(offer.tags),
             reported=offer.load,
+            shared_limit=offer.shared_limit,
         )
         self._registry.serve(service, local)
         if service not in session.services:

@@ -62,6 +62,8 @@ class LocalInstance(Struct, frozen=True):
     streams: int = 0
     reported: Load = ()
     failed_node: str = ""
+    shared_limit: int = 0
+    """As in `Offer`."""
 
     @property
     def named_load(self) -> Load:

@@ -112,6 +112,7 @@ class NodeRegistry(Feature):
         concurrency: int | None = None,
         tags: Tags = (),
         streams: int = 0,
+        shared_limit: int = 0,
     ) -> None:
         """This node's handler, or a client, serves a service from now on. Raises `InvalidInputError`.
 
@@ -130,6 +131,7 @@ class NodeRegistry(Feature):
             is_adaptive=not concurrency,
             tags=dict(tags),
             streams=streams,
+            shared_limit=shared_limit,
         )
         if local.tags and state.settings.tier == "cluster":
             self._check_room_for_tags(service, local)

@@ -34,6 +34,7 @@ from mpreg_node.features.requests.outliers import (
 )
 from mpreg_node.features.requests.overload_counts import WINDOW_NS, OverloadCounts
 from mpreg_node.features.requests.service_queue import ServiceQueues
+from mpreg_node.features.requests.shared_limits import SharedLimits
 from mpreg_node.features.requests.slow_start import SLOW_START_NS, ramp
 from mpreg_node.features.requests.subset_loads import SubsetLoad
 from mpreg_node.kernel.state import NodeState
@@ -357,6 +358,7 @@ class CircuitBreakers:
         self._tripped: dict[Backend, None] = {}
         self._failed: dict[ServiceHealth, None] = {}  # all with evidence of failures, and some that had it
         self.queues = ServiceQueues(state)
+        self.shared_limits = SharedLimits()
         self.overload = OverloadCounts()
         self.due: TimerQueue[Backend] = TimerQueue(self._on_deadline)
 
@@ -577,6 +579,7 @@ class CircuitBreakers:
                 }
                 if backend.used_ns <= since_ns and not backend.in_flight and backend.state == "closed":
                     self.forget(backend)
+        self.shared_limits.expire()
         self._failed = {health: None for health in self._failed if health.failing}
 
 

@@ -74,11 +74,26 @@ class Queue(Protocol):
     @property
     def is_shedding(self) -> bool: ...
 
+    @property
+    def best_rank(self) -> float: ...
+
     def on_slot(self, limiter: "Limiter") -> None: ...
 
     def drain(self) -> None: ...
 
     def release(self) -> None: ...
+
+
+class Sharing(Protocol):
+    """The `SharedSlots` of a limiter whose limit also counts the calls of other services."""
+
+    loads: dict["Limiter", Load]
+
+    def taken_by_others(self, limiter: "Limiter") -> int: ...
+
+    def has_rivals(self, limiter: "Limiter") -> bool: ...
+
+    def on_freed(self) -> None: ...
 
 
 class Limiter:
@@ -102,6 +117,7 @@ class Limiter:
         """The backend's last one."""
         self.is_flushing = False
         """True while no limit holds, because its program is about to stop."""
+        self.sharing: Sharing | None = None
         self.parallelism = Parallelism()
         self._adaptive: AdaptiveLimit | None = None
         self._adapted_until_ns = 0  # as in the queue, for its own limit
@@ -122,6 +138,11 @@ class Limiter:
         self._choose_window(is_limited=bool(concurrency or streams) and not is_adaptive)
         self.review()
 
+    def share(self, sharing: Sharing | None) -> None:
+        """Share the limit with other services. Each call then asks `has_slot`, and reports its end."""
+        self.sharing, self.sample_ns = sharing, 0
+        self._update()
+
     def _choose_window(self, *, is_limited: bool) -> None:
         """A backend that `is_limited` by its owner needs no congestion window: no queue hides inside it."""
         self._has_window = self.state.settings.detects_congestion and not is_limited
@@ -136,7 +157,7 @@ class Limiter:
     @property
     def has_slot(self) -> bool:
         """True if the limit allows another call."""
-        return self._load.active + self._streams < self.limit or self.is_flushing
+        return self.taken < self.limit or self.is_flushing
 
     @property
     def has_room(self) -> bool:
@@ -166,7 +187,11 @@ class Limiter:
     @property
     def taken(self) -> int:
         """The calls that count against the limit."""
-        return self._load.active + self._streams
+        return (
+            self._load.active + self._streams
+            if self.sharing is None
+            else self._calls + self.sharing.taken_by_others(self)
+        )
 
     @property
     def slots(self) -> int:
@@ -260,7 +285,9 @@ class Limiter:
         if not (self._load.active or queue.length or self._streams or queue.is_shedding):
             self.samples = 0  # the next burst may be of another kind
         self._update()
-        if queue.length:
+        if self.sharing is not None:
+            self.sharing.on_freed()
+        elif queue.length:
             queue.on_slot(self)
         elif self.limit == self._ceiling and not is_tracked and (took_ns < FAST_SHARE * budget_ns or not budget_ns):
             is_baseline = in_flight < SAMPLES_MIN < self._load.active
@@ -298,6 +325,8 @@ class Limiter:
             self.parallelism.on_stream(self.state.now_ns, sent_ns, is_ok=is_ok)
         if self._streams or (self.limit == UNLIMITED and self.has_refused):
             self._time_slot(self.state.now_ns - sent_ns or 1, 0, self.state.now_ns - streaming_ns)
+        if self.sharing is not None:
+            self.sharing.on_freed()
         self._on_slot()
 
     def _on_slot(self) -> None:
@@ -352,7 +381,7 @@ class Limiter:
             room = min(room, max(1, self.parallelism.window - load.streaming))
         if self.refusal and self.has_refused:
             room = min(room, self._capacity - load.streaming)
-        load.room = 0 if self.queue.length else room
+        load.room = 0 if self.queue.length or self.sharing else room
 
 
 def concurrency_of(limit: int, in_flight: int = 0, waiting: int = 0, *, is_adaptive: bool) -> Concurrency:

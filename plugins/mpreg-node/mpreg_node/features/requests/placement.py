@@ -119,6 +119,7 @@ class Placement:
             return BOUND_NS
         heads = self._queues.of(wait.limiters).waiters.heads()
         has_rivals = any(not it.stay_ns or it.kind != lane_of(pending)[1] for it in heads)
+        has_rivals = has_rivals or any(it.sharing and it.sharing.has_rivals(it) for it in wait.limiters)
         competing_ns = 0
         if has_rivals or self.notices.has_others(pending.flow.service, pending.previous):
             competing_ns = COMPETING_NS if pending.envelope.priority > 0 else pending.queued_ms * NS_PER_MS

@@ -141,6 +141,7 @@ class Planner:
         backend = self.breakers.backend(service, local.key, local.id, is_local=True)
         if not service.startswith(PARTS):
             backend.limiter.configure(local.concurrency, is_adaptive=local.is_adaptive, streams=local.calls_max)
+            self.breakers.shared_limits.assign(backend, local.key, local.shared_limit)
         return backend
 
     def find(self, service: str, key: str) -> Backend | None:

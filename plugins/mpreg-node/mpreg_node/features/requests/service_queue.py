@@ -71,6 +71,11 @@ class ServiceQueue:
     def is_shedding(self) -> bool:
         return bool(self._shedding.callers)
 
+    @property
+    def best_rank(self) -> float:
+        """The rank of the next waiter. There must be one."""
+        return next(self.waiters.in_order()).rank
+
     def release(self) -> None:
         """Note that a limiter is gone."""
         self.users, self._review_ns = self.users - 1, 0
