@@ -42,7 +42,8 @@ SECTIONS = {
     "Client.publish Client.subscribe Request "
     "Principal Reply Response Message",
     "Streams and middleware": "Client.stream Stream Client.add_middleware Operation",
-    "Typed services": "Client.serve_all Client.stub with_options current_request ServiceError register_type "
+    "Typed services": "Client.serve_all Client.stop_serving_all Client.stub with_options current_request "
+    "fake_request SharedLimit ServiceError register_type "
     "ChangedValueWarning",
     "Large bodies": "request_body reply_body serving_body ReplyBody.*",
     "Service discovery": "Client.services Client.watch_services Client.catalog Client.discover Client.register "

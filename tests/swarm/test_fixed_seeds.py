@@ -101,7 +101,7 @@ FAILED_AS_DRAWN = (
 )
 """New workloads change these plans, so `test_swarm_itself.py` also has each cause alone."""
 
-LATER_SETTINGS = {"hubs.cancels_lost_streams", "hubs.queues_streams", "hubs.detects_congestion"}
+NEWER_THAN_SEEDS = {"handlers", "hubs.cancels_lost_streams", "hubs.queues_streams", "hubs.detects_congestion"}
 
 
 def as_it_failed(seed, engine, *without):
@@ -114,8 +114,8 @@ def without_apart(plan):
     return plan.keeping(set(plan.parts) - APART)
 
 
-def without_later_settings(plan):
-    return plan.keeping(set(plan.parts) - LATER_SETTINGS)
+def without_newer_parts(plan):
+    return plan.keeping(set(plan.parts) - NEWER_THAN_SEEDS)
 
 
 def name_of(plan):
@@ -149,4 +149,4 @@ def test_the_checks_of_one_workload_hold(plan, workload):
     ids=name_of,
 )
 def test_a_seed_that_failed_once(plan):
-    check(without_later_settings(plan))
+    check(without_newer_parts(plan))
