@@ -6,6 +6,7 @@ import random
 from collections import deque
 from dataclasses import dataclass
 from functools import partial
+from types import SimpleNamespace
 
 from mpreg_core.units import NEVER_NS, ns, seconds
 from mpreg_node.features.requests.limiter import Limiter
@@ -34,6 +35,7 @@ class Model:
         self.rng, self.cost, self.idle = random.Random(seed), cost, workers
         self.calls, self.events, self.hidden, self.order = [], [], deque(), itertools.count()
         self.queues = ServiceQueues(self)
+        self.settings = SimpleNamespace(detects_congestion=True)
         self.limiter = Limiter(self.queues.acquire("model"), self)
         self.configure = partial(self.limiter.configure, concurrency, is_adaptive=is_adaptive)
 
