@@ -4,7 +4,6 @@ from mpreg_client.bodies.caller import reply_body as reply_body
 from mpreg_client.bodies.caller import request_body as request_body
 from mpreg_client.bodies.replies import ReplyBody as ReplyBody
 from mpreg_client.bodies.server import serving_body as serving_body
-from mpreg_client.calls.shared_limit import SharedLimit as SharedLimit
 from mpreg_client.client import Client as Client
 from mpreg_client.connection.tls import tls_context as tls_context
 from mpreg_client.federation import Counter as Counter
@@ -19,6 +18,7 @@ from mpreg_client.middleware.operation import Middleware as Middleware
 from mpreg_client.middleware.operation import Operation as Operation
 from mpreg_client.queues.queue import Job as Job
 from mpreg_client.queues.queue import Queue as Queue
+from mpreg_client.runtime.shared_limit import SharedLimit as SharedLimit
 from mpreg_client.runtime.signals import until_stopped as until_stopped
 from mpreg_client.streams.caller import Stream as Stream
 from mpreg_client.values.hooks import register_type as register_type

@@ -81,10 +81,7 @@ async def interface(client, other):
     try:
         await client.stub(Pair).first()
     finally:
-        try:
-            await client.stop_serving("pair.first")
-        finally:
-            await client.stop_serving("pair.second")
+        await client.stop_serving_all(Pair)
 
 
 async def services(client, other):

@@ -23,9 +23,9 @@ consistencies = pytest.mark.parametrize("consistency", ["eventual", "linearizabl
 async def connected(hub):
     """Yield the node, a client, and the services whose handlers have run."""
     async with hub as node, Client(port_of(hub)) as client:
-        handled, served = [], hub.driver.handlers._by_name[PUT]
-        handler = served._handler
-        served._handler = lambda request: (handled.append(request.payload["key"]), handler(request))[1]
+        handled, served = [], hub.driver.handlers._by_name[PUT][0]
+        handler = served.handler
+        served.handler = lambda request: (handled.append(request.payload["key"]), handler(request))[1]
         yield node, client, handled
 
 

@@ -11,11 +11,11 @@ from anyio.abc import TaskGroup
 
 from mpreg_client.bodies.compat.server import PolledBodies
 from mpreg_client.bodies.parts import BODY_FOLLOWS, WINDOW_BYTES, BodyHandler, Open, opening, pieces
-from mpreg_client.calls.shared_limit import LimitTable
 from mpreg_client.middleware.chain import bypass, middleware_of
 from mpreg_client.parts.messages import STOP_S
 from mpreg_client.parts.server import CallServer, IncomingCall, served_path
 from mpreg_client.runtime.background import run_shielded, unwrapped
+from mpreg_client.runtime.shared_limit import LimitTable
 from mpreg_client.runtime.slots import Slots
 from mpreg_client.wire.parts import IDLE_S
 from mpreg_client.wire.payload import encode_payload

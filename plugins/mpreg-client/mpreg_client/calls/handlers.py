@@ -5,9 +5,9 @@ from contextlib import aclosing, asynccontextmanager
 from typing import TYPE_CHECKING, Any
 from weakref import WeakSet
 
-from mpreg_client.calls.shared_limit import LimitTable
 from mpreg_client.middleware.chain import MiddlewareChain
 from mpreg_client.runtime.background import spawn_detached
+from mpreg_client.runtime.shared_limit import LimitTable
 from mpreg_client.runtime.signatures import check_handler, is_streaming, taking_requests
 from mpreg_client.runtime.slots import Slots
 from mpreg_client.streams.producer import Emit, Producer

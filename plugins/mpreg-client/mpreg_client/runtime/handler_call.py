@@ -133,8 +133,11 @@ def failure_of(error: BaseException, service: str, trace: str, *, was_retried: b
 
 
 def with_headers(answer: bytes, headers: Mapping[str, str], request: RequestEnvelope) -> Ran:
-    """Return a success with headers, or an error if they cannot reach the caller. Raises `InvalidInputError`."""
-    block = encode_headers(headers)
+    """Return a success with headers, or an error if they are invalid or cannot reach the caller."""
+    try:
+        block = encode_headers(headers)
+    except InvalidInputError as error:
+        return "handler_failed", b"", sendable(f"the handler's reply: {error.message}"), True
     if request.headers is None and needs_support(block):
         why = too_old("a node on the route", "headers")
         return TOO_OLD.code, b"", f"the handler has run and replied with headers, but {why}", True
