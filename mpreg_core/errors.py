@@ -325,7 +325,7 @@ class InvalidInputError(MpregError):
 class ChangedValueWarning(InvalidInputError, UserWarning):
     """A value's own class would read its JSON as another value. The message names the field.
 
-    It is a warning, because a program may intend that. If a filter makes it an error, nothing was sent.
+    It is a warning, because a program may intend that. If a filter makes it an error by its name, nothing was sent.
 
     Example::
 

@@ -7,8 +7,10 @@ import dataclasses
 import enum
 import types
 import typing
+from collections import OrderedDict
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
+from http import HTTPStatus
 from itertools import count
 from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, NotRequired, TypeVar
 from uuid import UUID
@@ -59,20 +61,30 @@ HAZARDS = [
     (date | str, [date(2027, 1, 1), "2027-01-01", "tea"]),
     (bytes, [b"tea", b"\xff"]),
     (float, [float("nan")]),
-    (Annotated[int, pydantic.AfterValidator(lambda it: it + 1)], [1]),
-    (Annotated[float, pydantic.PlainSerializer(round)], [1.5]),
+    (Any, [[{"a": [None, 0.5]}], [{"a": {3}}], Colour.RED, HTTPStatus.OK, Decimal(1), b"tea", OrderedDict(a=1)]),
+    (dict[str, Any], [{}, {"a": [1]}, {"a": UUID(int=7)}]),
+    (dict, [{"a": 1}, {1: 1}]),
+    (dict[int | str, int], [{"1": 1}, {1: 1}]),
+    (tuple, [(), (1, [2]), (1, (2,))]),
+    (tuple[int, Any], [(1, 2), (1, (2,))]),
+    (Colour | str, [Colour.RED, "red", "tea"]),
+    (float | Decimal, [0.5, Decimal("0.1")]),
+    (date | datetime, [date(2027, 1, 1), datetime(2027, 1, 1), datetime(2027, 1, 1, 2)]),
+    (list[int] | set[int], [[1], {1}]),
+    (list[date] | list[str] | int, [[date(2027, 1, 1)], ["tea"], 1]),
 ]
 
 
 class Types:
-    def __init__(self, random):
+    def __init__(self, random, hazards):
+        self.hazards = hazards
         self.random, self.names = random, (f"Record{number}" for number in count())
 
     def any(self, depth, *, in_model=False, in_record=False):
         """pydantic knows no Struct, and a hazard outside of a record is plain JSON, whose sender has no type."""
         random, where = self.random, {"in_model": in_model, "in_record": in_record}
         if not depth or random.random() < 0.25:
-            is_safe = not in_record or random.random() < 0.9
+            is_safe = not in_record or random.random() >= self.hazards
             kind, values = random.choice(LEAVES if is_safe else HAZARDS)
             return Made(kind, lambda: random.choice(values), is_safe)
         shape = random.choice(["record"] * 5 + ["union", "subclass", "generic", "list", "tuple", "dict", "optional"])

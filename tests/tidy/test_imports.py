@@ -91,6 +91,7 @@ FALLS_BACK = node("features.requests plugins")
 IMPURE = {"anyio", "asyncio", "logging", "os", "random", "secrets", "socket", "threading", "time", "uuid"}
 # Machines are handed their random generator; only the modules that hand it on may name its type. A UUID is only named.
 PURE_EXCEPT = {
+    "os.environ": {"mpreg_client.values"},  # the switch for masked secrets, which no machine sends
     "uuid.UUID": {"mpreg_client.values"},
     "random.Random": {"mpreg_core.contracts", "mpreg_node.kernel", "mpreg_node.features.locks"},
 }

@@ -5,6 +5,7 @@
 
 import json
 import os
+import warnings
 from collections import Counter
 from contextlib import contextmanager, suppress
 from random import Random
@@ -15,17 +16,20 @@ from generated_types import SECRET, Types, set_fields
 from real_nodes import port_of
 
 from mpreg_client import Client, HandlerError, InvalidInputError, ReplyTypeError
+from mpreg_client.values.round_trip import change_as
 from mpreg_client.values.typed import check_type, typed_value
 from mpreg_client.wire.payload import decode_payload, encode_payload
 
-# pytest makes `ChangedValueWarning` an error, as the manual advises.
-pytestmark = [pytest.mark.anyio, pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")]
+pytestmark = [
+    pytest.mark.anyio,
+    pytest.mark.filterwarnings("ignore:Pydantic serializer warnings", "error::mpreg_client.ChangedValueWarning"),
+]
 
 
-def samples(count):
+def samples(count, hazards=0.1):
     first = int(os.environ.get("MPREG_FIRST_SEED", "0"))
     for seed in range(first, first + int(os.environ.get("MPREG_SEEDS", count))):
-        made = Types(Random(seed)).any(3)
+        made = Types(Random(seed), hazards).any(3)
         yield seed, made, made.draw()
 
 
@@ -58,6 +62,20 @@ def test_a_value_arrives_equal_or_is_refused_and_its_json_is_as_before(count):
             check_type(made.kind)
             got = typed_value(decode_payload(encoded), made.kind, "", encoded)
             assert (got, set_fields(got)) == (sent, set_fields(sent))
+    print(outcomes)
+
+
+@pytest.mark.slow_except_first
+@pytest.mark.parametrize("count", [30, 1_000])
+def test_the_verdict_from_the_types_is_that_of_decoding_and_comparing(count):
+    outcomes = Counter()
+    for seed, made, sent in samples(count, hazards=0.5):
+        change = change_as(sent, made.kind, "it")
+        with suppress(InvalidInputError), warnings.catch_warnings(action="ignore"):  # either side refuses it anyway
+            encoded = encode_payload(sent)
+            is_changed = typed_value(decode_payload(encoded), made.kind, "", encoded) != sent
+            assert bool(change) == is_changed, f"MPREG_FIRST_SEED={seed} MPREG_SEEDS=1: {change}"
+            outcomes["changed" if change else "equal"] += 1
     print(outcomes)
 
 

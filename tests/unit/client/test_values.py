@@ -1,6 +1,7 @@
 """Constraints, secrets, unions, hooks and marks, case by case. `test_equal_values.py` has the property test."""
 
 import html
+import warnings
 from dataclasses import dataclass
 from datetime import date, datetime
 from fractions import Fraction
@@ -106,8 +107,12 @@ def test_only_a_typed_receiver_learns_which_fields_are_set():
 
 def test_a_value_that_would_change_is_sent_as_before_with_a_warning():
     sent, says = Box({"at": date(2027, 1, 1)}), r"Box\.inside\[...\] is of type date, and would arrive as str"
-    with pytest.raises(InvalidInputError, match=says):  # by pytest's filter
-        encode_payload(sent)
+    with warnings.catch_warnings(action="error"):
+        assert carried(sent, Box) == Box({"at": "2027-01-01"})
+    with warnings.catch_warnings(action="error", category=ChangedValueWarning):
+        warnings.simplefilter("error")
+        with pytest.raises(InvalidInputError, match=says):
+            encode_payload(sent)
     with pytest.warns(ChangedValueWarning, match=says):
         assert carried(sent, Box) == Box({"at": "2027-01-01"})
     with pytest.warns(ChangedValueWarning, match="Patch is refused by its own class"):

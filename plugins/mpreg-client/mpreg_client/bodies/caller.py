@@ -14,7 +14,6 @@ from mpreg_client.middleware.chain import OpenOperation, middleware_of
 from mpreg_client.parts.caller import OutgoingCall
 from mpreg_client.parts.messages import End
 from mpreg_client.runtime.call_path import Opening
-from mpreg_client.values.encoding import plain_other
 from mpreg_client.wire.arguments import check_timeout
 from mpreg_client.wire.payload import carry, decode_payload
 from mpreg_core.api.messages import Body, Json, MessagesApi, Reply
@@ -112,7 +111,7 @@ async def reply_body(
     """
     check_body(body)
     check_timeout(timeout)
-    begin: Json = msgspec.to_builtins(Open(*carry(payload), body_follows=True), enc_hook=plain_other)
+    begin: Json = msgspec.to_builtins(Open(*carry(payload), body_follows=True))
     wrapper = OpenOperation(middleware_of(asker).sending("request", service, payload, None))
     operation = wrapper.operation
     headers, trace = (operation.headers, operation.trace) if operation else (None, "")

@@ -1,7 +1,6 @@
 """The producer's and the worker's side of durable job queues, for clients and embedded nodes."""
 
 import logging
-import warnings
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from copy import copy
@@ -21,8 +20,7 @@ from mpreg_client.queues.batcher import BATCH_BYTES_MAX, Batcher
 from mpreg_client.queues.unsettled_jobs import UnsettledJobs
 from mpreg_client.runtime.background import spawn_detached
 from mpreg_client.runtime.loops import Loops, Source
-from mpreg_client.values.round_trip import change_as
-from mpreg_client.values.typed import typed_value
+from mpreg_client.values.typed import check_job, typed_value
 from mpreg_client.wire import jobs as wire
 from mpreg_client.wire.arguments import check_choice, check_texts, explains_wrong_calls
 from mpreg_client.wire.jobs import (
@@ -51,7 +49,6 @@ from mpreg_core.api.identity import Principal
 from mpreg_core.api.messages import T
 from mpreg_core.api.state import ANYTHING, Scope
 from mpreg_core.errors import (
-    ChangedValueWarning,
     ConflictError,
     HandlerError,
     InvalidInputError,
@@ -105,9 +102,7 @@ def new_job(
     number = getrandbits(62) if id is None else wire.id_within(queue, id)
     encoded = encode_job(payload)
     if kind is not ANYTHING:
-        typed_value(decode_payload(encoded), kind, queue, encoded)
-        if isinstance(payload, dict) and (change := change_as(payload, kind, "a job")):  # it has no class of its own
-            warnings.warn(ChangedValueWarning(change), stacklevel=1)
+        check_job(payload, decode_payload(encoded), kind, queue, encoded)
     return NewJob(number, encoded, key, headers, id or "", delay_ms)
 
 

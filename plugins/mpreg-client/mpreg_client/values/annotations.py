@@ -82,6 +82,11 @@ def resolved(kind: Any) -> Any:
     return NoneType if kind is None else kind
 
 
+def annotated(kind: Any, metadata: list[Any]) -> Any:
+    """Return a type with some metadata, if there is any."""
+    return Annotated[kind, *metadata] if metadata else kind
+
+
 def is_union(kind: Any) -> bool:
     """True for `A | B` and `Union[A, B]`."""
     return get_origin(kind) in (Union, UnionType)

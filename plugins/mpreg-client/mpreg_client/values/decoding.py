@@ -4,7 +4,7 @@ msgspec reads the structure. It would ignore pydantic's constraints, and it refu
 part is replaced by a `_StandIn`, a class that msgspec leaves to `_decode_other`.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Set
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import cache, partial
@@ -39,6 +39,7 @@ from mpreg_client.values.models import (
     is_validated_record,
     takes_any_input,
 )
+from mpreg_client.values.user_code import runs_code
 from mpreg_client.values.validated_records import validate_record
 from mpreg_core.errors import in_words
 
@@ -259,18 +260,49 @@ def _read_validated(kind: Any, data: Any) -> Any:
     return validate_record(kind, members, is_whole=typed == len(fields))
 
 
-def _mirror(kind: Any) -> Any:
+def _mirror(kind: Any, replace: Callable[[Any], Any] = _for_msgspec) -> Any:
     """Return a Struct that has the JSON of a record, with stand-ins in its fields."""
     cls, fields = class_of(kind), list(enumerate(fields_of(kind) or ()))
     options: dict[str, Any] = {"array_like": issubclass(cls, tuple)}
     if config := getattr(cls, "__struct_config__", None):
         options = {name: getattr(config, name) for name in ("array_like", "tag", "tag_field", "forbid_unknown_fields")}
     declared = [
-        (f"f{index}", _for_msgspec(resolved(it.kind)), msgspec.NODEFAULT if it.is_required else msgspec.UNSET)
+        (f"f{index}", replace(resolved(it.kind)), msgspec.NODEFAULT if it.is_required else msgspec.UNSET)
         for index, it in fields
     ]
     keys = {f"f{index}": it.key for index, it in fields}
     return msgspec.defstruct(cls.__name__, declared, kw_only=True, rename=keys, **options)
+
+
+@by_type
+def without_code(kind: Any) -> Any:
+    """Return a type that checks JSON as far as the given one does without running code of the program."""
+    if not any(map(runs_code, reachable(kind))):
+        return kind
+    origin, arguments = get_origin(kind := resolved(kind)), get_args(kind)
+    if origin is Annotated:
+        return Any if any(map(takes_any_input, arguments[1:])) else without_code(arguments[0])
+    if is_container(kind) and not hooks_of(kind):
+        return (list if issubclass(origin, Set) else origin)[tuple(map(without_code, arguments))]
+    if is_union(kind):
+        check = partial(_check_any, lambda: map(without_code, arguments))
+    elif fields_of(kind) is None or is_model(kind) or is_validated_record(kind):
+        return Any
+    else:
+        check = partial(_check_any, cache(lambda: [_mirror(kind, without_code)]))
+    return _StandIn(name_of(kind), (), {"read": staticmethod(check)})
+
+
+def _check_any(kinds: Callable[[], Iterable[Any]], data: Any) -> None:
+    reasons = []
+    for it in kinds():
+        try:
+            _convert(data, it)
+        except _NOT_CONVERTED as error:
+            reasons.append(str(error)[:REASON_CHARACTERS_MAX])
+        else:
+            return
+    raise ValueError("; ".join(reasons))
 
 
 def _read_record(kind: Any, mirror: Callable[[], Any], data: Any) -> Any:

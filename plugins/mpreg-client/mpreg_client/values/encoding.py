@@ -1,17 +1,19 @@
 """From a value to JSON. What JSON would falsify for every receiver is refused."""
 
 import re
-from collections.abc import Awaitable, Iterable
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable
 from math import isfinite
 from typing import Any
 
 import msgspec
 
-from mpreg_client.values.annotations import SCALARS, fields_of
+from mpreg_client.values.annotations import SCALARS, by_class, fields_of
 from mpreg_client.values.hooks import BYTES, hooks_of
 from mpreg_client.values.model_json import marked
-from mpreg_client.values.models import adapter_of, field_of, has_schema, is_secret
+from mpreg_client.values.models import adapter_of, field_of, has_schema, is_secret, writing_of
 from mpreg_client.values.secrets import MaskedError, check_unmasked
+from mpreg_core.errors import in_words
 
 NOT_ENCODED = (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError)
 """What the functions of this module raise."""
@@ -55,22 +57,56 @@ def plain_other(value: object) -> Any:
 
 def model_json(value: Any) -> msgspec.Raw:
     """Return the JSON of a pydantic model. It has the aliases, as in FastAPI."""
-    if "table" in value.model_config and (missing := type(value).model_fields.keys() - vars(value).keys()):
-        raise ValueError(
-            f"{type(value).__name__}.{min(missing)} is not loaded, as after a commit; refresh the row first"
-        )
-    text: bytes = value.model_dump_json(by_alias=True).encode()
-    style = value.model_config.get("ser_json_inf_nan", "null")  # of NaN and the infinities: null, constants or strings
-    if style == "constants" or (style == "null" and b"null" in text):
-        check_plain(value.model_dump(mode="json"), True, [])
+    if "_sa_instance_state" in value.__dict__:
+        _check_not_expired(value)
+    text = _dump(value)
     check_unmasked(value, text)
     return msgspec.Raw(marked(value, text))
+
+
+def _check_not_expired(row: Any) -> None:
+    """A column that the query has left out is not expired, and neither is one that a new row lacks."""
+    state, missing = row._sa_instance_state, type(row).model_fields.keys() - vars(row).keys()
+    if expired := (missing & state.expired_attributes).difference(state.callables):
+        raise ValueError(f"{type(row).__name__}.{min(expired)} is not loaded, as after a commit; refresh the row first")
+
+
+def _dump(model: Any) -> bytes:
+    """Run a model's serializers once. Its JSON has null for NaN, so only its data shows that number."""
+    runs_code, is_open, has_floats, nan_styles, overrides_dump = writing_of(type(model))
+    serializer = model.__pydantic_serializer__
+    if overrides_dump:
+        text: bytes = model.model_dump_json(by_alias=True).encode()
+    elif runs_code and "strings" not in nan_styles:
+        from pydantic_core import to_json
+
+        try:
+            text = to_json(data := serializer.to_python(model, mode="json", by_alias=True))
+        except Exception as error:  # a computed field may raise anything
+            raise ValueError(f"encoding {type(model).__name__} raised {in_words(error)}") from error
+        if b"NaN" in text or b"Infinity" in text or (b"null" in text and may_hold_nan(data)):
+            check_plain(data, True, [])
+        return text
+    else:
+        text = serializer.to_json(model, by_alias=True)
+    if has_floats or is_open:
+        style = model.model_config.get("ser_json_inf_nan", "null")
+        if (style == "constants" or (style == "null" and text.find(b"null") >= 0)) and may_hold_nan(model, _stored):
+            check_plain(serializer.to_python(model, mode="json", warnings=False), True, [])
+    return text
+
+
+def _stored(other: Any) -> object:
+    """Return the values in a model or a deque, as they are before any serializer."""
+    if hasattr(other, "model_dump_json"):
+        return other.__dict__, getattr(other, "__pydantic_extra__", None)
+    return list(other) if isinstance(other, deque) else float(other) if isinstance(other, float) else None
 
 
 def explain(error: Exception, value: object) -> str:
     """Return why a value was not encoded."""
     if isinstance(error, _BareSecretError):
-        return str(MaskedError(_path_to(error.args[0], value), error.args[0]))
+        return str(MaskedError(_path_to(error.args[0], value), type(error.args[0]), has_switch=False))
     return TOO_DEEP if isinstance(error, RecursionError) else str(error)
 
 
@@ -95,12 +131,16 @@ def await_hint(value: object) -> str:
     return f"; an `await` is missing before {f'`{name}(...)`' if name else 'it'}"
 
 
-def may_hold_nan(value: object) -> bool:
+def _checked(other: object) -> None:
+    """In place of an object whose numbers `_encode_other` checks."""
+
+
+def may_hold_nan(value: object, enc_hook: Callable[[Any], object] = _checked) -> bool:
     """False if a value certainly holds neither NaN nor an infinity. MessagePack has them, and is made much faster
     than a walk through the value."""
     try:
-        return _NAN_PACKED.search(msgspec.msgpack.encode(value, enc_hook=_checked)) is not None
-    except (TypeError, ValueError, OverflowError):  # JSON can hold more than MessagePack
+        return _NAN_PACKED.search(msgspec.msgpack.encode(value, enc_hook=enc_hook)) is not None
+    except NOT_ENCODED:  # JSON can hold more than MessagePack
         return True
 
 
@@ -129,10 +169,20 @@ def check_plain(value: object, numbers: bool, objects: list[object]) -> None:
     if numbers and float in set(map(type, inside)) and not all(isfinite(x) for x in inside if type(x) is float):
         raise ValueError(_NO_NUMBER)
     if not SCALARS.issuperset(map(type, inside)):  # most values hold nothing else
+        if (
+            not numbers
+            and type(value) is list
+            and is_object(type(value[0]))
+            and all(map(is_object, {*map(type, value)}))
+        ):
+            objects += value
+            return
         for item in inside:
             if type(item) not in SCALARS:
                 check_plain(item, numbers, objects)
 
 
-def _checked(other: object) -> None:
-    """In place of an object whose numbers `_encode_other` checks."""
+@by_class
+def is_object(cls: Any) -> bool:
+    """True for the class of a record that is no collection."""
+    return not issubclass(cls, (dict, *_ROWS)) and fields_of(cls) is not None

@@ -2,7 +2,6 @@
 
 from collections import deque
 from collections.abc import Collection, Iterator, Mapping
-from contextlib import suppress
 from typing import Any, TypeAlias, get_args
 
 import msgspec
@@ -23,6 +22,7 @@ from mpreg_client.values.models import (
     is_asymmetric,
     sent_fields,
     shape_of,
+    writing_of,
 )
 
 Unset: TypeAlias = Mapping[int, Collection[str]]
@@ -42,9 +42,10 @@ def marked(model: Any, text: bytes) -> bytes:
             return with_unset_keys(text, map(shape.optional.__getitem__, names))
     if not _nests_optional(type(model)):
         return text
-    with suppress(Exception):  # a serializer may need the unset fields
-        if model.__pydantic_serializer__.to_json(model, by_alias=True, exclude_unset=True, warnings=False) == text:
-            return text
+    writing, dump = writing_of(type(model)), model.__pydantic_serializer__.to_json
+    may_repeat = not (writing.runs_code or writing.is_open)
+    if may_repeat and dump(model, by_alias=True, exclude_unset=True, warnings=False) == text:
+        return text
     data = msgspec.json.decode(text)
     unset = [
         (members, {optional[it] for it in names})

@@ -1,12 +1,12 @@
 """The types of pydantic. It is no dependency, and is imported only for a type of its own."""
 
-from collections.abc import Mapping
-from types import NoneType
-from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin, get_type_hints
 
 from mpreg_client.values.annotations import (
     Field,
-    alternatives,
+    by_class,
     by_type,
     class_of,
     fields_of,
@@ -14,15 +14,6 @@ from mpreg_client.values.annotations import (
 )
 
 _TAKE_ANY_INPUT = ("BeforeValidator", "WrapValidator", "PlainValidator")
-_CUSTOM_CODE = (
-    "validators",
-    "root_validators",
-    "field_validators",
-    "model_validators",
-    "field_serializers",
-    "model_serializers",
-)
-_CUSTOM_SETTINGS = ("json_encoders", "ser_json_", "val_", "str_", "validate_by_alias")
 
 
 def is_model(kind: Any) -> bool:
@@ -65,23 +56,6 @@ def is_validated_record(kind: Any) -> bool:
     return not is_model(cls) and (is_configured or any(map(is_field_info, defaults)))
 
 
-def is_plain_model(kind: Any) -> bool:
-    """True if no code or setting of a model can make it read its own JSON as another value."""
-    config, fields = kind.model_config, fields_of(kind) or ()
-    return not (
-        any(getattr(kind.__pydantic_decorators__, it) for it in _CUSTOM_CODE)
-        or kind.__pydantic_post_init__
-        or kind.__pydantic_custom_init__
-        or config.get("extra") == "allow"
-        or any(name.startswith(_CUSTOM_SETTINGS) for name in config)
-        or any(has_schema(each) for it in fields for each in it.info.metadata)
-        or any(getattr(it.info, "exclude_if", None) for it in fields)
-        or any(it.info.default is None and NoneType not in alternatives(it.kind) for it in fields)
-        or len({it.key for it in fields}) < len(fields)
-        or is_asymmetric(kind)
-    )
-
-
 @by_type
 def adapter_of(kind: Any) -> Any:
     """Return pydantic's validator and serializer of a type. Raises `TypeError`."""
@@ -108,9 +82,63 @@ def sent_fields(kind: Any) -> tuple[Field, ...]:
 
 
 def field_of(record: object, name: str) -> Any:
-    """Return the value of a field, or None if it has none. `getattr` would warn of a deprecated one."""
+    """Return the value of a field, or None if it has none. `getattr` would warn of a deprecated one, or load a row."""
     stored = getattr(record, "__dict__", {})
-    return stored[name] if name in stored else getattr(record, name, None)
+    return stored.get(name) if name in stored or is_model(type(record)) else getattr(record, name, None)
+
+
+@by_class
+def computed_fields(cls: Any) -> tuple[Field, ...]:
+    """Return the members that a model only writes. Before pydantic 2.6, only its objects have a list of them."""
+    found = []
+    for name, it in getattr(getattr(cls, "__pydantic_decorators__", None), "computed_fields", {}).items():
+        kind = it.info.return_type
+        with suppress(NameError, AttributeError, TypeError):
+            kind = get_type_hints(it.func).get("return", kind)
+        found.append(Field(name, it.info.alias or name, kind, True))
+    return tuple(found)
+
+
+def schemas_in(cls: Any) -> Iterator[dict[str, Any]]:
+    """Yield each part of a model's core schema, which also describes the types inside it."""
+    cls.model_rebuild(raise_errors=False)
+    stack, seen = [vars(cls).get("__pydantic_core_schema__")], set()
+    while stack:
+        if isinstance(it := stack.pop(), dict | list | tuple) and id(it) not in seen:
+            seen.add(id(it))
+            stack += it.values() if isinstance(it, dict) else it
+            if isinstance(it, dict) and type(it.get("type")) is str:
+                yield it
+
+
+class Writing(NamedTuple):
+    """The facts about a model's class that decide how it is encoded."""
+
+    runs_code: bool
+    """It has a serializer or a computed field, at any depth."""
+    is_open: bool
+    """It may hold objects of classes that it does not declare, as in an `Any`."""
+    has_floats: bool
+    nan_styles: frozenset[str]
+    """Each `ser_json_inf_nan` in it: null, constants or strings."""
+    overrides_dump: bool
+
+
+@by_class
+def writing_of(cls: Any) -> Writing:
+    """Return how a model is encoded."""
+    schemas = list(schemas_in(cls))
+    types, configs = {it["type"] for it in schemas}, [it.get("config", {}) for it in schemas]
+    return Writing(
+        "computed-field" in types
+        or any("function" in it.get("serialization", ()) or it.get("serialization_exclude_if") for it in schemas),
+        not types.isdisjoint(("any", "is-instance", "function-plain", "json"))
+        or any(it in (Any, list, dict, tuple) for it in reachable(cls))
+        or any(it.get("extra_fields_behavior") == "allow" or it.get("polymorphic_serialization") for it in configs),
+        "float" in types,
+        frozenset(it.get("ser_json_inf_nan", "null") for it in configs),
+        cls.model_dump_json.__module__ != "pydantic.main" or hasattr(cls.model_dump_json, "__wrapped__"),
+    )
 
 
 def extras_of(value: object) -> Mapping[str, Any]:
@@ -140,8 +168,7 @@ def shape_of(kind: Any) -> Shape:
     fields = [it for it in fields_of(kind) or () if it.info is not None]
     optional = [it for it in sent_fields(kind) if is_model(kind) and not it.is_required]
     read = [path for it in fields for path in input_paths(it)]
-    decorators = getattr(class_of(kind), "__pydantic_decorators__", None)
-    computed = {it.info.alias or name for name, it in decorators.computed_fields.items()} if decorators else set()
+    computed = {it.key for it in computed_fields(class_of(kind))}
     return Shape(
         {it.name: it.key for it in optional},
         {it.key: _default(it.info) for it in optional if get_origin(it.kind) is not Literal},

@@ -1,223 +1,503 @@
-"""Finds out at the sender whether a record's own class would read its JSON as an equal value."""
+"""Finds out at the sender, from the types alone, whether a receiver would read a value as another one.
+
+Each declared type is a `_Place`. For each class of the values that turn up there, it decides once: they arrive whole,
+they change, or that depends on the places inside. A check takes all values of its place together, so a list of records
+costs a few passes in C for each field that can change.
+
+Only a certain change is reported. Whatever a validator, a serializer, a constructor or an `__eq__` of the program may
+decide counts as intended. So does a value that takes its declared type, as a tuple does in a `list[int]`.
+
+A report names no value, key or index: those may be secret, and Python keeps each distinct text of a warning.
+"""
 
 import warnings
-from collections import deque
-from collections.abc import Callable
-from contextlib import suppress
-from datetime import UTC, date, datetime, time, timedelta
+from collections import UserList, UserString, deque
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from operator import methodcaller
+from functools import partial
+from itertools import chain, islice
+from math import isfinite
+from numbers import Number
+from operator import attrgetter
 from types import NoneType
-from typing import Annotated, Any, Literal, get_args, get_origin
+from typing import Annotated, Any, NamedTuple, TypeAlias, TypeVar, Union, get_args, get_origin
 from uuid import UUID
 
 import msgspec
 
 from mpreg_client.values.annotations import (
     SCALARS,
+    TYPES_CACHED,
+    Field,
     alternatives,
-    by_class,
+    annotated,
     by_type,
     class_of,
     fields_of,
-    is_container,
+    has_tags_of,
     is_union,
-    parts_of,
     reachable,
-    type_variables,
+    resolved,
 )
-from mpreg_client.values.decoding import check_readable, is_native, read
-from mpreg_client.values.encoding import NOT_ENCODED, check_plain, encode_json, may_hold_nan
-from mpreg_client.values.hooks import hooks_of
+from mpreg_client.values.decoding import check_readable, read
+from mpreg_client.values.encoding import NOT_ENCODED, is_object, plain_other
+from mpreg_client.values.hooks import BYTES, hooks_of
 from mpreg_client.values.models import (
+    adapter_of,
     extras_of,
-    field_of,
-    has_schema,
+    is_field_info,
     is_model,
-    is_plain_model,
+    is_secret,
     is_validated_record,
+    schemas_in,
     sent_fields,
+)
+from mpreg_client.values.secrets import MaskedError
+from mpreg_client.values.user_code import (
+    has_own_equality,
+    has_own_form,
+    is_library,
+    may_rewrite,
+    runs_code,
+    transforms,
 )
 from mpreg_core.errors import ChangedValueWarning
 
 PATH_CHARACTERS_MAX = 120
+VALUES_AT_ONCE = 512
+"""Bounds the memory that a value takes if it contains itself."""
 
 _REMEDY = "; give the field the type of its value, or send the value as it should arrive"
-_EXACT = (*SCALARS, bytes, bytearray, date, datetime, time, timedelta, Decimal, UUID, msgspec.UnsetType)
+_REFUSED = " is refused by its own class when that reads its JSON"
+_OTHER_KEYS = " would arrive with other keys"
+_ROWS = (list, tuple, set, frozenset, deque)
+_TEXTS = (*BYTES, date, time, timedelta, Decimal, UUID)
+_UNTYPED = (Any, object)
+_UNDECLARED = TypeVar("_UNDECLARED")
+
+_Check: TypeAlias = Callable[[list[Any]], str]
+"""Takes values of one class. Returns the path to the first change and its description, or nothing."""
+
+
+class _Reader(NamedTuple):
+    """The receiver of a place."""
+
+    is_declared: bool
+    """Its type is known. Otherwise it is taken to have the class of each outermost record."""
+    has_marks: bool = True
+    model: Any = None
+    """The pydantic model around the place."""
+    is_lenient: bool = False
+    """A pydantic dataclass is around it, which leaves an ambiguous union to pydantic."""
 
 
 def warn_of_change(objects: list[Any], *, keeps_marks: bool = True) -> None:
     """Warn if one of some objects would change. It is no error, because programs may rely on that."""
-    if change := _first_change(objects, keeps_marks):
-        check_plain(objects, True, [])  # NaN is an error, whatever the filters are
-        warnings.warn(ChangedValueWarning(change + _REMEDY), stacklevel=1)
+    if change := _report(_OUTERMOST[keeps_marks], objects):
+        warn(change)
+
+
+def warn(change: str) -> None:
+    """Issue a `ChangedValueWarning`. Only a filter that names it, or its message, makes it an error."""
+    try:
+        warnings.warn(ChangedValueWarning(change), stacklevel=1)
+    except ChangedValueWarning:
+        filters = getattr(warnings, "_get_filters", lambda: warnings.filters)()  # since Python 3.14, by context
+        for action, message, category, *_ in filters:
+            if action == "error" and (message.match(change) if message else category is ChangedValueWarning):
+                raise
 
 
 def change_as(value: Any, kind: Any, name: str) -> str:
     """Say how a value would change at a receiver that reads it as a type, if it would. The text begins with `name`."""
-    if (cls := type(value)) in alternatives(kind) and cls not in (dict, list, tuple, set, frozenset):
-        if (check := quick_check(cls)) is None or check(value, b""):
-            return ""
-    elif kind is Any or hooks_of(cls) or _keeps_values(kind):
+    if kind is Any or (cls := type(value)) in SCALARS or isinstance(value, BYTES) or hooks_of(cls):
         return ""
-    with suppress(*NOT_ENCODED):  # the sender or the receiver reports that
-        got = read(msgspec.json.decode(text := encode_json(value)), kind, text)
-        if (change := _difference(value, got, name)) and not _is_converted(value, got, kind):
-            return change + _REMEDY
-    return ""
+    change = _report(_declared(kind), [value])
+    return change and name + change
 
 
-def _first_change(objects: list[Any], keeps_marks: bool) -> str:
-    checks = {cls: check for cls in set(map(type, objects)) if (check := quick_check(cls)) and _nested(cls) != ()}
-    for it in objects if checks else ():
-        if (check := checks.get(type(it))) and not check(it, b"") and (change := _round_trip(it, keeps_marks)):
-            return type(it).__name__ + change
-    return ""
-
-
-def _keeps_values(kind: Any) -> bool:
-    classes = _nested(list[kind])
-    return classes is not None and not any(map(type.__subclasses__, classes))
-
-
-@by_class
-def quick_check(cls: Any) -> Callable[[Any, bytes], bool] | None:
-    """Return a test that is True for most records of a class that arrive whole. Any other class has none.
-
-    It takes a record, and its JSON if that is at hand. Then it also looks for NaN.
-    """
-    if fields_of(cls) is None:
-        return None
+def _report(place: "_Place", values: list[Any]) -> str:
     try:
-        check_readable(cls)
-        classes = _nested(cls)
-    except (TypeError, RecursionError):  # no receiver has this class
-        return None
-    decode = msgspec.json.Decoder(cls).decode if is_native(cls) else getattr(cls, "model_validate_json", None)
-    encode = methodcaller("model_dump_json", by_alias=True) if is_model(cls) else encode_json
+        if not (change := place.change(values)):
+            return ""
+    except RecursionError:  # the encoder reports that
+        return ""
+    path, space, how = change.removeprefix(": ").partition(" ")
+    return path[:PATH_CHARACTERS_MAX] + space + how + ("" if ";" in how else _REMEDY)
 
-    def by_reading(record: Any, text: bytes) -> bool:
-        try:
-            return decode is not None and (decode(text or encode(record)) == record) is True
-        except Exception:  # `_round_trip` finds out why
-            return False
 
-    def by_types(record: Any, text: bytes) -> bool:
-        if classes and any(map(type.__subclasses__, classes)):
-            return by_reading(record, text)
-        return not (b"null" in text and may_hold_nan(record))
+class _Place(dict[type, _Check | None]):
+    """A declared type, with the check for each class that has been sent as it. None: its objects arrive whole."""
 
-    return by_reading if classes is None else by_types
+    def __init__(self, kind: Any, reader: _Reader) -> None:
+        self._kind, self._reader = kind, reader
+
+    def __missing__(self, cls: type) -> _Check | None:
+        if len(self) >= TYPES_CACHED:
+            self.clear()
+        return self.setdefault(cls, _decide(cls, self._kind, self._reader))
+
+    def change(self, values: list[Any]) -> str:
+        if len(values) == 1:
+            return check(values) if (check := self[type(values[0])]) else ""
+        classes = set(map(type, values))
+        for cls in classes:
+            if (check := self[cls]) and (
+                how := check(values if len(classes) == 1 else [it for it in values if type(it) is cls])
+            ):
+                return how
+        return ""
+
+    def change_in(self, rows: Iterable[Iterable[Any]]) -> str:
+        items = chain.from_iterable(rows)
+        while some := list(islice(items, VALUES_AT_ONCE)):
+            if how := self.change(some):
+                return "[...]" + how
+        return ""
+
+
+_OUTERMOST = {has_marks: _Place(_UNDECLARED, _Reader(False, has_marks)) for has_marks in (False, True)}
+may_change = _OUTERMOST[True].__getitem__
+"""Takes a class. Returns None if `warn_of_change` has nothing to look for in its objects."""
 
 
 @by_type
-def _nested(kind: Any) -> tuple[type, ...] | None:
-    """Return the records inside a type if only an object of a subclass of theirs can change, and else None."""
-    if not all(map(_is_exact, reachable(kind))):
-        return None
-    inside = (each for it in parts_of(kind) for each in reachable(it))
-    return tuple(
-        {get_origin(it) or it for it in inside if get_origin(it) is not Annotated and fields_of(it) is not None}
+def _declared(kind: Any) -> _Place:
+    return _Place(kind, _Reader(is_declared=True))
+
+
+def _place(kind: Any, reader: _Reader) -> _Place | None:
+    """Return the place of a type, unless no value of it can change."""
+    place: _Place | None = _shared_place((kind, reader, repr(kind)))  # unions are equal in any order
+    return place
+
+
+@by_type
+def _shared_place(key: tuple[Any, _Reader, str]) -> _Place | None:
+    kind, reader, _ = key
+    is_exact = not _is_untyped(kind) and not any(
+        fields_of(it) is not None or is_secret(it) or (it is bytes and reader.model) or len(_members(it, [])) > 1
+        for it in reachable(kind)
+    )
+    return None if is_exact else _Place(kind, reader)
+
+
+def _is_untyped(kind: Any) -> bool:
+    """True if a type takes any JSON in some place."""
+    return any(
+        it in _UNTYPED or (_form(it) and not get_args(it) and fields_of(it) is None and is_library(it))
+        for it in reachable(kind)
     )
 
 
-def _is_exact(kind: Any) -> bool:
-    """True if a type reads what it writes, provided that the types inside it do."""
-    if get_origin(kind) is Annotated:
-        return not any(map(has_schema, get_args(kind)[1:]))
+def _members(kind: Any, metadata: list[Any]) -> list[Any]:
+    """Return the members of a union in their order, except None. Their metadata is added to the list."""
+    if get_origin(kind := resolved(kind)) is Annotated:
+        metadata += get_args(kind)[1:]
+        return _members(get_args(kind)[0], metadata)
     if is_union(kind):
-        return sum(it not in (NoneType, msgspec.UnsetType) for it in alternatives(kind)) == 1
-    if fields_of(kind) is None:
-        is_enum = isinstance(kind, type) and issubclass(kind, Enum)
-        return kind in _EXACT or is_enum or is_container(kind) or get_origin(kind) is Literal
-    if is_model(kind):
-        return is_plain_model(kind)
-    cls = class_of(kind)
-    return not (is_validated_record(kind) or hasattr(cls, "__post_init__") or hasattr(cls, "__attrs_attrs__"))
+        return [each for it in get_args(kind) for each in _members(it, metadata)]
+    return [] if kind in (NoneType, msgspec.UnsetType) else [kind]
 
 
-def _round_trip(record: Any, keeps_marks: bool) -> str:
-    text = encode_json(record)
+def _form(kind: Any) -> type | None:
+    """Return `list` for a type that is a JSON array, and `dict` for one that is an object."""
+    if not isinstance(cls := class_of(kind), type) or issubclass(cls, (str, Enum, *BYTES)):
+        return None
+    if fields_of(kind) is not None:
+        is_array = issubclass(cls, tuple) or getattr(getattr(cls, "__struct_config__", None), "array_like", False)
+        return list if is_array else dict
+    is_abstract = cls.__module__ == "collections.abc" and issubclass(cls, Iterable)
+    return dict if issubclass(cls, Mapping) else list if is_abstract or issubclass(cls, _ROWS) else None
+
+
+def _is_record(kind: Any) -> bool:
+    return fields_of(kind) is not None and not issubclass(class_of(kind), dict)
+
+
+def _becomes(cls: type, other: str) -> _Check:
+    return lambda values: f" is of type {cls.__name__}, and would arrive as {other}"
+
+
+def _decide(cls: Any, kind: Any, reader: _Reader) -> _Check | None:
+    metadata: list[Any] = []
+    members = _members(kind, metadata)
+    if cls in (NoneType, msgspec.UnsetType, msgspec.Raw) or any(map(transforms, metadata)):
+        return None
+    if is_secret(cls):  # an interface never passes a mask off as the secret
+        is_masked = reader.is_declared and reader.model and not reader.model.model_config.get("json_encoders")
+        return _masked if is_masked and is_library(cls) else None
+    if not reader.is_declared and any(type(it) is TypeVar for it in (get_args(kind) if is_union(kind) else [kind])):
+        return _as_own_class(cls, reader)
+    if any(it in _UNTYPED for it in members):
+        return _as_plain_json(cls, reader) if len(members) == 1 or not reader.model else None
+    if any(runs_code(it) for it in members if fields_of(it) is None):  # a hook may read any JSON
+        return None
+    if _is_record(cls) and (not issubclass(cls, tuple) or cls in map(class_of, members)):
+        return _as_record(cls, members, metadata, reader)
+    fitting = [it for it in members if _form(it) is _form(cls)]
+    if len(fitting) > 1 and cls is dict and any(map(fields_of, fitting)):
+        return partial(_change_by_keys, [(it, _Place(it, reader)) for it in fitting])
+    if len(fitting) > 1:
+        return None if SCALARS.issuperset(map(class_of, fitting)) else _by_trial(kind, _form(cls), reader)
+    if fitting and issubclass(cls, (dict, *_ROWS)) and not (has_own_equality(cls) or hooks_of(fitting[0])):
+        return _as_collection(fitting[0], reader)
+    config = reader.model.model_config if reader.model else {}
+    if cls is bytes and config.get("ser_json_bytes", "utf8") != config.get("val_json_bytes", "utf8"):
+        return lambda values: " would arrive with another value" if any(values) else ""
+    return None
+
+
+def _masked(secrets: list[Any]) -> str:
+    is_lost = any(it.get_secret_value() not in ("", b"", str(it)) for it in secrets)
+    return str(MaskedError("", type(secrets[0]), has_switch=False)) if is_lost else ""
+
+
+def _as_own_class(cls: Any, reader: _Reader) -> _Check | None:
+    if not _is_record(cls):
+        place = _OUTERMOST[reader.has_marks]
+        if issubclass(cls, dict):
+            return lambda values: place.change_in(map(dict.values, values))
+        return place.change_in if issubclass(cls, _ROWS) else None
     try:
-        got = read(msgspec.json.decode(text), type(record), text if keeps_marks else b"")
+        check_readable(cls)
     except TypeError:  # no receiver has this class
+        return None
+    if (check := _as_record(cls, [cls], [], reader)) is None:
+        return None
+    return lambda values: (how := check(values)) and f": {cls.__name__}{how}"
+
+
+def _as_plain_json(cls: Any, reader: _Reader) -> _Check | None:
+    if cls is float and reader.model:  # pydantic writes null for NaN there
+        return lambda values: "" if all(map(isfinite, values)) else _becomes(cls, "NoneType")(values)
+    if issubclass(cls, str | int | float):
+        return None
+    if issubclass(cls, list | dict):
+        return _as_collection(_form(cls), reader)
+    if issubclass(cls, Number | Mapping | UserList | UserString) and hooks_of(cls):  # it may equal what is sent
+        return None
+    form = str if issubclass(cls, _TEXTS) else _form(cls)
+    return _becomes(cls, form.__name__ if form else "plain JSON")
+
+
+def _as_collection(kind: Any, reader: _Reader) -> _Check | None:
+    cls, arguments = class_of(kind), get_args(kind)
+    if fields_of(kind) is not None:
+        return None if _is_record(kind) else _by_fields(kind, reader)
+    if not is_library(cls):
+        return None
+    if issubclass(cls, Mapping):
+        key, item = (*arguments, Any, Any)[:2]
+        has_text_keys = key is not str and set(alternatives(key)) in ({Any}, {object}, {int, str})
+        is_open = type(key) is TypeVar and not reader.is_declared
+        return partial(_change_in_dicts, has_text_keys and not is_open, _place(item, reader))
+    if cls is tuple and arguments and ... not in arguments:
+        return partial(_change_in_tuples, [_place(it, reader) for it in arguments])
+    place = _place((*arguments, Any)[0], reader)
+    return None if place is None else place.change_in
+
+
+def _change_in_dicts(has_text_keys: bool, place: _Place | None, values: list[Any]) -> str:
+    if has_text_keys and not all(issubclass(it, str) for it in set(map(type, chain.from_iterable(values)))):
+        return _OTHER_KEYS
+    if place is None or (len(values) == 1 and not any(map(place.__getitem__, map(type, dict.values(values[0]))))):
         return ""
-    except ValueError:
-        return " is refused by its own class when that reads its JSON"
+    return place.change_in(map(dict.values, values))
+
+
+def _change_by_keys(members: list[tuple[Any, _Place]], values: list[Any]) -> str:
+    """A dict in a union changes if it does in each member that may read it."""
+    for value in values:
+        changes = [place.change([value]) for kind, place in members if _may_read(kind, value)]
+        if changes and all(changes):
+            return changes[0]
+    return ""
+
+
+def _may_read(kind: Any, value: dict[Any, Any]) -> bool:
+    """False if a dict lacks a record's tag or required field, or holds an object that the record does not declare."""
+    for it in fields_of(kind) or ():
+        if (inside := value.get(it.key, value.get(it.name, ...))) is ... and it.is_required:
+            return False
+        if is_object(type(inside)) and {Any, *type(inside).__mro__}.isdisjoint(map(class_of, alternatives(it.kind))):
+            return False
+    return has_tags_of(value, kind)
+
+
+def _change_in_tuples(places: list[_Place | None], values: list[Any]) -> str:
+    columns = zip(places, zip(*values, strict=False), strict=False)
+    return next(filter(None, (place.change_in([column]) for place, column in columns if place is not None)), "")
+
+
+def _as_record(cls: Any, members: list[Any], metadata: list[Any], reader: _Reader) -> _Check | None:
+    if has_own_equality(cls) or any(has_own_form(class_of(it)) for it in members if _is_record(it)):
+        return None
+    own = [it for it in members if class_of(it) is class_of(cls)]
+    if not own:
+        for it in members:
+            if (_is_record(it) and issubclass(cls, class_of(it))) or (_form(it) and _is_untyped(it)):
+                return _becomes(cls, class_of(it).__name__)
+        return None
+    if reader.model and not any(getattr(it, "discriminator", None) for it in metadata):
+        for it in members[: members.index(own[0])]:  # pydantic takes the first of those that fit equally
+            if _fits_as_well(it, own[0]):
+                return _becomes(cls, class_of(it).__name__)
+    return _by_fields(own[0], reader) if len(own) == 1 else None
+
+
+def _fits_as_well(rival: Any, kind: Any) -> bool:
+    def shape(it: Field) -> object:
+        return it.key, it.kind, it.info and (it.info.metadata, it.info.validation_alias, it.info.exclude)
+
+    if _form(kind) is not dict or getattr(kind, "__pydantic_root_model__", False):
+        return False
+    if class_of(rival) is dict:
+        return get_args(rival) in ((), (str, Any))
+    if not _is_record(rival) or runs_code(rival) or is_model(rival) != is_model(kind):
+        return False
+    if getattr(rival, "model_config", None) != getattr(kind, "model_config", None):
+        return False
+    ours, theirs = list(map(shape, fields_of(kind) or ())), fields_of(rival) or ()
+    return all(it in map(shape, theirs) for it in ours) and all(shape(it) in ours for it in theirs if it.is_required)
+
+
+def _by_fields(kind: Any, reader: _Reader) -> _Check | None:
+    cls = class_of(kind)
+    reader = reader._replace(model=kind) if is_model(kind) else reader
+    reader = reader._replace(is_lenient=True) if is_validated_record(kind) else reader
+    fields = [it for it in sent_fields(kind) if _is_compared(cls, it) and not may_rewrite(cls, it)]
+    places = [(it, _place(_with_rules(it), reader)) for it in fields]
+    checks: list[_Check] = [
+        partial(_change_in_field, f".{it.name}", _column(cls, it.name), place)
+        for it, place in places
+        if place is not None
+    ]
+    if is_model(kind):
+        if kind.model_config.get("extra") == "allow" and not (runs_code(kind) or _has_typed_extras(kind)):
+            checks.append(
+                partial(_change_in_field, "", lambda values: list(map(extras_of, values)), _Place(Any, reader))
+            )
+        if not reader.has_marks:
+            checks += [partial(_refuses_none, it.name) for it in fields if _has_invalid_default(it)]
+    elif issubclass(cls, dict) and _is_untyped(kind) and not (reader.model or hasattr(cls, "__pydantic_config__")):
+        keys = {it.key for it in sent_fields(kind)}
+        checks.append(lambda values: "" if keys.issuperset(chain.from_iterable(values)) else _OTHER_KEYS)
+    if len(checks) < 2:
+        return checks[0] if checks else None
+    return lambda values: next(filter(None, (it(values) for it in checks)), "")
+
+
+def _is_compared(cls: Any, field: Field) -> bool:
+    declared = getattr(cls, "__dataclass_fields__", {}).get(field.name)
+    return not (
+        (declared and not declared.compare)
+        or any(it.name == field.name and (not it.eq or it.name[0] == "_") for it in getattr(cls, "__attrs_attrs__", ()))
+        or getattr(field.info, "exclude_if", None)
+    )
+
+
+def _with_rules(field: Field) -> Any:
+    info = field.info
+    return Annotated[field.kind, info] if info and (info.metadata or info.discriminator) else field.kind
+
+
+def _has_typed_extras(model: Any) -> bool:
+    return any(it["type"] == "model-fields" and it.get("extras_schema") for it in schemas_in(model))
+
+
+def _has_invalid_default(field: Field) -> bool:
+    takes_none = any(it in (NoneType, *_UNTYPED) or None in get_args(it) for it in alternatives(field.kind))
+    return field.info.default is None and not (takes_none or transforms(field.info))
+
+
+def _refuses_none(name: str, models: list[Any]) -> str:
+    return _REFUSED if any(vars(it).get(name, ...) is None for it in models) else ""
+
+
+def _change_in_field(path: str, column: Callable[[list[Any]], list[Any]], place: _Place, records: list[Any]) -> str:
+    how = place.change(column(records))
+    return how and path + how
+
+
+def _column(cls: Any, name: str) -> Callable[[list[Any]], list[Any]]:
+    """Return a function that gets the values that some records send for a field."""
+    if is_model(cls):
+        return lambda records: [it.__dict__.get(name) for it in records]
+    if issubclass(cls, dict):
+        return lambda records: [it.get(name) for it in records]
+    if getattr(getattr(cls, "__struct_config__", None), "omit_defaults", False):
+        default = dict(zip(cls.__struct_fields__[::-1], cls.__struct_defaults__[::-1], strict=False)).get(name)
+        empty = getattr(default, "factory", None)
+        return lambda records: [
+            it for it in map(attrgetter(name), records) if not (it is default or (type(it) is empty is set and not it))
+        ]
+    return lambda records: [getattr(it, name, None) for it in records]
+
+
+def _by_trial(kind: Any, form: type | None, reader: _Reader) -> _Check | None:
+    """Let the libraries choose among the members of a union, such as `date | str`, if that runs only their own code."""
+    kind = _narrowed(kind, form)
+    config: Any = reader.model.model_config if reader.model else {}
+    if config.get("json_encoders") or any(_is_record(it) or runs_code(it) for it in reachable(kind)):
+        return None
+    if not reader.model:
+        return partial(_try, partial(_carry, kind, reader), reader)
+    from pydantic import PydanticUserError, TypeAdapter
+
     try:
-        return _difference(record, got, "")
-    except RecursionError:
-        return " is nested too deeply to be compared"
+        adapter = TypeAdapter(kind, config=config)
+    except (PydanticUserError, TypeError):
+        return None
+    return partial(_try, lambda it: adapter.validate_json(adapter.dump_json(it, warnings=False)), reader)
 
 
-def _difference(sent: Any, got: Any, path: str) -> str:
-    """Describe the first place at which two values differ.
+def _carry(kind: Any, reader: _Reader, value: Any) -> Any:
+    try:
+        return read(plain_other(value), kind)
+    except ValueError:
+        if not reader.is_lenient:
+            raise
+    return adapter_of(kind).validate_python(plain_other(value))
 
-    It names no value, key or index: those may be secret, and Python keeps each distinct text of a warning.
-    """
-    with suppress(Exception):  # an array has no truth value, and a program's `__eq__` may raise anything
-        if sent == got:
-            return ""
-    here = path[:PATH_CHARACTERS_MAX]
+
+def _narrowed(kind: Any, form: type | None) -> Any:
+    """Return a union with None in place of each member whose JSON has another form."""
+    if get_origin(kind := resolved(kind)) is Annotated:
+        inner = _narrowed(get_args(kind)[0], form)
+        rules = [each for it in get_args(kind)[1:] for each in (it.metadata if is_field_info(it) else [it])]
+        return annotated(inner, rules) if inner is not NoneType else inner
+    if is_union(kind):
+        return Union[tuple(_narrowed(it, form) for it in get_args(kind))]  # noqa: UP007
+    return kind if _form(kind) is form or getattr(kind, "__pydantic_root_model__", False) else NoneType
+
+
+def _try(carry: Callable[[Any], Any], reader: _Reader, values: list[Any]) -> str:
+    for it in filter(_is_of_libraries, values):
+        try:
+            if how := _difference(it, carry(it)):
+                return how
+        except NOT_ENCODED:
+            return "" if reader.is_declared else _REFUSED  # a declared receiver says why
+    return ""
+
+
+def _is_of_libraries(value: Any) -> bool:
+    if runs_code(type(value)) or _is_record(type(value)) or isinstance(value, Iterator):
+        return False
+    inside = value.items() if isinstance(value, dict) else value if isinstance(value, _ROWS) else ()
+    return all(map(_is_of_libraries, inside))
+
+
+def _difference(sent: Any, got: Any) -> str:
+    if sent == got:
+        return ""
     if isinstance(sent, dict) and isinstance(got, dict):
         if sent.keys() != got.keys():
-            return f"{here} would arrive with other keys"
-        inside = [(it, got[key]) for key, it in sent.items()]
-    elif isinstance(sent, dict) and fields_of(type(got)) is not None:
-        return ""  # it takes the declared type
-    elif class_of(type(sent)) is not class_of(type(got)):
-        return f"{here} is of type {type(sent).__name__}, and would arrive as {type(got).__name__}"
-    elif fields_of(type(sent)) is not None:
-        return _difference_in_fields(sent, got, path)
-    elif isinstance(sent, list | tuple | deque) and len(sent) == len(got):
-        inside = list(zip(sent, got, strict=True))
-    else:
-        return "" if _is_equivalent(sent, got) else f"{here} would arrive with another value"
-    return next(filter(None, (_difference(one, other, f"{path}[...]") for one, other in inside)), "")
-
-
-def _difference_in_fields(sent: Any, got: Any, path: str) -> str:
-    uncompared = [it.name for it in getattr(sent, "__dataclass_fields__", {}).values() if not it.compare]
-    for it in sent_fields(type(sent)):
-        one, other, here = field_of(sent, it.name), field_of(got, it.name), f"{path}.{it.name}"
-        if it.name in uncompared or not (how := _difference(one, other, here)):
-            continue
-        if type_variables(it.kind) and not path:  # only the receiver knows the type
-            objects: list[object] = []
-            with suppress(TypeError):
-                check_plain(one, False, objects)
-            if change := _first_change(objects, True):
-                return f"{here}: {change}"
-        elif not _is_converted(one, other, it.kind):
-            return how
-    return _difference(extras_of(sent), extras_of(got), path)
-
-
-def _is_converted(sent: Any, got: Any, kind: Any) -> bool:
-    """True if a value only takes the type that its field declares, as a tuple does in a `list[int]`."""
-    if (
-        type(sent) is tuple
-        and type(got) is list
-        and all(it is NoneType or is_container(it) for it in alternatives(kind))
-    ):
-        return not _difference(list(sent), got, "")
-    return _keeps_values(kind) and _has_same_json(sent, got)
-
-
-def _is_equivalent(sent: Any, got: Any) -> bool:
-    """For two objects of one class for which `==` is not True."""
-    if isinstance(sent, datetime) and sent.tzinfo and got.tzinfo:  # in a repeated hour, no two zones are equal: PEP 495
-        return bool(sent.astimezone(UTC) == got.astimezone(UTC))
-    with suppress(Exception):
-        if sent.__class__.__eq__ is not object.__eq__ and (sent == sent) is True:
-            return False
-    with suppress(*NOT_ENCODED):
-        return encode_json(sent) == encode_json(got)
-    return True
-
-
-def _has_same_json(sent: Any, got: Any) -> bool:
-    with suppress(*NOT_ENCODED):
-        return bool(msgspec.json.decode(encode_json(sent)) == msgspec.json.decode(encode_json(got)))
-    return False
+            return _OTHER_KEYS
+        sent, got = list(sent.values()), [got[key] for key in sent]
+    if type(sent) in (list, tuple) and type(got) in (list, type(sent)):
+        return next(("[...]" + it for it in map(_difference, sent, got) if it), "")
+    return "" if type(sent) is type(got) else _becomes(type(sent), type(got).__name__)([])

@@ -2,6 +2,7 @@
 
 from collections import deque
 from collections.abc import Iterator
+from os import environ
 from typing import Any
 
 import msgspec
@@ -12,29 +13,45 @@ from mpreg_client.values.annotations import (
     reachable,
 )
 from mpreg_client.values.models import (
+    computed_fields,
     extras_of,
     field_of,
     is_secret,
     sent_fields,
 )
 
+_SWITCH = "MPREG_SEND_MASKED_SECRETS"
+_STAR = ord("*")
+_MASK = b'"**********"'
+
 
 class MaskedError(ValueError):
     """A value holds a secret, of which pydantic would send only the mask."""
 
-    def __init__(self, path: str, secret: object) -> None:
+    def __init__(self, path: str, kind: Any, *, has_switch: bool = True) -> None:
+        switch = f", or set {_SWITCH}=1" if has_switch else ""
         super().__init__(
-            f"{path} is a {type(secret).__name__}, and would arrive masked; to send it, declare a plain type, or reveal"
-            " it in a model's `field_serializer`; to send the mask, pass `model_dump(mode='json')`"
+            f"{path} is a {kind.__name__}, and would arrive masked; to send it, declare a plain type, or reveal it in a"
+            f" model's `field_serializer`; to send the mask, pass `model_dump(mode='json')`{switch}"
         )
+
+
+def sends_masks() -> bool:
+    """True if the program's environment lets a model send the masks of its secrets."""
+    return environ.get(_SWITCH, "").strip().lower() in ("1", "true", "yes", "on")
 
 
 def check_unmasked(model: Any, text: bytes) -> None:
     """Raise `MaskedError` if a model's JSON has a mask in place of a secret."""
-    if b"****" in text or _declares_secrets(type(model)):  # a subclass may have another mask
+    has_stars = _STAR in text and b"****" in text  # the search for one byte is much faster
+    if (has_stars or _declares_secrets(type(model))) and not sends_masks():  # a subclass may have another mask
         for path, value, part in _paired(model, msgspec.json.decode(text), type(model).__name__):
             if is_secret(value) and _is_masked(value, part):
-                raise MaskedError(path, value)
+                raise MaskedError(path, type(value))
+            for it in computed_fields(type(value)):  # by its type, because to get its value would compute it again
+                secret = next(filter(is_secret, reachable(it.kind)), None)
+                if secret and _MASK in msgspec.json.encode(part.get(it.key) if type(part) is dict else part):
+                    raise MaskedError(f"{path}.{it.name}", secret)
 
 
 @by_class
@@ -76,8 +93,6 @@ def _paired(value: Any, data: Any, path: str) -> Iterator[tuple[str, Any, Any]]:
                 (it.name, field_of(value, it.name), members.get(it.key, around)) for it in sent_fields(type(value))
             ]
             inside += [(key, it, members.get(key, around)) for key, it in extras_of(value).items()]
-            for name, info in getattr(type(value), "model_computed_fields", {}).items():
-                inside.append((name, getattr(value, name), members.get(info.alias or name, around)))
         for key, it, part in inside:
             if type(it) not in SCALARS and not (part is around and id(it) in seen):  # a serializer may hide a cycle
                 seen.add(id(it))

@@ -5,9 +5,12 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from mpreg_client.values.annotations import name_of
-from mpreg_client.values.decoding import check_readable, read
+from mpreg_client.values.annotations import by_type, class_of, fields_of, name_of, reachable
+from mpreg_client.values.decoding import check_readable, read, without_code
+from mpreg_client.values.encoding import check_plain
+from mpreg_client.values.hooks import hooks_of
 from mpreg_client.values.marks import marks_of
+from mpreg_client.values.round_trip import change_as, warn
 from mpreg_core.api.messages import Message
 from mpreg_core.api.state import ANYTHING, StateEntry
 from mpreg_core.errors import InvalidInputError, ReplyTypeError
@@ -29,15 +32,41 @@ def check_type(kind: Any) -> None:
         ) from None
 
 
-def typed_value(value: Any, kind: Any, where: str, encoded: bytes = b"") -> Any:
+def typed_value(value: Any, kind: Any, where: str, encoded: bytes = b"", *, read_as: Any = None) -> Any:
     """Convert the value of a key, or the payload of a message or a job, to a type. Raises `InvalidInputError`."""
     try:
-        return read(value, kind, encoded)
+        return read(value, read_as or kind, encoded)
     except ValueError as error:
         message = f"expected a value of type {name_of(kind)}, got {value!r:.80}: {error}"
         raise InvalidInputError(message, where=where) from None
     except TypeError as error:
         raise InvalidInputError(f"expected a type that JSON can be read as, got {kind!r:.80}: {error}") from None
+
+
+def check_job(job: object, data: Any, kind: Any, where: str, encoded: bytes) -> None:
+    """Raise `InvalidInputError` unless a worker can read a job's data as a type.
+
+    Objects of that type's own classes are not built again. Plain data has met no validator yet, so it is read in full.
+    """
+    objects = [job]
+    if type(job) in (dict, list, tuple, set, frozenset):
+        check_plain(job, False, objects := [])
+    classes = _classes_with_code(kind)
+    if not any(isinstance(it, classes) for it in objects):
+        typed_value(data, kind, where, encoded)
+    elif not isinstance(data, bytes):
+        typed_value(data, kind, where, encoded, read_as=without_code(kind))
+    if isinstance(job, dict) and (change := change_as(job, kind, "a job")):  # it has no class of its own
+        warn(change)
+
+
+@by_type
+def _classes_with_code(kind: Any) -> tuple[type, ...]:
+    return tuple(
+        class_of(it)
+        for it in reachable(kind)
+        if hooks_of(it) or (fields_of(it) is not None and not issubclass(class_of(it), dict) and without_code(it) != it)
+    )
 
 
 def read_reply(service: str, payload: Any, kind: type[T], where: str, encoded: bytes = b"") -> T:

@@ -14,11 +14,12 @@ from mpreg_client.values.encoding import (
     check_plain,
     encode_json,
     explain,
+    is_object,
     may_hold_nan,
 )
 from mpreg_client.values.hooks import BYTES, hooks_of
 from mpreg_client.values.marks import unmarked
-from mpreg_client.values.round_trip import quick_check, warn_of_change
+from mpreg_client.values.round_trip import may_change, warn_of_change
 from mpreg_client.wire.call_form import split_form
 from mpreg_core.api.messages import Body, Json, Payload
 from mpreg_core.errors import HandlerError, InvalidInputError
@@ -44,9 +45,12 @@ def encode_payload(payload: Payload) -> bytes:
             return encode_json(payload)
         if cls in _PLAIN:
             text = encode_json(payload)
-        elif is_whole := quick_check(cls):
-            if is_whole(payload, text := encode_json(payload)):
-                return text
+        elif is_object(cls) or (isinstance(payload, tuple) and hasattr(cls, "_fields")):
+            if b"null" in (text := encode_json(payload)) and may_hold_nan(payload):
+                check_plain(msgspec.to_builtins(payload, enc_hook=lambda checked: None), True, [])
+            if may_change(cls):
+                warn_of_change([payload])
+            return text
         elif (hooks := hooks_of(cls)) and hooks.sent_as is bytes:
             return _MARK + bytes(hooks.encode(payload))
         else:
@@ -93,8 +97,8 @@ def carry(payload: Body) -> tuple[Json, bytes | None]:
     """
     if isinstance(payload, BYTES):
         return None, bytes(payload)
-    encode_payload(payload)
-    return payload, None
+    sent: Json = msgspec.to_builtins(decode_payload(encode_payload(payload)))  # the bytes of a hook become base64
+    return sent, None
 
 
 def to_content(payload: bytes) -> tuple[str, bytes]:
