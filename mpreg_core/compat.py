@@ -5,7 +5,6 @@ admits only nodes, except on the routing plane, where it reports each peer by `F
 turns these reports into the `identity` of `FrameSink.on_frames`, so current transports pay nothing for them.
 """
 
-import inspect
 import warnings
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
@@ -14,6 +13,7 @@ from mpreg_core.api.identity import Identity
 from mpreg_core.contracts.transport import FrameSink, Transport
 from mpreg_core.ids import Lane, Plane
 from mpreg_core.names import Endpoint
+from mpreg_core.signatures import signature_of
 
 if TYPE_CHECKING:
     from anyio.abc import TaskStatus
@@ -25,7 +25,7 @@ UNNAMED_NODE = Identity("node ", "admin", is_node=True)
 def takes_no_context(create: Callable[..., object]) -> bool:
     """Return True for `create(options)`, perhaps with optional arguments; False for `create(context, options)`."""
     try:
-        parameters = inspect.signature(create).parameters.values()
+        parameters = signature_of(create).parameters.values()
     except (TypeError, ValueError):
         return False
     positional = [each for each in parameters if each.kind in (each.POSITIONAL_ONLY, each.POSITIONAL_OR_KEYWORD)]

@@ -38,7 +38,7 @@ def features(names: str) -> tuple[str, ...]:
 
 # Lowest first. A module belongs to the longest name that it begins with. It may import its own layer and those below.
 PURE_LAYERS = (
-    below("mpreg_core", "backoff errors ids names units limits __version__"),
+    below("mpreg_core", "backoff errors ids names signatures units limits __version__"),
     below("mpreg_core", "api compat contracts frames hookspecs"),
     ("mpreg_core", "mpreg_core.toolbox"),
     below("mpreg_client", "values"),

@@ -2,11 +2,12 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from inspect import signature
 from typing import TYPE_CHECKING, Literal
 
 import pytest
 import pytest_asyncio
+
+from mpreg_core.signatures import signature_of
 
 if TYPE_CHECKING:
     from mpreg_client.client import Client
@@ -19,7 +20,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if not {"mpreg_hub", "anyio_backend", "anyio_backend_name"} <= set(metafunc.fixturenames):
         return
     is_auto = (config.getoption("asyncio_mode") or config.getini("asyncio_mode")) == "auto"
-    asks_for_anyio = test.get_closest_marker("anyio") or "anyio_backend" in signature(metafunc.function).parameters
+    asks_for_anyio = test.get_closest_marker("anyio") or "anyio_backend" in signature_of(metafunc.function).parameters
     if (is_auto or test.get_closest_marker("asyncio")) and not asks_for_anyio:
         metafunc.fixturenames.remove("anyio_backend")
         metafunc.parametrize("anyio_backend_name", ["asyncio"])
