@@ -12,6 +12,7 @@ from mpreg_client.runtime.nesting import handled_request
 from mpreg_client.runtime.signatures import is_async, is_streaming
 from mpreg_core.api.messages import Request, Response
 from mpreg_core.errors import HandlerError, InvalidInputError, did_you_mean
+from mpreg_core.signatures import signature_of
 
 
 def current_request() -> Request:
@@ -63,7 +64,7 @@ def _implemented(name: str, method: Method, implementation: object, is_blocking:
         wanted = "`yield` its items" if method.is_stream else "`return` one reply"
         raise InvalidInputError(f"expected it to {wanted}, as {method.where} declares", where=where)
     try:
-        method.apply(inspect.signature(function, follow_wrapped=False).bind, dict.fromkeys(method.signature.parameters))
+        method.apply(signature_of(function, follow_wrapped=False).bind, dict.fromkeys(method.signature.parameters))
     except ValueError:  # its decorator is written in C
         pass
     except TypeError as error:
