@@ -5,7 +5,7 @@ import warnings
 from dataclasses import dataclass
 from datetime import date, datetime
 from fractions import Fraction
-from pathlib import Path
+from random import Random
 from typing import Annotated, Any, Literal, NamedTuple, TypedDict
 from zoneinfo import ZoneInfo
 
@@ -169,7 +169,7 @@ class Horse(BaseModel):
 
 @dataclass
 class File:
-    path: Path | None = None
+    path: Random | None = None
 
 
 def test_a_union_gives_the_class_that_was_sent_and_does_not_guess():
@@ -180,7 +180,7 @@ def test_a_union_gives_the_class_that_was_sent_and_does_not_guess():
 
 
 @pytest.mark.parametrize(
-    ("kind", "says"), [(list[Cat | Dog], "Cat and Dog have the same JSON"), (dict[str, Path], "register_type")]
+    ("kind", "says"), [(list[Cat | Dog], "Cat and Dog have the same JSON"), (tuple[int, Random], "register_type")]
 )
 def test_a_handler_with_a_type_that_cannot_be_validated_is_refused(kind, says):
     def handler(value: kind):

@@ -4,16 +4,16 @@ import inspect
 import typing
 from collections.abc import Callable
 from functools import partial
-from types import SimpleNamespace
 from typing import Any, TypeVar
 
-from mpreg_client.values.annotations import name_of
+from mpreg_client.values.annotations import evaluated, is_union, name_of, text_of
 from mpreg_client.values.decoding import read
 from mpreg_client.values.marks import marks_of
 from mpreg_client.values.models import is_field_info
 from mpreg_client.values.typed import RefusedPayloadError, check_type
 from mpreg_core.api.messages import Request
 from mpreg_core.errors import InvalidInputError
+from mpreg_core.signatures import signature_of
 
 T = TypeVar("T")
 
@@ -67,21 +67,21 @@ def _innermost(handler: object) -> object:
 def takes_request_second(handler: Any) -> bool:
     """True if a handler requires a second argument that is annotated as `Request`, or else is named `request`."""
     try:
-        inspect.signature(handler, follow_wrapped=False).bind(None, None)
-        _, second, *_ = inspect.signature(handler).parameters.values()
+        signature_of(handler, follow_wrapped=False).bind(None, None)
+        _, second, *_ = signature_of(handler).parameters.values()
     except (TypeError, ValueError):
         return False
     if second.default is not second.empty or second.kind not in (second.POSITIONAL_ONLY, second.POSITIONAL_OR_KEYWORD):
         return False
     if second.annotation is second.empty:
         return second.name == "request"
-    return second.annotation is Request or str(second.annotation).strip("'").rpartition(".")[2] == "Request"
+    return second.annotation is Request or text_of(second.annotation).strip("'").rpartition(".")[2] == "Request"
 
 
 def check_takes_request(handler: Any) -> None:
     """Raise `InvalidInputError` for a function that cannot be called with a request: each call of it would fail."""
     try:
-        signature = inspect.signature(handler, follow_wrapped=False)
+        signature = signature_of(handler, follow_wrapped=False)
     except ValueError:  # written in C
         return
     try:
@@ -114,7 +114,7 @@ def taken_by(handler: Any) -> Any:
     """The annotation of a handler's first unbound parameter. No other annotation needs to be readable."""
     function = handler if inspect.isroutine(handler) or isinstance(handler, partial) else type(handler).__call__
     try:
-        parameters = list(inspect.signature(handler).parameters.values())
+        parameters = list(signature_of(handler).parameters.values())
     except (TypeError, ValueError):  # written in C
         return Any
     if not parameters:
@@ -122,19 +122,17 @@ def taken_by(handler: Any) -> Any:
     kind = parameters[0].annotation
     if is_field_info(parameters[0].default) and kind is not inspect.Parameter.empty:
         kind = typing.Annotated[kind, parameters[0].default]
-    if not (isinstance(kind, str) or typing.get_args(kind)):  # a string may also be inside it
+    if not (isinstance(kind, str | typing.ForwardRef) or typing.get_args(kind)):  # a string may also be inside it
         return kind
     while isinstance(function, partial):
         function = function.func
     function = inspect.unwrap(function)
-    first = SimpleNamespace(__annotations__={"it": kind}, __type_params__=getattr(function, "__type_params__", ()))
     try:
-        scope = getattr(function, "__globals__", {})
-        if isinstance(kind, str) and (plain := typing.get_type_hints(first, scope)["it"]) in (Request, Any):
-            return plain
-        return typing.get_type_hints(first, scope, include_extras=True)["it"]
+        found = evaluated(kind, function)
     except (NameError, AttributeError, TypeError) as error:
-        if isinstance(kind, str) and "Request" in kind:
+        if "Request" in text_of(kind) and (not typing.get_args(kind) or is_union(kind)):
             return Request
-        message = f"expected a type that can be read now, got {kind!r} for {parameters[0].name}: {error}"
+        message = f"expected a type that can be read now, got {text_of(kind)!r} for {parameters[0].name}: {error}"
         raise InvalidInputError(f"{message}; import it outside of `if TYPE_CHECKING`") from None
+    is_annotated = isinstance(kind, str) and typing.get_origin(found) is typing.Annotated
+    return found.__origin__ if is_annotated and found.__origin__ in (Request, Any) else found

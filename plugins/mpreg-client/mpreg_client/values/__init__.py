@@ -3,5 +3,5 @@
 `encoding.py` makes JSON of a value, and `round_trip.py` finds out whether its class would read that as an equal one.
 It runs none of the program's code, which `user_code.py` finds.
 `marks.py` tells a receiver what the JSON does not. `decoding.py` reads JSON as a type: with msgspec, with pydantic
-(`model_json.py`), or with a program's `hooks.py`.
+(`model_json.py`), or with hooks: a program's (`hooks.py`) or those of `standard.py`.
 """

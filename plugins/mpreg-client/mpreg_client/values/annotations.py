@@ -4,12 +4,18 @@ A record is a dataclass, a Struct, a TypedDict, a NamedTuple, a class of attrs o
 """
 
 import dataclasses
+import inspect
+import re
+import sys
+import typing
 from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache, wraps
-from types import NoneType, UnionType
+from types import NoneType, SimpleNamespace, UnionType
 from typing import Annotated, Any, Literal, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import msgspec
+
+from mpreg_core.signatures import annotations_of
 
 R = TypeVar("R")
 
@@ -73,13 +79,29 @@ def resolved(kind: Any) -> Any:
     origin = get_origin(kind) or kind
     if isinstance(kind, TypeVar):
         return resolved(kind.__bound__ or Any)
-    if type(origin).__name__ == "TypeAliasType":
-        return resolved(substituted(origin.__value__, dict(zip(origin.__type_params__, get_args(kind), strict=False))))
+    if is_alias(kind):
+        return resolved(substituted(_aliased(origin), dict(zip(origin.__type_params__, get_args(kind), strict=False))))
     if not isinstance(origin, type) and getattr(origin, "_name", None) in _QUALIFIERS:
         return resolved(get_args(kind)[0]) if get_args(kind) else Any
     if hasattr(origin, "__supertype__"):
         return resolved(origin.__supertype__)
     return NoneType if kind is None else kind
+
+
+def is_alias(kind: Any) -> bool:
+    """True for what a `type` statement or `TypeAliasType` makes."""
+    return type(get_origin(kind) or kind).__name__ == "TypeAliasType"
+
+
+@by_class
+def _aliased(alias: Any) -> Any:
+    if (alias.__module__, alias.__name__) == ("pydantic.types", "JsonValue"):
+        return Any
+    try:  # before Python 3.12, it names itself in a string
+        holder = SimpleNamespace(__annotations__={"it": alias.__value__})
+        return get_type_hints(holder, scope_of(alias), {alias.__name__: alias}, include_extras=True)["it"]
+    except (NameError, AttributeError, TypeError):
+        return alias.__name__
 
 
 def annotated(kind: Any, metadata: list[Any]) -> Any:
@@ -94,7 +116,10 @@ def is_union(kind: Any) -> bool:
 
 def is_container(kind: Any) -> bool:
     """True for a collection of the standard library with arguments, such as `list[int]`."""
-    return getattr(get_origin(kind), "__module__", "") in _CONTAINER_MODULES and bool(get_args(kind))
+    origin: Any = get_origin(kind)
+    return (
+        getattr(origin, "__module__", "") in _CONTAINER_MODULES and hasattr(origin, "__iter__") and bool(get_args(kind))
+    )
 
 
 @by_type
@@ -131,20 +156,67 @@ def bindings_of(kind: Any) -> dict[type, dict[Any, Any]]:
     return found
 
 
+class Undefined(type):
+    """Stands for an annotation with a name that is not defined, or not yet."""
+
+    annotation: Any
+    owner: Any
+
+    def __instancecheck__(cls, instance: object) -> bool:
+        return True
+
+
+def text_of(annotation: Any) -> str:
+    """Return an annotation as text."""
+    return str(getattr(annotation, "__forward_arg__", annotation))
+
+
+def scope_of(owner: Any) -> dict[str, Any]:
+    """Return the global names of a class, an alias or a function."""
+    if isinstance(owner, type) or is_alias(owner):
+        return getattr(sys.modules.get(owner.__module__), "__dict__", {})
+    return getattr(inspect.unwrap(owner), "__globals__", {})
+
+
+def evaluated(annotation: Any, owner: Any) -> Any:
+    """Return the type in one annotation of a class or a function. Raises as `get_type_hints` does."""
+    body = {"__annotations__": {"it": annotation}, "__type_params__": getattr(owner, "__type_params__", ())}
+    if isinstance(owner, type):  # only a class may have a `ClassVar` or a `Final`
+        return get_type_hints(type("Owner", (), body), dict(vars(owner)), scope_of(owner), include_extras=True)["it"]
+    return get_type_hints(SimpleNamespace(**body), scope_of(owner), include_extras=True)["it"]
+
+
+@by_class
+def hints_of(owner: Any) -> dict[str, Any]:
+    """As `get_type_hints`, with an `Undefined` for each annotation that cannot be evaluated."""
+    try:
+        return get_type_hints(owner, include_extras=True)
+    except (NameError, AttributeError, TypeError):
+        owners = reversed(owner.__mro__) if isinstance(owner, type) else [owner] if callable(owner) else []
+    return {name: _hint(it, each) for each in owners for name, it in annotations_of(each).items()}
+
+
+def _hint(annotation: Any, owner: Any) -> Any:
+    try:
+        return evaluated(annotation, owner)
+    except (NameError, AttributeError, TypeError):
+        kind: Any = Undefined(text := text_of(annotation), (), {"annotation": annotation, "owner": owner})
+    if qualifier := re.match(r"(?:\w+\.)?(ClassVar|NotRequired|Optional)\[", text):
+        return getattr(typing, qualifier[1])[kind]
+    return kind | None if re.search(r"^None \||\| None$", text) else kind
+
+
 @by_type
 def fields_of(kind: Any) -> tuple[Field, ...] | None:
     """Return the fields of a record, or None for any other type."""
     cls = get_origin(kind) or kind
     if not isinstance(cls, type) or (declared := _declared(cls)) is None:
         return None
-    try:
-        hints = get_type_hints(cls, include_extras=True)
-    except (NameError, AttributeError, TypeError):  # pydantic may know the name, and else msgspec reports it
-        hints = {}
-    bindings = bindings_of(kind)
+    hints, bindings = hints_of(cls), bindings_of(kind)
+    owners = {name: base for base in reversed(cls.__mro__) for name in annotations_of(base)}
 
     def typed(it: Field) -> Field:
-        owner = next((base for base in cls.__mro__ if hints and it.name in getattr(base, "__annotations__", ())), cls)
+        owner = owners.get(it.name, cls)
         hint = hints.get(it.name, Any) if it.info is None else it.kind
         qualifier = getattr(get_origin(hint), "_name", None)  # a TypedDict does not see it in a string
         is_required = qualifier == "Required" or (it.is_required and qualifier != "NotRequired")
@@ -173,7 +245,7 @@ def _declared(cls: Any) -> list[Field] | None:
     elif hasattr(cls, "__attrs_attrs__"):
         required = {it.name: repr(it.default) == "NOTHING" for it in cls.__attrs_attrs__}
     elif hasattr(cls, "__required_keys__"):
-        required = {name: name in cls.__required_keys__ for name in cls.__annotations__}
+        required = {name: name in cls.__required_keys__ for name in annotations_of(cls)}
     elif hasattr(cls, "_field_defaults"):
         required = {name: name not in cls._field_defaults for name in cls._fields}
     else:

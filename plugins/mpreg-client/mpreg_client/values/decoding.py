@@ -4,7 +4,7 @@ msgspec reads the structure. It would ignore pydantic's constraints, and it refu
 part is replaced by a `_StandIn`, a class that msgspec leaves to `_decode_other`.
 """
 
-from collections.abc import Callable, Iterable, Set
+from collections.abc import Callable, Iterable, Mapping, Set
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import cache, partial
@@ -15,30 +15,41 @@ from typing import Annotated, Any, ForwardRef, NamedTuple, get_args, get_origin
 import msgspec
 
 from mpreg_client.values.annotations import (
+    Undefined,
     alternatives,
+    annotated,
     by_type,
     class_of,
+    evaluated,
     fields_of,
     has_tags_of,
+    hints_of,
+    is_alias,
     is_container,
     is_union,
     name_of,
     parts_of,
     reachable,
     resolved,
+    scope_of,
 )
 from mpreg_client.values.encoding import TOO_DEEP, plain_other
 from mpreg_client.values.hooks import BYTES, hooks_of, is_custom
 from mpreg_client.values.marks import MARK, unset_in
-from mpreg_client.values.model_json import Unset, read_model
+from mpreg_client.values.model_json import Unset, as_json_text, read_model
 from mpreg_client.values.models import (
     adapter_of,
+    base64_encoder,
     has_schema,
+    is_base64,
+    is_json_text,
     is_model,
     is_rule,
+    is_strict,
     is_validated_record,
     takes_any_input,
 )
+from mpreg_client.values.standard import standard_hooks
 from mpreg_client.values.user_code import runs_code
 from mpreg_client.values.validated_records import validate_record
 from mpreg_core.errors import in_words
@@ -70,6 +81,8 @@ class _Reading(NamedTuple):
 
     unset: Unset
     chosen: dict[tuple[int, int], tuple[Any, Any]]
+    for_pydantic: bool = False
+    """pydantic validates the result. It parses the classes of `standard.py` itself, after a program's validators."""
 
 
 _reading: ContextVar[_Reading] = ContextVar("reading")
@@ -131,35 +144,52 @@ def _decode_other(kind: Any, data: Any) -> Any:
         return hooks.dec_hook(kind, _convert(data, hooks.sent_as))
     if kind is object:
         return data
+    if isinstance(kind, Undefined):
+        with suppress(NameError, AttributeError):
+            return _convert(data, evaluated(kind.annotation, kind.owner))
+    if (hooks := standard_hooks(kind)) and not _reading.get().for_pydantic:
+        return hooks.dec_hook(kind, _convert(data, hooks.sent_as))
     raise _UnreadableTypeError(_unknown(kind))
 
 
 def _unknown(kind: Any) -> str:
+    if isinstance(kind, Undefined):
+        remedy = "define it at the top level of its module, outside of `if TYPE_CHECKING`"
+        return f"a name in {kind.__name__!r} is not defined for {kind.owner.__name__}; {remedy}"
     return f"mpreg cannot decode JSON as {kind}; declare another type, or call `register_type` first"
 
 
 def check_readable(kind: Any) -> None:
-    """Raise `TypeError` for a type that cannot be validated. An unknown class passes in an optional field."""
+    """Raise `TypeError` for a type that cannot be validated. An unknown class passes if a value can do without it."""
     try:
         for it in reachable(kind, _parts_for_msgspec):
             if isinstance(it, str | ForwardRef):
                 raise TypeError(f"the name {it!r} is not defined; define it at the top level of its module")
-            msgspec.json.Decoder(_for_msgspec(it))
-            if is_model(it) and hasattr(it, "model_rebuild"):
-                it.model_rebuild()
-            elif is_union(it):
+            msgspec.msgpack.Decoder(_for_msgspec(it))
+            if is_union(it) and _needs_stand_in(it):
                 _check_distinct(alternatives(it))
+        for it in reachable(kind, _required_parts):
+            if is_model(it):
+                if hasattr(it, "model_rebuild") and not _may_define_more(it):
+                    it.model_rebuild()
+            elif _is_unknown(it):
+                raise TypeError(_unknown(it))
     except (NameError, RecursionError) as error:
         raise TypeError(in_words(error)) from None
-    for it in reachable(kind, _required_parts):
-        if is_custom(it) and not (
-            it is object
-            or is_model(it)
-            or hooks_of(it)
-            or _needs_stand_in(it)
-            or (parts_of(it) and not is_container(it))
-        ):
-            raise TypeError(_unknown(it))
+
+
+def _is_unknown(kind: Any) -> bool:
+    if isinstance(kind, Undefined):
+        with suppress(NameError, AttributeError):
+            return _is_unknown(evaluated(kind.annotation, kind.owner))
+        return not _may_define_more(kind.owner)
+    is_known = kind is object or is_model(kind) or hooks_of(kind) or standard_hooks(kind) or _needs_stand_in(kind)
+    return is_custom(kind) and not (is_known or (parts_of(kind) and not is_container(kind)))
+
+
+def _may_define_more(cls: type) -> bool:
+    """True if a name that a class lacks may be defined before the first call, and is not just for type checkers."""
+    return "TYPE_CHECKING" not in scope_of(cls)
 
 
 def _check_distinct(members: tuple[Any, ...]) -> None:
@@ -173,47 +203,74 @@ def _check_distinct(members: tuple[Any, ...]) -> None:
 
 
 def _parts_for_msgspec(kind: Any) -> list[Any]:
-    is_opaque = is_model(kind) or is_validated_record(kind) or Any in alternatives(kind)
+    is_opaque = is_model(kind) or _is_validated(kind) or Any in alternatives(kind)
     return [] if is_opaque or (get_origin(kind) is Annotated and _needs_stand_in(kind)) else parts_of(kind)
 
 
 def _required_parts(kind: Any) -> list[Any]:
+    """Return the types that each value of a type has inside. A union has other members, and a list may be empty."""
     parts, fields = _parts_for_msgspec(kind), fields_of(kind)
-    return (
-        [it.kind for it in fields if it.is_required and NoneType not in alternatives(it.kind)]
-        if parts and fields
-        else parts
-    )
+    if parts and fields:
+        return [it.kind for it in fields if it.is_required]
+    is_fixed = get_origin(kind) is Annotated or (get_origin(kind) is tuple and ... not in get_args(kind))
+    return parts if is_fixed else []
 
 
 @by_type
 def is_native(kind: Any) -> bool:
     """True if msgspec reads a type alone."""
-    return kind is not bytes and not any(
-        _needs_stand_in(it) or is_custom(it) for it in reachable(kind, _parts_for_msgspec)
-    )
+    return not (kind is bytes or _is_rewritten(kind) or any(map(is_custom, reachable(kind, _parts_for_msgspec))))
+
+
+def _is_rewritten(kind: Any) -> bool:
+    inside = list(reachable(kind, _parts_for_msgspec))
+    written = [kind, *(each for it in inside for each in _parts_for_msgspec(it))]
+    return any(map(_needs_stand_in, inside)) or any(is_alias(it) and _is_refused(it) for it in written)
+
+
+def _is_refused(kind: Any) -> bool:
+    try:
+        msgspec.msgpack.Decoder(kind)  # as `convert`, it takes any type as a key
+    except (TypeError, NameError):
+        return True
+    return False
 
 
 @by_type
 def _needs_stand_in(kind: Any) -> bool:
     if get_origin(kind) is Annotated:
-        return any(map(is_rule, get_args(kind)[1:]))
+        return any(map(is_rule, get_args(kind)[1:])) and _rules_of(kind) is not None
     if is_union(kind):
-        try:
-            msgspec.json.Decoder(kind)
-        except TypeError:
-            return True
+        return _is_refused(kind)
+    if is_container(kind):  # msgspec calls no hook for a key
+        return get_origin(kind) in (dict, Mapping) and standard_hooks(get_args(kind)[0]) is not None
+    if is_model(kind):
         return False
-    return is_validated_record(kind) or (not is_model(kind) and has_schema(class_of(kind)) and is_custom(kind))
+    if _is_validated(kind) or (has_schema(class_of(kind)) and is_custom(kind) and _rules_of(kind) is not None):
+        return True
+    hints = hints_of(class_of(kind)).values() if fields_of(kind) is not None else ()
+    return any(isinstance(each, Undefined) for it in hints for each in (it, *get_args(it)))
+
+
+def _rules_of(kind: Any) -> Any:
+    """Return pydantic's adapter for a type, or else for its metadata. Without one, msgspec checks the type alone."""
+    with suppress(TypeError, NameError):
+        return adapter_of(kind)
+    with suppress(TypeError, NameError):
+        return adapter_of(Annotated[Any, *get_args(kind)[1:]]) if get_origin(kind) is Annotated else None
+    return None
+
+
+def _is_validated(kind: Any) -> bool:
+    return is_validated_record(kind) and _rules_of(kind) is not None
 
 
 @by_type
 def _for_msgspec(kind: Any) -> Any:
     """Return a type in which each part that msgspec cannot validate has a stand-in."""
-    if not any(map(_needs_stand_in, reachable(kind, _parts_for_msgspec))):
+    if not (_is_rewritten(kind) and _is_rewritten(kind := resolved(kind))):
         return kind
-    kind = resolved(kind)
-    if is_container(kind):
+    if is_container(kind) and not _needs_stand_in(kind):
         return get_origin(kind)[tuple(it if it is ... else _for_msgspec(it) for it in get_args(kind))]
     if get_origin(kind) is Annotated and not _needs_stand_in(kind):
         return Annotated[_for_msgspec(get_args(kind)[0]), *get_args(kind)[1:]]
@@ -222,40 +279,68 @@ def _for_msgspec(kind: Any) -> Any:
 
 def _reader_of(kind: Any) -> Callable[[Any], Any]:
     if get_origin(kind) is Annotated:
-        inner, *metadata = get_args(kind)
-        is_lenient = any(map(takes_any_input, metadata)) or any(
-            is_custom(it) and not is_model(it) for it in alternatives(inner)
-        )
-        if constraints := [it for it in metadata if isinstance(it, msgspec.Meta)]:
-            inner = Annotated[inner, *constraints]
-        decode, adapter = _convert_or_keep if is_lenient else _convert, adapter_of(kind)
-        return lambda data: adapter.validate_python(decode(data, inner))
+        return _reader_with_rules(kind)
+    if is_container(kind):
+        key, members = get_args(kind)[0], dict.__class_getitem__((str, get_args(kind)[1]))
+        return lambda data: {_convert(name, key): it for name, it in _convert(data, members).items()}
     if is_union(kind):
         return partial(_read_union, [it for it in get_args(kind) if it is not msgspec.UnsetType])
-    if is_validated_record(kind):
-        adapter_of(kind)
+    if _is_validated(kind):
         return partial(_read_validated, kind)
     if fields_of(kind) is not None:
         return partial(_read_record, kind, cache(partial(_mirror, kind)))  # later, because it may contain itself
     adapter = adapter_of(kind)
+    if is_json_text([kind]):
+        return lambda data: adapter.validate_python(as_json_text(data))
     return lambda data: (
         _decode_other(kind, data) if hooks_of(kind) else adapter.validate_json(msgspec.json.encode(data))
     )
 
 
+def _reader_with_rules(kind: Any) -> Callable[[Any], Any]:
+    (inner, *metadata), validate = get_args(kind), _rules_of(kind).validate_python
+    if is_json_text(metadata):
+        return lambda data: validate(as_json_text(data))
+    if encoder := base64_encoder(metadata):
+        return lambda data: validate(_as_base64(data, inner, encoder))
+    is_lenient = any(map(takes_any_input, metadata)) or any(
+        is_custom(it) and not (is_model(it) or (is_strict(metadata) and standard_hooks(it)))
+        for it in alternatives(inner)
+    )
+    inner = annotated(inner, [it for it in metadata if isinstance(it, msgspec.Meta)])
+    decode = _convert_or_keep if is_lenient else _convert
+    return lambda data: validate(decode(data, inner))
+
+
+def _as_base64(data: Any, kind: Any, encoder: Any) -> Any:
+    """Return the input for `Base64Str` or `Base64Bytes`. Outside of a model, a sender does not encode a string."""
+    if type(data) is not kind or is_base64(data, encoder):
+        return data
+    return encoder.encode(data) if kind is bytes else encoder.encode(data.encode()).decode()
+
+
 def _convert_or_keep(data: Any, kind: Any) -> Any:
     """Undo msgspec's encoding, such as base64, for pydantic. That decides about whatever msgspec would not write."""
     try:
-        return _convert(data, kind)
+        return _convert_for_pydantic(data, kind)
     except _NOT_CONVERTED:
         return data
+
+
+def _convert_for_pydantic(data: Any, kind: Any) -> Any:
+    token = _reading.set(_reading.get()._replace(for_pydantic=True))
+    try:
+        return _convert(data, kind)
+    finally:
+        _reading.reset(token)
 
 
 def _read_validated(kind: Any, data: Any) -> Any:
     members, typed = dict(msgspec.convert(data, dict)), 0
     for it in (fields := fields_of(kind) or ()):
         with suppress(KeyError, *_NOT_CONVERTED):
-            members[it.name] = _convert(members[it.name], it.kind)
+            convert = _convert if is_strict([it.info]) else _convert_for_pydantic
+            members[it.name] = convert(members[it.name], it.kind)
             typed += 1
     return validate_record(kind, members, is_whole=typed == len(fields))
 

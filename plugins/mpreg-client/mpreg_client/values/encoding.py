@@ -13,6 +13,7 @@ from mpreg_client.values.hooks import BYTES, hooks_of
 from mpreg_client.values.model_json import marked
 from mpreg_client.values.models import adapter_of, field_of, has_schema, is_secret, writing_of
 from mpreg_client.values.secrets import MaskedError, check_unmasked
+from mpreg_client.values.standard import standard_hooks
 from mpreg_core.errors import in_words
 
 NOT_ENCODED = (TypeError, ValueError, OverflowError, RecursionError, msgspec.MsgspecError)
@@ -43,6 +44,10 @@ def _encode_other(value: Any) -> Any:
         raise _BareSecretError(value)
     if has_schema(type(value)):
         return msgspec.Raw(adapter_of(type(value)).dump_json(value))
+    if hooks := standard_hooks(type(value)):
+        if may_hold_nan(sent := hooks.enc_hook(value)):
+            check_plain(sent, True, [])
+        return sent
     hint = await_hint(value) or "; convert it, or call `register_type`"
     raise TypeError(f"mpreg cannot send objects of type {type(value).__name__}{hint}")
 

@@ -120,7 +120,13 @@ def _as_input(data: Any, kind: Any, unset: Unset, kept: list[str]) -> Any:
     for it in shape.nested:
         if it.key in members:
             members[it.key] = _as_input(members[it.key], it.kind, unset, kept)
+    members |= {key: as_json_text(members[key]) for key in shape.texts if members.get(key) is not None}
     return renamed(members, shape.moved) if shape.moved else members
+
+
+def as_json_text(data: Any) -> Any:
+    """Return the input for pydantic's `Json`. A string is taken to be that already."""
+    return data if isinstance(data, str | bytes) else msgspec.json.encode(data).decode()
 
 
 @by_type

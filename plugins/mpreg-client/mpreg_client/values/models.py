@@ -1,8 +1,8 @@
 """The types of pydantic. It is no dependency, and is imported only for a type of its own."""
 
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
-from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin, get_type_hints
+from types import NoneType
+from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin
 
 from mpreg_client.values.annotations import (
     Field,
@@ -10,6 +10,8 @@ from mpreg_client.values.annotations import (
     by_type,
     class_of,
     fields_of,
+    hints_of,
+    is_union,
     reachable,
 )
 
@@ -46,6 +48,34 @@ def is_rule(metadata: Any) -> bool:
 def takes_any_input(metadata: Any) -> bool:
     """True for a validator that runs before the type is checked."""
     return type(metadata).__name__ in _TAKE_ANY_INPUT
+
+
+def is_strict(metadata: list[Any]) -> bool:
+    """True if some metadata lets pydantic take only objects of the declared class."""
+    return any(getattr(it, "strict", False) or (is_field_info(it) and is_strict(it.metadata)) for it in metadata)
+
+
+def is_json_text(metadata: list[Any]) -> bool:
+    """True if one of these is pydantic's `Json`, which reads JSON from a string, but writes it without one."""
+    classes = [it if isinstance(it, type) else type(it) for it in metadata]
+    return any((it.__module__, it.__name__) == ("pydantic.types", "Json") for it in classes)
+
+
+def base64_encoder(metadata: list[Any]) -> Any:
+    """Return the encoder in the metadata of `Base64Str` and the like, or None."""
+    encoders = [getattr(it, "encoder", None) for it in metadata]
+    return next((it for it in encoders if getattr(it, "__module__", "") == "pydantic.types"), None)
+
+
+def is_base64(value: str | bytes, encoder: Any) -> bool:
+    """True if an encoder writes a value for some other one of its type."""
+    try:
+        decoded = encoder.decode(raw := value.encode() if isinstance(value, str) else value)
+        if isinstance(value, str):
+            decoded.decode()
+    except ValueError:
+        return False
+    return bool(raw) and b"".join(encoder.encode(decoded).splitlines()) == b"".join(raw.splitlines())
 
 
 def is_validated_record(kind: Any) -> bool:
@@ -92,9 +122,7 @@ def computed_fields(cls: Any) -> tuple[Field, ...]:
     """Return the members that a model only writes. Before pydantic 2.6, only its objects have a list of them."""
     found = []
     for name, it in getattr(getattr(cls, "__pydantic_decorators__", None), "computed_fields", {}).items():
-        kind = it.info.return_type
-        with suppress(NameError, AttributeError, TypeError):
-            kind = get_type_hints(it.func).get("return", kind)
+        kind = hints_of(it.func).get("return", it.info.return_type)
         found.append(Field(name, it.info.alias or name, kind, True))
     return tuple(found)
 
@@ -160,6 +188,8 @@ class Shape(NamedTuple):
     computed: set[str]
     """The keys that it only writes."""
     is_root: bool
+    texts: set[str]
+    """The keys of the fields of type `Json`."""
 
 
 @by_type
@@ -176,7 +206,15 @@ def shape_of(kind: Any) -> Shape:
         {it.key: input_paths(it)[0] for it in fields if [it.key] not in read},
         computed - {path[0] for path in read},
         getattr(kind, "__pydantic_root_model__", False),
+        {it.key for it in sent_fields(kind) if _is_json_field(it)},
     )
+
+
+def _is_json_field(field: Field) -> bool:
+    kinds = get_args(field.kind) if is_union(field.kind) else [field.kind]
+    inside = [each for it in kinds for each in getattr(it, "__metadata__", [it])]
+    is_alone = sum(it is not NoneType for it in kinds) == 1
+    return is_alone and is_json_text([*inside, *getattr(field.info, "metadata", ())])
 
 
 def _default(info: Any) -> Any:
@@ -186,7 +224,9 @@ def _default(info: Any) -> Any:
 def is_asymmetric(kind: Any) -> bool:
     """True if pydantic reads a record by other members than it writes."""
     fields = fields_of(kind) or ()
-    return bool(shape_of(kind).computed) or any(it.info and [it.key] != input_paths(it)[0] for it in fields)
+    return bool(shape_of(kind).computed or shape_of(kind).texts) or any(
+        it.info and [it.key] != input_paths(it)[0] for it in fields
+    )
 
 
 def input_paths(field: Field) -> list[list[Any]]:

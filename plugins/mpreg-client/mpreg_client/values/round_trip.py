@@ -46,7 +46,9 @@ from mpreg_client.values.encoding import NOT_ENCODED, is_object, plain_other
 from mpreg_client.values.hooks import BYTES, hooks_of
 from mpreg_client.values.models import (
     adapter_of,
+    base64_encoder,
     extras_of,
+    is_base64,
     is_field_info,
     is_model,
     is_secret,
@@ -72,6 +74,7 @@ VALUES_AT_ONCE = 512
 _REMEDY = "; give the field the type of its value, or send the value as it should arrive"
 _REFUSED = " is refused by its own class when that reads its JSON"
 _OTHER_KEYS = " would arrive with other keys"
+_OTHER_VALUE = " would arrive with another value"
 _ROWS = (list, tuple, set, frozenset, deque)
 _TEXTS = (*BYTES, date, time, timedelta, Decimal, UUID)
 _UNTYPED = (Any, object)
@@ -178,7 +181,11 @@ def _place(kind: Any, reader: _Reader) -> _Place | None:
 def _shared_place(key: tuple[Any, _Reader, str]) -> _Place | None:
     kind, reader, _ = key
     is_exact = not _is_untyped(kind) and not any(
-        fields_of(it) is not None or is_secret(it) or (it is bytes and reader.model) or len(_members(it, [])) > 1
+        fields_of(it) is not None
+        or is_secret(it)
+        or (it is bytes and reader.model)
+        or len(_members(it, [])) > 1
+        or base64_encoder([*get_args(it)])
         for it in reachable(kind)
     )
     return None if is_exact else _Place(kind, reader)
@@ -224,6 +231,13 @@ def _becomes(cls: type, other: str) -> _Check:
 def _decide(cls: Any, kind: Any, reader: _Reader) -> _Check | None:
     metadata: list[Any] = []
     members = _members(kind, metadata)
+    if (
+        cls is str
+        and members == [str]
+        and not (reader.model or reader.is_lenient)
+        and (encoder := base64_encoder(metadata))
+    ):
+        return lambda values: _OTHER_VALUE if any(is_base64(it, encoder) for it in values) else ""
     if cls in (NoneType, msgspec.UnsetType, msgspec.Raw) or any(map(transforms, metadata)):
         return None
     if is_secret(cls):  # an interface never passes a mask off as the secret
@@ -246,7 +260,7 @@ def _decide(cls: Any, kind: Any, reader: _Reader) -> _Check | None:
         return _as_collection(fitting[0], reader)
     config = reader.model.model_config if reader.model else {}
     if cls is bytes and config.get("ser_json_bytes", "utf8") != config.get("val_json_bytes", "utf8"):
-        return lambda values: " would arrive with another value" if any(values) else ""
+        return lambda values: _OTHER_VALUE if any(values) else ""
     return None
 
 

@@ -20,7 +20,11 @@ def validate_record(kind: Any, members: dict[str, Any], *, is_whole: bool) -> An
         validate = adapter_of(kind).validate_python
         has_by_name = "by_name" in (validate.__kwdefaults__ or ())  # since pydantic 2.11
         return validate(members, by_name=True) if has_by_name else validate(members)
-    kept = [it for it in fields if (is_whole and not hasattr(cls, "__post_init__")) or it.info.init is False]
+    kept = [
+        it
+        for it in fields
+        if (is_whole and not hasattr(cls, "__post_init__")) or getattr(it.info, "init", None) is False
+    ]
     try:
         record = _construct(kind, members)
     except (ValueError, TypeError, AttributeError) as error:
@@ -42,7 +46,7 @@ def _construct(kind: Any, members: dict[str, Any]) -> Any:
     from pydantic_core import ArgsKwargs
 
     fields = fields_of(kind) or ()
-    later = [it.name for it in fields if it.info.init is False]
+    later = [it.name for it in fields if getattr(it.info, "init", None) is False]
     paths = {it.name: input_paths(it)[0] for it in fields}
     given = renamed({name: it for name, it in members.items() if name not in later}, paths)
     is_strict = getattr(class_of(kind), "__pydantic_config__", {}).get("strict")  # then the adapter takes only objects

@@ -6,11 +6,11 @@ It has the form of an application's 422, which hubs of 0.3.0 neither retry nor c
 import dataclasses
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import Any, ClassVar, get_origin, get_type_hints
+from typing import Any, ClassVar, get_origin
 
 import msgspec
 
-from mpreg_client.values.annotations import by_type
+from mpreg_client.values.annotations import Undefined, alternatives, by_type, hints_of
 from mpreg_client.values.decoding import read
 from mpreg_client.values.encoding import check_plain, encode_json
 from mpreg_client.values.round_trip import change_as
@@ -101,9 +101,12 @@ def _kinds(cls: Any) -> dict[str, Any]:
     """Return the declared type of each field. One that cannot be resolved stays JSON."""
     kinds: dict[str, Any] = dict.fromkeys(_declared(cls), Any)
     for it in (*(base.__init__ for base in reversed(cls.__mro__)), cls):
-        with suppress(NameError, AttributeError, TypeError):
-            kinds |= get_type_hints(it, include_extras=True)
+        kinds |= {name: Any if _is_undefined(kind) else kind for name, kind in hints_of(it).items()}
     return {name: it for name, it in kinds.items() if get_origin(it) is not ClassVar}
+
+
+def _is_undefined(kind: Any) -> bool:
+    return any(isinstance(it, Undefined) for it in alternatives(kind))
 
 
 @by_type
