@@ -1,5 +1,6 @@
 """Models with masks, and rows of SQLModel."""
 
+import weakref
 from math import nan
 
 import pytest
@@ -74,3 +75,10 @@ def test_a_row_is_sent_with_the_columns_that_it_has_unless_it_is_expired():
             assert "text" not in vars(book)
             session.expunge_all()
     engine.dispose()
+
+
+def test_a_proxy_sends_its_model():
+    class User(BaseModel):
+        name: str
+
+    assert sent(weakref.proxy(user := User(name="ada"))) == sent(user)

@@ -104,12 +104,39 @@ def test_sending_runs_each_encoder_once_and_nothing_else(send):
         assert ran == encoders
 
 
-@pytest.mark.parametrize("kind", [Ticket, Packed, Bill])
+class Checked(pydantic.BaseModel):
+    note: Any
+    size: int = 0
+
+    @pydantic.field_validator("note")
+    @classmethod
+    def check(cls, note):
+        if not noted("validator", note):
+            raise ValueError("empty")
+        return note
+
+    def model_post_init(self, context):
+        self.size = len(self.note)
+
+
+@pytest.mark.parametrize("kind", [Ticket, Packed, Bill, Checked])
 def test_a_change_is_found_without_running_anything(kind):
     value = kind(note=[date(2027, 1, 1)])
     ran.clear()
     assert "it.note[...] is of type date, and would arrive as str" in change_as(value, kind, "it")
     assert ran == []
+
+
+@pytest.mark.parametrize(("kind", "value"), [(dict[str, Any], {1: 1}), (list[Any], {1}), (int | str, date(2027, 1, 1))])
+def test_a_value_that_a_loose_type_does_not_declare_is_a_change(kind, value):
+    assert "would arrive" in change_as(value, kind, "it")
+
+
+def test_a_model_would_read_the_first_of_two_equal_classes():
+    cat, dog = (pydantic.create_model(it, name=(str, ...)) for it in ("Cat", "Dog"))
+    home = pydantic.create_model("Home", pet=(cat | dog, ...))
+    assert change_as(home(pet=cat(name="a")), home, "it") == ""
+    assert "would arrive as Cat" in change_as(home(pet=dog(name="a")), home, "it")
 
 
 def test_a_job_with_a_field_of_the_wrong_type_is_refused():

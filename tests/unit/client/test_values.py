@@ -194,8 +194,9 @@ def test_a_class_that_nobody_can_read_is_sent_without_a_warning():
     @dataclass
     class Unresolved:
         value: "Missing"  # noqa: F821
+        note: "any text"  # noqa: F722
 
-    assert encode_payload(Unresolved(1)) == b'{"value":1}'
+    assert encode_payload(Unresolved(1, 2)) == b'{"value":1,"note":2}'
 
 
 def test_an_unknown_class_may_stay_in_a_field_that_nobody_sends():

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeVar
 
-from mpreg_client.values.annotations import evaluated, is_union, name_of, text_of
+from mpreg_client.values.annotations import NOT_EVALUATED, evaluated, is_union, name_of, text_of
 from mpreg_client.values.decoding import read
 from mpreg_client.values.marks import marks_of
 from mpreg_client.values.models import is_field_info
@@ -129,7 +129,7 @@ def taken_by(handler: Any) -> Any:
     function = inspect.unwrap(function)
     try:
         found = evaluated(kind, function)
-    except (NameError, AttributeError, TypeError) as error:
+    except NOT_EVALUATED as error:
         if "Request" in text_of(kind) and (not typing.get_args(kind) or is_union(kind)):
             return Request
         message = f"expected a type that can be read now, got {text_of(kind)!r} for {parameters[0].name}: {error}"

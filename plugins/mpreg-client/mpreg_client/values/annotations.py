@@ -21,6 +21,7 @@ R = TypeVar("R")
 
 TYPES_CACHED = 4_096
 SCALARS = frozenset({str, int, float, bool, NoneType})
+NOT_EVALUATED = (NameError, AttributeError, TypeError, SyntaxError)
 _QUALIFIERS = ("Final", "Required", "NotRequired", "ReadOnly")
 _CONTAINER_MODULES = ("builtins", "collections", "collections.abc")
 
@@ -100,7 +101,7 @@ def _aliased(alias: Any) -> Any:
     try:  # before Python 3.12, it names itself in a string
         holder = SimpleNamespace(__annotations__={"it": alias.__value__})
         return get_type_hints(holder, scope_of(alias), {alias.__name__: alias}, include_extras=True)["it"]
-    except (NameError, AttributeError, TypeError):
+    except NOT_EVALUATED:
         return alias.__name__
 
 
@@ -179,7 +180,7 @@ def scope_of(owner: Any) -> dict[str, Any]:
 
 
 def evaluated(annotation: Any, owner: Any) -> Any:
-    """Return the type in one annotation of a class or a function. Raises as `get_type_hints` does."""
+    """Return the type in one annotation of a class or a function. Raises one of `NOT_EVALUATED`."""
     body = {"__annotations__": {"it": annotation}, "__type_params__": getattr(owner, "__type_params__", ())}
     if isinstance(owner, type):  # only a class may have a `ClassVar` or a `Final`
         return get_type_hints(type("Owner", (), body), dict(vars(owner)), scope_of(owner), include_extras=True)["it"]
@@ -191,7 +192,7 @@ def hints_of(owner: Any) -> dict[str, Any]:
     """As `get_type_hints`, with an `Undefined` for each annotation that cannot be evaluated."""
     try:
         return get_type_hints(owner, include_extras=True)
-    except (NameError, AttributeError, TypeError):
+    except NOT_EVALUATED:
         owners = reversed(owner.__mro__) if isinstance(owner, type) else [owner] if callable(owner) else []
     return {name: _hint(it, each) for each in owners for name, it in annotations_of(each).items()}
 
@@ -199,7 +200,7 @@ def hints_of(owner: Any) -> dict[str, Any]:
 def _hint(annotation: Any, owner: Any) -> Any:
     try:
         return evaluated(annotation, owner)
-    except (NameError, AttributeError, TypeError):
+    except NOT_EVALUATED:
         kind: Any = Undefined(text := text_of(annotation), (), {"annotation": annotation, "owner": owner})
     if qualifier := re.match(r"(?:\w+\.)?(ClassVar|NotRequired|Optional)\[", text):
         return getattr(typing, qualifier[1])[kind]

@@ -15,6 +15,7 @@ from typing import Annotated, Any, ForwardRef, NamedTuple, get_args, get_origin
 import msgspec
 
 from mpreg_client.values.annotations import (
+    NOT_EVALUATED,
     Undefined,
     alternatives,
     annotated,
@@ -145,7 +146,7 @@ def _decode_other(kind: Any, data: Any) -> Any:
     if kind is object:
         return data
     if isinstance(kind, Undefined):
-        with suppress(NameError, AttributeError):
+        with suppress(*NOT_EVALUATED):
             return _convert(data, evaluated(kind.annotation, kind.owner))
     if (hooks := standard_hooks(kind)) and not _reading.get().for_pydantic:
         return hooks.dec_hook(kind, _convert(data, hooks.sent_as))
@@ -180,7 +181,7 @@ def check_readable(kind: Any) -> None:
 
 def _is_unknown(kind: Any) -> bool:
     if isinstance(kind, Undefined):
-        with suppress(NameError, AttributeError):
+        with suppress(*NOT_EVALUATED):
             return _is_unknown(evaluated(kind.annotation, kind.owner))
         return not _may_define_more(kind.owner)
     is_known = kind is object or is_model(kind) or hooks_of(kind) or standard_hooks(kind) or _needs_stand_in(kind)
@@ -231,7 +232,7 @@ def _is_rewritten(kind: Any) -> bool:
 def _is_refused(kind: Any) -> bool:
     try:
         msgspec.msgpack.Decoder(kind)  # as `convert`, it takes any type as a key
-    except (TypeError, NameError):
+    except NOT_EVALUATED:
         return True
     return False
 

@@ -62,6 +62,9 @@ def plain_other(value: object) -> Any:
 
 def model_json(value: Any) -> msgspec.Raw:
     """Return the JSON of a pydantic model. It has the aliases, as in FastAPI."""
+    if not hasattr(type(value), "__pydantic_serializer__"):  # a proxy, as Flask has
+        model = getattr(value.model_dump_json, "__self__", value)
+        return msgspec.Raw(value.model_dump_json(by_alias=True)) if model is value else model_json(model)
     if "_sa_instance_state" in value.__dict__:
         _check_not_expired(value)
     text = _dump(value)

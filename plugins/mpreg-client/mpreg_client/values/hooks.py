@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Any, NamedTuple, TypeVar
 
-from mpreg_client.values.annotations import by_type, class_of, fields_of
+from mpreg_client.values.annotations import NOT_EVALUATED, by_type, class_of, fields_of
 from mpreg_core.errors import InvalidInputError, in_words
 
 T = TypeVar("T")
@@ -75,5 +75,5 @@ def is_custom(kind: Any) -> bool:
 
     try:
         return isinstance(inspect.type_info(kind), inspect.CustomType)
-    except (TypeError, NameError):  # about something inside it
+    except NOT_EVALUATED:  # about something inside it
         return False

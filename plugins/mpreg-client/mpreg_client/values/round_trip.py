@@ -17,7 +17,7 @@ from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import partial
-from itertools import chain, islice
+from itertools import chain, islice, repeat
 from math import isfinite
 from numbers import Number
 from operator import attrgetter
@@ -254,14 +254,22 @@ def _decide(cls: Any, kind: Any, reader: _Reader) -> _Check | None:
     fitting = [it for it in members if _form(it) is _form(cls)]
     if len(fitting) > 1 and cls is dict and any(map(fields_of, fitting)):
         return partial(_change_by_keys, [(it, _Place(it, reader)) for it in fitting])
-    if len(fitting) > 1:
-        return None if SCALARS.issuperset(map(class_of, fitting)) else _by_trial(kind, _form(cls), reader)
+    if len(fitting) > 1 or (fitting and len(members) > 1 and _form(cls) is None and cls not in fitting):
+        return None if SCALARS.issuperset([cls, *map(class_of, fitting)]) else _by_trial(kind, _form(cls), reader)
     if fitting and issubclass(cls, (dict, *_ROWS)) and not (has_own_equality(cls) or hooks_of(fitting[0])):
+        if _is_other_row(cls, fitting[0]):
+            return _becomes(cls, class_of(fitting[0]).__name__)
         return _as_collection(fitting[0], reader)
     config = reader.model.model_config if reader.model else {}
     if cls is bytes and config.get("ser_json_bytes", "utf8") != config.get("val_json_bytes", "utf8"):
         return lambda values: _OTHER_VALUE if any(values) else ""
     return None
+
+
+def _is_other_row(cls: type, kind: Any) -> bool:
+    """True for a set in a `list[Any]`, and the like."""
+    equal: dict[type, Any] = {list: (list, tuple) if get_args(kind) else list, tuple: tuple, set: (set, frozenset)}
+    return not issubclass(cls, equal.get(class_of(kind), object)) and _is_untyped(kind)
 
 
 def _masked(secrets: list[Any]) -> str:
@@ -305,8 +313,10 @@ def _as_collection(kind: Any, reader: _Reader) -> _Check | None:
         return None
     if issubclass(cls, Mapping):
         key, item = (*arguments, Any, Any)[:2]
-        has_text_keys = key is not str and set(alternatives(key)) in ({Any}, {object}, {int, str})
-        is_open = type(key) is TypeVar and not reader.is_declared
+        metadata: list[Any] = []
+        keys = set(_members(key, metadata))
+        has_text_keys = keys in ({Any}, {object}, {int, str}) or (keys == {str} and _is_untyped(item))
+        is_open = any(map(transforms, metadata)) or (type(key) is TypeVar and not reader.is_declared)
         return partial(_change_in_dicts, has_text_keys and not is_open, _place(item, reader))
     if cls is tuple and arguments and ... not in arguments:
         return partial(_change_in_tuples, [_place(it, reader) for it in arguments])
@@ -315,7 +325,7 @@ def _as_collection(kind: Any, reader: _Reader) -> _Check | None:
 
 
 def _change_in_dicts(has_text_keys: bool, place: _Place | None, values: list[Any]) -> str:
-    if has_text_keys and not all(issubclass(it, str) for it in set(map(type, chain.from_iterable(values)))):
+    if has_text_keys and not all(map(isinstance, chain.from_iterable(values), repeat(str))):
         return _OTHER_KEYS
     if place is None or (len(values) == 1 and not any(map(place.__getitem__, map(type, dict.values(values[0]))))):
         return ""

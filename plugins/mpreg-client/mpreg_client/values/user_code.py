@@ -5,6 +5,7 @@ import inspect
 import sys
 from collections.abc import Iterator
 from enum import Enum, Flag
+from itertools import pairwise
 from types import CodeType, FunctionType, MemberDescriptorType
 from typing import Annotated, Any, get_args, get_origin
 
@@ -17,7 +18,8 @@ _CONSTRUCTORS = ("__init__", "__post_init__", "__attrs_post_init__", "model_post
 _REPLACERS = ("__new__", "__get_pydantic_core_schema__", "model_validate_json", "model_dump_json")
 _ONLY_SELECT = ("Discriminator", "SerializeAsAny", "Tag")
 _READS_ANY_FIELD = frozenset({"getattr", "vars", "__dict__", "items", "values", "asdict", "model_dump"})
-_WRITES = frozenset({"STORE_ATTR", "STORE_SUBSCR", "setattr", "__setattr__", "force_setattr", "update", "model_copy"})
+_ASSIGNS = "assigns to ."
+_WRITES = frozenset({"STORE_SLICE", "STORE_SUBSCR", "setattr", "__setattr__", "force_setattr", "update", "model_copy"})
 
 
 def is_library(it: Any) -> bool:
@@ -54,10 +56,12 @@ def has_own_form(cls: Any) -> bool:
 
 
 def transforms(metadata: Any) -> bool:
-    """True for a validator or a serializer in `Annotated`."""
+    """True for a validator or a serializer in `Annotated` that may return another value."""
     if is_field_info(metadata):
         return any(map(transforms, metadata.metadata))
-    return (has_schema(metadata) and type(metadata).__name__ not in _ONLY_SELECT) or hasattr(metadata, "func")
+    if hasattr(metadata, "func"):
+        return type(metadata).__name__ not in ("BeforeValidator", "AfterValidator") or not _only_checks(metadata.func)
+    return has_schema(metadata) and type(metadata).__name__ not in _ONLY_SELECT
 
 
 def runs_code(kind: Any) -> bool:
@@ -88,7 +92,11 @@ def runs_code(kind: Any) -> bool:
 
 def _calls(metadata: Any) -> bool:
     is_inside = is_field_info(metadata) and any(map(_calls, [*metadata.metadata, metadata.discriminator]))
-    return is_inside or transforms(metadata) or callable(getattr(metadata, "discriminator", None))
+    return (
+        is_inside
+        or transforms(metadata)
+        or any(callable(getattr(metadata, it, None)) for it in ("func", "discriminator"))
+    )
 
 
 def _is_computed(cls: Any, field: Field) -> bool:
@@ -99,24 +107,46 @@ def _is_computed(cls: Any, field: Field) -> bool:
 def may_rewrite(cls: Any, field: Field) -> bool:
     """True if code of a record's class may give a field another value than its type reads.
 
-    A constructor counts if it names the field and assigns to anything, as `self.at = tuple(self.at)` does.
+    A constructor counts if it assigns to the field, or if it names the field and may assign to something inside it.
     """
     names = {field.name, field.key, "*"}
     for_fields = _decorated(cls, "validators", "field_validators", "field_serializers")
     return (
-        any(names.intersection(it.info.fields) for it in for_fields)
+        any(names.intersection(it.info.fields) and not _only_checks(it.func) for it in for_fields)
         or any(it.name == field.name and (it.converter or it.eq_key) for it in getattr(cls, "__attrs_attrs__", ()))
         or _is_computed(cls, field)
-        or not _words_of_writers(cls).isdisjoint({field.name, field.key, *_READS_ANY_FIELD})
+        or field.name in _rewritten_by_constructors(cls)
     )
 
 
 @by_class
-def _words_of_writers(cls: Any) -> set[str]:
+def _rewritten_by_constructors(cls: Any) -> set[str]:
     validators = _decorated(cls, "model_validators", "root_validators")
     early = _words([it.func for it in validators if it.info.mode != "after"], cls)  # they return what they change
     late = _words([*_written(cls, _CONSTRUCTORS), *(it.func for it in validators)], cls)
-    return early if late.isdisjoint(_WRITES) else late
+    fields = fields_of(cls) or ()
+    names, assigned = {it.name for it in fields}, _assigned(late)
+    words = late if late & _WRITES or any(it[0] != "_" for it in assigned - names) else early | assigned
+    return names if words & (_READS_ANY_FIELD - names) else {it.name for it in fields if words & {it.name, it.key}}
+
+
+def _assigned(words: set[str]) -> set[str]:
+    return {it.removeprefix(_ASSIGNS) for it in words if it.startswith(_ASSIGNS)}
+
+
+def _only_checks(validator: Any) -> bool:
+    """True for a function that returns its first argument as it came, unless it raises."""
+    if not isinstance(function := getattr(validator, "__func__", validator), FunctionType):
+        return False
+    code, words = function.__code__, _words([function], getattr(validator, "__self__", None))
+    argument = code.co_varnames[: code.co_argcount][inspect.ismethod(validator) :][:1]
+    for before, it in pairwise(dis.get_instructions(code)):
+        is_loaded = before.opname.startswith("LOAD_FAST") and (before.argval,) == argument and not it.is_jump_target
+        if it.opname.startswith("RETURN") and not is_loaded:
+            return False
+        if "STORE_FAST" in it.opname and set(it.argrepr.split(", ")).intersection(argument):
+            return False
+    return not (words & _WRITES or _assigned(words))
 
 
 def _words(functions: list[Any], cls: Any) -> set[str]:
@@ -129,7 +159,7 @@ def _words(functions: list[Any], cls: Any) -> set[str]:
             seen.add(it)
             words |= (own := set(_words_in(it.__code__)))
             modules = [vars(module) for name in own if type(module := it.__globals__.get(name)) is type(sys)]
-            scopes = [it.__globals__, *modules, *map(vars, cls.__mro__)]
+            scopes = [it.__globals__, *modules, *map(vars, getattr(cls, "__mro__", ()))]
             named = [scope.get(name) for scope in scopes for name in own]
             functions += [other for other in named if type(other) in (FunctionType, classmethod, staticmethod)]
     return words
@@ -137,7 +167,7 @@ def _words(functions: list[Any], cls: Any) -> set[str]:
 
 def _words_in(code: CodeType) -> Iterator[str]:
     yield from code.co_names
-    yield from (it.opname for it in dis.get_instructions(code))
+    yield from (_ASSIGNS + it.argval if it.opname == "STORE_ATTR" else it.opname for it in dis.get_instructions(code))
     for it in code.co_consts:
         if isinstance(it, CodeType):
             yield from _words_in(it)
