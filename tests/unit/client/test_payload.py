@@ -36,7 +36,7 @@ DEEP = []
 DEEP.append(DEEP)
 
 
-@pytest.mark.parametrize("value", [1j, [{"a": object()}], DEEP])
+@pytest.mark.parametrize("value", [range(1), [{"a": object()}], DEEP])
 def test_an_argument_that_is_no_json_is_refused(value):
     with pytest.raises(InvalidInputError, match="expected a JSON value"):
         to_json(value)

@@ -83,7 +83,7 @@ async def test_a_handler_that_hangs_is_cut_at_the_deadline():
     [
         ("x" * (REQUEST_BYTES_MAX - 2), ""),
         ("x" * (REQUEST_BYTES_MAX - 1), "payload_too_large"),
-        ({1.5j}, "handler_failed"),
+        ({range(1)}, "handler_failed"),
     ],
     ids=["the longest", "over the limit", "no JSON"],
 )
