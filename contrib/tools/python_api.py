@@ -41,7 +41,7 @@ SECTIONS = {
     "Requests and messages": "Client.request Client.serve Client.stop_serving Client.report_load "
     "Client.publish Client.subscribe Request "
     "Principal Reply Response Message",
-    "Streams and middleware": "Client.stream Stream Client.add_middleware Operation",
+    "Streams and middleware": "Client.stream Stream.* Client.add_middleware Operation",
     "Typed services": "Client.serve_all Client.stop_serving_all Client.stub with_options current_request "
     "fake_request SharedLimit ServiceError register_type "
     "ChangedValueWarning",

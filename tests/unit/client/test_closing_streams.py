@@ -113,6 +113,36 @@ async def test_a_stream_that_only_a_cycle_keeps_is_closed(node, collections, how
 
 
 @pytest.mark.slow
+async def test_a_browser_that_leaves_a_fastapi_response_frees_the_slot(node, collections, anyio_backend_name):
+    fastapi, sent = pytest.importorskip("fastapi"), []
+    app = fastapi.FastAPI()
+
+    @app.get("/")
+    async def chat():
+        tokens = hub.stub(Chat).generate()
+        first = await anext(tokens)
+
+        async def events():
+            yield f"data: {first}"
+            async for token in tokens:
+                yield f"data: {token}"
+
+        return fastapi.responses.StreamingResponse(events())
+
+    async def send(message):
+        sent.append(message.get("body"))
+
+    async def receive():
+        await until(lambda: b"data: 0" in sent)
+        return {"type": "http.disconnect"}
+
+    async with node("hub", "global", "us") as hub:
+        await hub.serve_all(Chat, model := Chat())
+        await app({"type": "http", "method": "GET", "path": "/", "query_string": b"", "headers": []}, receive, send)
+        await until(lambda: not model.running)
+
+
+@pytest.mark.slow
 async def test_a_stream_that_the_program_keeps_outlasts_its_first_reader(node, collections):
     async def begin():
         await anext(tokens)
