@@ -135,9 +135,9 @@ def environment() -> str:
     text += "\nThese variables are not configuration keys:\n\n| variable | is |\n|---|---|\n"
     text += "".join(f"| `{name}` | {VARIABLES_IN_WORDS[name]} |\n" for name in OTHER_VARIABLES)
     return text + (
-        "\nA command goes on without a token or TLS file that it cannot use, and names the file if it then fails. "
-        "It always warns of a TLS file. If the CA or its revocation list is unusable, HTTPS trusts only "
-        "`SSL_CERT_FILE` or the system's CAs. `mpreg serve` then connects without TLS, or fails if it has a token.\n"
+        "\nA command goes on without a token file or client certificate that it cannot use, and names the file if it "
+        "then fails. It always warns of the certificate. An unusable CA or revocation list is an error, unless the "
+        "command connects only to an `http://` address.\n"
     )
 
 

@@ -159,9 +159,9 @@ def first_report_of_serve(*options):
             server.kill()
 
 
-@pytest.mark.parametrize("name", ["TOKEN", "CA", "CERT", "KEY", "CRL"])
+@pytest.mark.parametrize("name", ["TOKEN", "CERT", "KEY"])
 @pytest.mark.parametrize("content", [None, b"not \xff yet"])
-def test_an_unusable_file_fails_only_the_calls_that_need_it(url, files, tmp_path, monkeypatch, name, content):
+def test_an_unusable_file_fails_only_the_calls_that_need_it(url, tmp_path, monkeypatch, name, content):
     if content:
         (tmp_path / "unmounted").write_bytes(content)
     if name == "TOKEN":
@@ -171,10 +171,18 @@ def test_an_unusable_file_fails_only_the_calls_that_need_it(url, files, tmp_path
     with closing(NodeHttp(url, "")) as node, pytest.raises(BadParameter) as raised:
         node.get("/api/status")
     assert "unmounted" in raised.value.format_message()
-    if name in ("CA", "CRL"):
-        monkeypatch.setenv("SSL_CERT_FILE", files.ca)
     with closing(NodeHttp(url, "")) as node:
         assert node.get("/readyz", also=(503,))
+
+
+@pytest.mark.parametrize("names", [["CA"], ["CRL"], ["CERT", "CRL"]])
+def test_an_unusable_ca_or_revocation_list_fails_all_but_plain_http(url, files, tmp_path, monkeypatch, names):
+    monkeypatch.setenv("SSL_CERT_FILE", files.ca)
+    for name in names:
+        monkeypatch.setenv(f"MPREG_{name}_FILE", str(tmp_path / "unmounted"))
+    with pytest.raises(BadParameter, match="unmounted"):
+        NodeHttp(url, "")
+    NodeHttp(url.replace("https", "http"), "").close()
 
 
 def test_a_missing_certificate_leaves_the_revocation_list_in_force(url, files, put, tmp_path, monkeypatch):
@@ -192,8 +200,9 @@ def test_serve_needs_the_token_file_only_without_a_certificate(url, tmp_path, mo
     assert "unmounted" in first_report_of_serve()
 
 
-def test_serve_sends_no_token_in_plaintext_for_lack_of_its_ca(tmp_path, monkeypatch):
-    monkeypatch.setenv("MPREG_CA_FILE", str(tmp_path / "unmounted"))
+@pytest.mark.parametrize(("name", "token"), [("CA", ""), ("CRL", ""), ("CERT", "secret")])
+def test_serve_does_not_fall_back_to_plaintext(tmp_path, monkeypatch, name, token):
+    monkeypatch.setenv(f"MPREG_{name}_FILE", str(tmp_path / "unmounted"))
     with socket.create_server(("127.0.0.1", 0)) as port:
-        assert "unmounted" in first_report_of_serve("--token", "secret", "--hub", f"127.0.0.1:{port.getsockname()[1]}")
+        assert name in first_report_of_serve("--token", token, "--hub", f"127.0.0.1:{port.getsockname()[1]}")
         assert not select([port], [], [], 0)[0]

@@ -1,7 +1,8 @@
 """The token and the TLS context of a command. They follow the files of `Client()`.
 
-The environment may name those files for another program, or before they exist. So a command goes on without a file that
-it cannot use, and reports it if the node then refuses. A wrong option is an error at once.
+The environment may name those files for another program, or before they exist. So a command goes on without a token or
+certificate that it cannot use, and reports it if the node then refuses. It never goes on without the files that
+verify the node. A wrong option is an error at once.
 """
 
 import os
@@ -56,9 +57,9 @@ class TokenSource:
 def usable_tls(
     ca: str, cert: str, key: str, *, for_https: bool = False
 ) -> tuple[ReloadingContext | None, ConfigError | None]:
-    """Return the context of `default_tls`, and why it lacks some variables. Raises `ConfigError` for an option.
+    """Return the context of `default_tls`, and why it lacks the certificate of the variables.
 
-    The certificate is left out first. The CA of the variables is never trusted without their revocation list.
+    Raises `ConfigError` for an option, a CA or a revocation list that is unusable.
     """
     try:
         return default_tls(ca, cert, key, for_https=for_https), None
@@ -66,11 +67,13 @@ def usable_tls(
         problem = error
     from mpreg_client.connection.tls import https_context, tls_context  # it imports anyio, which delays a command
 
-    build = https_context if for_https else tls_context
-    tls = ReloadingContext(TlsFiles(ca, cert, key, ""), build) if ca else None
     default_ca, crl = (os.environ.get(it, "").strip() for it in ("MPREG_CA_FILE", "MPREG_CRL_FILE"))
-    with suppress(ConfigError):
-        tls = ReloadingContext(TlsFiles(ca or default_ca, cert, key, crl), build)
+    files, tls = TlsFiles(ca or default_ca, cert, key, crl), None
+    if files.ca:
+        with suppress(ConfigError):
+            tls = ReloadingContext(files, https_context if for_https else tls_context)
+    if tls is None and (files.ca or crl):
+        raise problem
     say(f"warning: some TLS files are not used: {clean(str(problem))}")
     return tls, problem
 
