@@ -73,6 +73,13 @@ class MiddlewareChain:
 
         return handle
 
+    def opening(self, service: str, payload: Any, headers: Mapping[str, str] | None) -> "OpenOperation":
+        """Begin the operation of an outgoing stream."""
+        opened = OpenOperation(self.sending("request", service, payload, headers))
+        if opened.operation is not None:
+            opened.operation._is_stream = True
+        return opened
+
 
 def middleware_of(owner: object) -> MiddlewareChain:
     """Return the middleware of a client or node. Any other `MessagesApi` has only tracing."""

@@ -37,6 +37,7 @@ class Operation:
     received: Any = field(default=None, repr=False)
     result: Any = field(default=None, repr=False)
     trace: str = ""
+    _is_stream: bool = field(default=False, init=False, repr=False)  # or a body; if cancelled, its span has no error
 
 
 Middleware: TypeAlias = Callable[[Operation], AbstractContextManager[object]]

@@ -76,8 +76,9 @@ def _in_span(tracer: Tracer, operation: Operation) -> Iterator[None]:
             span.record_exception(error)
         raise
     except BaseException:
-        span.set_attribute("error.type", "cancelled")
-        span.set_status(StatusCode.ERROR)
+        if not operation._is_stream:
+            span.set_attribute("error.type", "cancelled")
+            span.set_status(StatusCode.ERROR)
         raise
     else:
         if kind is SpanKind.CLIENT and isinstance(reply := operation.result, Reply):

@@ -21,7 +21,7 @@ class Duplex:
     def __init__(self, channel: Channel) -> None:
         self.channel = channel
         self.path: CallPath | None = None
-        self.is_over = False
+        self.is_over = self.has_refused_item = False
         self._alarm = Alarm()
         self._one_shot = one_shots()
         self._waiters: list[OneShot[None]] = []
@@ -37,6 +37,7 @@ class Duplex:
         while not (self.channel.sender.has_credit or self.is_closed):
             await self.changed()
         if self.is_closed:
+            self.has_refused_item = True
             return False
         self.channel.sender.put(item)
         if (now_s := time.monotonic()) < self._burst_until_s:

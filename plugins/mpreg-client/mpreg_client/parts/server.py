@@ -253,8 +253,11 @@ class CallServer:
         vars(request)["call"] = OpenCall(lambda: call.is_closed)
         end = STOPPED
         try:
-            with without_deadline(request.priority), handling(self._chain.layers(), request) as operation, call.scope:
+            with without_deadline(request.priority), call.scope, handling(self._chain.layers(), request) as operation:
+                operation._is_stream = True
                 operation.result = await self._handler(request, call)
+                if call.has_refused_item:  # the handler was closed at a `yield`, which is no success for middleware
+                    await anyio.lowlevel.checkpoint_if_cancelled()
                 end = End()
         except BaseException as error:  # user code: the caller gets the error
             if stops_task(error):

@@ -147,7 +147,7 @@ class Stream(AsyncGenerator[T, None], Generic[T]):
         self._close()
         raise StopAsyncIteration
 
-    def _close(self, error: Exception | None = None) -> None:
+    def _close(self, error: BaseException | None = None) -> None:
         source, self._source = self._source, None
         if source is not None:
             self._reader = Reader()  # which nobody watches
@@ -161,7 +161,7 @@ class Stream(AsyncGenerator[T, None], Generic[T]):
         if self._operation is not None or self._is_closed:
             return
         call, routing = self._call, self._call.routing
-        self._operation = OpenOperation(self._chain.sending("request", call.service, call.payload, call.headers))
+        self._operation = self._chain.opening(call.service, call.payload, call.headers)
         operation = self._operation.operation
         try:
             opening = Opening(
@@ -189,7 +189,7 @@ class Stream(AsyncGenerator[T, None], Generic[T]):
             watch(self._reader)
             self._poll_if_replied()
         except BaseException as error:
-            self._close(error if isinstance(error, Exception) else None)  # a caller that leaves is no error
+            self._close(error)
             self._operation = None  # else the next iteration would end as if there were no items
             raise
         finally:

@@ -26,7 +26,7 @@ class _Waits:
     def __init__(self) -> None:
         self.loop = current_event_loop()
         self.scope: anyio.CancelScope | None = None
-        self.is_due = False
+        self.is_due = self.has_ended_early = False
 
     async def interrupt_when_cancelled(self) -> None:
         try:
@@ -41,20 +41,32 @@ _waits: ContextVar[_Waits | None] = ContextVar("waits", default=None)
 
 
 async def interruptible(run: Callable[..., Awaitable[None]], *arguments: object) -> None:
-    """Await a handler's thread. If this task is cancelled, so is the thread's current or next wait."""
+    """Await a handler's thread. If this task is cancelled, so is the thread's current or next wait.
+
+    The cancellation is raised unless the handler has run to its end, so that middleware can tell the two apart.
+    """
     _waits.set(waits := _Waits())
-    with unwrapped():
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(waits.interrupt_when_cancelled)
-            try:
-                await run(*arguments)
-            finally:
-                waits.loop = waits.scope = None  # other threads may have the handler's context
-                tasks.cancel_scope.cancel()
+    is_complete = False
+    try:
+        with unwrapped():
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(waits.interrupt_when_cancelled)
+                try:
+                    await run(*arguments)
+                    is_complete = not waits.has_ended_early
+                finally:
+                    waits.loop = waits.scope = None  # other threads may have the handler's context
+                    tasks.cancel_scope.cancel()
+        await anyio.lowlevel.checkpoint_if_cancelled()
+    except anyio.get_cancelled_exc_class():
+        if not is_complete:
+            raise
 
 
 def before_cleanup() -> None:
     """Interrupt no more waits of the current handler, which ends at a `yield`."""
+    if (waits := _waits.get()) is not None:
+        waits.has_ended_early = True
     _waits.set(None)
 
 
@@ -66,5 +78,5 @@ async def unless_caller_left(wait: Callable[[], Awaitable[T]]) -> T:
     if not waits.is_due:
         with anyio.CancelScope() as waits.scope:
             return await wait()
-    waits.loop = None
+    waits.loop, waits.has_ended_early = None, True
     raise CallerLeftError
