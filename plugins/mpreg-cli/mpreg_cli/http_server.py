@@ -19,6 +19,7 @@ from mpreg_cli.notify_relay import NotifyRelay
 from mpreg_cli.program.exits import DONE, say
 from mpreg_cli.program.systemd import notify
 from mpreg_cli.program.text import clean
+from mpreg_cli.terminal import Terminal
 from mpreg_client import Client
 from mpreg_core import Cluster, Endpoint, ExistsError, HealthCheck, MpregError, NotFoundError
 from mpreg_node.runtime.addresses import addresses_of, is_assigned, source_towards
@@ -79,6 +80,7 @@ class HttpServer:
         self._address: Endpoint | None = None  # set while a hub may have the registration
         self._refusal: MpregError | None = None
         self._serving = anyio.CancelScope()
+        self._terminal = Terminal()
         self._is_killed = False
         self._repeats_until = 0.0  # until then, a stop signal is a copy of the first
 
@@ -114,6 +116,8 @@ class HttpServer:
 
     async def _handle_signals(self, signals: AsyncIterator[signal.Signals], child: Process, tasks: TaskGroup) -> None:
         async for number in signals:
+            if number == signal.SIGWINCH and self._terminal.was_resized(anyio.current_time()):
+                continue
             if number in FORWARDED:
                 send(child, number)
             elif not self._serving.cancel_called:
