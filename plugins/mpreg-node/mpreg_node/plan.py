@@ -93,7 +93,8 @@ def plan_of(
     problems: list[Problem] = []
     tried = partial(_collect_problems, config, problems)
     tls = tried(lambda: certificates_of(config))
-    issuer = tried(lambda: _issuer(config))
+    no_issuer = _missing_issuer(config)
+    issuer = None if no_issuer else tried(lambda: _issuer(config))
     authenticator = tried(lambda: authenticator_of(config, plugins))
     service_plan = _service_plan(config, backend)
     tried(lambda: _check_host(config))
@@ -138,6 +139,7 @@ def plan_of(
             *config.warnings,
             *resolved.warnings,
             *deprecated_names(config),
+            *no_issuer,
             *(otel_variables.warnings() if is_traced(config) else ()),
             *([problem_at(("security", "cert_file"), late[1], config.origins)] if late else ()),
             *([Problem("", 0, "", NO_KEYS)] if is_local else ()),
@@ -155,6 +157,19 @@ def _collect_problems(config: NodeConfig, problems: list[Problem], step: Callabl
     except ConfigError as error:
         problems.append(problem_at(tuple(error.where.split(".")), error.message, config.origins))
     return None
+
+
+def _missing_issuer(config: NodeConfig) -> list[Problem]:
+    """Return a warning if the issuer's file does not exist. Any other fault of that file is an error of `_issuer`."""
+    if (file := config.security.issuer_file) is not None and config.security.tls_enabled:
+        try:
+            Path(file).stat()
+        except FileNotFoundError:
+            why = f"{file} is missing, so certificates are not renewed unless a global hub has the issuer: copy it here"
+            return [problem_at(("security", "issuer_file"), why, config.origins)]
+        except (OSError, ValueError):
+            pass
+    return []
 
 
 def _issuer(config: NodeConfig) -> Issuer | None:

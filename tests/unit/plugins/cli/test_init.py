@@ -230,3 +230,13 @@ def test_a_run_that_failed_can_be_repeated(init, monkeypatch):
 def test_a_name_that_go_cannot_parse_is_a_warning(init, name):
     done = init(f"federation: {name}\n{THREE}")
     assert (done.exit_code, done.stderr.count("expected a name without '..'")) == (0, 1)
+
+
+@pytest.mark.slow
+def test_a_missing_issuer_is_a_warning_and_a_damaged_one_an_error(init, cli):
+    init(THREE)
+    (issuer := OUT / "us-global/issuer.pem").unlink()
+    checked = cli("validate", "federation/us-global/node.yaml")
+    assert (checked.exit_code, "issuer.pem is missing" in checked.stderr) == (0, True)
+    issuer.write_text("damaged")
+    assert cli("validate", "federation/us-global/node.yaml").exit_code == 1
