@@ -5,7 +5,7 @@ from typing import Annotated
 import typer
 
 from mpreg_cli import completion
-from mpreg_cli.compat import names_without_catalog
+from mpreg_cli.compat import instance_label, names_without_catalog
 from mpreg_cli.http import Answer, NodeHttp, Refused
 from mpreg_cli.options import API_URL, ApiOption, TokenOption, place
 from mpreg_cli.output import Asked
@@ -83,7 +83,7 @@ def draw_names(answer: Answer) -> Rows:
 def draw(answer: Answer) -> Rows:
     """A row per candidate."""
     return Rows(
-        ("INSTANCE", "STATUS", "REGION", "HUB", "ENDPOINTS", "LOAD", "DISTANCE", "RTT", "AGE", "WHY"),
+        (instance_label().upper(), "STATUS", "REGION", "HUB", "ENDPOINTS", "LOAD", "DISTANCE", "RTT", "AGE", "WHY"),
         (
             (
                 found["cluster"] or found.get("node"),

@@ -21,6 +21,7 @@ from mpreg_cli.program.systemd import notify
 from mpreg_cli.program.text import clean
 from mpreg_cli.terminal import Terminal
 from mpreg_client import Client
+from mpreg_client.compat.switches import is_on
 from mpreg_core import Cluster, Endpoint, ExistsError, HealthCheck, MpregError, NotFoundError
 from mpreg_node.runtime.addresses import addresses_of, is_assigned, source_towards
 
@@ -121,7 +122,7 @@ class HttpServer:
             if number in FORWARDED:
                 send(child, number)
             elif not self._serving.cancel_called:
-                self._repeats_until = anyio.current_time() + REPEAT_S
+                self._repeats_until = anyio.current_time() + (0.0 if is_on("second-signal-kills") else REPEAT_S)
                 self._serving.cancel()
                 notify("STOPPING=1")
                 tasks.start_soon(self._offer_kill)

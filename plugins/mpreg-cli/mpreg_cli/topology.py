@@ -3,6 +3,7 @@
 from collections import defaultdict
 from typing import TYPE_CHECKING
 
+from mpreg_cli.compat import instance_label
 from mpreg_cli.federation import TIERS, is_old, members_of
 from mpreg_cli.http import Answer, NodeHttp
 from mpreg_cli.options import API_URL, ApiOption, TokenOption
@@ -56,7 +57,7 @@ def draw(answer: Answer) -> "Tree":
         below[parent if parent in nodes and parent != name else ""].append(name)
 
     registered = sum(not _is_node(instance) for instance in answer["clusters"])
-    listed = f", {_count(registered, 'instance')}" if registered else ""
+    listed = f", {_count(registered, instance_label())}" if registered else ""
     tree = Tree(f"federation: {_count(len(nodes), 'node')}{listed}")
     drawn: set[str] = set()
 
@@ -90,7 +91,7 @@ def _node(node: Answer, rtt_ms: float | None, children: int, instances: int) -> 
         label.append(f"  {millis(rtt_ms)}", style="dim")
     for key, listed, one, many in (
         ("children", children, "child", "children"),
-        ("clusters", instances, "instance", ""),
+        ("clusters", instances, instance_label(), ""),
     ):
         unlisted = (node.get(key) or 0) - listed
         if unlisted > 0:
@@ -110,7 +111,7 @@ def _instance(instance: Answer) -> "Text":
     services = clean(", ".join(instance["services"]))
     if _is_node(instance):
         return cell(f"serves {services}")
-    label = cell(f"instance {instance['id']}")
+    label = cell(f"{instance_label()} {instance['id']}")
     label.append(f"  {services}  ")
     label.append_text(cell(instance["status"]))
     return label

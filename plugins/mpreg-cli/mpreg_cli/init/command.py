@@ -10,6 +10,7 @@ import typer
 from mpreg_cli.ca_defaults import CA_KEY, ISSUER
 from mpreg_cli.program.exits import fail, say
 from mpreg_cli.program.files import read_record
+from mpreg_client.compat.switches import is_on
 
 if TYPE_CHECKING:
     from mpreg_cli.init.layout import Machine
@@ -49,7 +50,7 @@ def _write(file: str, out: Path) -> tuple[list["Machine"], bool]:
     from mpreg_cli.init import output
     from mpreg_cli.init.inventory import DAY_S, Inventory, check_inventory
     from mpreg_cli.init.layout import assign, check_written, configuration
-    from mpreg_cli.init.operator import write_operator
+    from mpreg_cli.init.operator import OPERATOR, write_operator
     from mpreg_cli.issuance import signing_authority
 
     written, ca = output.read_machines(out), out / output.CA
@@ -71,8 +72,20 @@ def _write(file: str, out: Path) -> tuple[list["Machine"], bool]:
     for machine in added:
         config = configuration(machine, [*written, *added], inventory)
         output.write_machine(out, authority, machine, config | {"security": security}, days)
+    if is_on("init-hosts-only"):
+        return added, False
+    if not (out / OPERATOR).exists() and _predates_operator(out, written):
+        say(f"for an admin certificate and the operator's other files, create {out / OPERATOR} and run this again")
+        return added, False
     hubs = [it.host for it in (*written, *added) if it.role == "global"]
     return added, write_operator(out, ca, authority, hubs or [it.host for it in written])
+
+
+def _predates_operator(out: Path, written: Sequence["Machine"]) -> bool:
+    """Return True for a federation of 0.3.0. It has no issuer, or its CA alone has one from `enable-renewal`."""
+    from mpreg_cli.init.output import CA
+
+    return not all((out / name / ISSUER).exists() for name in (CA, *(it.id for it in written if it.tier == "global")))
 
 
 def _print_operator_steps(out: Path) -> None:
@@ -87,14 +100,16 @@ def _print_operator_steps(out: Path) -> None:
 
 
 def _print_steps(added: Sequence["Machine"], out: Path) -> None:
+    from mpreg_cli.init.operator import OPERATOR
     from mpreg_cli.init.output import CA, CONFIG
 
     root, width = quote(str(out)), max(len(it.host) for it in added)
     print("Copy each directory to its host, to any path. Start the nodes there, in any order:\n")
     for machine in added:
         print(f"  {machine.host:{width}}  mpreg run --config {root}/{machine.id}/{CONFIG}")
-    print()
-    _print_operator_steps(out)
+    if (out / OPERATOR).exists():
+        print()
+        _print_operator_steps(out)
     print(f"\nKeep {root} secret. No node needs {root}/{CA}/{CA_KEY}, so keep that offline.")
     if (out / CA / ISSUER).exists():
         print("The nodes renew their certificates and take backups. To add a host later, run `mpreg invite`.")

@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 from mpreg_cli.program.exits import fail
+from mpreg_client.compat.switches import is_on
 
 if TYPE_CHECKING:
     from msgspec import Struct
@@ -52,7 +53,7 @@ def write_atomically(file: Path, lines: Iterable[str], what: str, check: Callabl
         if file.exists() and not file.is_file():
             next(iter(lines), None)  # an unreachable node has its own exit code, which goes first
             fail(f"{refusal}: expected a regular file, got a directory, pipe or device; choose another path")
-        with replacing(file, OWNER_ONLY, mode_max=mode) as out:
+        with replacing(file, mode if is_on("backup-umask") else OWNER_ONLY, mode_max=mode) as out:
             out.writelines(f"{line}\n".encode() for line in lines)
             out.flush()
             return check(Path(out.name))

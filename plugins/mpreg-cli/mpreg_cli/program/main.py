@@ -1,15 +1,18 @@
 """The entry point of the command line, with the built-in commands. Plugins add the others."""
 
 import gc
+import os
 import sys
+from importlib import import_module
 from io import TextIOWrapper
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from mpreg_cli.program.exits import USAGE, fail
 from mpreg_cli.program.groups import Group
 from mpreg_cli.program.lazy_command import LazyCommand
-from mpreg_core import CommandSpec
+from mpreg_core import CommandSpec, ConfigError
 
 if TYPE_CHECKING:
     from typer._click import Context, HelpFormatter
@@ -81,4 +84,9 @@ def run() -> None:
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, TextIOWrapper):
             stream.reconfigure(errors="backslashreplace")  # a terminal that lacks a character is no reason to fail
+    if "MPREG_COMPAT" in os.environ:
+        try:
+            import_module("mpreg_client.compat.switches")  # a wrong name would otherwise look like a broken plugin
+        except ConfigError as error:
+            fail(str(error), USAGE)
     app()

@@ -11,6 +11,7 @@ import anyio
 from anyio.abc import TaskGroup
 from msgspec import structs
 
+from mpreg_client.compat.switches import is_on
 from mpreg_client.middleware.chain import bypass
 from mpreg_client.parts.channel import Channel
 from mpreg_client.parts.duplex import Duplex
@@ -74,7 +75,7 @@ def carrier_of(caller: MessagesApi) -> Carrier:
         given |= {"target": it.target, "timeout": it.timeout_s, "trace": it.trace}
         return await caller.request(it.service, it.payload, **given)
 
-    return getattr(caller, "_open_call", request)
+    return request if is_on("polled-streams") else getattr(caller, "_open_call", request)
 
 
 class OutgoingCall(Duplex):

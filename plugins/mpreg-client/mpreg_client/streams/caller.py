@@ -9,6 +9,7 @@ from typing import Any, Generic, Self
 import anyio
 from msgspec import Struct
 
+from mpreg_client.compat.switches import is_on
 from mpreg_client.middleware.chain import MiddlewareChain, OpenOperation
 from mpreg_client.parts.caller import NoItemError, OutgoingCall
 from mpreg_client.parts.messages import End
@@ -151,7 +152,10 @@ class Stream(AsyncGenerator[T, None], Generic[T]):
         source, self._source = self._source, None
         if source is not None:
             self._reader = Reader()  # which nobody watches
-            source.close(End(error.code, error.message) if isinstance(error, RequestTimeoutError) else End())
+            if isinstance(error, RequestTimeoutError) and not is_on("idle-streams"):
+                source.close(End(error.code, error.message))
+            else:
+                source.close(End())
         if self._operation is not None:
             self._operation.end(error)
 

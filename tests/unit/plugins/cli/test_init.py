@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 import yaml
+from switches import switched
 
 from mpreg_cli.init import operator, output
 from mpreg_node import load_config
@@ -240,3 +241,18 @@ def test_a_missing_issuer_is_a_warning_and_a_damaged_one_an_error(init, cli):
     assert (checked.exit_code, "issuer.pem is missing" in checked.stderr) == (0, True)
     issuer.write_text("damaged")
     assert cli("validate", "federation/us-global/node.yaml").exit_code == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("issuers", ["*/issuer.pem", "*-global/issuer.pem"])
+def test_a_switch_or_an_older_federation_gets_no_unasked_admin(init, issuers):
+    with switched("init-hosts-only"):
+        assert "operator" not in init(THREE).output
+    assert not (OUT / "operator").exists()
+    for file in OUT.glob(issuers):
+        file.unlink()
+    before = files()
+    assert (init(THREE).exit_code, files()) == (0, before)
+    (OUT / "operator").mkdir()
+    init(THREE)
+    assert "operator/admin.pem" in files()

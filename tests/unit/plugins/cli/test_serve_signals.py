@@ -5,6 +5,7 @@ from unittest.mock import Mock
 
 import anyio
 import pytest
+from switches import switched
 
 from mpreg_cli import http_server, terminal
 
@@ -35,3 +36,9 @@ def sent_for(monkeypatch):
 def test_sigwinch_is_forwarded_unless_the_terminal_was_resized(sent_for, monkeypatch, sizes, forwarded):
     monkeypatch.setattr(terminal, "_foreground_size", iter(sizes).__next__)
     assert sent_for(signal.SIGWINCH, signal.SIGWINCH) == [signal.SIGWINCH] * forwarded
+
+
+def test_a_switch_lets_a_quick_second_signal_kill(sent_for):
+    assert sent_for(signal.SIGTERM, signal.SIGTERM) == []
+    with switched("second-signal-kills"):
+        assert sent_for(signal.SIGTERM, signal.SIGTERM) == [signal.SIGKILL]
