@@ -27,9 +27,9 @@ def test_a_mask_is_sent_only_with_the_switch_that_the_error_names(monkeypatch):
     class Database(BaseModel):
         password: SecretStr
 
-    with pytest.raises(InvalidInputError, match="MPREG_SEND_MASKED_SECRETS=1"):
+    with pytest.raises(InvalidInputError, match="MPREG_COMPAT=masked-secrets"):
         sent(Database(password="sesame"))
-    monkeypatch.setenv("MPREG_SEND_MASKED_SECRETS", "1")
+    monkeypatch.setattr("mpreg_client.compat.switches._enabled", {"masked-secrets"})
     assert sent([Database(password="sesame")]) == [{"password": "**********"}]
     assert "would arrive masked" in change_as(Database(password="sesame"), Database, "an interface's reply")
 

@@ -3,7 +3,7 @@
 The variable is read once, at import. `docs/reference/compatibility.md` describes each switch.
 """
 
-import os
+from os import environ
 from typing import Literal, TypeAlias, get_args
 
 from mpreg_core.errors import ConfigError, did_you_mean
@@ -32,7 +32,7 @@ def parse(text: str) -> frozenset[str]:
     return frozenset(names)
 
 
-_enabled = parse(os.environ.get("MPREG_COMPAT", ""))
+_enabled = parse(environ.get("MPREG_COMPAT", ""))
 
 
 def is_on(switch: Switch) -> bool:

@@ -2,11 +2,11 @@
 
 from collections import deque
 from collections.abc import Iterator
-from os import environ
 from typing import Any
 
 import msgspec
 
+from mpreg_client.compat.switches import is_on
 from mpreg_client.values.annotations import (
     SCALARS,
     by_class,
@@ -20,7 +20,6 @@ from mpreg_client.values.models import (
     sent_fields,
 )
 
-_SWITCH = "MPREG_SEND_MASKED_SECRETS"
 _STAR = ord("*")
 _MASK = b'"**********"'
 
@@ -29,22 +28,17 @@ class MaskedError(ValueError):
     """A value holds a secret, of which pydantic would send only the mask."""
 
     def __init__(self, path: str, kind: Any, *, has_switch: bool = True) -> None:
-        switch = f", or set {_SWITCH}=1" if has_switch else ""
+        switch = ", or set MPREG_COMPAT=masked-secrets" if has_switch else ""
         super().__init__(
             f"{path} is a {kind.__name__}, and would arrive masked; to send it, declare a plain type, or reveal it in a"
             f" model's `field_serializer`; to send the mask, pass `model_dump(mode='json')`{switch}"
         )
 
 
-def sends_masks() -> bool:
-    """True if the program's environment lets a model send the masks of its secrets."""
-    return environ.get(_SWITCH, "").strip().lower() in ("1", "true", "yes", "on")
-
-
 def check_unmasked(model: Any, text: bytes) -> None:
     """Raise `MaskedError` if a model's JSON has a mask in place of a secret."""
     has_stars = _STAR in text and b"****" in text  # the search for one byte is much faster
-    if (has_stars or _declares_secrets(type(model))) and not sends_masks():  # a subclass may have another mask
+    if (has_stars or _declares_secrets(type(model))) and not is_on("masked-secrets"):  # a subclass has its own mask
         for path, value, part in _paired(model, msgspec.json.decode(text), type(model).__name__):
             if is_secret(value) and _is_masked(value, part):
                 raise MaskedError(path, type(value))
