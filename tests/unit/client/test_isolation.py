@@ -50,7 +50,16 @@ class BrokenHeaders(dict):
 class Tenants:
     """A handler that misbehaves as its payload says. `faults` has what it found of other calls."""
 
-    ANYWHERE = ("behave", "raise", "exit", "leak a scope", "leak a deadline", "outlive the caller", "fail to encode")
+    ANYWHERE = (
+        "behave",
+        "raise",
+        "exit",
+        "leak a scope",
+        "leak a deadline",
+        "leak a group",
+        "outlive the caller",
+        "fail to encode",
+    )
     ON_ASYNCIO = ("cancel", "cancel at the end", "cancel later", "swallow a cancellation")
 
     def __init__(self):
@@ -74,6 +83,8 @@ class Tenants:
                 anyio.CancelScope(shield=True).__enter__()
             case "leak a deadline":
                 anyio.move_on_after(0.001).__enter__()
+            case "leak a group":
+                await anyio.create_task_group().__aenter__()
             case "outlive the caller":
                 self.waiting.add(number)
                 with suppress(BaseException):

@@ -14,8 +14,9 @@ from mpreg_client.middleware.chain import MiddlewareChain, handling
 from mpreg_client.parts.channel import Channel
 from mpreg_client.parts.duplex import Duplex
 from mpreg_client.parts.messages import LAST_SEGMENT, STOP_S, Address, End, Resume, parts_of, segment_of
-from mpreg_client.runtime.background import DelayedTask, spawn_detached
+from mpreg_client.runtime.background import DelayedTask, run_contained, spawn_detached
 from mpreg_client.runtime.call_path import ServedPath
+from mpreg_client.runtime.calls import TASK_ENDED
 from mpreg_client.runtime.handler_call import failure_of, stops_task
 from mpreg_client.runtime.nesting import OpenCall, running_call, running_calls, without_deadline
 from mpreg_client.runtime.silence import Silence
@@ -198,7 +199,7 @@ class CallServer:
         self._calls[call.channel.call] = call
         if (running := running_call.get()) is not None:
             running_calls[running] = self.parts
-        spawn_detached(partial(self._run, request, call))
+        spawn_detached(partial(run_contained, partial(self._run, request, call)))
         return await self._serve(call, request, path)
 
     async def _wait_for_slot(self, hub: str, wait_s: float) -> bool:
@@ -251,7 +252,7 @@ class CallServer:
 
     async def _run(self, request: Request, call: IncomingCall) -> None:
         vars(request)["call"] = OpenCall(lambda: call.is_closed)
-        end = STOPPED
+        end = End(UnavailableError.code, TASK_ENDED[2])  # unless the call is aborted
         try:
             with without_deadline(request.priority), call.scope, handling(self._chain.layers(), request) as operation:
                 operation._is_stream = True

@@ -48,6 +48,18 @@ def spawn_detached(work: Work) -> bool:
     return True
 
 
+async def run_contained(work: Work) -> None:
+    """Run user code in a task that may end with a nursery open. Trio raises that in the parent, which only logs it."""
+    if running_asyncio_loop() is not None:
+        await work()
+        return
+    try:
+        async with anyio.create_task_group() as parent:
+            parent.start_soon(work)
+    except* Exception:
+        logger.exception("the task of a handler failed", extra={"event": "TaskFailed"})
+
+
 async def run_cleanup(work: Work) -> None:
     """Run work that releases something. If the caller is cancelled, run it again in a detached task."""
     try:

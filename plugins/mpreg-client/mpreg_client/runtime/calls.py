@@ -10,12 +10,13 @@ import time
 from collections.abc import Callable, Coroutine
 from contextvars import Context, copy_context
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, TypeAlias
 
 import anyio
 from anyio.abc import TaskGroup
 
-from mpreg_client.runtime.background import run_shielded
+from mpreg_client.runtime.background import run_contained, run_shielded
 from mpreg_client.runtime.call_path import ServedPath
 from mpreg_client.runtime.slots import Slots
 from mpreg_client.runtime.start_order import StartOrder
@@ -37,7 +38,7 @@ Ended = Callable[..., None]
 
 EXPIRED: Ran = "timeout", b"", "the deadline passed before the handler started", False
 _TOO_LONG: Ran = "timeout", b"", "the handler took too long", True
-_TASK_ENDED: Ran = UnavailableError.code, b"", "the serving program cancelled or broke the handler's task", True
+TASK_ENDED: Ran = UnavailableError.code, b"", "the serving program cancelled or broke the handler's task", True
 
 
 @dataclass(slots=True, eq=False)
@@ -120,7 +121,7 @@ class HandlerPool:
         self._order.add(number, it.slots)
         context = (self._context if context is None else context).copy()
         if self._loop is None:
-            context.run(self._tasks.start_soon, self._handle, it, run, may_block)
+            context.run(self._tasks.start_soon, run_contained, partial(self._handle, it, run, may_block))
         else:  # a program's task factory may not take `context=`
             it.task = context.run(self._loop.create_task, self._handle(it, run, may_block))
 
@@ -175,13 +176,14 @@ class HandlerPool:
                     outcome = await (self._order.timed(run(it)) if may_block else run(it))
                 else:
                     outcome = EXPIRED
-        except Exception:  # if there is an outcome, the handler has left a cancel scope of its own open
-            logger.exception("the task of a handler failed", extra={"event": "TaskFailed"})
+        except Exception:
+            if outcome is None:  # else the handler has left a cancel scope open, as a session that it keeps does
+                logger.exception("the task of a handler failed", extra={"event": "TaskFailed"})
         finally:
             if has_slot:
                 slots.release()
             if outcome is None and not (self._has_ended or self._tasks.cancel_scope.cancel_called):
-                outcome = _TASK_ENDED if not scope.cancel_called else _TOO_LONG if has_started else EXPIRED
+                outcome = TASK_ENDED if not scope.cancel_called else _TOO_LONG if has_started else EXPIRED
             self._report(it, outcome)
 
     async def _wait_for_turn(self, it: HandlerTask) -> None:
@@ -190,7 +192,7 @@ class HandlerPool:
             while not self._order.try_start(it.number):
                 first = self._running[self._order.first]
                 if first.task is not None and first.task.done():  # the program cancelled it before its first step
-                    self._end(first, _TASK_ENDED)
+                    self._end(first, TASK_ENDED)
                 await self._order.wait(it.number)
         finally:
             self._order.remove(it.number)

@@ -13,7 +13,7 @@ from anyio.abc import TaskGroup
 from mpreg_client.bodies.compat.messages import AHEAD, Ended, Fetch, Part, Stay
 from mpreg_client.bodies.compat.replies import Outgoing
 from mpreg_client.bodies.parts import BodyHandler
-from mpreg_client.runtime.background import spawn_detached
+from mpreg_client.runtime.background import run_contained, spawn_detached
 from mpreg_client.runtime.handler_call import stops_task
 from mpreg_client.runtime.nesting import OpenCall, running_call
 from mpreg_client.runtime.slots import Slots
@@ -158,7 +158,7 @@ class PolledBodies:
 
     async def _supervise(self, request: Request, incoming: Incoming) -> None:
         """Run the handler outside of the task group, which it would cancel along with its own task."""
-        spawn_detached(partial(self._run, request, incoming))
+        spawn_detached(partial(run_contained, partial(self._run, request, incoming)))
         try:
             await incoming.over.wait()
             if not incoming.scope.cancel_called:
