@@ -9,10 +9,14 @@ from mpreg_client.parts.channel import PROBE_S, Channel
 from mpreg_client.parts.messages import End, Segment
 from mpreg_client.runtime.call_path import CallPath
 from mpreg_client.runtime.timers import Alarm, OneShot, one_shots
+from mpreg_client.wire.parts import KEEPALIVE_S, PATH_IDLE_S
 from mpreg_core.errors import InvalidInputError
 
 BURST_S = 0.001
 """A sender that never waits holds the event loop for so long. The items of that time share a segment."""
+
+RISKY_PAUSE_S, RECOVERY_S = PATH_IDLE_S - KEEPALIVE_S, 5.0
+"""After so long a pause of this process, a hub may have interrupted the call. It gets so much time to resume."""
 
 
 class Duplex:
@@ -22,6 +26,7 @@ class Duplex:
         self.channel = channel
         self.path: CallPath | None = None
         self.is_over = self.has_refused_item = False
+        self._was_paused = False
         self._alarm = Alarm()
         self._one_shot = one_shots()
         self._waiters: list[OneShot[None]] = []
@@ -45,9 +50,17 @@ class Duplex:
             return True
         if not self._send_now(now_s):
             self._alarm.wake()
-        await anyio.lowlevel.checkpoint()
+        is_late = 0 < self._wakes_at_s <= now_s - RISKY_PAUSE_S  # the sender itself has held the event loop
+        await (self._recover() if is_late or self._was_paused else anyio.lowlevel.checkpoint())
         self._burst_until_s = time.monotonic() + BURST_S
         return True
+
+    async def _recover(self) -> None:
+        """Wait until the peer has all items. A sender that blocked again at once would leave no time to resume."""
+        with anyio.move_on_after(RECOVERY_S):
+            while (self.channel.sender.unsent or self.channel.sender.in_flight) and not self.is_closed:
+                await self.changed()
+        self._was_paused = False
 
     def _send_now(self, now_s: float) -> bool:
         """Send an item without waking the task that flushes, if that wakes in time for the probe."""
@@ -110,6 +123,8 @@ class Duplex:
         """Wait between two calls of `flush`."""
         self._wakes_at_s = time_s
         await self._alarm.sleep(time_s - time.monotonic())
+        if time.monotonic() - time_s >= RISKY_PAUSE_S:
+            self._was_paused = True
 
     async def flush(self) -> None:
         """Send what is due, if there is a path."""
