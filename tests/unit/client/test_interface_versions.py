@@ -118,7 +118,10 @@ def test_other_changes_of_the_parameters(caller, given, server, gets):
         ({"a": 1, "c": 3}, "a: int, b: int = 2", {"a": 1, "b": 2}),
         ({"wehre": {}, "limit": 1}, "where: dict, limit: int = 9", None),
         ({"ordre": {}}, "order: Order, limit: int = 9", None),
-        ({"order": {"item": "tea"}, "gift": True}, "order: Order", None),
+        ({"order": {"item": "tea", "count": 1}, "count": 2}, "order: Order", None),
+        ({"order": {"id": 7}, "item": "tea"}, "order: Order", {"order": Order("tea")}),
+        ({"order": "first"}, "order: Order", {"order": Order()}),
+        ({"item": "tea", "count": 3}, "order: Order | None = None, count: int = 9", {"order": None, "count": 3}),
     ],
 )
 def test_plain_json_as_from_http_or_a_stub_of_an_earlier_release(payload, server, gets):

@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from copy import deepcopy
 from functools import partial
 from inspect import Parameter
+from types import NoneType
 from typing import Any, NamedTuple, TypeAlias
 
 from mpreg_client.interfaces.methods import Method
@@ -67,22 +68,30 @@ class ArgumentReader:
         is_record = not self._first_keys.isdisjoint(payload) if payload else bool(self._first_keys)
         is_named = not self._parameters.keys().isdisjoint(payload)
         if form is None:
-            if is_named and self._first_keys and not is_record:
+            if self._holds_record(payload):
                 return [self._as_object]
             return self._as_first if payload else [*self._as_first, self._as_nothing]
         if not is_record:
             return [self._as_object]
         return [self._as_object, *self._as_first] if is_named or not payload else self._as_first
 
+    def _holds_record(self, payload: dict[str, Any]) -> bool:
+        """True if an object has the whole record under its parameter's name, and so is not that record itself."""
+        ((name, parameter),) = self._parameters.items()
+        if name in self._first_keys or not isinstance(member := payload.get(name), dict):
+            return False
+        takes_only_records = all(it is NoneType or fields_of(it) for it in alternatives(parameter.annotation))
+        return takes_only_records and member.keys() == self._first_keys and not payload.keys() >= self._first_keys
+
     def _readings(self, call: _Call) -> Sequence[_Reading]:
-        """Without a form, a member with the name of a parameter is an argument, unless the first record has it too."""
+        """Without a form, a member with the name of a parameter is an argument, or else a field of the first record."""
         payload, _, form = call
         if form is not None and not form.parameter:
             return [self._as_object]
         named = self._parameters.keys() & payload if isinstance(payload, dict) else set()
         if form is not None:
             if (as_value := self._values.get(form.parameter)) is not None:
-                return [as_value, self._as_object] if named and named == payload.keys() else [as_value]
+                return [as_value, self._as_object] if named else [as_value]
             return [self._as_object if named or (payload == {} and self._parameters) else self._as_unknown]
         if not self._parameters:
             return [self._as_nothing if payload in ({}, None) else self._as_unknown]
@@ -90,11 +99,11 @@ class ArgumentReader:
             return [self._as_object, *self._as_first, self._as_nothing]
         if not named <= self._first_keys:
             return [self._as_object]
-        if not (isinstance(payload, dict) and (others := payload.keys() - named)):
+        if named or not (isinstance(payload, dict) and payload):
             return [self._as_object, *self._as_first]
-        if self._first_keys and self._first_keys.isdisjoint(others):
+        if self._first_keys and self._first_keys.isdisjoint(payload):
             return [self._as_object]
-        return [*self._as_first, self._as_object]
+        return [*self._as_first, self._as_object]  # the second would drop all that was sent
 
     def _as_value(self, parameter: Parameter, call: _Call) -> dict[str, Any]:
         return self._with_defaults({parameter.name: read(call.payload, parameter.annotation, call.text)})
