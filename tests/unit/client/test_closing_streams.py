@@ -35,7 +35,11 @@ def collections(monkeypatch):
     """Only mpreg collects garbage, and soon. This lists its collections."""
     made = []
     monkeypatch.setattr(
-        orphans, "gc", SimpleNamespace(isenabled=lambda: True, collect=lambda: made.append(gc.collect(0)))
+        orphans,
+        "gc",
+        SimpleNamespace(
+            isenabled=lambda: True, get_threshold=gc.get_threshold, collect=lambda: made.append(gc.collect(0))
+        ),
     )
     monkeypatch.setattr(orphans, "CHECK_S", 0.01)
     monkeypatch.setattr(orphans, "TIME_SHARE_MAX", 1)
@@ -155,6 +159,22 @@ async def test_a_stream_that_the_program_keeps_outlasts_its_first_reader(node, c
         await until(lambda: collections)
         model.go_on.set()
         assert [it async for it in tokens] == [1]
+
+
+@pytest.mark.slow
+async def test_a_blocking_stream_outlasts_a_generator_that_yields_from_it(node):
+    def delegate(tokens):
+        yield from tokens
+
+    def block():
+        with sync.Client(port_of(runner)) as client:
+            tokens = client.stub(Chat).generate()
+            return [next(delegate(tokens)), *tokens]
+
+    async with (runner := node("hub", "global", "us")) as hub:
+        await hub.serve_all(Chat, model := Chat())
+        model.go_on.set()
+        assert await anyio.to_thread.run_sync(block) == [0, 1]
 
 
 async def test_a_slow_reader_causes_no_collection_and_a_kept_orphan_ever_fewer():

@@ -73,7 +73,7 @@ class _Collector:
 
     async def _check(self) -> None:
         orphans, begun_s = [it for it in self.readers if it.check()], time.monotonic()
-        if orphans and begun_s >= self._not_before_s and gc.isenabled():
+        if orphans and begun_s >= self._not_before_s and gc.isenabled() and gc.get_threshold()[0]:
             gc.collect()
             self._not_before_s = begun_s + (time.monotonic() - begun_s) / TIME_SHARE_MAX
             for it in orphans:

@@ -13,6 +13,7 @@ from contextlib import (
 )
 from functools import partial, update_wrapper, wraps
 from inspect import getdoc, unwrap
+from itertools import repeat
 from operator import attrgetter
 from os import getpid
 from types import TracebackType
@@ -578,8 +579,8 @@ class Stream(Each[V], Generator[V, None, None]):
 
     _items: AsyncStream[V]
 
-    def __iter__(self) -> Self:
-        return self
+    def __iter__(self) -> Iterator[V]:  # type: ignore[override]
+        return map(next, repeat(self))  # without `close`, which a dropped `yield from` would call
 
     def __next__(self) -> V:
         self._items._reader.is_main_thread = threading.get_ident() == threading.main_thread().ident
