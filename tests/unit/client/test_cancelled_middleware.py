@@ -2,6 +2,7 @@
 
 import time
 from contextlib import contextmanager
+from functools import partial
 
 import anyio
 import pytest
@@ -85,9 +86,11 @@ async def test_a_synchronous_handler_is_cancelled_unless_it_runs_to_its_end(node
     assert outcomes.seen == {"handle": outcome}
 
 
-async def test_an_opening_is_cancelled(node, outcomes):
+@pytest.mark.parametrize("is_body", [False, True])
+async def test_an_opening_is_cancelled(node, outcomes, is_body):
     async with node("hub", "global", "us") as hub:
         hub.add_middleware(outcomes)
         with anyio.move_on_after(0.05):
-            await anext(hub.stream("absent", None, wait_for_ready=True))
+            async with (partial(reply_body, hub) if is_body else hub.stream)("absent", None, wait_for_ready=True):
+                pass
     assert outcomes.seen == {"request": "cancelled"}

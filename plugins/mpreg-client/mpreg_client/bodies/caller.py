@@ -10,7 +10,7 @@ import msgspec
 from mpreg_client.bodies.compat.caller import polled_exchange
 from mpreg_client.bodies.parts import BODY_FOLLOWS, WINDOW_BYTES, Open, check_body, opening, pieces
 from mpreg_client.bodies.replies import PushedBody, ReplyBody
-from mpreg_client.middleware.chain import OpenOperation, middleware_of
+from mpreg_client.middleware.chain import middleware_of
 from mpreg_client.parts.caller import OutgoingCall
 from mpreg_client.parts.messages import End
 from mpreg_client.runtime.call_path import Opening
@@ -112,7 +112,7 @@ async def reply_body(
     check_body(body)
     check_timeout(timeout)
     begin: Json = msgspec.to_builtins(Open(*carry(payload), body_follows=True))
-    wrapper = OpenOperation(middleware_of(asker).sending("request", service, payload, None))
+    wrapper = middleware_of(asker).opening(service, payload, None)
     operation = wrapper.operation
     headers, trace = (operation.headers, operation.trace) if operation else (None, "")
     request = Opening(
@@ -138,7 +138,7 @@ async def reply_body(
             if operation is not None:
                 operation.result = answer.reply
             yield answer
-    except MpregError as error:
+    except (MpregError, anyio.get_cancelled_exc_class()) as error:
         wrapper.end(error)
         raise
     finally:
