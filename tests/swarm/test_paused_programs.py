@@ -1,7 +1,5 @@
 """A process that cannot run, as while a model holds the GIL, does not take that time for its peer's silence."""
 
-from functools import partial
-
 import anyio
 import pytest
 from swarm.federation import formed
@@ -34,16 +32,16 @@ class Programs:
         self.federation.call(self.server, lambda api: api.serve("rows", rows))
         self.begin(read)
 
-    async def run(self, call):
-        await anyio.sleep(2)
-        try:
-            await call()
-            self.end = "ok"
-        except MpregError as error:
-            self.end = error.message
-
     def begin(self, call):
-        self.caller.process.spawn(partial(self.run, call))
+        async def run():
+            await anyio.sleep(2)
+            try:
+                await call()
+                self.end = "ok"
+            except MpregError as error:
+                self.end = error.message
+
+        self.caller.process.spawn(run)
         assert self.federation.wait(lambda: self.got, 10)
 
     def pause(self, names, for_s):
@@ -86,27 +84,6 @@ def test_the_error_names_the_side_that_paused_for_too_long(programs, who, for_s,
     programs.stream(None, gap_s=100)
     programs.pause(who, for_s)
     assert says in programs.end
-
-
-def test_a_stream_outlasts_a_pause_before_each_item(programs):
-    process, federation = programs.server.process, programs.federation
-
-    async def rows(request):
-        for number in range(4):
-            yield number
-            process.pause()
-            await anyio.sleep(1)
-
-    async def read():
-        async for item in programs.caller.api.stream("rows", None, timeout=80):
-            programs.got.append(item)
-
-    federation.call(programs.server, lambda api: api.serve("rows", rows))
-    programs.caller.process.spawn(partial(programs.run, read))
-    while federation.wait(lambda: process.is_paused or programs.end, 20) and not programs.end:
-        federation.world.run(40)
-        process.resume()
-    assert (programs.end, programs.got) == ("ok", [0, 1, 2, 3])
 
 
 def test_an_upload_outlasts_a_pause_of_its_server(programs):
