@@ -24,7 +24,7 @@ from typing_extensions import TypeAliasType
 from mpreg_client import InvalidInputError, Request
 from mpreg_client.interfaces.server import handlers_of
 from mpreg_client.runtime.signatures import check_plain_handler, taking_requests
-from mpreg_client.values.round_trip import change_as
+from mpreg_client.values.changes import change_as
 from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_client.wire.service_errors import details_for, service_error
 

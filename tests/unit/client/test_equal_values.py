@@ -17,7 +17,7 @@ from real_nodes import port_of
 
 from mpreg_client import Client, HandlerError, InvalidInputError, ReplyTypeError
 from mpreg_client.values.annotations import alternatives, fields_of, reachable
-from mpreg_client.values.round_trip import change_as
+from mpreg_client.values.changes import change_as
 from mpreg_client.values.typed import check_type, typed_value
 from mpreg_client.wire.payload import decode_payload, encode_payload
 

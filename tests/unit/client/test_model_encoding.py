@@ -7,7 +7,7 @@ import pytest
 from pydantic import BaseModel, SecretStr, computed_field
 
 from mpreg_client import InvalidInputError
-from mpreg_client.values.round_trip import change_as
+from mpreg_client.values.changes import change_as
 from mpreg_client.wire.payload import decode_payload, encode_payload
 
 

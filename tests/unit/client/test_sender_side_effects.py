@@ -10,7 +10,7 @@ import pytest
 
 from mpreg_client import InvalidInputError, ServiceError, register_type
 from mpreg_client.queues.queue import new_job
-from mpreg_client.values.round_trip import change_as
+from mpreg_client.values.changes import change_as
 from mpreg_client.wire.payload import carry, encode_payload
 from mpreg_client.wire.service_errors import details_for
 from mpreg_client.wire.services import to_json

@@ -12,8 +12,8 @@ import msgspec
 
 from mpreg_client.runtime.signatures import is_streaming
 from mpreg_client.values.annotations import SCALARS, alternatives, bindings_of, by_type, class_of, substituted
+from mpreg_client.values.changes import change_as
 from mpreg_client.values.models import is_field_info
-from mpreg_client.values.round_trip import change_as
 from mpreg_client.values.typed import check_type
 from mpreg_client.wire.arguments import check_texts
 from mpreg_client.wire.call_form import CallForm, bits, checksum

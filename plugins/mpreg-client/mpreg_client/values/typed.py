@@ -6,11 +6,11 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from mpreg_client.values.annotations import by_type, class_of, fields_of, name_of, reachable
+from mpreg_client.values.changes import change_as, warn
 from mpreg_client.values.decoding import check_readable, read, without_code
 from mpreg_client.values.encoding import check_plain
 from mpreg_client.values.hooks import hooks_of
 from mpreg_client.values.marks import marks_of
-from mpreg_client.values.round_trip import change_as, warn
 from mpreg_core.api.messages import Message
 from mpreg_core.api.state import ANYTHING, StateEntry
 from mpreg_core.errors import InvalidInputError, ReplyTypeError

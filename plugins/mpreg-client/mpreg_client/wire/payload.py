@@ -8,6 +8,7 @@ from collections.abc import Callable
 import msgspec
 
 from mpreg_client.values.annotations import SCALARS
+from mpreg_client.values.changes import may_change, warn_of_change
 from mpreg_client.values.encoding import (
     NOT_ENCODED,
     TOO_DEEP,
@@ -19,7 +20,6 @@ from mpreg_client.values.encoding import (
 )
 from mpreg_client.values.hooks import BYTES, hooks_of
 from mpreg_client.values.marks import unmarked
-from mpreg_client.values.round_trip import may_change, warn_of_change
 from mpreg_client.wire.call_form import split_form
 from mpreg_core.api.messages import Body, Json, Payload
 from mpreg_core.errors import HandlerError, InvalidInputError

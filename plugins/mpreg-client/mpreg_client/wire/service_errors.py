@@ -11,9 +11,9 @@ from typing import Any, ClassVar, get_origin
 import msgspec
 
 from mpreg_client.values.annotations import Undefined, alternatives, by_type, hints_of
+from mpreg_client.values.changes import change_as
 from mpreg_client.values.decoding import read
 from mpreg_client.values.encoding import check_plain, encode_json
-from mpreg_client.values.round_trip import change_as
 from mpreg_client.wire.error_details import ErrorDetails
 from mpreg_client.wire.payload import decode_payload
 from mpreg_core.errors import SERVICE_ERROR_ATTRIBUTES, HandlerError, ServiceError

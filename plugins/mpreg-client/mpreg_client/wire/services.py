@@ -7,8 +7,8 @@ from typing import Annotated, Any, TypeAlias, cast
 
 import msgspec
 
+from mpreg_client.values.changes import warn_of_change
 from mpreg_client.values.encoding import NOT_ENCODED, check_plain, explain, plain_other
-from mpreg_client.values.round_trip import warn_of_change
 from mpreg_client.wire.arguments import check_texts
 from mpreg_client.wire.instance_checks import check_reason
 from mpreg_core.api.clusters import Cluster, Coordinates

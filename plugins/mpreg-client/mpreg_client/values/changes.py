@@ -11,18 +11,17 @@ A report names no value, key or index: those may be secret, and Python keeps eac
 """
 
 import warnings
-from collections import UserList, UserString, deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections import UserList, UserString
+from collections.abc import Callable, Iterable, Mapping
 from datetime import date, time, timedelta
 from decimal import Decimal
-from enum import Enum
 from functools import partial
 from itertools import chain, islice, repeat
 from math import isfinite
 from numbers import Number
 from operator import attrgetter
 from types import NoneType
-from typing import Annotated, Any, NamedTuple, TypeAlias, TypeVar, Union, get_args, get_origin
+from typing import Annotated, Any, NamedTuple, TypeAlias, TypeVar, get_args
 from uuid import UUID
 
 import msgspec
@@ -32,24 +31,21 @@ from mpreg_client.values.annotations import (
     TYPES_CACHED,
     Field,
     alternatives,
-    annotated,
     by_type,
     class_of,
     fields_of,
     has_tags_of,
     is_union,
     reachable,
-    resolved,
 )
-from mpreg_client.values.decoding import check_readable, read
-from mpreg_client.values.encoding import NOT_ENCODED, is_object, plain_other
+from mpreg_client.values.decoding import check_readable
+from mpreg_client.values.encoding import NOT_ENCODED, is_object
+from mpreg_client.values.forms import ROWS, UNTYPED, form_of, is_record, is_untyped, members_of
 from mpreg_client.values.hooks import BYTES, hooks_of
 from mpreg_client.values.models import (
-    adapter_of,
     base64_encoder,
     extras_of,
     is_base64,
-    is_field_info,
     is_model,
     is_secret,
     is_validated_record,
@@ -57,6 +53,7 @@ from mpreg_client.values.models import (
     sent_fields,
 )
 from mpreg_client.values.secrets import MaskedError
+from mpreg_client.values.trials import may_try, trial_of
 from mpreg_client.values.user_code import (
     has_own_equality,
     has_own_form,
@@ -75,9 +72,7 @@ _REMEDY = "; give the field the type of its value, or send the value as it shoul
 _REFUSED = " is refused by its own class when that reads its JSON"
 _OTHER_KEYS = " would arrive with other keys"
 _OTHER_VALUE = " would arrive with another value"
-_ROWS = (list, tuple, set, frozenset, deque)
 _TEXTS = (*BYTES, date, time, timedelta, Decimal, UUID)
-_UNTYPED = (Any, object)
 _UNDECLARED = TypeVar("_UNDECLARED")
 
 _Check: TypeAlias = Callable[[list[Any]], str]
@@ -180,48 +175,15 @@ def _place(kind: Any, reader: _Reader) -> _Place | None:
 @by_type
 def _shared_place(key: tuple[Any, _Reader, str]) -> _Place | None:
     kind, reader, _ = key
-    is_exact = not _is_untyped(kind) and not any(
+    is_exact = not is_untyped(kind) and not any(
         fields_of(it) is not None
         or is_secret(it)
         or (it is bytes and reader.model)
-        or len(_members(it, [])) > 1
+        or len(members_of(it, [])) > 1
         or base64_encoder([*get_args(it)])
         for it in reachable(kind)
     )
     return None if is_exact else _Place(kind, reader)
-
-
-def _is_untyped(kind: Any) -> bool:
-    """True if a type takes any JSON in some place."""
-    return any(
-        it in _UNTYPED or (_form(it) and not get_args(it) and fields_of(it) is None and is_library(it))
-        for it in reachable(kind)
-    )
-
-
-def _members(kind: Any, metadata: list[Any]) -> list[Any]:
-    """Return the members of a union in their order, except None. Their metadata is added to the list."""
-    if get_origin(kind := resolved(kind)) is Annotated:
-        metadata += get_args(kind)[1:]
-        return _members(get_args(kind)[0], metadata)
-    if is_union(kind):
-        return [each for it in get_args(kind) for each in _members(it, metadata)]
-    return [] if kind in (NoneType, msgspec.UnsetType) else [kind]
-
-
-def _form(kind: Any) -> type | None:
-    """Return `list` for a type that is a JSON array, and `dict` for one that is an object."""
-    if not isinstance(cls := class_of(kind), type) or issubclass(cls, (str, Enum, *BYTES)):
-        return None
-    if fields_of(kind) is not None:
-        is_array = issubclass(cls, tuple) or getattr(getattr(cls, "__struct_config__", None), "array_like", False)
-        return list if is_array else dict
-    is_abstract = cls.__module__ == "collections.abc" and issubclass(cls, Iterable)
-    return dict if issubclass(cls, Mapping) else list if is_abstract or issubclass(cls, _ROWS) else None
-
-
-def _is_record(kind: Any) -> bool:
-    return fields_of(kind) is not None and not issubclass(class_of(kind), dict)
 
 
 def _becomes(cls: type, other: str) -> _Check:
@@ -230,7 +192,7 @@ def _becomes(cls: type, other: str) -> _Check:
 
 def _decide(cls: Any, kind: Any, reader: _Reader) -> _Check | None:
     metadata: list[Any] = []
-    members = _members(kind, metadata)
+    members = members_of(kind, metadata)
     if (
         cls is str
         and members == [str]
@@ -245,18 +207,18 @@ def _decide(cls: Any, kind: Any, reader: _Reader) -> _Check | None:
         return _masked if is_masked and is_library(cls) else None
     if not reader.is_declared and any(type(it) is TypeVar for it in (get_args(kind) if is_union(kind) else [kind])):
         return _as_own_class(cls, reader)
-    if any(it in _UNTYPED for it in members):
+    if any(it in UNTYPED for it in members):
         return _as_plain_json(cls, reader) if len(members) == 1 or not reader.model else None
     if any(runs_code(it) for it in members if fields_of(it) is None):  # a hook may read any JSON
         return None
-    if _is_record(cls) and (not issubclass(cls, tuple) or cls in map(class_of, members)):
+    if is_record(cls) and (not issubclass(cls, tuple) or cls in map(class_of, members)):
         return _as_record(cls, members, metadata, reader)
-    fitting = [it for it in members if _form(it) is _form(cls)]
+    fitting = [it for it in members if form_of(it) is form_of(cls)]
     if len(fitting) > 1 and cls is dict and any(map(fields_of, fitting)):
         return partial(_change_by_keys, [(it, _Place(it, reader)) for it in fitting])
-    if len(fitting) > 1 or (fitting and len(members) > 1 and _form(cls) is None and cls not in fitting):
-        return None if SCALARS.issuperset([cls, *map(class_of, fitting)]) else _by_trial(kind, _form(cls), reader)
-    if fitting and issubclass(cls, (dict, *_ROWS)) and not (has_own_equality(cls) or hooks_of(fitting[0])):
+    if len(fitting) > 1 or (fitting and len(members) > 1 and form_of(cls) is None and cls not in fitting):
+        return None if SCALARS.issuperset([cls, *map(class_of, fitting)]) else _by_trial(kind, form_of(cls), reader)
+    if fitting and issubclass(cls, (dict, *ROWS)) and not (has_own_equality(cls) or hooks_of(fitting[0])):
         if _is_other_row(cls, fitting[0]):
             return _becomes(cls, class_of(fitting[0]).__name__)
         return _as_collection(fitting[0], reader)
@@ -269,7 +231,7 @@ def _decide(cls: Any, kind: Any, reader: _Reader) -> _Check | None:
 def _is_other_row(cls: type, kind: Any) -> bool:
     """True for a set in a `list[Any]`, and the like."""
     equal: dict[type, Any] = {list: (list, tuple) if get_args(kind) else list, tuple: tuple, set: (set, frozenset)}
-    return not issubclass(cls, equal.get(class_of(kind), object)) and _is_untyped(kind)
+    return not issubclass(cls, equal.get(class_of(kind), object)) and is_untyped(kind)
 
 
 def _masked(secrets: list[Any]) -> str:
@@ -278,11 +240,11 @@ def _masked(secrets: list[Any]) -> str:
 
 
 def _as_own_class(cls: Any, reader: _Reader) -> _Check | None:
-    if not _is_record(cls):
+    if not is_record(cls):
         place = _OUTERMOST[reader.has_marks]
         if issubclass(cls, dict):
             return lambda values: place.change_in(map(dict.values, values))
-        return place.change_in if issubclass(cls, _ROWS) else None
+        return place.change_in if issubclass(cls, ROWS) else None
     try:
         check_readable(cls)
     except TypeError:  # no receiver has this class
@@ -298,24 +260,24 @@ def _as_plain_json(cls: Any, reader: _Reader) -> _Check | None:
     if issubclass(cls, str | int | float):
         return None
     if issubclass(cls, list | dict):
-        return _as_collection(_form(cls), reader)
+        return _as_collection(form_of(cls), reader)
     if issubclass(cls, Number | Mapping | UserList | UserString) and hooks_of(cls):  # it may equal what is sent
         return None
-    form = str if issubclass(cls, _TEXTS) else _form(cls)
+    form = str if issubclass(cls, _TEXTS) else form_of(cls)
     return _becomes(cls, form.__name__ if form else "plain JSON")
 
 
 def _as_collection(kind: Any, reader: _Reader) -> _Check | None:
     cls, arguments = class_of(kind), get_args(kind)
     if fields_of(kind) is not None:
-        return None if _is_record(kind) else _by_fields(kind, reader)
+        return None if is_record(kind) else _by_fields(kind, reader)
     if not is_library(cls):
         return None
     if issubclass(cls, Mapping):
         key, item = (*arguments, Any, Any)[:2]
         metadata: list[Any] = []
-        keys = set(_members(key, metadata))
-        has_text_keys = keys in ({Any}, {object}, {int, str}) or (keys == {str} and _is_untyped(item))
+        keys = set(members_of(key, metadata))
+        has_text_keys = keys in ({Any}, {object}, {int, str}) or (keys == {str} and is_untyped(item))
         is_open = any(map(transforms, metadata)) or (type(key) is TypeVar and not reader.is_declared)
         return partial(_change_in_dicts, has_text_keys and not is_open, _place(item, reader))
     if cls is tuple and arguments and ... not in arguments:
@@ -357,12 +319,12 @@ def _change_in_tuples(places: list[_Place | None], values: list[Any]) -> str:
 
 
 def _as_record(cls: Any, members: list[Any], metadata: list[Any], reader: _Reader) -> _Check | None:
-    if has_own_equality(cls) or any(has_own_form(class_of(it)) for it in members if _is_record(it)):
+    if has_own_equality(cls) or any(has_own_form(class_of(it)) for it in members if is_record(it)):
         return None
     own = [it for it in members if class_of(it) is class_of(cls)]
     if not own:
         for it in members:
-            if (_is_record(it) and issubclass(cls, class_of(it))) or (_form(it) and _is_untyped(it)):
+            if (is_record(it) and issubclass(cls, class_of(it))) or (form_of(it) and is_untyped(it)):
                 return _becomes(cls, class_of(it).__name__)
         return None
     if reader.model and not any(getattr(it, "discriminator", None) for it in metadata):
@@ -376,11 +338,11 @@ def _fits_as_well(rival: Any, kind: Any) -> bool:
     def shape(it: Field) -> object:
         return it.key, it.kind, it.info and (it.info.metadata, it.info.validation_alias, it.info.exclude)
 
-    if _form(kind) is not dict or getattr(kind, "__pydantic_root_model__", False):
+    if form_of(kind) is not dict or getattr(kind, "__pydantic_root_model__", False):
         return False
     if class_of(rival) is dict:
         return get_args(rival) in ((), (str, Any))
-    if not _is_record(rival) or runs_code(rival) or is_model(rival) != is_model(kind):
+    if not is_record(rival) or runs_code(rival) or is_model(rival) != is_model(kind):
         return False
     if getattr(rival, "model_config", None) != getattr(kind, "model_config", None):
         return False
@@ -406,7 +368,7 @@ def _by_fields(kind: Any, reader: _Reader) -> _Check | None:
             )
         if not reader.has_marks:
             checks += [partial(_refuses_none, it.name) for it in fields if _has_invalid_default(it)]
-    elif issubclass(cls, dict) and _is_untyped(kind) and not (reader.model or hasattr(cls, "__pydantic_config__")):
+    elif issubclass(cls, dict) and is_untyped(kind) and not (reader.model or hasattr(cls, "__pydantic_config__")):
         keys = {it.key for it in sent_fields(kind)}
         checks.append(lambda values: "" if keys.issuperset(chain.from_iterable(values)) else _OTHER_KEYS)
     if len(checks) < 2:
@@ -433,7 +395,7 @@ def _has_typed_extras(model: Any) -> bool:
 
 
 def _has_invalid_default(field: Field) -> bool:
-    takes_none = any(it in (NoneType, *_UNTYPED) or None in get_args(it) for it in alternatives(field.kind))
+    takes_none = any(it in (NoneType, *UNTYPED) or None in get_args(it) for it in alternatives(field.kind))
     return field.info.default is None and not (takes_none or transforms(field.info))
 
 
@@ -462,57 +424,18 @@ def _column(cls: Any, name: str) -> Callable[[list[Any]], list[Any]]:
 
 
 def _by_trial(kind: Any, form: type | None, reader: _Reader) -> _Check | None:
-    """Let the libraries choose among the members of a union, such as `date | str`, if that runs only their own code."""
-    kind = _narrowed(kind, form)
-    config: Any = reader.model.model_config if reader.model else {}
-    if config.get("json_encoders") or any(_is_record(it) or runs_code(it) for it in reachable(kind)):
-        return None
-    if not reader.model:
-        return partial(_try, partial(_carry, kind, reader), reader)
-    from pydantic import PydanticUserError, TypeAdapter
-
-    try:
-        adapter = TypeAdapter(kind, config=config)
-    except (PydanticUserError, TypeError):
-        return None
-    return partial(_try, lambda it: adapter.validate_json(adapter.dump_json(it, warnings=False)), reader)
-
-
-def _carry(kind: Any, reader: _Reader, value: Any) -> Any:
-    try:
-        return read(plain_other(value), kind)
-    except ValueError:
-        if not reader.is_lenient:
-            raise
-    return adapter_of(kind).validate_python(plain_other(value))
-
-
-def _narrowed(kind: Any, form: type | None) -> Any:
-    """Return a union with None in place of each member whose JSON has another form."""
-    if get_origin(kind := resolved(kind)) is Annotated:
-        inner = _narrowed(get_args(kind)[0], form)
-        rules = [each for it in get_args(kind)[1:] for each in (it.metadata if is_field_info(it) else [it])]
-        return annotated(inner, rules) if inner is not NoneType else inner
-    if is_union(kind):
-        return Union[tuple(_narrowed(it, form) for it in get_args(kind))]  # noqa: UP007
-    return kind if _form(kind) is form or getattr(kind, "__pydantic_root_model__", False) else NoneType
+    carry = trial_of(kind, form, reader.model, reader.is_lenient)
+    return partial(_try, carry, reader) if carry else None
 
 
 def _try(carry: Callable[[Any], Any], reader: _Reader, values: list[Any]) -> str:
-    for it in filter(_is_of_libraries, values):
+    for it in filter(may_try, values):
         try:
             if how := _difference(it, carry(it)):
                 return how
         except NOT_ENCODED:
             return "" if reader.is_declared else _REFUSED  # a declared receiver says why
     return ""
-
-
-def _is_of_libraries(value: Any) -> bool:
-    if runs_code(type(value)) or _is_record(type(value)) or isinstance(value, Iterator):
-        return False
-    inside = value.items() if isinstance(value, dict) else value if isinstance(value, _ROWS) else ()
-    return all(map(_is_of_libraries, inside))
 
 
 def _difference(sent: Any, got: Any) -> str:
