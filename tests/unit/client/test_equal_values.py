@@ -9,8 +9,10 @@ import warnings
 from collections import Counter
 from contextlib import contextmanager, suppress
 from random import Random
+from uuid import UUID, uuid4
 
 import msgspec
+import pydantic
 import pytest
 from generated_types import SECRET, Types, set_fields
 from real_nodes import port_of
@@ -18,7 +20,7 @@ from real_nodes import port_of
 from mpreg_client import Client, HandlerError, InvalidInputError, ReplyTypeError
 from mpreg_client.values.annotations import alternatives, fields_of, reachable
 from mpreg_client.values.changes import change_as
-from mpreg_client.values.typed import check_type, typed_value
+from mpreg_client.values.typed import check_job, check_type, typed_value
 from mpreg_client.wire.payload import decode_payload, encode_payload
 
 pytestmark = [
@@ -149,3 +151,16 @@ async def test_that_holds_for_each_way_between_a_client_and_a_node(node, way):
                 assert got == sent
                 assert way is by_key or set_fields(got) == set_fields(sent)
     print(outcomes)
+
+
+@pytest.mark.slow_except_first
+@pytest.mark.parametrize("count", [30, 500])
+def test_a_queue_takes_each_model_that_its_worker_reads(count):
+    for seed, made, sent in samples(count):
+        try:
+            kind = pydantic.create_model("Job", it=(made.kind, ...), id=(UUID, pydantic.Field(default_factory=uuid4)))
+            data = decode_payload(encoded := encode_payload(job := kind(it=sent)))
+            typed_value(data, kind, "", encoded)
+        except (pydantic.PydanticUserError, ValueError, InvalidInputError, Warning):
+            continue
+        check_job(job, data, kind, f"MPREG_FIRST_SEED={seed} MPREG_SEEDS=1", encoded)

@@ -38,6 +38,7 @@ from mpreg_client.values.encoding import TOO_DEEP, plain_other
 from mpreg_client.values.hooks import BYTES, hooks_of, is_custom
 from mpreg_client.values.marks import MARK, unset_in
 from mpreg_client.values.model_json import Unset, as_json_text, read_model
+from mpreg_client.values.model_mirrors import mirror_of
 from mpreg_client.values.models import (
     adapter_of,
     base64_encoder,
@@ -372,7 +373,9 @@ def without_code(kind: Any) -> Any:
         return (list if issubclass(origin, Set) else origin)[tuple(map(without_code, arguments))]
     if is_union(kind):
         check = partial(_check_any, lambda: map(without_code, arguments))
-    elif fields_of(kind) is None or is_model(kind) or is_validated_record(kind):
+    elif is_model(kind) or is_validated_record(kind):
+        return mirror_of(kind)
+    elif fields_of(kind) is None:
         return Any
     else:
         check = partial(_check_any, cache(lambda: [_mirror(kind, without_code)]))
