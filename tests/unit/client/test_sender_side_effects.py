@@ -1,5 +1,6 @@
 """The sender runs only the code that encodes a value, once, and still finds a value that would change."""
 
+from collections.abc import Hashable
 from dataclasses import dataclass, field
 from datetime import date
 from typing import Annotated, Any
@@ -8,9 +9,10 @@ import msgspec
 import pydantic
 import pytest
 
-from mpreg_client import InvalidInputError, ServiceError, register_type
+from mpreg_client import ChangedValueWarning, InvalidInputError, ServiceError, register_type
 from mpreg_client.queues.queue import new_job
 from mpreg_client.values.changes import change_as
+from mpreg_client.values.typed import typed_value
 from mpreg_client.wire.payload import carry, encode_payload
 from mpreg_client.wire.service_errors import details_for
 from mpreg_client.wire.services import to_json
@@ -184,3 +186,136 @@ def test_a_value_that_contains_itself_is_left_to_the_encoder():
     loop = []
     loop += [loop, loop]
     assert change_as(loop, list[Any], "it") == ""
+
+
+def model(name, base=None, /, **kinds):
+    return pydantic.create_model(name, __base__=base, **{key: (it, ...) for key, it in kinds.items()})
+
+
+DAY = date(2027, 1, 1)
+Cat, Dog = model("Cat", name=str), model("Dog", name=Annotated[str, pydantic.Field(min_length=1)])
+Kitten, Dated = model("Kitten", Cat, age=int), model("Dated", name=date)
+CAT, DOG, KITTEN = Cat(name="a"), Dog(name="a"), Kitten(name="a", age=1)
+KINDS = {1: Cat, 2: Kitten}
+
+
+@dataclass
+class Filled:
+    first: dict | None = None
+    second: dict | None = None
+    third: Any = None
+
+    def __post_init__(self):
+        if self.first is None:
+            self.first = {}
+        self.second = self.second or {}
+        if isinstance(self.third, list) or self.third is None:
+            self.third = ()
+
+
+class Litter(pydantic.BaseModel):
+    cats: list[Cat]
+
+    @pydantic.field_validator("cats")
+    @classmethod
+    def by_name(cls, cats):
+        return sorted(cats, key=lambda it: it.name)
+
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def lower(cls, data):
+        return {key.lower(): it for key, it in data.items()}
+
+
+class Registered(pydantic.BaseModel):
+    cat: pydantic.SerializeAsAny[Cat]
+
+    @pydantic.field_validator("cat", mode="before")
+    @classmethod
+    def build(cls, cat):
+        return KINDS[len(cat)](**cat) if isinstance(cat, dict) else cat
+
+
+class ByName(Kitten):
+    __hash__ = None
+
+    def __eq__(self, other):
+        return self.name == other.name
+
+
+class ByClass(Kitten):
+    __hash__ = None
+
+    def __eq__(self, other):
+        return isinstance(other, ByClass)
+
+
+class Rounded(pydantic.BaseModel):
+    price: float
+
+    @pydantic.field_serializer("price")
+    def short(self, price):
+        return round(price, 1)
+
+
+@pytest.mark.parametrize(
+    ("kind", "kept", "changed"),
+    [
+        (Filled, Filled({"a": 1}), Filled({1: DAY})),
+        (Filled, Filled(), Filled(second={1: 1})),
+        (Litter, Litter(cats=[CAT]), Litter(cats=[KITTEN])),
+        (Registered | Cat, Registered(cat=KITTEN), KITTEN),
+        (Annotated[list[Cat], pydantic.AfterValidator(lambda it: it[:9])], [CAT], [KITTEN]),
+        (Cat, ByName(name="a", age=1), ByClass(name="a", age=1)),
+        (list[Cat] | list[str], [CAT], [KITTEN]),
+        (list[Cat] | list[Dog], [CAT], [DOG]),
+        (Cat | Dog, CAT, DOG),
+        (Dog | Cat, Cat(name=""), CAT),
+        (Cat | Dated, CAT, Dated(name=DAY)),
+        (dict[str, str] | Cat, {"name": "a"}, CAT),
+        (dict[str | date, int], {"a": 1}, {DAY: 1}),
+        (dict[float | str, int], {"a": 1}, {1.5: 1}),
+        (dict[Hashable, int], {"a": 1}, {1: 1}),
+        (Any | int, [1], DAY),
+        (pydantic.InstanceOf[Cat], CAT, KITTEN),
+        (pydantic.Json[Any], "1", '"1"'),
+        (Rounded, Rounded(price=1.5), Rounded(price=1.55)),
+    ],
+)
+@pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")
+def test_the_verdict_is_that_of_decoding_and_comparing(kind, kept, changed):
+    holder = model("Holder", it=kind)
+    for sent, is_changed in ((holder(it=kept), False), (holder(it=changed), True)):
+        assert (sent != typed_value(sent.model_dump(mode="json"), holder, "")) == is_changed
+        assert bool(change_as(sent, holder, "it")) == is_changed
+
+
+def test_a_parameter_takes_a_class_that_it_names_beside_any():
+    assert change_as(CAT, Any | Cat, "it") == ""
+
+
+def test_an_unrelated_record_is_narrowed_only_to_a_class_without_subclasses():
+    row = model("Row", name=str, id=int)(name="a", id=1)
+    assert "would arrive as Cat" in change_as(row, Cat, "it")
+    assert change_as(row, Dog, "it") == ""
+
+
+@pytest.mark.parametrize("note", [{1: 1}, {"a": DAY}, DAY])
+def test_a_single_record_warns_of_a_change(note):
+    with pytest.raises(ChangedValueWarning):
+        encode_payload(Packed(note))
+
+
+class Order(pydantic.BaseModel):
+    count: int = pydantic.Field(1, gt=0, alias="Count")
+    label: str = None
+    bill: Bill = pydantic.Field(default_factory=Bill)
+    parts: list["Order"] = []
+
+
+@pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")
+@pytest.mark.parametrize("update", [{"count": "bad"}, {"count": 0}, {"bill": 1}])
+def test_a_job_is_checked_in_the_fields_that_no_validator_touches(update):
+    as_job(order := Order(parts=[Order()]))
+    with pytest.raises(InvalidInputError, match="of type Order"):
+        as_job(order.model_copy(update=update))

@@ -1,11 +1,11 @@
-"""Finds out at the sender, from the types alone, whether a receiver would read a value as another one.
+"""Finds out at the sender, from the types, whether a receiver would read a value as another one.
 
 Each declared type is a `_Place`. For each class of the values that turn up there, it decides once: they arrive whole,
 they change, or that depends on the places inside. A check takes all values of its place together, so a list of records
 costs a few passes in C for each field that can change.
 
 Only a certain change is reported. Whatever a validator, a serializer, a constructor or an `__eq__` of the program may
-decide counts as intended. So does a value that takes its declared type, as a tuple does in a `list[int]`.
+restore counts as intended. So does a value that takes its declared type, as a tuple does in a `list[int]`.
 
 A report names no value, key or index: those may be secret, and Python keeps each distinct text of a warning.
 """
@@ -13,7 +13,8 @@ A report names no value, key or index: those may be secret, and Python keeps eac
 import warnings
 from collections import UserList, UserString
 from collections.abc import Callable, Iterable, Mapping
-from datetime import date, time, timedelta
+from contextlib import suppress
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import partial
 from itertools import chain, islice, repeat
@@ -21,7 +22,7 @@ from math import isfinite
 from numbers import Number
 from operator import attrgetter
 from types import NoneType
-from typing import Annotated, Any, NamedTuple, TypeAlias, TypeVar, get_args
+from typing import Annotated, Any, Literal, NamedTuple, TypeAlias, TypeVar, get_args, get_origin
 from uuid import UUID
 
 import msgspec
@@ -31,6 +32,7 @@ from mpreg_client.values.annotations import (
     TYPES_CACHED,
     Field,
     alternatives,
+    by_class,
     by_type,
     class_of,
     fields_of,
@@ -39,13 +41,16 @@ from mpreg_client.values.annotations import (
     reachable,
 )
 from mpreg_client.values.decoding import check_readable
-from mpreg_client.values.encoding import NOT_ENCODED, is_object
+from mpreg_client.values.encoding import NOT_ENCODED, is_object, plain_other
 from mpreg_client.values.forms import ROWS, UNTYPED, form_of, is_record, is_untyped, members_of
 from mpreg_client.values.hooks import BYTES, hooks_of
 from mpreg_client.values.models import (
     base64_encoder,
     extras_of,
+    field_of,
     is_base64,
+    is_field_info,
+    is_json_text,
     is_model,
     is_secret,
     is_validated_record,
@@ -53,11 +58,14 @@ from mpreg_client.values.models import (
     sent_fields,
 )
 from mpreg_client.values.secrets import MaskedError
-from mpreg_client.values.trials import may_try, trial_of
+from mpreg_client.values.trials import field_trial_of, may_try, trial_of
 from mpreg_client.values.user_code import (
     has_own_equality,
     has_own_form,
     is_library,
+    is_self_contained,
+    may_build_records,
+    may_equal,
     may_rewrite,
     runs_code,
     transforms,
@@ -73,6 +81,7 @@ _REFUSED = " is refused by its own class when that reads its JSON"
 _OTHER_KEYS = " would arrive with other keys"
 _OTHER_VALUE = " would arrive with another value"
 _TEXTS = (*BYTES, date, time, timedelta, Decimal, UUID)
+_OPEN = (Any, dict, dict | None, dict[str, Any], dict[str, Any] | None)
 _UNDECLARED = TypeVar("_UNDECLARED")
 
 _Check: TypeAlias = Callable[[list[Any]], str]
@@ -113,6 +122,8 @@ def change_as(value: Any, kind: Any, name: str) -> str:
     if kind is Any or (cls := type(value)) in SCALARS or isinstance(value, BYTES) or hooks_of(cls):
         return ""
     change = _report(_declared(kind), [value])
+    if change and cls not in (dict, *ROWS) and all(it in alternatives(kind) for it in (Any, cls)):
+        return change_as(value, cls, name)  # programs rely on `Any | Order`, whose receiver gets plain JSON
     return change and name + change
 
 
@@ -157,8 +168,32 @@ class _Place(dict[type, _Check | None]):
 
 
 _OUTERMOST = {has_marks: _Place(_UNDECLARED, _Reader(False, has_marks)) for has_marks in (False, True)}
-may_change = _OUTERMOST[True].__getitem__
-"""Takes a class. Returns None if `warn_of_change` has nothing to look for in its objects."""
+
+
+def may_change(record: object) -> bool:
+    """False if `warn_of_change` would find nothing in a record. It is fast for a flat dict in an untyped field."""
+    if (names := _untyped_fields(type(record))) is None:
+        return True
+    for name in names:
+        if type(value := getattr(record, name, None)) is dict:
+            for key, it in value.items():
+                if type(key) is not str or type(it) not in SCALARS:
+                    return True
+        elif type(value) not in SCALARS:
+            return True
+    return False
+
+
+@by_class
+def _untyped_fields(cls: Any) -> list[str] | None:
+    """Return the fields of a record that can change, or None unless they all take any JSON object."""
+    if _OUTERMOST[True][cls] is None:
+        return []
+    if is_model(cls):
+        return None
+    fields = [it for it in sent_fields(cls) if _by_field(cls, it, _Reader(is_declared=False))]
+    is_open = all(_with_rules(it) in _OPEN for it in fields)
+    return [it.name for it in fields] if is_open else None
 
 
 @by_type
@@ -181,6 +216,7 @@ def _shared_place(key: tuple[Any, _Reader, str]) -> _Place | None:
         or (it is bytes and reader.model)
         or len(members_of(it, [])) > 1
         or base64_encoder([*get_args(it)])
+        or is_json_text([it, *get_args(it)])
         for it in reachable(kind)
     )
     return None if is_exact else _Place(kind, reader)
@@ -200,24 +236,54 @@ def _decide(cls: Any, kind: Any, reader: _Reader) -> _Check | None:
         and (encoder := base64_encoder(metadata))
     ):
         return lambda values: _OTHER_VALUE if any(is_base64(it, encoder) for it in values) else ""
-    if cls in (NoneType, msgspec.UnsetType, msgspec.Raw) or any(map(transforms, metadata)):
+    if cls in (NoneType, msgspec.UnsetType, msgspec.Raw):
         return None
+    rules = [each for it in metadata for each in (it.metadata if is_field_info(it) else [it]) if transforms(each)]
+    if cls is str and len(members) == 1 and len(rules) < 2 and is_json_text(rules or members):
+        return lambda values: _OTHER_VALUE  # the receiver parses it
+    if not all(is_self_contained(getattr(it, "func", None), kind) for it in rules):
+        return None
+    check = _as_member(cls, kind, members, metadata, reader)
+    return _if_undeclared(kind, check) if check and rules else check
+
+
+def _if_undeclared(kind: Any, check: _Check) -> _Check:
+    """Limit a check to values with a record whose class is nowhere in a type. No rearranging restores that."""
+    declared = [class_of(it) for it in reachable(kind)]
+
+    def is_lost(value: Any) -> bool:
+        if isinstance(value, (dict, *ROWS)):
+            return any(map(is_lost, dict.values(value) if isinstance(value, dict) else value))
+        return is_object(type(value)) and class_of(type(value)) not in declared
+
+    return lambda values: check(lost) if check(values) and (lost := list(filter(is_lost, values))) else ""
+
+
+def _as_member(cls: Any, kind: Any, members: list[Any], metadata: list[Any], reader: _Reader) -> _Check | None:
     if is_secret(cls):  # an interface never passes a mask off as the secret
         is_masked = reader.is_declared and reader.model and not reader.model.model_config.get("json_encoders")
         return _masked if is_masked and is_library(cls) else None
     if not reader.is_declared and any(type(it) is TypeVar for it in (get_args(kind) if is_union(kind) else [kind])):
         return _as_own_class(cls, reader)
     if any(it in UNTYPED for it in members):
-        return _as_plain_json(cls, reader) if len(members) == 1 or not reader.model else None
+        return (
+            _as_plain_json(cls, reader)
+            if len(members) == 1 or not reader.model
+            else _by_trial(kind, form_of(cls), reader)
+        )
     if any(runs_code(it) for it in members if fields_of(it) is None):  # a hook may read any JSON
         return None
     if is_record(cls) and (not issubclass(cls, tuple) or cls in map(class_of, members)):
-        return _as_record(cls, members, metadata, reader)
+        is_ambiguous = reader.model and _has_rival(cls, members, metadata)
+        trial = _by_trial(kind, form_of(cls), reader) if is_ambiguous else None
+        return _first_of([_as_record(cls, members, metadata, reader), trial])
     fitting = [it for it in members if form_of(it) is form_of(cls)]
     if len(fitting) > 1 and cls is dict and any(map(fields_of, fitting)):
         return partial(_change_by_keys, [(it, _Place(it, reader)) for it in fitting])
     if len(fitting) > 1 or (fitting and len(members) > 1 and form_of(cls) is None and cls not in fitting):
-        return None if SCALARS.issuperset([cls, *map(class_of, fitting)]) else _by_trial(kind, form_of(cls), reader)
+        if SCALARS.issuperset([cls, *map(class_of, fitting)]):
+            return None
+        return _first_of([_in_each(kind, fitting, reader), _by_trial(kind, form_of(cls), reader)])
     if fitting and issubclass(cls, (dict, *ROWS)) and not (has_own_equality(cls) or hooks_of(fitting[0])):
         if _is_other_row(cls, fitting[0]):
             return _becomes(cls, class_of(fitting[0]).__name__)
@@ -226,6 +292,33 @@ def _decide(cls: Any, kind: Any, reader: _Reader) -> _Check | None:
     if cls is bytes and config.get("ser_json_bytes", "utf8") != config.get("val_json_bytes", "utf8"):
         return lambda values: _OTHER_VALUE if any(values) else ""
     return None
+
+
+def _first_of(candidates: list[_Check | None]) -> _Check | None:
+    if len(checks := [it for it in candidates if it]) < 2:
+        return checks[0] if checks else None
+    return lambda values: next(filter(None, (it(values) for it in checks)), "")
+
+
+def _has_rival(cls: Any, members: list[Any], metadata: list[Any]) -> bool:
+    """True if a record is in a union, and no tag keeps another member from reading it."""
+    if cls not in members or any(getattr(it, "discriminator", None) for it in metadata):
+        return False
+    tags = {it.key: get_args(it.kind)[0] for it in sent_fields(cls) if get_origin(it.kind) is Literal}
+    return any(it is not cls and form_of(it) is form_of(cls) and has_tags_of(tags, it) for it in members)
+
+
+def _in_each(kind: Any, members: list[Any], reader: _Reader) -> _Check | None:
+    """A collection in a union changes if it does in each member that may hold its records."""
+    places = [_Place(it, reader) for it in members if any(is_record(each) or runs_code(each) for each in reachable(it))]
+    return _if_undeclared(kind, partial(_change_in_each, places)) if places else None
+
+
+def _change_in_each(places: list[_Place], values: list[Any]) -> str:
+    for value in values:
+        if all(changes := [it.change([value]) for it in places]):
+            return changes[0]
+    return ""
 
 
 def _is_other_row(cls: type, kind: Any) -> bool:
@@ -277,9 +370,16 @@ def _as_collection(kind: Any, reader: _Reader) -> _Check | None:
         key, item = (*arguments, Any, Any)[:2]
         metadata: list[Any] = []
         keys = set(members_of(key, metadata))
-        has_text_keys = keys in ({Any}, {object}, {int, str}) or (keys == {str} and is_untyped(item))
+        has_text_keys = keys.issubset(UNTYPED) or keys == {int, str} or (keys == {str} and is_untyped(item))
         is_open = any(map(transforms, metadata)) or (type(key) is TypeVar and not reader.is_declared)
-        return partial(_change_in_dicts, has_text_keys and not is_open, _place(item, reader))
+        check = partial(_change_in_dicts, has_text_keys and not is_open, _place(item, reader))
+        if (
+            len(keys) > 1
+            and not has_text_keys
+            and (trial := _by_trial(dict.__class_getitem__((key, int)), dict, reader))
+        ):
+            return lambda values: trial([dict.fromkeys(it, 0) for it in values]) or check(values)
+        return check
     if cls is tuple and arguments and ... not in arguments:
         return partial(_change_in_tuples, [_place(it, reader) for it in arguments])
     place = _place((*arguments, Any)[0], reader)
@@ -319,19 +419,32 @@ def _change_in_tuples(places: list[_Place | None], values: list[Any]) -> str:
 
 
 def _as_record(cls: Any, members: list[Any], metadata: list[Any], reader: _Reader) -> _Check | None:
-    if has_own_equality(cls) or any(has_own_form(class_of(it)) for it in members if is_record(it)):
+    if any(has_own_form(class_of(it)) for it in members if is_record(it)):
         return None
     own = [it for it in members if class_of(it) is class_of(cls)]
     if not own:
-        for it in members:
-            if (is_record(it) and issubclass(cls, class_of(it))) or (form_of(it) and is_untyped(it)):
-                return _becomes(cls, class_of(it).__name__)
+        return _as_other_class(cls, [it for it in members if form_of(it)])
+    if has_own_equality(cls):
         return None
     if reader.model and not any(getattr(it, "discriminator", None) for it in metadata):
         for it in members[: members.index(own[0])]:  # pydantic takes the first of those that fit equally
             if _fits_as_well(it, own[0]):
                 return _becomes(cls, class_of(it).__name__)
     return _by_fields(own[0], reader) if len(own) == 1 else None
+
+
+def _as_other_class(cls: Any, members: list[Any]) -> _Check | None:
+    if any(may_equal(cls, class_of(it)) for it in members):
+        return None
+    for it in members:
+        if (is_record(it) and issubclass(cls, class_of(it))) or is_untyped(it):
+            return _becomes(cls, class_of(it).__name__)
+    # Programs rely on narrowing an unrelated record to a lone class without subclasses.
+    if len(members) > 1 or any(type.__subclasses__(class_of(it)) for it in members):
+        keys = {it.key for it in sent_fields(cls)}
+        if all(is_record(it) and keys - {field.key for field in sent_fields(it)} for it in members):
+            return _becomes(cls, class_of(members[0]).__name__)
+    return None
 
 
 def _fits_as_well(rival: Any, kind: Any) -> bool:
@@ -354,26 +467,47 @@ def _by_fields(kind: Any, reader: _Reader) -> _Check | None:
     cls = class_of(kind)
     reader = reader._replace(model=kind) if is_model(kind) else reader
     reader = reader._replace(is_lenient=True) if is_validated_record(kind) else reader
-    fields = [it for it in sent_fields(kind) if _is_compared(cls, it) and not may_rewrite(cls, it)]
-    places = [(it, _place(_with_rules(it), reader)) for it in fields]
-    checks: list[_Check] = [
-        partial(_change_in_field, f".{it.name}", _column(cls, it.name), place)
-        for it, place in places
-        if place is not None
-    ]
+    fields = [it for it in sent_fields(kind) if _is_compared(cls, it)]
+    checks = [_by_field(kind, it, reader) for it in fields]
     if is_model(kind):
         if kind.model_config.get("extra") == "allow" and not (runs_code(kind) or _has_typed_extras(kind)):
             checks.append(
-                partial(_change_in_field, "", lambda values: list(map(extras_of, values)), _Place(Any, reader))
+                partial(_change_in_field, "", lambda values: list(map(extras_of, values)), _Place(Any, reader).change)
             )
         if not reader.has_marks:
-            checks += [partial(_refuses_none, it.name) for it in fields if _has_invalid_default(it)]
+            checks += [
+                partial(_refuses_none, it.name)
+                for it in fields
+                if _has_invalid_default(it) and not may_rewrite(cls, it)
+            ]
     elif issubclass(cls, dict) and is_untyped(kind) and not (reader.model or hasattr(cls, "__pydantic_config__")):
         keys = {it.key for it in sent_fields(kind)}
         checks.append(lambda values: "" if keys.issuperset(chain.from_iterable(values)) else _OTHER_KEYS)
-    if len(checks) < 2:
-        return checks[0] if checks else None
-    return lambda values: next(filter(None, (it(values) for it in checks)), "")
+    return _first_of(checks)
+
+
+def _by_field(kind: Any, field: Field, reader: _Reader) -> _Check | None:
+    if reader.is_declared and is_model(kind) and (carry := field_trial_of(kind, field)):
+        return partial(_change_by_serializer, field.name, carry)
+    is_rewritten = may_rewrite(cls := class_of(kind), field)
+    if (is_rewritten and may_build_records(cls, field)) or (place := _place(_with_rules(field), reader)) is None:
+        return None
+    check = _if_undeclared(kind, place.change) if is_rewritten else place.change
+    return partial(_change_in_field, f".{field.name}", _column(cls, field.name), check)
+
+
+def _change_by_serializer(name: str, carry: Callable[[Any], Any], models: list[Any]) -> str:
+    for it in models:
+        with suppress(*NOT_ENCODED):  # the encoder or the receiver says why
+            if may_try(sent := field_of(it, name)) and sent != (got := carry(it)) and not _is_equivalent(sent, got):
+                return f".{name}{_OTHER_VALUE}"
+    return ""
+
+
+def _is_equivalent(sent: Any, got: Any) -> bool:
+    if isinstance(sent, datetime) and isinstance(got, datetime) and sent.tzinfo and got.tzinfo:
+        return not sent - got  # in a repeated hour, no two zones are equal: PEP 495
+    return bool(plain_other(sent) == plain_other(got))
 
 
 def _is_compared(cls: Any, field: Field) -> bool:
@@ -403,8 +537,8 @@ def _refuses_none(name: str, models: list[Any]) -> str:
     return _REFUSED if any(vars(it).get(name, ...) is None for it in models) else ""
 
 
-def _change_in_field(path: str, column: Callable[[list[Any]], list[Any]], place: _Place, records: list[Any]) -> str:
-    how = place.change(column(records))
+def _change_in_field(path: str, column: Callable[[list[Any]], list[Any]], check: _Check, records: list[Any]) -> str:
+    how = check(column(records))
     return how and path + how
 
 
@@ -431,20 +565,23 @@ def _by_trial(kind: Any, form: type | None, reader: _Reader) -> _Check | None:
 def _try(carry: Callable[[Any], Any], reader: _Reader, values: list[Any]) -> str:
     for it in filter(may_try, values):
         try:
-            if how := _difference(it, carry(it)):
+            if how := _difference(it, carry(it), reader):
                 return how
         except NOT_ENCODED:
             return "" if reader.is_declared else _REFUSED  # a declared receiver says why
     return ""
 
 
-def _difference(sent: Any, got: Any) -> str:
-    if sent == got:
+def _difference(sent: Any, got: Any, reader: _Reader) -> str:
+    if sent == got or (isinstance(sent, dict) and is_record(type(got))):  # a dict takes the declared type
         return ""
+    if type(sent) is type(got) and is_record(type(sent)):
+        place = _place(type(sent), reader)
+        return "" if place is None else place.change([sent])
     if isinstance(sent, dict) and isinstance(got, dict):
         if sent.keys() != got.keys():
             return _OTHER_KEYS
         sent, got = list(sent.values()), [got[key] for key in sent]
     if type(sent) in (list, tuple) and type(got) in (list, type(sent)):
-        return next(("[...]" + it for it in map(_difference, sent, got) if it), "")
+        return next(("[...]" + it for it in map(_difference, sent, got, repeat(reader)) if it), "")
     return "" if type(sent) is type(got) else _becomes(type(sent), type(got).__name__)([])

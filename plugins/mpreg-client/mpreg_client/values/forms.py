@@ -1,7 +1,8 @@
 """The form of a type's JSON: an array, an object, or anything."""
 
+import typing
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Hashable, Iterable, Mapping
 from enum import Enum
 from types import NoneType
 from typing import Annotated, Any, get_args, get_origin
@@ -21,7 +22,7 @@ from mpreg_client.values.user_code import (
 )
 
 ROWS = (list, tuple, set, frozenset, deque)
-UNTYPED = (Any, object)
+UNTYPED = (Any, object, Hashable, typing.Hashable)
 
 
 def is_untyped(kind: Any) -> bool:

@@ -4,22 +4,46 @@ import dis
 import inspect
 import sys
 from collections.abc import Iterator
+from datetime import datetime
 from enum import Enum, Flag
 from itertools import pairwise
 from types import CodeType, FunctionType, MemberDescriptorType
 from typing import Annotated, Any, get_args, get_origin
 
-from mpreg_client.values.annotations import Field, by_class, class_of, fields_of
+from mpreg_client.values.annotations import Field, by_class, class_of, fields_of, reachable
 from mpreg_client.values.hooks import hooks_of
 from mpreg_client.values.models import has_schema, is_field_info
 
 _LIBRARIES = sys.stdlib_module_names | {"msgspec", "pydantic", "pydantic_core", "sqlmodel", "typing_extensions"}
 _CONSTRUCTORS = ("__init__", "__post_init__", "__attrs_post_init__", "model_post_init", "__setattr__")
 _REPLACERS = ("__new__", "__get_pydantic_core_schema__", "model_validate_json", "model_dump_json")
-_ONLY_SELECT = ("Discriminator", "SerializeAsAny", "Tag")
+_ONLY_SELECT = ("Discriminator", "InstanceOf", "SerializeAsAny", "Tag")
 _READS_ANY_FIELD = frozenset({"getattr", "vars", "__dict__", "items", "values", "asdict", "model_dump"})
 _ASSIGNS = "assigns to ."
 _WRITES = frozenset({"STORE_SLICE", "STORE_SUBSCR", "setattr", "__setattr__", "force_setattr", "update", "model_copy"})
+_PURE_BUILTINS = (
+    abs,
+    all,
+    any,
+    bool,
+    dict,
+    float,
+    int,
+    isinstance,
+    len,
+    list,
+    max,
+    min,
+    round,
+    set,
+    sorted,
+    str,
+    sum,
+    tuple,
+)
+_PURE_GLOBALS = frozenset(it.__name__ for it in (*_PURE_BUILTINS, TypeError, ValueError))
+_PURE_METHODS = frozenset(it for it in (*dir(str), *dir(datetime), "get", "items", "keys", "values") if it[0] != "_")
+_SEES_CLASS = frozenset({"type", "__class__", "vars", "__dict__"})
 
 
 def is_library(it: Any) -> bool:
@@ -47,6 +71,29 @@ def _decorated(cls: Any, *groups: str) -> list[Any]:
 def has_own_equality(cls: Any) -> bool:
     """True if the program decides when two objects of a class are equal."""
     return bool(_written(cls, ("__eq__",)))
+
+
+def may_equal(cls: Any, other: Any) -> bool:
+    """True if a program's `__eq__` may take records of two classes as equal.
+
+    It does not if it looks at the class of the first, or at a field that only the first has.
+    """
+    if has_own_equality(other):
+        return True
+    words = _words(_written(cls, ("__eq__",)), cls)
+    own = {it.name for it in fields_of(cls) or ()} - {it.name for it in fields_of(other) or ()}
+    names_other = any(it.__name__ in words for it in other.__mro__)
+    return bool(words) and (names_other or words.isdisjoint({cls.__name__, *own, *_SEES_CLASS}))
+
+
+def has_implicit_methods(cls: Any) -> bool:
+    """True if code of the program runs when an object of a class is compared, hashed or freed."""
+    return bool(_written(cls, ("__eq__", "__hash__", "__del__")))
+
+
+def has_serializers(cls: Any) -> bool:
+    """True if methods of a record's class run when it is encoded."""
+    return bool(_decorated(cls, "field_serializers", "model_serializers", "computed_fields"))
 
 
 def has_own_form(cls: Any) -> bool:
@@ -109,14 +156,54 @@ def may_rewrite(cls: Any, field: Field) -> bool:
 
     A constructor counts if it assigns to the field, or if it names the field and may assign to something inside it.
     """
-    names = {field.name, field.key, "*"}
-    for_fields = _decorated(cls, "validators", "field_validators", "field_serializers")
+    for_field = _for_field(cls, field, "validators", "field_validators", "field_serializers")
     return (
-        any(names.intersection(it.info.fields) and not _only_checks(it.func) for it in for_fields)
+        not all(_only_checks(it.func) for it in for_field)
         or any(it.name == field.name and (it.converter or it.eq_key) for it in getattr(cls, "__attrs_attrs__", ()))
         or _is_computed(cls, field)
         or field.name in _rewritten_by_constructors(cls)
     )
+
+
+def may_build_records(cls: Any, field: Field) -> bool:
+    """False if the code that may rewrite a field only rearranges it, as a validator that sorts does."""
+    decorators = _for_field(cls, field, "validators", "field_validators")
+    decorators += _decorated(cls, "model_validators", "root_validators")
+    functions = [*_written(cls, _CONSTRUCTORS), *(it.func for it in decorators if not _only_checks(it.func))]
+    is_opaque = hasattr(cls, "__attrs_attrs__") or _is_computed(cls, field)
+    return is_opaque or not all(is_self_contained(it, cls) for it in functions)
+
+
+def is_only_formatted(cls: Any, field: Field) -> bool:
+    """True if a model's field has a serializer without side effects, and no code that may undo its work."""
+    rules = [it for it in field.info.metadata if transforms(it)]
+    serializers = [*rules, *_for_field(cls, field, "field_serializers")]
+    return (
+        bool(serializers)
+        and all(type(it).__name__.endswith("Serializer") for it in rules)
+        and all(is_self_contained(it.func, Any) and not _words([it.func], cls) & _WRITES for it in serializers)
+        and all(_only_checks(it.func) for it in _for_field(cls, field, "validators", "field_validators"))
+        and not (_written(cls, _CONSTRUCTORS) or _decorated(cls, "model_validators", "root_validators"))
+    )
+
+
+def _for_field(cls: Any, field: Field, *groups: str) -> list[Any]:
+    return [it for it in _decorated(cls, *groups) if {field.name, field.key, "*"}.intersection(it.info.fields)]
+
+
+def is_self_contained(function: Any, kind: Any) -> bool:
+    """True if a function uses only its arguments, the fields inside a type, and pure functions of Python itself."""
+    if not isinstance(function := getattr(function, "__func__", function), FunctionType):
+        return function in _PURE_BUILTINS
+    attributes = _PURE_METHODS.union(field.name for it in reachable(kind) for field in fields_of(it) or ())
+    pure, codes = _PURE_GLOBALS - function.__globals__.keys(), [function.__code__]
+    for code in codes:
+        codes += [it for it in code.co_consts if isinstance(it, CodeType)]
+        for it in dis.get_instructions(code):
+            allowed = attributes if it.opname.endswith(("_ATTR", "_METHOD")) else pure
+            if it.opcode in dis.hasname and it.argval not in allowed:
+                return False
+    return not (function.__closure__ or function.__defaults__ or function.__kwdefaults__)
 
 
 @by_class
@@ -167,9 +254,26 @@ def _words(functions: list[Any], cls: Any) -> set[str]:
 
 def _words_in(code: CodeType) -> Iterator[str]:
     yield from code.co_names
-    yield from (_ASSIGNS + it.argval if it.opname == "STORE_ATTR" else it.opname for it in dis.get_instructions(code))
+    steps = [it for it in dis.get_instructions(code) if it.opname not in ("COPY", "TO_BOOL", "NOT_TAKEN", "POP_TOP")]
+    for at, step in enumerate(steps):
+        yield _ASSIGNS + step.argval if step.opname == "STORE_ATTR" and not _fills_default(steps, at) else step.opname
     for it in code.co_consts:
         if isinstance(it, CodeType):
             yield from _words_in(it)
         else:
             yield from (each for each in (it if isinstance(it, tuple | frozenset) else [it]) if type(each) is str)
+
+
+def _fills_default(steps: list[dis.Instruction], at: int) -> bool:
+    """True for the assignments in `if self.a is None: self.a = ...` and in `self.a = self.a or {}`."""
+    jumps = [index for index, it in enumerate(steps[:at]) if "JUMP" in it.opname]
+    if not jumps or jumps[-1] < 2:
+        return False
+    owner, tested, jump, *body = steps[jumps[-1] - 2 : at]
+    if not body or (owner.argval, tested.opname, tested.argval) != (body[-1].argval, "LOAD_ATTR", steps[at].argval):
+        return False
+    if any(jump.offset < steps[it].argval <= steps[at].offset for it in jumps[:-1]):
+        return False
+    if jump.opname.endswith("IF_NOT_NONE"):
+        return bool(jump.argval > steps[at].offset)
+    return "IF_TRUE" in jump.opname and [it.opname for it in body[:-1]] in (["BUILD_MAP"], ["BUILD_LIST"])

@@ -48,7 +48,7 @@ def encode_payload(payload: Payload) -> bytes:
         elif is_object(cls) or (isinstance(payload, tuple) and hasattr(cls, "_fields")):
             if b"null" in (text := encode_json(payload)) and may_hold_nan(payload):
                 check_plain(msgspec.to_builtins(payload, enc_hook=lambda checked: None), True, [])
-            if may_change(cls):
+            if may_change(payload):
                 warn_of_change([payload])
             return text
         elif (hooks := hooks_of(cls)) and hooks.sent_as is bytes:
