@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 from each_kind import each_kind
 from pydantic import BaseModel
+from real_nodes import port_of
 
-from mpreg_client import InvalidInputError, Request
+from mpreg_client import Client, InvalidInputError, Request
 from mpreg_client.interfaces.arguments import ArgumentReader
 from mpreg_client.interfaces.methods import Method
 from mpreg_client.values.marks import keep_marks
@@ -133,6 +134,11 @@ def test_plain_json_as_from_http_or_a_stub_of_an_earlier_release(payload, server
         assert received(method(server), text) == gets
 
 
+def test_a_strict_server_takes_no_misspelt_argument_for_a_dict():
+    with pytest.raises(InvalidInputError, match="the argument 'limt'"):
+        received(method("where: dict | None = None, limit: int = 9"), b'{"limt": 5}', is_strict=True)
+
+
 def test_a_server_that_is_not_strict_logs_the_argument_that_it_ignores(caplog):
     caller, server = method("*, a: int, b: int = 0"), method("*, a: int")
     assert (received(server, sent(caller, {"a": 1})), caplog.text) == ({"a": 1}, "")
@@ -182,3 +188,19 @@ async def test_both_versions_call_each_other(it):
         assert [key async for key in stub.keys(document)] == ["document"]
         await it.stop_serving_all(server, name="files")
         assert not await it.discover("files.save") + await it.discover("files.keys")
+
+
+@pytest.mark.slow
+@pytest.mark.anyio
+async def test_a_refused_call_does_not_wait_and_goes_to_a_server_that_understands_it(node):
+    async with (
+        (runner := node("hub", "global", "us")),
+        Client(port_of(runner)) as old,
+        Client(port_of(runner)) as client,
+    ):
+        await old.serve_all(Old, Old(), name="files")
+        stub = client.stub(New, name="files", wait_for_ready=True)
+        with pytest.raises(InvalidInputError, match="the argument 'sync'"):
+            await stub.save({}, sync=True)
+        await client.serve_all(New, New(), name="files")
+        assert [await stub.save({}, sync=True) for _ in range(20)] == [{}] * 20

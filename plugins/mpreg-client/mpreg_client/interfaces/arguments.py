@@ -101,7 +101,7 @@ class ArgumentReader:
             return [self._as_object]
         if named or not (isinstance(payload, dict) and payload):
             return [self._as_object, *self._as_first]
-        if self._first_keys and self._first_keys.isdisjoint(payload):
+        if (self._first_keys or self._is_strict) and self._first_keys.isdisjoint(payload):
             return [self._as_object]
         return [*self._as_first, self._as_object]  # the second would drop all that was sent
 

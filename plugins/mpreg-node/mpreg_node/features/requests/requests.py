@@ -24,6 +24,7 @@ from mpreg_client.wire.selectors import Selector
 from mpreg_client.wire.services import NEVER_REPEATED, UNCOUNTED, WAITS
 from mpreg_core.contracts.events import MemberChanged
 from mpreg_core.deprecation import renamed
+from mpreg_core.errors import InvalidInputError
 from mpreg_core.frames.codec import Envelope, MessageDecoder
 from mpreg_core.ids import NodeId, PoolTier
 from mpreg_core.limits import DEDUPE_BYTES_MAX, DEDUPE_IDS_MAX, ERROR_CHARACTERS_MAX, HOPS_MAX, REQUEST_TIMEOUT_S_MAX
@@ -579,7 +580,7 @@ class Requests(Feature):
     def _hold(self, pending: PendingRequest, refusal: ReplyFrame) -> bool:
         """Hold the request if the hold policy expects a route soon. Return True if it is held."""
         is_final = refusal.reason is Reason.DRAINING and (pending.previous is not None or pending.flow.node is not None)
-        is_final = is_final or refusal.reason is Reason.RETURNED
+        is_final = is_final or refusal.reason is Reason.RETURNED or refusal.code == InvalidInputError.code
         is_final = is_final or bool(pending.route) or pending.is_from_shortcut  # its sender decides
         is_final = is_final or (pending.may_spill and pending.queued_ms > 0)
         is_final = (
