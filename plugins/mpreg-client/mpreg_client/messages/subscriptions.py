@@ -104,9 +104,11 @@ class Subscriptions:
             if in_group:
                 feeds = [*feeds, in_group[0]]
                 in_group.append(in_group.pop(0))
-        it = delivery
-        for feed in feeds:  # a subscriber may change its payload, so each gets its own
-            if (message := received(it.topic, it.payload, it.origin, it.id, it.identity, it.headers)) is None:
+        it, message = delivery, None
+        for feed in feeds:
+            if message is None or type(message.payload) in (dict, list):  # a subscriber may change those
+                message = received(it.topic, it.payload, it.origin, it.id, it.identity, it.headers)
+            if message is None:
                 return
             feed.put(message)
 
