@@ -5,6 +5,7 @@
 Each argument is the interpreter of another installation, which needs pydantic. A figure is the least of all rounds.
 """
 
+import argparse
 import json
 import subprocess
 import sys
@@ -60,7 +61,10 @@ def main(*pythons: str) -> None:
 
 
 if __name__ == "__main__":
-    if sys.argv[1:] == ["--one"]:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("pythons", nargs="*", metavar="PYTHON")
+    parser.add_argument("--one", action="store_true", help=argparse.SUPPRESS)
+    if (arguments := parser.parse_args()).one:
         print(json.dumps([version("mpreg-client"), measure()]))
     else:
-        main(*sys.argv[1:], sys.executable)
+        main(*arguments.pythons, sys.executable)
