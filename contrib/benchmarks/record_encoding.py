@@ -21,7 +21,7 @@ import pydantic
 
 from mpreg_client.wire.payload import encode_payload
 
-ROUNDS, RECORDS = 5, 1_000
+RECORDS = 1_000
 
 
 def payloads() -> dict[str, Any]:
@@ -52,9 +52,9 @@ def measure() -> dict[str, float]:
     return found
 
 
-def main(*pythons: str) -> None:
+def main(runs: int, *pythons: str) -> None:
     """Print a column for each interpreter."""
-    rounds = [[json.loads(subprocess.check_output([it, __file__, "--one"])) for it in pythons] for _ in range(ROUNDS)]
+    rounds = [[json.loads(subprocess.check_output([it, __file__, "--one"])) for it in pythons] for _ in range(runs)]
     print(f"{'microseconds a record':44}", *(f"{release:>7}" for release, _ in rounds[0]))
     for name in sorted(rounds[0][0][1]):
         print(f"{name:44}", *(f"{min(it[name] for _, it in runs):7.2f}" for runs in zip(*rounds, strict=True)))
@@ -63,8 +63,9 @@ def main(*pythons: str) -> None:
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("pythons", nargs="*", metavar="PYTHON")
+    parser.add_argument("--runs", type=int, default=5, help="rounds of all interpreters (default: 5)")
     parser.add_argument("--one", action="store_true", help=argparse.SUPPRESS)
     if (arguments := parser.parse_args()).one:
         print(json.dumps([version("mpreg-client"), measure()]))
     else:
-        main(*arguments.pythons, sys.executable)
+        main(arguments.runs, *arguments.pythons, sys.executable)
