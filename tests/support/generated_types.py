@@ -61,6 +61,8 @@ HAZARDS = [
     (date | str, [date(2027, 1, 1), "2027-01-01", "tea"]),
     (bytes, [b"tea", b"\xff"]),
     (float, [float("nan")]),
+    (Annotated[int, pydantic.AfterValidator(lambda it: it + 1)], [1]),
+    (Annotated[float, pydantic.PlainSerializer(round)], [1.5]),
     (Any, [[{"a": [None, 0.5]}], [{"a": {3}}], Colour.RED, HTTPStatus.OK, Decimal(1), b"tea", OrderedDict(a=1)]),
     (dict[str, Any], [{}, {"a": [1]}, {"a": UUID(int=7)}]),
     (dict, [{"a": 1}, {1: 1}]),

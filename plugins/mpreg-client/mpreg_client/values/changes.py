@@ -58,7 +58,7 @@ from mpreg_client.values.models import (
     sent_fields,
 )
 from mpreg_client.values.secrets import MaskedError
-from mpreg_client.values.trials import field_trial_of, may_try, trial_of
+from mpreg_client.values.trials import field_trial_of, may_try, rules_trial_of, trial_of
 from mpreg_client.values.user_code import (
     has_own_equality,
     has_own_form,
@@ -216,6 +216,7 @@ def _shared_place(key: tuple[Any, _Reader, str]) -> _Place | None:
         or (it is bytes and reader.model)
         or len(members_of(it, [])) > 1
         or base64_encoder([*get_args(it)])
+        or (get_origin(it) is Annotated and any(map(transforms, get_args(it)[1:])))
         or is_json_text([it, *get_args(it)])
         for it in reachable(kind)
     )
@@ -243,8 +244,16 @@ def _decide(cls: Any, kind: Any, reader: _Reader) -> _Check | None:
         return lambda values: _OTHER_VALUE  # the receiver parses it
     if not all(is_self_contained(getattr(it, "func", None), kind) for it in rules):
         return None
+    if rules and cls in SCALARS and members == [cls] and (carry := rules_trial_of(cls, rules, reader.model)):
+        return partial(_change_by_rules, carry)
     check = _as_member(cls, kind, members, metadata, reader)
     return _if_undeclared(kind, check) if check and rules else check
+
+
+def _change_by_rules(carry: Callable[[Any], Any], values: list[Any]) -> str:
+    with suppress(Exception):  # the encoder or the receiver says why
+        return _OTHER_VALUE if any(carry(it) != it for it in values) else ""
+    return ""
 
 
 def _if_undeclared(kind: Any, check: _Check) -> _Check:

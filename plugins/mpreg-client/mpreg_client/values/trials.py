@@ -1,6 +1,6 @@
 """Trial decoding at the sender, which shows the member of a union that a receiver would choose.
 
-A trial is possible only if it runs no code of the program, other than a serializer without side effects.
+A trial is possible only if it runs no code of the program, other than a serializer or a validator without side effects.
 """
 
 from collections.abc import Callable, Iterator
@@ -67,6 +67,19 @@ def field_trial_of(model: Any, field: Field) -> Callable[[Any], Any] | None:
         return None
     encode = partial(model.__pydantic_serializer__.to_json, include={field.name}, by_alias=False, warnings=False)
     return lambda it: decode(encode(it)).get(field.name)
+
+
+def rules_trial_of(cls: type, rules: list[Any], model: Any) -> Callable[[Any], Any] | None:
+    """Return a function that passes a scalar through self-contained rules. Only a model runs their serializers."""
+    if any(type(it).__name__ not in ("AfterValidator", "PlainSerializer") for it in rules):
+        return None
+    try:
+        adapter = adapter_of(annotated(cls, rules))
+    except TypeError:
+        return None
+    return lambda it: (
+        adapter.validate_json(adapter.dump_json(it, warnings=False)) if model else adapter.validate_python(it)
+    )
 
 
 def _carry(kind: Any, is_lenient: bool, value: Any) -> Any:
