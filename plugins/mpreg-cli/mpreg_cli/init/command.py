@@ -50,7 +50,7 @@ def _write(file: str, out: Path) -> tuple[list["Machine"], bool]:
     from mpreg_cli.init import output
     from mpreg_cli.init.inventory import DAY_S, Inventory, check_inventory
     from mpreg_cli.init.layout import assign, check_written, configuration
-    from mpreg_cli.init.operator import OPERATOR, write_operator
+    from mpreg_cli.init.operator import write_operator
     from mpreg_cli.issuance import signing_authority
 
     written, ca = output.read_machines(out), out / output.CA
@@ -74,18 +74,8 @@ def _write(file: str, out: Path) -> tuple[list["Machine"], bool]:
         output.write_machine(out, authority, machine, config | {"security": security}, days)
     if is_on("init-hosts-only"):
         return added, False
-    if not (out / OPERATOR).exists() and _predates_operator(out, written):
-        say(f"for an admin certificate and the operator's other files, create {out / OPERATOR} and run this again")
-        return added, False
     hubs = [it.host for it in (*written, *added) if it.role == "global"]
     return added, write_operator(out, ca, authority, hubs or [it.host for it in written])
-
-
-def _predates_operator(out: Path, written: Sequence["Machine"]) -> bool:
-    """Return True for a federation of 0.3.0. It has no issuer, or its CA alone has one from `enable-renewal`."""
-    from mpreg_cli.init.output import CA
-
-    return not all((out / name / ISSUER).exists() for name in (CA, *(it.id for it in written if it.tier == "global")))
 
 
 def _print_operator_steps(out: Path) -> None:

@@ -244,15 +244,13 @@ def test_a_missing_issuer_is_a_warning_and_a_damaged_one_an_error(init, cli):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("issuers", ["*/issuer.pem", "*-global/issuer.pem"])
-def test_a_switch_or_an_older_federation_gets_no_unasked_admin(init, issuers):
+def test_only_a_switch_keeps_a_federation_of_0_3_0_from_getting_an_admin(init):
     with switched("init-hosts-only"):
         assert "operator" not in init(THREE).output
+        for file in OUT.glob("*/issuer.pem"):
+            file.unlink()
+        before = files()
+        assert (init(THREE).exit_code, files()) == (0, before)
     assert not (OUT / "operator").exists()
-    for file in OUT.glob(issuers):
-        file.unlink()
-    before = files()
-    assert (init(THREE).exit_code, files()) == (0, before)
-    (OUT / "operator").mkdir()
     init(THREE)
     assert "operator/admin.pem" in files()
