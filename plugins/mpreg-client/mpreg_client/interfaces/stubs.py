@@ -78,8 +78,8 @@ def make_stub(client: object, interface: Any, of: Any, name: str, options: Reque
     if not inspect.isfunction(interface):
         return _Stub(client, is_async, methods, name or default_name(interface), options)
     method = interface.__name__
-    hint = f"; the stub took this name from {methods[method].where}: if the served interface inherits that method,"
-    hint = "" if name else f"{hint} write `stub(Interface.{method}, of=Interface)`"
+    hint = f" (the stub took this name from {methods[method].where}: if the served interface inherits that method,"
+    hint = "" if name else f"{hint} write `stub(Interface.{method}, of=Interface)`)"
     return getattr(_Stub(client, is_async, methods, name or default_name(interface), options, hint), method)
 
 
