@@ -48,14 +48,19 @@ def spawn_detached(work: Work) -> bool:
     return True
 
 
+def open_nursery() -> Any:
+    """Open a nursery of Trio itself. Its tasks cost about half as much as those of anyio's task group."""
+    return sys.modules["trio"].open_nursery()
+
+
 async def run_contained(work: Work) -> None:
     """Run user code in a task that may end with a nursery open. Trio raises that in the parent, which only logs it."""
     if running_asyncio_loop() is not None:
         await work()
         return
     try:
-        async with anyio.create_task_group() as parent:
-            parent.start_soon(work)
+        async with open_nursery() as parent:
+            parent.start_soon(work, name="mpreg handler")
     except* Exception:
         logger.exception("the task of a handler failed", extra={"event": "TaskFailed"})
 

@@ -8,6 +8,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable, Coroutine
+from contextlib import nullcontext
 from contextvars import Context, copy_context
 from dataclasses import dataclass
 from functools import partial
@@ -16,7 +17,7 @@ from typing import Any, TypeAlias
 import anyio
 from anyio.abc import TaskGroup
 
-from mpreg_client.runtime.background import run_contained, run_shielded
+from mpreg_client.runtime.background import open_nursery, run_contained, run_shielded
 from mpreg_client.runtime.call_path import ServedPath
 from mpreg_client.runtime.slots import Slots
 from mpreg_client.runtime.start_order import StartOrder
@@ -66,7 +67,7 @@ class HandlerPool:
         self._number = 0
         self._running: dict[int, HandlerTask] = {}
         self._awaited: dict[str, HandlerTask] = {}  # by id
-        self._tasks = tasks
+        self._tasks = self._nursery = tasks  # on Trio, `run` opens a nursery inside the task group
         self._loop = running_asyncio_loop()
         self._new_scope = type(tasks.cancel_scope)  # `anyio.CancelScope` looks for the backend each time
         self._context = copy_context()
@@ -77,14 +78,15 @@ class HandlerPool:
 
     async def run(self) -> None:
         """Watch the deadlines until the task group ends. Then cancel the handlers, and wait for them."""
-        try:
-            await self._deadlines.run()
-        finally:
-            self._has_ended = True
-            for it in tuple(self._running.values()):
-                it.is_cancelled = True
-                self._end(it, None)
-            await run_shielded(self._join)
+        async with open_nursery() if self._loop is None else nullcontext(self._tasks) as self._nursery:
+            try:
+                await self._deadlines.run()
+            finally:
+                self._has_ended = True
+                for it in tuple(self._running.values()):
+                    it.is_cancelled = True
+                    self._end(it, None)
+                await run_shielded(self._join)
 
     async def _join(self) -> None:
         if tasks := [it.task for it in self._running.values() if it.task is not None]:
@@ -121,7 +123,7 @@ class HandlerPool:
         self._order.add(number, it.slots)
         context = (self._context if context is None else context).copy()
         if self._loop is None:
-            context.run(self._tasks.start_soon, run_contained, partial(self._handle, it, run, may_block))
+            context.run(self._nursery.start_soon, run_contained, partial(self._handle, it, run, may_block))
         else:  # a program's task factory may not take `context=`
             it.task = context.run(self._loop.create_task, self._handle(it, run, may_block))
 
