@@ -15,6 +15,11 @@ WAY_NS_MIN = NS_PER_MS // 100
 FRAME_OVERHEAD_BYTES = 28
 """IP and UDP headers, which take their share of the bandwidth."""
 
+UDP_FLOW_NS = 30 * NS_PER_S
+"""A stateful firewall admits datagrams for so long after the last one of their flow, as Linux does at least."""
+
+Port = tuple[NodeId, int]
+
 
 @dataclass(slots=True)
 class Faults:
@@ -65,6 +70,7 @@ class Network:
     moved: dict[str, NodeId] = field(default_factory=dict)  # host -> node, if their names differ
     names: dict[str, tuple[str, ...]] = field(default_factory=dict)  # DNS: the hosts of a name; none: it is not found
     closed: set[Closed] = field(default_factory=set)
+    replies_only: set[NodeId] = field(default_factory=set)  # behind a stateful firewall: nobody can connect to them
 
     def __post_init__(self) -> None:
         self._places: dict[NodeId, Coordinates] = {}
@@ -76,6 +82,7 @@ class Network:
         self._stream_ns: dict[tuple[NodeId, NodeId], int] = {}
         self._free_ns: dict[NodeId, int] = {}
         self._bad: set[tuple[NodeId, NodeId]] = set()
+        self._udp_flows: dict[tuple[Port, Port], int] = {}  # (inside, outside) -> its end, ns
 
     def place(self, node: NodeId, coordinates: Coordinates | None) -> None:
         """Set a node's coordinates, which determine its latencies."""
@@ -125,6 +132,16 @@ class Network:
             and rule.plane in ("", plane)
             for rule in self.closed
         )
+
+    def track_datagram(self, now_ns: int, source: Port, target: Port) -> bool:
+        """Show a datagram to the firewalls of `replies_only`. True if it passes them."""
+        if source[0] in self.replies_only:
+            self._udp_flows[source, target] = now_ns + UDP_FLOW_NS
+        if target[0] in self.replies_only and source[0] != target[0]:
+            if self._udp_flows.get((target, source), 0) <= now_ns:
+                return False
+            self._udp_flows[target, source] = now_ns + UDP_FLOW_NS
+        return True
 
     def datagram(self, now_ns: int, source: NodeId, target: NodeId, size: int = 0) -> tuple[int, ...]:
         """Return the arrival times of a datagram of `size` bytes: none, one, or two if it is duplicated."""

@@ -10,7 +10,7 @@ from functools import partial
 from hashlib import blake2b
 from heapq import heappop, heappush
 from random import Random
-from typing import Any
+from typing import Any, NamedTuple
 
 from mpreg_core import (
     NS_PER_MS,
@@ -31,6 +31,7 @@ from mpreg_core.api.clusters import ClusterStatus
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.kernel.actions import Abandon, Action, AskOutside, CheckHealth, Invoke, Resolve, Transmit, WriteRecord
 from mpreg_node.kernel.bindings import NodeSettings, PartsOf
+from mpreg_testkit.sim.bandwidth import Bandwidth
 from mpreg_testkit.sim.errors import CoreBugError, RunawayError
 from mpreg_testkit.sim.network import Faults, Network
 from mpreg_testkit.sim.node import Answer, SimNode
@@ -48,8 +49,19 @@ RETRY_NS = NS_PER_S
 EPOCH_MS = 1_700_000_000_000
 PORTS: dict[Plane, int] = {plane: 1 + index for index, plane in enumerate(PLANES)}
 
+DIALING_PORT = 32_768
+"""A node behind a firewall connects from this port plus its plane's, so that a reply differs from a new connection."""
+
 STAY_S = 5.0
 """Time for which a leaving node may keep voting, as in the real runtime."""
+
+
+class Flow(NamedTuple):
+    """A node has one connection to each port of another. All its datagrams to that node are one flow, with port 0."""
+
+    source: NodeId
+    target: NodeId
+    port: int = 0
 
 
 class World:
@@ -69,6 +81,7 @@ class World:
         self.now_ns = 1_000_000_000
         self.seed = seed
         self.network = Network(Random(f"{seed}/network"), faults or Faults())
+        self.bandwidth = Bandwidth(self.later)
         self._chance = Random(f"{seed}/crash")
         self.nodes: dict[NodeId, SimNode] = {}
         self.frames = self.bytes = 0
@@ -90,6 +103,7 @@ class World:
         node = SimNode(host, settings, parts_of, core, alive=False, name=host.encode())
         self.nodes[node.id] = node
         self.network.place(node.id, settings.coordinates)
+        self.bandwidth.regions[node.id] = settings.region
         if start:
             self.start(node.id)
         return node
@@ -142,6 +156,12 @@ class World:
         node.disk.crash(tuple(node.unwritten), self._chance)
         node.unwritten.clear()
         node.waiting.clear()
+        self.disconnect(node_id)
+
+    def disconnect(self, node_id: NodeId) -> None:
+        """Break a node's connections: the frames from and to it that wait for bandwidth are lost."""
+        for link in self.bandwidth.links.values():
+            link.end(lambda flow: isinstance(flow, Flow) and node_id in (flow.source, flow.target))
 
     def pause(self, node_id: NodeId) -> None:
         """Stop a process without killing it: what arrives waits."""
@@ -329,21 +349,38 @@ class World:
             self.bytes += size
             if self.network.closed and target is not None and self._is_filtered(node, target, action):
                 continue
+            if self.network.replies_only and target is not None and not self._admits(node, target, endpoint, action):
+                continue
             if target is None or not target.alive:
                 self._unreachable(node, endpoint, target)
-            elif action.lane == "datagram":
-                for at_ns in self.network.datagram(self.now_ns, node.id, target.id, size):
-                    self._arrive(at_ns, node, target, action)
-            else:
-                arrival = self.network.stream(self.now_ns, node.id, target.id, size)
-                if arrival is not None:
-                    self._arrive(arrival, node, target, action)
+            elif (link := self.bandwidth.between(node.id, target.id)) is None:
+                self._propagate(node, target, action)
+            elif self.network.connected(node.id, target.id):
+                then = partial(self._propagate, node, target, action)
+                if action.lane == "datagram":
+                    link.datagram(Flow(node.id, target.id), size, then)
+                else:
+                    link.stream(Flow(node.id, target.id, endpoint.port), size, then)
+
+    def _propagate(self, source: SimNode, target: SimNode, action: Transmit) -> None:
+        if action.lane == "datagram":
+            for at_ns in self.network.datagram(self.now_ns, source.id, target.id, len(action.frame)):
+                self._arrive(at_ns, source, target, action)
+        elif (arrival := self.network.stream(self.now_ns, source.id, target.id, len(action.frame))) is not None:
+            self._arrive(arrival, source, target, action)
+
+    def _admits(self, source: SimNode, target: SimNode, to: Endpoint, action: Transmit) -> bool:
+        """True if the frame passes the stateful firewalls."""
+        if action.lane == "datagram":
+            return self.network.track_datagram(self.now_ns, (source.id, PORTS[action.plane]), (target.id, to.port))
+        return target.id not in self.network.replies_only or to.port > DIALING_PORT or source is target
 
     def _is_filtered(self, source: SimNode, target: SimNode, action: Transmit) -> bool:
         return self.network.is_filtered(action.lane, source.id, target.id, action.plane)
 
     def _arrive(self, at_ns: int, source: SimNode, target: SimNode, action: Transmit) -> None:
         life, plane, frame, lane = target.life, action.plane, action.frame, action.lane
+        has_dialed = lane == "stream" and source.id in self.network.replies_only
 
         def deliver() -> None:
             if target.life != life or not target.alive:
@@ -352,7 +389,7 @@ class World:
                 target.waiting.append(deliver)
                 return
             self._digest.update(b"%d %b %b " % (self.now_ns, target.name, plane.encode()) + frame)
-            remote = Endpoint(source.id, PORTS[plane])
+            remote = Endpoint(source.id, PORTS[plane] + (DIALING_PORT if has_dialed else 0))
             self._do(target, target.core.on_frames(self._now(target), plane, remote, (frame,), lane))
 
         self._at(at_ns, deliver)
