@@ -12,18 +12,14 @@ import time
 from contextlib import contextmanager
 
 import pytest
-from network_hosts import ApiInside, network_of
+from network_hosts import ApiInside, regions_of
 from slow_switch import Way
 
 pytestmark = [pytest.mark.integration, pytest.mark.namespaces, pytest.mark.slow, pytest.mark.timeout(240)]
 
 GLOBAL = "global-hub"
 REGIONS = ("us-east", "eu-west", "ap-south")
-ONE_WAY_MS = {
-    frozenset(("us-east", "eu-west")): 20,
-    frozenset(("eu-west", "ap-south")): 60,
-    frozenset(("us-east", "ap-south")): 75,
-}
+ONE_WAY_MS = {("us-east", "eu-west"): 20, ("eu-west", "ap-south"): 60, ("us-east", "ap-south"): 75}
 TIMEOUT_S = 2.0
 PATIENT_S = 10.0
 """The timeout if no request may fail. A lost request times out however long it waits, and a slow one does not."""
@@ -107,10 +103,10 @@ class Client(threading.Thread):
 def federation(module_tools, tmp_path_factory):
     tools, folder = module_tools, tmp_path_factory.mktemp("oceans")
     all_places = tuple(places(tools))
-    with network_of([place.id for place in all_places], slow=True) as hosts:
-        for one, other in itertools.permutations(all_places, 2):
-            if one.region != other.region:
-                hosts.set_way(one.id, other.id, Way(ONE_WAY_MS[frozenset((one.region, other.region))]))
+    regions = {region: [place.id for place in all_places if place.region == region] for region in REGIONS}
+    with regions_of(regions, Way()) as hosts:
+        for pair, delay_ms in ONE_WAY_MS.items():
+            hosts.set_link(*pair, Way(delay_ms))
         made = tools.Federation(all_places)
         for node, tier, region, parent in all_places:
             config = tools.guide_config(node, tier, region, parent, security=tools.keys)

@@ -1,23 +1,41 @@
-"""Hosts for nodes: network namespaces joined by a switch, and the way to a node's HTTP API inside of one."""
+"""The test bed: hosts in network namespaces, alone or in regions with long and thin links between them.
+
+    with regions_of({"us": ["us-hub", "us-app"], "eu": ["eu-hub"]}, Way(delay_ms=75, mbit=10)) as hosts:
+        tools.node(folder, config, namespace=hosts.of["eu-hub"], api=ApiInside(hosts.of["eu-hub"]))
+        hosts.set_link("us", "eu", Way(delay_ms=75, mbit=10, loss=0.01))
+        hosts.admit_only_replies("eu-hub")
+        sent = hosts.traffic("us", "eu").bytes
+
+`namespaces.inside` opens a socket at a host.
+"""
 
 import http.client
 import json
 import os
 import shutil
 import subprocess
-from contextlib import contextmanager
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import permutations
 from pathlib import Path
 
 import pytest
 from namespaces import inside
-from slow_switch import CUT, SlowSwitch
+from slow_switch import CUT, SlowSwitch, Traffic, Way, hardware_address
+
+ONLY_REPLIES = """table inet only_replies {
+    chain incoming {
+        type filter hook input priority 0; policy drop
+        iif lo accept
+        ct state established,related accept
+    }
+}"""
 
 
-def ip(*words):
+def ip(*words, lines=None):
     """Run `ip`; gives what it complained of."""
-    done = subprocess.run(("ip", *words), capture_output=True, text=True, check=False)
+    done = subprocess.run(("ip", *words), input=lines, capture_output=True, text=True, check=False)
     return done.stderr.strip() if done.returncode else ""
 
 
@@ -56,10 +74,13 @@ class ApiInside:
 class Hosts:
     """Namespaces `<prefix>-<n>` at 10.87.0.<n>, joined by a switch; each knows all by name.
 
-    The switch is a bridge in a namespace of its own, or a `SlowSwitch`, whose ways can be made long.
+    The switch is a bridge in a namespace of its own, or a `SlowSwitch`, whose links join regions. A host that
+    `region_of` does not list is a region of its own, with the host's name.
     """
 
-    def __init__(self, names):
+    def __init__(self, names, region_of=None):
+        self.region_of = {name: name for name in names} | (region_of or {})
+        self.regions = list(dict.fromkeys(self.region_of.values()))
         self.prefix = f"mpreg{os.getpid()}"
         self.bridge = f"{self.prefix}-switch"
         self.of = {name: f"{self.prefix}-{number}" for number, name in enumerate(names, 1)}
@@ -81,6 +102,8 @@ class Hosts:
                     f"netns exec {host} true",
                 )
             )
+            if slow:
+                complaint = complaint or self._route_far(host)
         if complaint:
             return complaint
         table = "127.0.0.1 localhost\n" + "".join(f"10.87.0.{n} {name}\n" for n, name in enumerate(self.of, 1))
@@ -105,33 +128,59 @@ class Hosts:
 
     def _plug_slow(self):
         try:
-            self.slow = SlowSwitch(list(self.of.values()))
+            self.slow = SlowSwitch({host: self.region_of[name] for name, host in self.of.items()})
         except OSError as error:
             return str(error)
         return ""
 
-    def set_way(self, source, target, way):
-        """How long frames from one host to another take from now on; only with a slow switch."""
-        names = list(self.of)
-        self.slow.set(names.index(source), names.index(target), way)
+    def _route_far(self, host: str) -> str:
+        """Make a host behave as across a WAN: it needs no ARP, and TCP uses cubic, whatever this machine's default is.
+
+        A program can choose another congestion control once its socket is connected. No connection inherits the
+        measurements of an earlier one, whose link may have been different.
+        """
+        addresses = {name: hardware_address(port).hex(":") for port, name in enumerate(self.of)}
+        own = next(address for name, address in addresses.items() if self.of[name] == host)
+        steps = [
+            f"link set eth0 address {own} txqueuelen 10000",
+            "route replace 10.87.0.0/24 dev eth0 congctl cubic",
+            *(f"neigh replace {self.address(name)} lladdr {address} dev eth0" for name, address in addresses.items()),
+        ]
+        with inside(host), suppress(OSError):  # read-only in many containers
+            Path("/proc/sys/net/ipv4/tcp_no_metrics_save").write_text("1")
+        return ip("-n", host, "-batch", "-", lines="\n".join(steps))
+
+    def set_way(self, source: str, target: str, way: Way) -> None:
+        """Change the direction from one region to another; only with a slow switch."""
+        assert {source, target} <= set(self.regions), f"expected two of {self.regions}, got {source} and {target}"
+        self.slow.link(source, target, way)
+
+    def set_link(self, one: str, other: str, way: Way) -> None:
+        """Change both directions. The round trip is twice the delay."""
+        self.set_way(one, other, way)
+        self.set_way(other, one, way)
 
     def set_all_ways(self, way):
-        """From every host to every other."""
-        for source, target in permutations(self.of, 2):
+        """From every region to every other."""
+        for source, target in permutations(self.regions, 2):
             self.set_way(source, target, way)
 
     def set_ways_to(self, target, way):
-        """From every other host to this one."""
-        for source in self.of:
+        """From every other region to this one."""
+        for source in self.regions:
             if source != target:
                 self.set_way(source, target, way)
 
-    def cut(self, name):
-        """Nothing passes between this host and the others."""
-        self.set_ways_to(name, CUT)
-        for target in self.of:
-            if target != name:
-                self.set_way(name, target, CUT)
+    def cut(self, region):
+        """Nothing passes between this region and the others."""
+        for other in self.regions:
+            if other != region:
+                self.set_link(region, other, CUT)
+
+    def traffic(self, source: str, target: str) -> Traffic:
+        """Return what has been sent from one region to another so far."""
+        assert {source, target} <= set(self.regions), f"expected two of {self.regions}, got {source} and {target}"
+        return self.slow.link(source, target)
 
     def address(self, name):
         """Where a host is."""
@@ -142,6 +191,10 @@ class Hosts:
         command = ("ip", "netns", "exec", self.of[name], "nft", "-f", "-")
         loaded = subprocess.run(command, input=f"{rules}\n", check=False, capture_output=True, text=True)
         assert loaded.returncode == 0, loaded.stderr
+
+    def admit_only_replies(self, name: str) -> None:
+        """Drop all that a host has not asked for, as NAT does. `nft(name, "flush ruleset")` ends it."""
+        self.nft(name, ONLY_REPLIES)
 
     def destroy(self):
         if self.slow is not None:
@@ -160,7 +213,7 @@ def _done(steps):
 
 
 @contextmanager
-def network_of(names, *, slow=False, firewalls=False):
+def network_of(names, *, slow=False, firewalls=False, region_of=None):
     """A switch with a host for each name; skips the test where none can be made."""
     if shutil.which("ip") is None:
         pytest.skip("the command `ip` is not installed")
@@ -168,10 +221,19 @@ def network_of(names, *, slow=False, firewalls=False):
         pytest.skip("the command `nft` is not installed (Debian: apt-get install nftables)")
     if os.geteuid() != 0:
         pytest.skip("only root may make network namespaces")
-    hosts = Hosts(names)
+    hosts = Hosts(names, region_of)
     try:
         if complaint := hosts.build(slow):
             pytest.skip(f"no network namespaces can be made here: {complaint}")
         yield hosts
     finally:
         hosts.destroy()
+
+
+@contextmanager
+def regions_of(regions: Mapping[str, Sequence[str]], way: Way, *, firewalls: bool = False) -> Iterator[Hosts]:
+    """Yield the hosts of each region, with `way` between any two regions. Skips the test as `network_of` does."""
+    region_of = {name: region for region, names in regions.items() for name in names}
+    with network_of(list(region_of), slow=True, firewalls=firewalls, region_of=region_of) as hosts:
+        hosts.set_all_ways(way)
+        yield hosts
