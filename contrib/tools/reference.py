@@ -40,7 +40,7 @@ from mpreg_core.contracts.service import ServiceContext, ServicePlan, ServiceSpe
 from mpreg_core.contracts.strategy import BalancerSpec, ConsensusContext, GossipContext, StrategyContext, StrategySpec
 from mpreg_core.contracts.transport import Transport
 from mpreg_core.names import TIERS, tier_name
-from mpreg_core.toolbox import outliers, pause_guard, routing, timers
+from mpreg_core.toolbox import outliers, pause_guard, routing, send_window, timers
 from mpreg_node.config.model import SECTION_OF, NodeConfig, Section
 from mpreg_node.features.spec import FeatureAccess, FeatureContext, FeatureSpec
 from mpreg_node.kernel.feature import Feature
@@ -87,7 +87,14 @@ CONTRACTS = (
 WORDS = ((failure_detector, "Evidence"), (failure_detector, "Trouble"), (router, "Policy"))
 """Types of words that methods of the contracts get, and their modules."""
 
-TOOLS = (timers.Timers, pause_guard.PauseGuard, routing.Destinations, routing.Ways, routing.Announcements)
+TOOLS = (
+    timers.Timers,
+    pause_guard.PauseGuard,
+    send_window.SendWindow,
+    routing.Destinations,
+    routing.Ways,
+    routing.Announcements,
+)
 
 HOOK_EXAMPLES = {
     "mpreg_transports": "plugins/mpreg-transport-tcp/mpreg_transport_tcp/plugin.py",
@@ -302,7 +309,7 @@ def python() -> str:
     return text + _names(
         {
             name: module.__name__
-            for module in (outliers, pause_guard, routing, timers)
+            for module in (outliers, pause_guard, routing, send_window, timers)
             for name in tools
             if name in vars(module)
         }

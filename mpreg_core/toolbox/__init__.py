@@ -26,6 +26,7 @@ from mpreg_core.toolbox.routing import (
     round_trip_ns,
     standing,
 )
+from mpreg_core.toolbox.send_window import SendWindow
 from mpreg_core.toolbox.timers import Timers
 
 __all__ = [
@@ -39,6 +40,7 @@ __all__ = [
     "Outliers",
     "PauseGuard",
     "Placement",
+    "SendWindow",
     "Timers",
     "Ways",
     "begun_at",
