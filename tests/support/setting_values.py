@@ -45,6 +45,7 @@ SERVERS = {
 EXAMPLES: dict[str, list[Any]] = {
     "node.coordinates": [{"latitude": -90, "longitude": -180}, {"latitude": 90, "longitude": 180}],
     "node.tags": [{"zone": "a", "rack": "é 12"}],
+    "federation.separate_from": [["another-hub"]],
     "network.listen_host": ["127.0.0.1", "localhost"],
     "network.advertise_host": ["localhost", "127.0.0.1"],
     "tiers": [{"local": {"gossip": {"strategy": "plumtree"}, "routing": {"strategy": "graph"}}}],

@@ -195,6 +195,8 @@ def changeable_settings(config: NodeConfig) -> dict[str, Any]:
         "keeps_connections": _keeps_connections(config),
         "clusters_max": hubs.max_clusters,
         "seeds": tuple(Address(seed.host, membership=seed.port) for seed in config.seeds()),
+        "peers": {peer: _peer_address(config.peer(peer)) for peer in config.federation.peers},
+        "separate_from": config.federation.separate_from,
         "bootstrap_expect": config.federation.bootstrap_expect or 0,
         "coordinates": node.coordinates,
         "tags": dict(node.tags),

@@ -117,6 +117,8 @@ def change(driver: Driver, before: Plan, after: Plan) -> None:
         record = state.own_record(state.upper)
         state.settings = replace(state.settings, authenticator=after.authenticator, **changeable_settings(after.config))
         core.failback.reschedule()  # `parent_hub` and `goes_home` decide its deadline
+        if set(after.config.seeds()) - set(before.config.seeds()):
+            core.joining.hurry()  # a global hub without seeds has no attempt due
         core.clients.reauthorize()
         if _credentials(before) != _credentials(after):
             core.clients.reauthenticate()

@@ -97,6 +97,9 @@ def _federation(config: NodeConfig, report: Report) -> None:
                 raise ValueError(why)
         except ValueError as error:
             report(("federation", "seeds", index), str(error))
+    for index, hub in enumerate(federation.separate_from):
+        if not is_id(hub):
+            report(("federation", "separate_from", index), f"{ID_FORM} as the hub's id, got {hub!r}")
     for peer_id in federation.peers:
         path = ("federation", "peers", peer_id)
         if not is_id(peer_id):

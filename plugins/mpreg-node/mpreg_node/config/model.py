@@ -107,7 +107,8 @@ class FederationSection(Section, frozen=True, kw_only=True):
     - `name`: the federation's name. All its nodes need the same one.
     - `seeds`: seed nodes, as `host:membership_port`. A node without `parent_hub` discovers a hub through them. If a
       name has several addresses, it tries each.
-    - `peers`: addresses of other nodes by id: a host, or a host with its ports.
+    - `peers`: addresses of other nodes by id: a host, or a host with its ports. A node joins none of them for being
+      listed here: global hubs find each other by `seeds`.
     - `bootstrap_expect`: for global hubs: how many must meet before a new federation commits anything or admits
       other nodes. Give all global hubs the same number. It has no effect once the global pool has voters.
     - `default_scope`: the scope of a key, counter or proposal if the caller names none. Give all nodes the same one.
@@ -115,6 +116,8 @@ class FederationSection(Section, frozen=True, kw_only=True):
       default of the hub that it joins, and a new federation has `federation`.
     - `voter_placement`: whether voters are placed by region and zone. If false, the oldest members vote, as in 0.2.0.
       Give all hubs the same value.
+    - `separate_from`: ids of hubs that have this federation's name, and run in another global pool on purpose.
+      `mpreg doctor` does not report them as `separate_pools`. It prevents no join.
     """
 
     name: str = "mpreg"
@@ -123,6 +126,7 @@ class FederationSection(Section, frozen=True, kw_only=True):
     bootstrap_expect: Count | None = None
     default_scope: Scope | None = None
     voter_placement: bool = True
+    separate_from: tuple[str, ...] = ()
 
 
 class NetworkSection(Section, frozen=True, kw_only=True):

@@ -5,6 +5,7 @@ from mpreg_core.contracts.events import Event
 from mpreg_core.contracts.members import Member
 from mpreg_core.ids import NodeId
 from mpreg_core.names import Endpoint, Plane
+from mpreg_node.kernel.frames import NodeHere
 from mpreg_node.wire.hub_summary import HubSummary
 
 
@@ -56,6 +57,12 @@ class NonMemberSeen(KernelEvent, frozen=True):
     id: NodeId
     at: Endpoint
     plane: Plane = "membership"
+
+
+class NodeIdentified(KernelEvent, frozen=True):
+    """A node has said who it is, and its certificate agrees. It need not be a member of any pool here."""
+
+    here: NodeHere
 
 
 class IdConflictSeen(KernelEvent, frozen=True):

@@ -26,7 +26,7 @@ from mpreg_core.units import NEVER_NS, NS_PER_S
 from mpreg_node.features.probes.reachability import Reachability
 from mpreg_node.kernel.actions import Transmit
 from mpreg_node.kernel.admission import Admission
-from mpreg_node.kernel.events import IdConflictSeen, MemberIdContested, MoveSeen, NonMemberSeen
+from mpreg_node.kernel.events import IdConflictSeen, MemberIdContested, MoveSeen, NodeIdentified, NonMemberSeen
 from mpreg_node.kernel.feature import CONTROL, Feature
 from mpreg_node.kernel.frames import NodeHere, Refused, WhoIsThere
 from mpreg_node.kernel.join import Joiner
@@ -160,6 +160,7 @@ class NodeIdConflicts(Feature, Scheduled):
         """Handle a response. Raises `FrameError` if the certificate is that of another node."""
         self._state.check_owner(response.member.id, response.member)
         self._joining.on_here(response)
+        self._state.emit(None, NodeIdentified(response))
         query = self._open.get(response.token)
         if query is None or response.member.id != query.id or self._state.phase == "stopped":
             return

@@ -24,6 +24,7 @@ from mpreg_node.features.operations.region_scope import lost_region_scope
 from mpreg_node.features.operations.regions import Regions
 from mpreg_node.features.operations.remote_diagnosis import RemoteDiagnosis
 from mpreg_node.features.operations.scheduling_lag import SchedulingLag
+from mpreg_node.features.operations.separate_pools import SeparatePools
 from mpreg_node.features.operations.service_findings import ServiceFindings
 from mpreg_node.features.operations.service_loads import sample_loads
 from mpreg_node.features.operations.spread import GossipTest
@@ -58,7 +59,8 @@ class Operations(Feature):
         self.spread = GossipTest(context.state)
         self.regions = Regions(context.state)
         self.lateness = SchedulingLag(context.state)
-        parts = (self.findings, self.checkups, self.census, self.spread, self.regions, self.lateness)
+        self.separate = SeparatePools(context.state)
+        parts = (self.findings, self.checkups, self.census, self.spread, self.regions, self.lateness, self.separate)
         self.frames = {CHECKUPS: {**self.checkups.frames[CHECKUPS], **self.remote.takes}, **self.spread.frames}
         self.datagrams = self.spread.datagrams
         self.items = {topic: take for part in parts for topic, take in part.items.items()}
@@ -67,6 +69,7 @@ class Operations(Feature):
             Examined: lambda _, event: self.on_examined(event),
             **self.refusals.events,
             **self.regions.events,
+            **self.separate.events,
         }
 
     def on_hub(self, stack: PoolStack) -> None:
@@ -83,6 +86,7 @@ class Operations(Feature):
         found += capacity_findings(self.state)
         found += lost_region_scope(self.state, self.findings)
         found += truncated_groups(self.context)
+        found += self.separate.found()
         found += self.overflows.found()
         found += self._unenforced_roles()
         found += self._of_plugins()

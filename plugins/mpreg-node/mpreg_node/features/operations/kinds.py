@@ -69,6 +69,14 @@ KINDS: dict[str, Kind] = {
         about="region",
         cause="partition",
     ),
+    "separate_pools": Kind(
+        "the federation has separate global pools, which only federation.seeds can join: {where} is not in that of "
+        "{hubs}",
+        "Each pool has its own keys, locks, queues and services. Both can grant the same lock.",
+        "To join them, list the global hubs in each other's `federation.seeds`, and reload: `federation.peers` only "
+        "gives addresses. Run `mpreg backup` on both sides first, because the younger pool's decisions are discarded. "
+        "If they run apart on purpose, add the other hub's id to `federation.separate_from`.",
+    ),
     "link_down": Kind(
         "the link {between} is down: both ends run, but cannot reach each other",
         "Traffic between the two takes a detour, or fails if there is none.",
