@@ -4,7 +4,7 @@
     python contrib/benchmarks/publish.py requests locks       # only these
 
 `published/tables.toml` has the commands. A table whose peer is missing, or whose run fails, keeps its figures, and the
-exit code is then 1. It needs an idle Linux machine, root for the table `regions`, and these peers:
+exit code is then 1. It needs an idle Linux machine, root for the tables with regions, and these peers:
 
     apt-get install dnsperf etcd-server haproxy iproute2 nats-server nginx-light serf wrk
     micromamba install -c conda-forge consul rabbitmq-server traefik
@@ -71,7 +71,7 @@ def measure(table: Table, plan: Plan, trace: Path | None) -> Result:
     figures = {row: {system: found.get(row, {}).get(system, []) for system in table.columns} for row in table.rows}
     for row, cells in figures.items():
         for system, values in cells.items():
-            if len(values) != table.runs:
+            if len(values) != table.runs and system not in table.empty.get(row, ()):
                 got = len(values)
                 raise NotMeasuredError(f"expected {table.runs} runs of {row!r} for {system}, got {got}: see the output")
     return Result(machine(), versions, figures)

@@ -27,9 +27,11 @@ from namespaces import inside
 
 TUNSETIFF = 0x400454CA  # linux/if_tun.h
 IFF_TAP, IFF_NO_PI = 0x0002, 0x1000
-FRAME_BYTES = 2_048
+FRAME_BYTES = 65_536
 ETHERNET_HEADER_BYTES = 14
 READS_A_TURN = 256
+BATCH_S = 0.001
+"""The shortest wait. A busy link delivers in batches, which saves CPU time."""
 
 
 class Way(NamedTuple):
@@ -110,7 +112,7 @@ class Frames:
 
     def wait_s(self, now_s: float) -> float | None:
         """Return the time until the next arrival, or None without frames."""
-        return max(0.0, self._waiting[0][0] - now_s) if self._waiting else None
+        return max(BATCH_S, self._waiting[0][0] - now_s) if self._waiting else None
 
 
 def tap(namespace: str) -> int:
@@ -122,15 +124,12 @@ def tap(namespace: str) -> int:
 
 
 def forward(region_of: Mapping[str, str]) -> None:
-    """Carry frames until the input ends. epoll waits for whole milliseconds, so a busy link works in batches."""
+    """Carry frames until the input ends."""
     devices = [tap(namespace) for namespace in region_of]
     frames = Frames(list(region_of.values()), random.Random(1))
-    poller = select.epoll()
-    for source in (*devices, sys.stdin):
-        poller.register(source, select.EPOLLIN)
     print("ready", flush=True)
     while True:
-        for ready, _ in poller.poll(frames.wait_s(time.monotonic())):
+        for ready in select.select([*devices, sys.stdin], [], [], frames.wait_s(time.monotonic()))[0]:
             if ready in devices:
                 _read(ready, devices.index(ready), frames)
             elif line := sys.stdin.readline():

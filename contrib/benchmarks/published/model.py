@@ -9,12 +9,14 @@ class Table(Struct, frozen=True, forbid_unknown_fields=True):
     """A table of the manual. `rows` and `columns` map the names of figures and systems to their headings.
 
     The commands must give `runs` values for each cell. `{name}` in a column's heading is the version of that program.
+    `empty` maps a figure to the systems that have no such figure.
     """
 
     commands: list[str]
     runs: int
     columns: dict[str, str]
     rows: dict[str, str]
+    empty: dict[str, list[str]] = {}
 
 
 class Headline(Struct, frozen=True, forbid_unknown_fields=True):

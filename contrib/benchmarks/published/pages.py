@@ -51,6 +51,8 @@ def _markdown(headings: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
 
 
 def _cell(values: Sequence[float]) -> str:
+    if not values:
+        return ""
     low, middle, high = (_number(of(values)) for of in (min, median, max))
     return middle if low == high else f"{middle} ({low}\N{EN DASH}{high})"
 

@@ -90,15 +90,19 @@ class Hubs(Servers):
     async def start(self) -> None:
         """Start all hubs. Several global hubs are ready when all of them vote."""
         for place in self._places:
-            site, ports = self._sites[place.id], self._ports[place.id]
-            process = await self.spawn(*site.prefix, *self.command(self._write(place)))
-            self.hubs[place.id] = Hub(site.host, ports["routing_port"], ports["listen_port"], process.pid)
+            await self.start_hub(place)
         voters = [place.id for place in self._places if place.role == "global"]
         async with asyncio.timeout(START_S):
             for voter in voters if len(voters) > 1 else ():
                 async with self.client(voter) as client:
                     while await voters_at(client) < len(voters):
                         await asyncio.sleep(0.1)
+
+    async def start_hub(self, place: Place) -> None:
+        """Start one hub, and do not wait for it."""
+        site, ports = self._sites[place.id], self._ports[place.id]
+        process = await self.spawn(*site.prefix, *self.command(self._write(place)))
+        self.hubs[place.id] = Hub(site.host, ports["routing_port"], ports["listen_port"], process.pid)
 
     def command(self, config: Path) -> tuple[str, ...]:
         """The command that runs a hub."""
