@@ -83,6 +83,7 @@ from mpreg_core.contracts.caller import Call as Call
 from mpreg_core.contracts.caller import Caller as Caller
 from mpreg_core.contracts.caller import CallerSpec as CallerSpec
 from mpreg_core.contracts.command import CommandSpec as CommandSpec
+from mpreg_core.contracts.consensus import CatchUp as CatchUp
 from mpreg_core.contracts.consensus import ConsensusEngine as ConsensusEngine
 from mpreg_core.contracts.consensus import Horizon as Horizon
 from mpreg_core.contracts.consensus import Proposal as Proposal

@@ -19,6 +19,7 @@ from mpreg_core.api.messages import Body, Json, Message, MessagesApi, Payload, V
 from mpreg_core.api.state import DEFAULT_SCOPE, Decision, Scope, StateApi
 from mpreg_core.api.traces import TraceView
 from mpreg_core.compat import warn_renamed
+from mpreg_core.contracts.consensus import CatchUp
 from mpreg_core.contracts.events import Event, Occurrence
 from mpreg_core.contracts.members import Member
 from mpreg_core.contracts.router import Policy
@@ -48,8 +49,11 @@ class NodeStatus(Struct, frozen=True):
     default_scope: Scope = "federation"
 
 
-class PoolStatus(Struct, frozen=True):
-    """One pool of the node: how many members have each status, and which strategy runs for each family."""
+class PoolStatus(Struct, frozen=True, omit_defaults=True):
+    """One pool of the node: how many members have each status, and which strategy runs for each family.
+
+    `catch_up` is set while the node fetches decisions of the pool that it lacks.
+    """
 
     id: PoolId
     tier: PoolTier
@@ -60,6 +64,7 @@ class PoolStatus(Struct, frozen=True):
     left: int
     hub: NodeId | None
     strategies: dict[Family, str]
+    catch_up: CatchUp | None = None
 
 
 class Status(Struct, frozen=True):

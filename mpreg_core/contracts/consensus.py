@@ -88,6 +88,17 @@ class ProposalView(Struct, frozen=True):
     threshold: float = 0.5
 
 
+class CatchUp(Struct, frozen=True):
+    """The progress of a member that lacks decisions: it has `done` of `total`, in a `unit` such as `bytes`.
+
+    The total is what the member knows of so far, so it may grow.
+    """
+
+    done: int
+    total: int
+    unit: str
+
+
 class ConsensusEngine(Machine[MessageT], Protocol[MessageT]):
     """Emits `Decided` at the member that proposed, when its proposal ends, and at every member if it is committed.
 
@@ -108,6 +119,8 @@ class ConsensusEngine(Machine[MessageT], Protocol[MessageT]):
     restarts. An engine without these methods is stopped if the node's files show such a loss.
 
     An engine whose quorum is no simple majority has `quorum_of(voters: int) -> int`, for `mpreg doctor`.
+
+    An engine may have `catch_up() -> CatchUp | None`, for `mpreg status`. None means that it knows of no lag.
 
     An engine may forget removed keys. Then it has `horizon() -> Horizon` and `holds(key) -> bool`. It emits `Compacted`
     whenever its horizon has moved, also at a restart. It must hold each key that is not removed and had a decision
@@ -138,7 +151,8 @@ class ConsensusEngine(Machine[MessageT], Protocol[MessageT]):
         The list is empty while the node may have lost its member table. Decide nothing then.
 
         Nodes learn this at different times, so their lists differ for a while. If your engine is safe only with one
-        list, let the present voters decide on the next list.
+        list, let the present voters decide on the next list. A new member may be unreachable or behind a thin link, so
+        let it vote only after it has caught up.
         """
 
     def voters(self) -> Sequence[NodeId]:

@@ -31,6 +31,11 @@ def command(
 def draw(answer: Answer) -> "RenderableType":
     """The node's facts, then a row per pool."""
     node, pools = answer["node"], answer["pools"]
+    behind = [
+        f"{pool['id']}: {lag['done']:,} of {lag['total']:,} {lag['unit']}"
+        for pool in pools
+        if (lag := pool.get("catch_up"))
+    ]
     about = {
         "node": node["id"],
         "state": node["state"],
@@ -40,6 +45,7 @@ def draw(answer: Answer) -> "RenderableType":
         "parent hub": answer["parent_hub"],
         **({"no hub because": "; ".join(answer["hub_trouble"])} if answer.get("hub_trouble") else {}),
         **({"standby for": node["stands_by_for"]} if node.get("stands_by_for") else {}),
+        **({"catching up": "; ".join(behind)} if behind else {}),
         "children": answer["children"],
         "up": duration(node["uptime_seconds"]),
         "incarnation": node["incarnation"],

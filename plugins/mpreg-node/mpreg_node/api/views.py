@@ -86,6 +86,7 @@ class NodeViews:
             left=by_status["left"],
             hub=self._core.hierarchy.hub_of(stack),
             strategies=strategies,
+            catch_up=stack.catch_up(),
         )
 
     def ready(self) -> bool:

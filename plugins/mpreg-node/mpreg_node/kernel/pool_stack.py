@@ -10,7 +10,7 @@ from typing import Any
 
 from msgspec import msgpack, structs
 
-from mpreg_core.contracts.consensus import Voters
+from mpreg_core.contracts.consensus import CatchUp, Voters
 from mpreg_core.contracts.events import ChannelRefused, LeaderChanged, MemberChanged, RoundTrip, Verdict
 from mpreg_core.contracts.gossip import URGENT, Item
 from mpreg_core.contracts.members import Address, Member
@@ -134,6 +134,8 @@ class PoolStack:
         self._has_had_voters = False
         self._domains: dict[NodeId, str | None] = {}  # of the desired voters
         self._shut_down: set[NodeId] = set()  # hubs, also after their return
+        self._admitted: set[NodeId] = set()  # global hubs whose `Hello` came before the engine had voters
+        self._unjoined: set[NodeId] = set()
         self.published: Item | None = None
         self.engine_failure = ""
         self._proofs = ProofChain(state.stream("proof", pool, str(state.now_ns)).randbytes)
@@ -361,7 +363,10 @@ class PoolStack:
         if self._may_restart(member):
             self._shut_down.add(member.id)
         has_moved = member.id in self._domains and self._domains[member.id] != self.state.domain_of(member, self.tier)
-        if change.previous in (None, "left") or member.status == "left" or has_moved:
+        if change.cause == "hello" and change.previous is None and member.tier == "global" and not self.counted():
+            self._admitted.add(member.id)
+        may_count = member.id in self._unjoined or (member.status == "failed" and not self.counted())
+        if change.previous in (None, "left") or member.status == "left" or has_moved or may_count:
             self._review_voters()
         if left_before:
             return
@@ -418,11 +423,12 @@ class PoolStack:
         no voters while this node may have forgotten all others: it would decide alone.
         """
         self._voters_ns = self.state.now_ns
-        known = (entry.member.id for entry in self.table if self.is_to_vote(entry.member))
-        staying = [*known, *self._await_absent()]
+        self._unjoined = self._find_unjoined()
+        known = {entry.member.id for entry in self.table if self.is_to_vote(entry.member)}
+        staying = [*sorted(known - self._unjoined), *self._await_absent()]
         ids = tuple(sorted([*staying, *self._await_restart(staying), *self._await_configuration(staying)]))
         due_ns = self.entered_ns + (AWAY_NS if self.state.is_remembered else ALONE_NS)
-        if len(self.table) == 1 and self._may_have_forgotten and self.state.now_ns < due_ns:
+        if len(self.table) - len(self._unjoined) == 1 and self._may_have_forgotten and self.state.now_ns < due_ns:
             ids = ()
             self.state.emit(self, VotersDue(due_ns))
         if self.awaited():
@@ -433,6 +439,18 @@ class PoolStack:
         if (ids, domains) != (self.voters.ids, self.voters.domains) or not self.voters.epoch:
             self.voters = Voters(self.voters.epoch + 1, ids, domains, tuple(sorted(self._shut_down.intersection(ids))))
             self.consensus.call("on_voters", self.voters)
+
+    def _find_unjoined(self) -> set[NodeId]:
+        """Return the members that failed before their join was complete, as behind a firewall, if there are no voters.
+
+        An engine bootstraps only with a majority of the desired voters, so it would wait for them for ever. A record
+        names a parent once its node was welcomed. Of a global hub, only the member that admitted it can tell.
+        """
+        if self.counted() or self.state.is_remembered:
+            return set()
+        admitted = self._admitted if self.state.settings.bootstrap_expect <= 1 else set()
+        silent = (entry.member for entry in self.table if entry.member.status == "failed" and entry.heard_ns < 0)
+        return {it.id for it in silent if it.parent is None and (it.tier != self.tier or it.id in admitted)}
 
     def _find_domains(self, ids: Sequence[NodeId]) -> tuple[tuple[NodeId, str], ...]:
         """Return the failure domains of the desired voters: regions in the global pool, and zones in a regional one.
@@ -543,6 +561,10 @@ class PoolStack:
     def forgetful(self) -> Sequence[NodeId]:
         """Return the voters that lost their storage and may not vote yet, if the engine reports them."""
         return [] if self.consensus.stopped else list(getattr(self.consensus.machine, "forgetful", list)())
+
+    def catch_up(self) -> CatchUp | None:
+        """Return the engine's progress while it lacks decisions, if it reports that."""
+        return None if self.consensus.stopped else getattr(self.consensus.machine, "catch_up", lambda: None)()
 
     def trouble(self) -> str | None:
         """Return the health error of the external system that decides for the pool. None if its voters decide."""
