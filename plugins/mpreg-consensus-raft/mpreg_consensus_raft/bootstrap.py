@@ -97,7 +97,8 @@ class Bootstrap:
         return True
 
     def _first_voters(self) -> tuple[NodeId, ...]:
+        """Return this node and those that have responded. The others begin as learners."""
         state = self._state
-        others = sorted(node for node in state.desired if node != state.me)
+        others = sorted(self._without_log.intersection(state.desired))
         others.sort(key=lambda node: node in state.gone)
         return tuple(sorted([state.me, *others[: state.options.voters_max - 1]]))

@@ -7,7 +7,7 @@ import msgspec
 from mpreg_consensus_raft.messages import AppendEntries, AppendEntriesResponse, InstallSnapshot, InstallSnapshotResponse
 from mpreg_consensus_raft.state import RaftState
 from mpreg_consensus_raft.state_machine import HELD_BYTES_MAX, SnapshotData, states
-from mpreg_core import DECODE_ERRORS, NodeId
+from mpreg_core import DECODE_ERRORS, CatchUp, NodeId
 
 SNAPSHOT_BYTES_MAX = 2 * HELD_BYTES_MAX
 
@@ -31,6 +31,17 @@ class Follower:
         self._acknowledged: AppendEntriesResponse | None = None  # the last response to a matching AppendEntries
         self._acknowledged_ns = 0
         self.is_asked_to_stay = False
+        self._snapshot_bytes = 0
+        self._lag = (0, 0)  # the commit index here when this member fell behind, and the leader's latest
+
+    def catch_up(self) -> CatchUp | None:
+        """Return the progress of a snapshot, or of the committed entries that are missing here."""
+        state, (first, last) = self._state, self._lag
+        if state.role == "leader":
+            return None
+        if self._chunks:
+            return CatchUp(len(self._chunks), self._snapshot_bytes, "bytes")
+        return CatchUp(state.commit - first, last - first, "entries") if first <= state.commit < last else None
 
     def on_append_entries(self, now_ns: int, sender: NodeId, request: AppendEntries) -> None:
         """AppendEntries, receiver (figure 2)."""
@@ -41,6 +52,10 @@ class Follower:
             return
         self._on_leader_contact(now_ns, request.term, sender)
         self.is_asked_to_stay = request.stay
+        first, last = self._lag
+        self._lag = first if first <= state.commit < last else state.commit, request.commit
+        if self._chunks and (request.term != self._incoming[0] or state.commit >= self._incoming[1]):
+            self._chunks = bytearray()
         matched = request.prev_index + len(request.entries)
         if request.prev_index >= log.base:
             if log.term_at(request.prev_index) != request.prev_term:
@@ -110,7 +125,7 @@ class Follower:
             state.send_after_persist(sender, state.append_response(True, state.commit, request.round))
             return
         if self._incoming != (request.term, request.index) or request.offset == 0:
-            self._incoming = (request.term, request.index)
+            self._incoming, self._snapshot_bytes = (request.term, request.index), request.total
             self._chunks = bytearray()
         if request.offset != len(self._chunks) or request.total > SNAPSHOT_BYTES_MAX:
             state.send(

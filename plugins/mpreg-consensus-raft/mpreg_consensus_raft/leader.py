@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 
+from mpreg_consensus_raft.log import ENTRY_BYTES
 from mpreg_consensus_raft.majority import has_majority, is_quorum_active, members, quorum_index
 from mpreg_consensus_raft.messages import (
     CHUNK_BYTES,
@@ -14,18 +15,14 @@ from mpreg_consensus_raft.messages import (
     InstallSnapshotResponse,
     TimeoutNow,
 )
+from mpreg_consensus_raft.progress import Progress
 from mpreg_consensus_raft.state import LONG_AGO_NS, RaftState
 from mpreg_consensus_raft.state_machine import encode
 from mpreg_core import NS_PER_MS, NS_PER_S, NodeId, Proposal
 from mpreg_core.toolbox import Placement
 
-INFLIGHT_MAX = 8
-"""Limit on unacknowledged `AppendEntries` with entries per follower. Later entries wait and go as one batch."""
-
 APPEND_BYTES = 512 * 1024
 UNCOMMITTED_BYTES_MAX = 64 * 1024 * 1024
-PROMOTION_LAG_MAX = 64
-"""A learner may become a voter when its log lags by at most this many entries (thesis, 4.2.1)."""
 
 COMMIT_NOTICE_DELAY_NS = 4 * NS_PER_MS
 """Maximum time that a new commit index waits to be piggybacked on the next `AppendEntries`.
@@ -49,52 +46,6 @@ BYPASS_NS = 60 * NS_PER_S
 
 LEASE_SHARE = 0.8
 """Length of the leader's lease as a share of the election timeout, from the start of a round (thesis, 6.4.1)."""
-
-
-class Progress:
-    """The leader's view of one follower or learner. It is in one of three states:
-
-    - probe (`is_probing`): the point where the logs agree is unknown, so one `AppendEntries` is in flight at a time;
-    - replicate: up to `INFLIGHT_MAX` are pipelined;
-    - snapshot (`snapshot` is set): the entries it needs are compacted, so it gets one chunk at a time.
-    """
-
-    __slots__ = (
-        "boot",
-        "catch_up_index",
-        "inflight",
-        "is_probing",
-        "is_recently_active",
-        "last_contact_ns",
-        "match",
-        "next",
-        "offset",
-        "round",
-        "snapshot",
-    )
-
-    def __init__(self, now_ns: int, next_index: int) -> None:
-        self.match = 0
-        """Match index: the follower's log equals the leader's up to here, durably. Reset to 0 when `boot` changes."""
-        self.next = next_index
-        """Next index: the first entry to send. It advances on sending, and goes back on rejection or loss."""
-        self.is_probing = True
-        self.inflight = 0
-        """Number of unacknowledged `AppendEntries` that carry entries; 1 while a snapshot chunk is in flight."""
-        self.is_recently_active = True
-        """True if it responded since the last heartbeat. If not, messages in flight count as lost."""
-        self.last_contact_ns = now_ns
-        """Time of its last response, for check quorum."""
-        self.round = 0
-        """The highest round that it acknowledged. It never decreases."""
-        self.boot = 0
-        """The process run that sent its last `AppendEntriesResponse`; 0 before the first."""
-        self.catch_up_index = next_index - 1
-        """The leader's last index when that run first responded."""
-        self.snapshot: tuple[int, int, bytes] | None = None
-        """Last index, last term and bytes of the snapshot being sent."""
-        self.offset = 0
-        """Bytes of that snapshot that it has received."""
 
 
 class Leader:
@@ -141,7 +92,7 @@ class Leader:
 
     def reset(self) -> None:
         """Drop the state of a term, with the snapshots that were being sent."""
-        self._progress = {}
+        self._progress, self._state.needed_after = {}, None
         self._queued_reads, self._reads_in_round, self._is_read_round_open = [], [], False
         self._lease_round_started_ns, self._lease_until_ns = {}, -1
         self._batch, self._is_commit_sent = [], True
@@ -198,7 +149,7 @@ class Leader:
         elif batch:
             state.append([Entry(state.term, proposal) for proposal in batch])
         is_commit_sent, self._is_commit_sent = self._is_commit_sent, True
-        self._replicate(empty=not is_commit_sent)
+        self._replicate(now_ns, empty=not is_commit_sent)
 
     def on_applied(self, proposal: str) -> None:
         """Stop counting an applied proposal as uncommitted."""
@@ -218,15 +169,12 @@ class Leader:
             del self._progress[node]
 
     def on_heartbeat(self, now_ns: int) -> None:
-        """Send heartbeats, resend lost entries, and step down if no quorum is active."""
+        """Send heartbeats, and step down if no quorum is active."""
         state = self._state
         config = state.config
         assert config is not None
         state.set_timer("heartbeat", now_ns + state.heartbeat_ns)
-        for progress in self._progress.values():
-            if not progress.is_recently_active and progress.inflight:
-                progress.inflight, progress.is_probing, progress.next = 0, True, progress.match + 1
-            progress.is_recently_active = False
+        self._retain_log(now_ns)
         if not is_quorum_active(config, lambda node: node == state.me or self._is_active(now_ns, node)):
             self._step_down(now_ns)  # check quorum (thesis, 6.2): there may be a new leader
             return
@@ -234,11 +182,12 @@ class Leader:
         self.maybe_change_config(now_ns)
         self.transfer_if_draining(now_ns)
         self._transfer_if_link_is_cut(now_ns, config)
-        if state.options.lease_reads:
+        if state.options.lease_reads or any(each.snapshot for each in self._progress.values()):
             self._round += 1
+        if state.options.lease_reads:
             self._lease_round_started_ns[self._round] = now_ns
         for node, progress in self._progress.items():
-            self._send(node, progress, empty=True)
+            self._send(now_ns, node, progress, empty=True)
         self._check_round_acks(now_ns)  # a single voter gets no responses
 
     def _is_active(self, now_ns: int, node: NodeId) -> bool:
@@ -246,31 +195,53 @@ class Leader:
         within_ns = max(self._state.election_ns, self._state.disk_grace_ns(now_ns))
         return progress is not None and now_ns - progress.last_contact_ns <= within_ns
 
-    def _replicate(self, *, empty: bool = False) -> None:
+    def _retain_log(self, now_ns: int) -> None:
+        """Keep the entries that members still need, or a slow one would get one snapshot after the other."""
+        needed, base = [], self._state.log.base
         for node, progress in self._progress.items():
-            if progress.inflight < (1 if progress.is_probing else INFLIGHT_MAX):
-                self._send(node, progress, empty=empty)
+            if progress.snapshot is not None and now_ns - progress.last_contact_ns >= REPLACE_NS:
+                self._rewind(progress)
+                progress.snapshot = None
+            if progress.snapshot is not None:
+                needed.append(progress.snapshot[0])
+            elif progress.match and self._is_active(now_ns, node):
+                needed.append(progress.match)
+        self._state.needed_after = min((index for index in needed if index >= base), default=None)
 
-    def _send(self, node: NodeId, progress: Progress, *, empty: bool) -> None:
-        state, log = self._state, self._state.log
+    def _replicate(self, now_ns: int, *, empty: bool = False) -> None:
+        for node, progress in self._progress.items():
+            if progress.snapshot is None and progress.takes_entries:
+                self._send(now_ns, node, progress, empty=empty)
+
+    def _send(self, now_ns: int, node: NodeId, progress: Progress, *, empty: bool) -> None:
+        """Fill a member's window. With `empty`, it gets a message even if there is no room or nothing new."""
+        log, window = self._state.log, progress.window
+        if progress.snapshot is not None:
+            self._send_chunks(now_ns, node, progress, empty=empty)
+            return
+        while log.base < progress.next <= log.last_index and progress.takes_entries:
+            entries = log.between(progress.next, ENTRIES_MAX, min(window.chunk_bytes, APPEND_BYTES))
+            previous, last = progress.next - 1, progress.next - 1 + len(entries)
+            self._send_entries(node, previous, entries)
+            window.on_sent(now_ns, (last, self._round), log.bytes_after(previous, last))
+            progress.next, empty = last + 1, False
+        if empty:  # a member that lacks compacted entries rejects this, and gets a snapshot
+            self._send_entries(node, max(progress.next - 1, log.base), ())
+
+    def _send_entries(self, node: NodeId, previous: int, entries: tuple[Entry, ...]) -> None:
+        state, term = self._state, self._state.log.term_at(previous)
         assert state.cluster is not None
-        if progress.snapshot is not None or progress.next <= log.base:
-            self._send_chunk(node, progress)
-            return
-        can_send = progress.inflight < (1 if progress.is_probing else INFLIGHT_MAX)
-        entries = log.between(progress.next, ENTRIES_MAX, APPEND_BYTES) if can_send else ()
-        if not entries and not empty:
-            return
-        term = log.term_at(progress.next - 1)
         assert term is not None
         stay = self._depends_on(node) if node in state.gone else node in state.draining
-        previous = progress.next - 1
         state.send(
             node, AppendEntries(state.cluster, state.term, previous, term, state.commit, self._round, entries, stay)
         )
-        if entries:
-            progress.inflight += 1
-            progress.next += len(entries)
+
+    def _rewind(self, progress: Progress) -> None:
+        """Give up the messages in flight. A new round tells the responses to them from later ones."""
+        self._round += 1
+        progress.is_probing, progress.rewound_round = True, self._round
+        progress.window.on_lost()
 
     def _depends_on(self, leaving: NodeId) -> bool:
         """True until a majority without the leaving member has responded since it left, and has caught up."""
@@ -283,29 +254,44 @@ class Leader:
         }
         return not has_majority(state.config, {state.me, *caught_up})
 
-    def _send_chunk(self, node: NodeId, progress: Progress) -> None:
-        state = self._state
+    def _needs_snapshot(self, progress: Progress) -> bool:
+        """True if a member's next entry is compacted, or if it has none and the log is larger than a snapshot."""
+        log, applied = self._state.log, self._state.applied
+        if progress.next <= log.base:
+            return True
+        if progress.next > 1:
+            return False
+        snapshot_bytes = applied.held_bytes + ENTRY_BYTES * len(applied.keys)
+        return log.bytes_after(0, applied.index) > snapshot_bytes + progress.window.limit
+
+    def _send_chunks(self, now_ns: int, node: NodeId, progress: Progress, *, empty: bool) -> None:
+        state, window = self._state, progress.window
         assert state.cluster is not None
-        if progress.snapshot is None:
-            snapshot = state.capture()
-            progress.snapshot = (snapshot.index, snapshot.term, encode(snapshot))
-            progress.offset = 0
+        assert progress.snapshot is not None
         index, term, data = progress.snapshot
-        part = data[progress.offset : progress.offset + CHUNK_BYTES]
-        state.send(
-            node, InstallSnapshot(state.cluster, state.term, index, term, progress.offset, len(data), part, self._round)
-        )
-        progress.inflight = 1
+        size = min(window.chunk_bytes, CHUNK_BYTES)
+        while (part := data[progress.offset : progress.offset + size] if window.has_room else b"") or empty:
+            chunk = InstallSnapshot(
+                state.cluster, state.term, index, term, progress.offset, len(data), part, self._round
+            )
+            state.send(node, chunk)
+            progress.offset, empty = progress.offset + len(part), False
+            if part:
+                window.on_sent(now_ns, (progress.offset, self._round), len(part))
 
     def on_install_snapshot_response(self, now_ns: int, sender: NodeId, response: InstallSnapshotResponse) -> None:
-        """Send the snapshot chunk that the follower expects next."""
+        """Send further chunks. If one of an earlier round has not arrived, resume where the follower is."""
         progress = self._progress.get(sender)
         if progress is None or response.term != self._state.term:
             return
         self._on_response(now_ns, progress, response.round)
-        if progress.snapshot is not None and progress.snapshot[0] == response.index:
-            progress.offset = min(response.offset, len(progress.snapshot[2]))
-            self._send_chunk(sender, progress)
+        if progress.snapshot is None or progress.snapshot[0] != response.index:
+            return
+        progress.on_arrived(now_ns, response.offset)
+        if any(round_ < response.round for _, round_ in progress.window):
+            self._rewind(progress)
+            progress.offset = response.offset
+        self._send_chunks(now_ns, sender, progress, empty=False)
 
     def on_append_entries_response(self, now_ns: int, sender: NodeId, response: AppendEntriesResponse) -> None:
         """Update the follower's next and match index (figure 2, leaders, rule 3)."""
@@ -316,32 +302,38 @@ class Leader:
             return
         self._on_response(now_ns, progress, response.round)
         if response.boot != progress.boot:  # it restarted, and may have lost what it acknowledged
-            progress.boot, progress.match, progress.snapshot = response.boot, 0, None
-            progress.catch_up_index = state.log.last_index
-        progress.inflight = max(0, progress.inflight - 1)
+            progress.boot, progress.match, progress.catch_up_index = response.boot, 0, state.log.last_index
         if not response.ok:
-            if response.index >= progress.match:
-                progress.next = response.index + 1
-                progress.is_probing, progress.inflight = True, 0
-                self._send(sender, progress, empty=True)
+            if response.index >= progress.match and response.round >= progress.rewound_round:
+                self._resume_after(now_ns, sender, progress, response.index)
             return
         if response.index > progress.match:
             progress.match = response.index
-        if progress.snapshot is not None and response.index >= progress.snapshot[0]:
+        if progress.snapshot is None:
+            progress.on_arrived(now_ns, response.index)
+        elif response.index >= progress.snapshot[0]:
+            progress.on_arrived(now_ns, progress.offset)
             progress.snapshot = None
-            progress.next = response.index + 1
-        progress.is_probing = False
+        progress.is_probing = progress.snapshot is not None
         progress.next = max(progress.next, progress.match + 1)
         if progress.match > state.commit:  # otherwise this match cannot advance the commit index
             self.maybe_commit(now_ns)
         if state.role == "leader" and progress.next <= state.log.last_index:
-            self._send(sender, progress, empty=False)
+            self._send(now_ns, sender, progress, empty=False)
         if sender == self._transferee:
             self._send_timeout_now(now_ns)
 
+    def _resume_after(self, now_ns: int, node: NodeId, progress: Progress, index: int) -> None:
+        self._rewind(progress)
+        progress.next, progress.snapshot = index + 1, None
+        if self._needs_snapshot(progress):
+            snapshot = self._state.capture()
+            progress.snapshot, progress.offset = (snapshot.index, snapshot.term, encode(snapshot)), 0
+            self._retain_log(now_ns)
+        self._send(now_ns, node, progress, empty=True)
+
     def _on_response(self, now_ns: int, progress: Progress, round_: int) -> None:
         progress.last_contact_ns = now_ns
-        progress.is_recently_active = True
         if round_ > progress.round:
             progress.round = round_
             self._check_round_acks(now_ns)
@@ -364,7 +356,7 @@ class Leader:
             self._is_commit_sent = False
             self._start_read_round(now_ns)
             if before < state.log.config_index and self.maybe_change_config(now_ns):
-                self._replicate()
+                self._replicate(now_ns)
 
     def _is_awaited_by_others(self, first: int, last: int) -> bool:
         """True if one of these entries is another member's proposal, a removal (a lock release), or no proposal."""
@@ -394,7 +386,7 @@ class Leader:
         self._read_index = state.commit
         self._reads_in_round, self._queued_reads = self._queued_reads, []
         for node, progress in self._progress.items():
-            self._send(node, progress, empty=True)
+            self._send(now_ns, node, progress, empty=True)
         self._check_round_acks(now_ns)
 
     def _check_round_acks(self, now_ns: int) -> None:
@@ -455,8 +447,7 @@ class Leader:
             for node, progress in self._progress.items()
             if node not in config.ids
             and node not in state.gone
-            and progress.match
-            and progress.match + PROMOTION_LAG_MAX >= state.log.last_index
+            and self._has_caught_up(now_ns, node, progress)
             and now_ns - state.desired_since.get(node, now_ns) >= min(SMALL_CONFIG_DELAY_NS, PROMOTION_DELAY_NS)
         )
         stable = [each for each in ready if now_ns - each[0] >= PROMOTION_DELAY_NS]
@@ -471,6 +462,13 @@ class Leader:
         stay = [node for node in stay if node not in dead[:spare]]
         vacancies = state.options.voters_max - len(stay)
         return tuple(sorted([*stay, *(node for _, node in ready[: max(0, vacancies)])]))
+
+    def _has_caught_up(self, now_ns: int, node: NodeId, progress: Progress) -> bool:
+        """True if a learner responds, and what it lacks would arrive in about one round trip (thesis, 4.2.1)."""
+        log = self._state.log
+        if progress.is_probing or progress.match < max(1, log.base) or not self._is_active(now_ns, node):
+            return False
+        return log.bytes_after(progress.match, log.last_index) <= progress.window.limit
 
     def transfer_if_draining(self, now_ns: int) -> None:
         """Transfer leadership if this leader is draining and a voter stays. Each heartbeat retries."""

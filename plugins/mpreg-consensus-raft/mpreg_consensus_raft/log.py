@@ -92,6 +92,11 @@ class Log:
                     return tuple(self._entries[offset : offset + number])
         return tuple(self._entries[offset : offset + count])
 
+    def bytes_after(self, index: int, last: int) -> int:
+        """Return the estimated size of the entries after `index`, up to and including `last`."""
+        assert index >= self.base
+        return sum(self._weights[index - self.base : last - self.base])
+
     def compact(self, index: int) -> None:
         """Discard the entries up to and including `index`, which a snapshot covers."""
         term = self.term_at(index)

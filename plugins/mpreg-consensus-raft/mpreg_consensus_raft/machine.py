@@ -52,6 +52,7 @@ from mpreg_consensus_raft.state_machine import KeyDecision, SnapshotData
 from mpreg_core import (
     MEMBERS_PER_POOL_MAX,
     NOTHING,
+    CatchUp,
     ConsensusContext,
     Decided,
     Effects,
@@ -300,6 +301,10 @@ class Raft:
         """The token of the last record that the journal had at the start."""
         return self._state.position
 
+    def catch_up(self) -> CatchUp | None:
+        """Return the progress of this member towards the leader's commits; None if it is not known to lag."""
+        return self._follower.catch_up()
+
     def decided(self) -> Sequence[Decided]:
         """The last decision of each key, for the engine that follows."""
         return self._state.applied.decided()
@@ -438,7 +443,7 @@ class Raft:
             elif instance is None:
                 self._requests.on_condition_failed(now_ns, proposal)
         self._on_applied(now_ns)
-        if applied.index - state.log.base > state.options.snapshot_after + state.tail:
+        if state.compactable(state.tail) - state.log.base > state.options.snapshot_after:
             state.checkpoint()
 
     def _install(self, now_ns: int, snapshot: SnapshotData) -> None:

@@ -2,6 +2,9 @@
 
 The outcome of a proposal that timed out is unknown: it may be in some log and commit later. Retrying it under the same
 id is safe, because an id is applied once. Reads are batched into one ReadIndex request (thesis, 6.4).
+
+A proposal is forwarded again only in a new term, or if it is lost. A ReadIndex that was sent behind it shows that: its
+response has come and its index is applied, but the proposal is not in the log. So a thin link carries a value once.
 """
 
 from collections import OrderedDict
@@ -38,6 +41,8 @@ class LocalRequests:
         self._pending: OrderedDict[str, tuple[Proposal, int]] = OrderedDict()
         self._ended: OrderedDict[str, tuple[Proposal, Status, int]] = OrderedDict()  # with the time of the outcome
         self._ended_bytes = 0
+        self._forwarded: dict[str, tuple[int, int, int]] = {}  # id -> the term, the last nonce before, and the time
+        self._confirmed = ReadIndexResponse(0, 0)  # the leader has handled all that was forwarded before its request
         self._reads: OrderedDict[str, int] = OrderedDict()  # read -> its deadline
         self._read_batch: dict[str, int] | None = None  # the reads of the ReadIndex in flight -> their first nonce
         self._read_index: int | None = None  # the leader's response to it; None until that arrives
@@ -108,12 +113,28 @@ class LocalRequests:
         if state.role == "leader":
             self._leader.propose(now_ns, proposal)
         elif state.leader:
+            self._forwarded[proposal.id] = state.term, self._nonce, now_ns
             state.send(state.leader, ForwardProposal(proposal))
+
+    def _forward_lost(self, now_ns: int) -> bool:
+        """Forward the pending proposals that the leader lacks. True if the fate of an overdue one is unknown."""
+        state, is_in_doubt = self._state, False
+        confirmed = self._confirmed.nonce if self._confirmed.index <= state.applied.index else 0
+        logged = {each.proposal.id for each in state.log.since(state.applied.index + 1) if each.proposal is not None}
+        for proposal, _ in list(self._pending.values())[:RETRIED_MAX] if not state.is_closing else ():
+            term, nonce, sent_ns = self._forwarded.get(proposal.id, (-1, 0, 0))
+            is_overdue = now_ns - sent_ns >= RETRY_NS and proposal.id not in logged
+            if term != state.term or (is_overdue and nonce < confirmed):
+                self.forward_to_leader(now_ns, proposal)
+            else:
+                is_in_doubt |= is_overdue
+        return is_in_doubt
 
     def _end(
         self, now_ns: int, proposal: Proposal, status: Status, instance: int = 0, *, is_ordered: bool = False
     ) -> None:
         ended = self._ended
+        self._forwarded.pop(proposal.id, None)
         known = ended.pop(proposal.id, None)
         ended[proposal.id] = (proposal, status, now_ns)
         self._ended_bytes += len(proposal.value) if known is None else 0
@@ -148,14 +169,14 @@ class LocalRequests:
         if self._read_batch is None:
             self._send_read_index(now_ns)
 
-    def _send_read_index(self, now_ns: int) -> None:
-        """Send one ReadIndex request for all pending reads. A retry has a new nonce."""
+    def _send_read_index(self, now_ns: int, *, is_probe: bool = False) -> None:
+        """Send one ReadIndex request for all pending reads, or as a probe without any. A retry has a new nonce."""
         asked = self._read_batch or {}
         self._read_batch = self._read_index = None
-        if not self._reads:
+        if not self._reads and not is_probe:
             return
         self._nonce += 1
-        self._read_batch = {read: asked.get(read, self._nonce) for read in self._reads}
+        self._read_batch = {read: asked.get(read, self._nonce) for read in self._reads} or None
         state = self._state
         if state.role == "leader":
             self._leader.read(now_ns, state.me, self._nonce)
@@ -178,6 +199,8 @@ class LocalRequests:
 
         That need not be the latest request: a far leader responds after the retry.
         """
+        if self._confirmed.nonce < response.nonce <= self._nonce:
+            self._confirmed = response
         if self._read_batch is None or self._read_index is not None or response.nonce > self._nonce:
             return
         if answered := {read: first for read, first in self._read_batch.items() if first <= response.nonce}:
@@ -214,10 +237,9 @@ class LocalRequests:
             if due_ns <= now_ns:
                 del self._reads[read]
                 self._state.emit(ReadDone(read, False, "no quorum"))
-        for proposal, _ in list(self._pending.values())[:RETRIED_MAX] if not self._state.is_closing else ():
-            self.forward_to_leader(now_ns, proposal)
+        is_in_doubt = self._forward_lost(now_ns)
         if self._read_index is None:
-            self._send_read_index(now_ns)
+            self._send_read_index(now_ns, is_probe=is_in_doubt)
         due = [due_ns for _, due_ns in self._pending.values()]
         due += self._reads.values()
         if due:

@@ -46,7 +46,7 @@ TAIL = 256
 """Applied entries that stay in the log after a checkpoint, so that a slow follower needs no snapshot."""
 
 TAIL_BYTES_MAX = 16 * 1024 * 1024
-"""A log larger than this keeps no applied entries after a checkpoint."""
+"""A log larger than this keeps no tail. Entries that a member still needs may take this plus the state's size."""
 
 CHECKPOINT_BYTES_MIN = 4 * 1024 * 1024
 
@@ -125,6 +125,8 @@ class RaftState:
         self.drops: Counter[str] = Counter()
         self.durable_index = 0
         """The highest log index on this node's disk. A leader uses it as its own match index."""
+        self.needed_after: int | None = None
+        """On a leader, the index after which a member that is catching up needs the entries."""
         self.journal_bytes = 0
         self.checkpoint_bytes = 0
         self.position = 0
@@ -172,6 +174,13 @@ class RaftState:
     def last_token(self) -> int:
         """Token of the record written last, or of the one that this step will write."""
         return self._token + self._is_dirty
+
+    def compactable(self, tail: int) -> int:
+        """Return the last index that the log can do without, if it keeps `tail` applied entries."""
+        index = self.applied.index - tail
+        if self.needed_after is None or self.log.size > TAIL_BYTES_MAX + self.applied.held_bytes:
+            return index
+        return min(index, self.needed_after)
 
     def is_durable(self, token: int) -> bool:
         """True if this record and all earlier ones are durable."""
@@ -350,10 +359,9 @@ class RaftState:
 
     def _make_checkpoint(self) -> Checkpoint:
         """Compact the log and return a checkpoint. A tail of entries stays for followers that lag a little."""
-        log, applied = self.log, self.applied
-        tail = self.tail if log.size <= TAIL_BYTES_MAX else 0
-        if applied.index - tail > log.base:
-            log.compact(applied.index - tail)
+        log = self.log
+        if (index := self.compactable(self.tail if log.size <= TAIL_BYTES_MAX else 0)) > log.base:
+            log.compact(index)
         entries = log.since(log.base + 1)
         return Checkpoint(
             self.cluster,

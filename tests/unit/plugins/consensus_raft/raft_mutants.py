@@ -182,7 +182,7 @@ def a_retried_proposal_is_applied_again(patch: Any) -> None:
 
     def always(self: Leader, now_ns: int, proposal: Any) -> None:
         self._state.append((Entry(self._state.term, proposal),))
-        self._replicate()
+        self._replicate(now_ns)
         self.maybe_commit(now_ns)
 
     patch.setattr(StateMachine, "apply", again)

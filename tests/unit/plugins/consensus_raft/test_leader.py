@@ -45,6 +45,11 @@ def agree(lone: Lone, *nodes: str, index: int = 0, boot: int = 1) -> list[Any]:
     return sent
 
 
+def reject(lone: Lone, node: str, hint: int) -> list[Any]:
+    """A follower rejects the leader's latest message."""
+    return lone.hear(node, AppendEntriesResponse(LOG, 2, False, hint, lone.machine._leader._round, 1))
+
+
 def agree_events(lone: Lone, node: str) -> list[Any]:
     agree(lone, node)
     return lone.events
@@ -265,14 +270,19 @@ def test_a_follower_that_does_not_answer_gets_so_many_messages_and_then_one_with
     assert [(to, len(each.entries)) for to, each in agree(lone, "n1", index=4)] == [("n1", 1)]
 
 
-def test_what_was_lost_is_sent_again_after_a_heartbeat_without_an_answer() -> None:
+def test_entries_are_sent_again_once_and_only_if_a_heartbeat_behind_them_is_rejected() -> None:
     lone = settled()
     lone.wait(100)
     propose(lone, 1)
     agree(lone, "n2")
-    lone.wait(100)
-    again = [(to, len(message.entries)) for to, message in lone.sent if message.entries]
-    assert again == [("n1", 1)]
+    lone.wait(300)
+    heartbeats = [message for to, message in lone.sent if to == "n1"]
+    assert {(each.prev_index, each.entries) for each in heartbeats} == {(3, ())}
+    again = [
+        it for each in heartbeats for it in lone.hear("n1", AppendEntriesResponse(LOG, 2, False, 2, each.round, 1))
+    ]
+    assert len(heartbeats) > 1
+    assert [(each.prev_index, len(each.entries)) for each in again] == [(2, 1)]
 
 
 def test_a_follower_that_lags_behind_the_log_gets_a_snapshot_and_then_what_follows_it() -> None:
@@ -282,7 +292,8 @@ def test_a_follower_that_lags_behind_the_log_gets_a_snapshot_and_then_what_follo
         agree(lone, "n2")
         sizes.append(lone.machine.snapshot().log_entries)
     assert 32 <= max(sizes) <= 34, "a snapshot after 16 more than those that stay"
-    (chunk,) = [message for message in lone.wait(200) if isinstance(message, InstallSnapshot)][:1]
+    assert not any(isinstance(each, InstallSnapshot) for each in lone.wait(200)), "it may be dead"
+    (chunk,) = reject(lone, "n1", 2)
     assert (chunk.offset, chunk.total) == (0, len(chunk.data))
     last = lone.machine.snapshot().last_index
     assert 16 <= lone.machine.snapshot().log_entries < 40, "some stay for followers that are not far behind"
@@ -295,11 +306,11 @@ def test_a_follower_with_another_log_is_asked_further_back_until_it_matches() ->
     lone = leader_of(1, 1, 1, 1)
     places = []
     for index in (3, 2, 1):
-        (append,) = lone.hear("n1", AppendEntriesResponse(LOG, 2, False, index, 0, 1))
+        (append,) = reject(lone, "n1", index)
         places.append((append.prev_index, len(append.entries)))
     assert places == [(3, 2), (2, 3), (1, 4)]
     agree(lone, "n1", index=4)
-    assert lone.hear("n1", AppendEntriesResponse(LOG, 2, False, 3, 0, 1)) == [], "that was before they matched"
+    assert reject(lone, "n1", 3) == [], "that was before they matched"
     assert lone.hear("n1", AppendEntriesResponse(LOG, 2, False, 99, 0, 1)) == []
     assert lone.machine.snapshot().drops["stale"] == 1
 
@@ -448,7 +459,7 @@ def test_voters_change_in_two_steps_that_follow_each_other_at_once() -> None:
     tell(lone, "n0", "n1")
     lone.wait(400)
     assert lone.machine.snapshot().last_index == last + 1, "one change at a time"
-    (found,) = [message for _, message in agree(lone, "n1") if isinstance(message, AppendEntries) and message.entries]
+    (found,) = [message for to, message in agree(lone, "n1") if to == "n1" and message.entries]
     assert [each.config for each in found.entries] == [Config(("n0", "n1"))]
 
 
@@ -464,10 +475,9 @@ def test_a_newcomer_votes_after_a_minute_if_it_has_the_log() -> None:
     assert live(lone, 2, *five[1:]) == five
 
 
-def test_a_newcomer_that_lacks_much_of_the_log_does_not_vote_yet(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "PROMOTION_LAG_MAX", 1)
+def test_a_newcomer_that_lacks_much_of_the_log_does_not_vote_yet() -> None:
     lone = settled()
-    propose(lone, 1, 2, 3)
+    propose(lone, 1, 2, 3, size=100_000)
     tell(lone, *VOTERS, "n3")
     for index, voters in ((2, VOTERS), (0, (*VOTERS, "n3"))):
         for _ in range(15):

@@ -50,19 +50,21 @@ def heartbeat(term: int, commit: int = 0, at: int = 1) -> AppendEntries:
 
 
 @pytest.mark.slow
-def test_a_proposal_goes_to_the_leader_again_and_again_until_its_time_is_up() -> None:
+def test_a_proposal_goes_to_the_leader_again_if_it_is_lost_until_its_time_is_up() -> None:
     lone = Lone(election_timeout=60)
     lone.follow(1)
     one = proposal("one")
     assert propose(lone, one, one) == [ForwardProposal(one)]
     assert lone.sent == []
     assert lone.wait(299) == []
-    assert lone.wait(2) == [ForwardProposal(one)]
+    assert [type(each) for each in lone.wait(2)] == [ReadIndex], "it may still be on its way"
     lone.hear("n2", heartbeat(2))
     assert lone.wait(1) == [ForwardProposal(one)], "at once to a new leader"
     assert lone.sent == [("n2", ForwardProposal(one))]
     assert (lone.machine.snapshot().proposals_open, lone.machine.proposals()[0].status) == (1, "pending")
-    assert lone.wait(690) == [ForwardProposal(one)] * 2
+    (probe,) = lone.wait(300)
+    assert lone.hear("n2", ReadIndexResponse(probe.nonce, 0)) == []
+    assert lone.wait(390) == [ForwardProposal(one)]
     assert ended(lone) == []
     assert lone.wait(10) == []
     assert ended(lone) == [("one", "timeout", 0)]
@@ -73,6 +75,8 @@ def test_of_many_proposals_some_are_sent_again_at_once() -> None:
     lone = Lone(election_timeout=60)
     lone.follow(1)
     assert len(propose(lone, *(proposal(f"p{number}") for number in range(300)))) == 300
+    (probe,) = lone.wait(300)
+    lone.hear("n1", ReadIndexResponse(probe.nonce, 0))
     assert len(lone.wait(300)) == 256
 
 

@@ -6,7 +6,7 @@ from unittest.mock import patch
 import msgspec
 from raft_lone import LOG, VOTERS, Lone, entry, leader_of
 
-from mpreg_consensus_raft import follower, leader
+from mpreg_consensus_raft import follower
 from mpreg_consensus_raft import machine as module
 from mpreg_consensus_raft import state as raft_state
 from mpreg_consensus_raft.messages import (
@@ -18,8 +18,8 @@ from mpreg_consensus_raft.messages import (
     InstallSnapshotResponse,
     RequestVote,
 )
-from mpreg_consensus_raft.state_machine import Checkpoint, KeyDecision, SnapshotData, encode, records, states
-from mpreg_core import Decided, Proposal
+from mpreg_consensus_raft.state_machine import Checkpoint, KeyDecision, SnapshotData, encode, records
+from mpreg_core import CatchUp, Decided, Proposal
 
 
 def snapshot_of(index: int, term: int, *keys: str) -> bytes:
@@ -35,30 +35,36 @@ def decided(lone: Lone) -> list[str]:
     return [event.key for event in lone.events if isinstance(event, Decided)]
 
 
-def test_a_leader_sends_the_part_that_the_follower_wants_next() -> None:
-    lone = leader_of(1, snapshot_after=16)
-    for number in range(50):
-        lone.do(lone.machine.on_proposal(lone.now_ns, Proposal(f"p{number}", f"k{number}", bytes(9), "n0", 0, 10**9)))
+def write(lone: Lone, numbers: range, size: int) -> None:
+    for number in numbers:
+        lone.do(
+            lone.machine.on_proposal(lone.now_ns, Proposal(f"p{number}", f"k{number}", bytes(size), "n0", 0, 10**9))
+        )
         lone.wait(1)
         lone.hear("n2", AppendEntriesResponse(LOG, 2, True, lone.machine.snapshot().last_index, 0, 1))
 
-    def parts(message: Any) -> list[InstallSnapshot]:
-        return [each for each in lone.hear("n1", message) if isinstance(each, InstallSnapshot)]
 
-    with patch.object(leader, "CHUNK_BYTES", 100):
-        (part,) = parts(AppendEntriesResponse(LOG, 2, False, 0, 0, 1))
-        data, asked = b"", 0
-        while part.offset + len(part.data) < part.total:
-            data += part.data
-            asked += 1
-            assert (len(part.data), part.offset) == (100, 100 * asked - 100)
-            assert parts(InstallSnapshotResponse(LOG, 1, part.index, 0)) == [], "of another term"
-            assert parts(InstallSnapshotResponse(LOG, 2, part.index - 1, 0)) == [], "of another snapshot"
-            (part,) = parts(InstallSnapshotResponse(LOG, 2, part.index, len(data)))
-        assert asked > 5
-        assert states.decode(data + part.data).index == part.index
-        (part,) = parts(InstallSnapshotResponse(LOG, 2, part.index, 1 << 50))
-        assert (part.offset, part.data) == (part.total, b"")
+def test_a_snapshot_goes_within_a_window_resumes_after_a_loss_and_is_followed_by_the_log() -> None:
+    lone, far = leader_of(1, snapshot_after=16), Lone()
+    write(lone, range(50), 10_000)
+
+    def deliver(messages: list[Any]) -> list[Any]:
+        return [it for each in messages for response in far.hear("n1", each) for it in lone.hear("n1", response)]
+
+    window = lone.hear("n1", AppendEntriesResponse(LOG, 2, False, 0, 0, 1))
+    assert [len(each.data) for each in window] == [16_384] * 4
+    assert lone.hear("n1", InstallSnapshotResponse(LOG, 1, window[0].index, 16_384)) == [], "of another term"
+    assert lone.hear("n1", InstallSnapshotResponse(LOG, 2, window[0].index - 1, 16_384)) == [], "of another snapshot"
+    assert deliver(window[:2]), "these are lost, with the rest"
+    assert far.machine.catch_up() == CatchUp(32_768, window[0].total, "bytes")
+    write(lone, range(50, 150), 1)
+    heartbeats = [each for each in lone.wait(300) if isinstance(each, InstallSnapshot)]
+    assert [each.data for each in heartbeats] == [b""] * 3
+    messages, received = deliver(heartbeats), 32_768
+    while messages:
+        received += sum(len(each.data) for each in messages if isinstance(each, InstallSnapshot))
+        messages = deliver(messages)
+    assert (received, far.machine.snapshot().keys, far.machine.catch_up()) == (window[0].total, 150, None)
 
 
 def test_a_snapshot_tells_only_what_is_new() -> None:
