@@ -13,8 +13,11 @@ That vote waits until a quorum of the configuration is up.
 from collections.abc import Callable
 from typing import TypeAlias
 
+from mpreg_consensus_quorum.fetcher import Fetcher
 from mpreg_consensus_quorum.ledger import REFUSALS_MAX, Slot
 from mpreg_consensus_quorum.messages import (
+    FETCH_MAX,
+    NO_SIZE,
     NOOP,
     VOTERS_KEY,
     Accept,
@@ -52,13 +55,48 @@ def commits_after(state: PaxosState, key: str, after: int) -> list[Commit]:
     return commits
 
 
+def commits_for(state: PaxosState, fetch: Fetch) -> list[Commit]:
+    """Return the response to a `Fetch`."""
+    found, left, history_left = list[Commit](), ANSWER_BYTES_MAX, fetch.history_bytes or ANSWER_BYTES_MAX
+    for key, known in fetch.wants[:FETCH_MAX]:
+        decisions, previous = state.ledger.decisions_after(key, known), known
+        if fetch.skips and sum(len(each.proposal.value) for each in decisions[:-1]) >= history_left:
+            del decisions[:-1]
+        for decision in decisions:
+            if decision is not decisions[-1]:
+                if history_left <= 0:
+                    break
+                history_left -= len(decision.proposal.value)
+            left -= len(decision.proposal.value)
+            if left < 0:
+                return found
+            found.append(Commit(state.voter_set.config_id.cluster, decision, previous))
+            previous = decision.instance
+    return found
+
+
 class Acceptor:
     """Handles `Prepare`, `Accept` and manual votes."""
 
-    def __init__(self, state: PaxosState, *, is_auto_voting: bool, validate: Validator) -> None:
+    def __init__(self, state: PaxosState, fetcher: Fetcher, *, is_auto_voting: bool, validate: Validator) -> None:
         self._state = state
         self._is_auto_voting = is_auto_voting
         self._validate = validate
+        self._fetcher = fetcher
+        self.ahead: dict[str, Prepare | Accept] = {}
+        """Key -> its last request, while the decision before that instance is being fetched."""
+
+    def on_decided(self, now_ns: int, key: str) -> None:
+        """Handle the request of a key in `ahead` if its instance is now open. To Paxos, it is a late message."""
+        message, known = self.ahead[key], self._state.ledger.known(key)
+        if message.instance <= known + 1:
+            del self.ahead[key]
+        if message.instance != known + 1:
+            return
+        if isinstance(message, Prepare):
+            self.on_prepare(message.ballot.proposer, message)
+        else:
+            self.on_accept(now_ns, message.ballot.proposer, message)
 
     def on_prepare(self, sender: NodeId, message: Prepare) -> None:
         """Phase 1b: promise the ballot and report the accepted value."""
@@ -141,7 +179,12 @@ class Acceptor:
             state.drop("compacting")
             return None
         if message.instance > known + 1:
-            out.send_to(sender, Fetch(voter_set.config_id.cluster, ((message.key, known),)))
+            size = len(message.proposal.value) if isinstance(message, Accept) else NO_SIZE
+            self._fetcher.on_gap(message.key, message.instance - 1, sender, size, is_urgent=True)
+            self.ahead[message.key] = message
+            if len(self.ahead) > state.open_max:  # its proposer repeats it
+                del self.ahead[next(iter(self.ahead))]
+                state.drop("full")
             return None
         if state.is_frozen(message.key) or not (is_internal(message.key) or state.ledger.has_room(message.key, 0)):
             state.drop("closed" if state.is_frozen(message.key) else "full")

@@ -36,6 +36,16 @@ class Bootstrap:
         self._is_first = is_first
         self._begun_ns: int | None = None
         self._has_hurried = False
+        self._reached = {state.me}  # only a member that has responded to the founder is among the first voters
+
+    def on_status(self, sender: NodeId, status: VoterStatus) -> None:
+        """Note a response while this node has no configuration. The founder returns a query, to get one soon."""
+        if not status.asks:
+            self._reached.add(sender)
+        elif (
+            sender not in self._reached and self._state.me < sender and self._desired.present()[:1] == [self._state.me]
+        ):
+            self.send_status((sender,), VoterStatus(NO_CONFIG_ID, self._state.boot, asks=True))
 
     def begin(self, now_ns: int) -> None:
         """Arm the bootstrap timer."""
@@ -60,7 +70,7 @@ class Bootstrap:
         missing = [node for node in present if node != state.me and not reports.knows_nothing(node)]
         reports.is_late = now_ns - self._begun_ns >= QUERY_ALL_NS
         is_majority = 2 * (len(present) - len(missing)) > len(self._desired.ids)  # the failed may have a configuration
-        is_enough = is_majority and (not missing or reports.is_late)
+        is_enough = is_majority and ((not missing and {*present} <= self._reached) or reports.is_late)
         if self._is_first and present[:1] == [state.me] and is_enough and state.voter_set.config_id == NO_CONFIG_ID:
             return True
         state.timers.set(("bootstrap", ""), now_ns + QUERY_INTERVAL_NS)

@@ -38,6 +38,8 @@ class Campaign:
         """True after the proposal timed out: no more requests are sent, but late votes still count."""
         self.asked: tuple[NodeId, ...] = ()
         """The other acceptors that got this ballot's `Accept`, while that is only a quorum (`series`)."""
+        self.pinged: dict[NodeId, int] = {}
+        """Acceptor that is late -> the first ping behind this phase's request (`pings`)."""
         self.epoch = 0
         self.proposed: set[str] = set()
         """Ids of all values sent in an `Accept`."""

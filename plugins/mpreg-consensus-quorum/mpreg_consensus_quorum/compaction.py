@@ -21,6 +21,7 @@ from collections.abc import Callable
 import msgspec
 from msgspec import Struct
 
+from mpreg_consensus_quorum.fetcher import Fetcher
 from mpreg_consensus_quorum.messages import (
     NO_CLUSTER,
     VOTERS_KEY,
@@ -32,6 +33,7 @@ from mpreg_consensus_quorum.messages import (
     is_internal,
     is_key,
 )
+from mpreg_consensus_quorum.pings import PageRequests
 from mpreg_consensus_quorum.proposer import Proposer
 from mpreg_consensus_quorum.reader import Reader
 from mpreg_consensus_quorum.records import Rebased
@@ -83,10 +85,14 @@ class ScanProgress:
 class Compaction:
     """Drives compaction on this member. `resume(now_ns)` is called when one has been applied."""
 
-    def __init__(self, state: PaxosState, proposer: Proposer, reader: Reader, resume: Callable[[int], None]) -> None:
+    def __init__(
+        self, state: PaxosState, proposer: Proposer, reader: Reader, fetcher: Fetcher, resume: Callable[[int], None]
+    ) -> None:
         self._state = state
         self._proposer = proposer
         self._reader = reader
+        self._fetcher = fetcher
+        self.pages = PageRequests[Scan](state.out, state.pings)
         self._resume = resume
         self._scan: ScanProgress | None = None
         self._cluster: ClusterId = NO_CLUSTER  # whose keys are scanned
@@ -137,6 +143,8 @@ class Compaction:
             return
         self._polls += 1
         self._reader.sync_with_voters()
+        if scan is not None and scan.missing and self._fetcher.is_coming(scan.missing[-1].key):
+            scan.progress_ns = now_ns
         if scan is not None and now_ns - scan.progress_ns > SCAN_RETRIES_MAX * state.retry_ns:
             self._scan = scan = None
         if scan is not None and not scan.is_complete:
@@ -205,13 +213,14 @@ class Compaction:
             return
         since = message.since if message.boot == state.boot else 0
         changed, upto, more = ledger.inventory(since)
-        held = tuple(ScanEntry(each.key, each.decided, ledger.newest(each.key) > 0) for each in changed)
+        held = tuple(ScanEntry(each.key, each.decided, ledger.newest(each.key) > 0, each.size) for each in changed)
         page = ScanPage(message.cluster, ledger.generation, ledger.horizon, state.boot, since, upto, more, held)
         state.out.send_to(sender, page)
 
     def on_page(self, now_ns: int, sender: NodeId, page: ScanPage) -> None:
         """Record a page of the scan, and fetch the decisions in it that are missing here."""
         state, scan = self._state, self._scan
+        self.pages.end(sender)
         numbers = (page.generation, page.horizon.floor, *(each.known for each in page.entries))
         if not all(0 <= n <= state.number_max for n in numbers) or not all(is_key(each.key) for each in page.entries):
             state.drop("malformed")
@@ -230,14 +239,14 @@ class Compaction:
             scan.held[each.key] = each
             if each.is_decided and each.key != VOTERS_KEY and each.known > state.ledger.known(each.key):
                 scan.missing.append(each)
-                self._reader.on_gap(each.key, each.known, sender)
+                self._fetcher.on_gap(each.key, each.known, sender, each.size)
         if page.more:
             self._request_page(sender, scan.boot, scan.upto)
         self.on_change(now_ns)
 
     def _request_page(self, source: NodeId, boot: int, since: int) -> None:
         ledger = self._state.ledger
-        self._state.out.send_to(source, Scan(ledger.config.cluster, ledger.generation, boot, since))
+        self.pages.send(source, Scan(ledger.config.cluster, ledger.generation, boot, since))
 
     def _has_fetched(self, now_ns: int, scan: ScanProgress) -> bool:
         while scan.missing and self._state.ledger.known(scan.missing[-1].key) >= scan.missing[-1].known:
@@ -260,9 +269,10 @@ class Compaction:
         state.out.persist(record)
         state.timers.cancel(TIMER)
         self._scan = self._since_ns = None
+        self.pages.clear()
         state.out.emit(Compacted(record.horizon.floor))
         self._proposer.on_rebased(now_ns, knows_all=knows_all)
-        self._reader.on_rebased()
+        self._reader.on_rebased(now_ns)
         self._resume(now_ns)
         self.on_change(now_ns)
 

@@ -16,6 +16,8 @@ from mpreg_consensus_quorum.messages import (
     ClusterId,
     Decision,
     Fetch,
+    Ping,
+    Pong,
     QuorumMessage,
     VoterStatus,
     voter_config_of,
@@ -56,7 +58,7 @@ class ConfigReports:
             self.clusters[sender] = cluster
         if isinstance(message, VoterStatus) and message.config_id.epoch <= 1:
             self.unaware.add(sender)
-        elif not isinstance(message, Fetch):  # the sender of a `Fetch` may know no configuration
+        elif not isinstance(message, Fetch | Ping | Pong):  # their sender may know no configuration
             self.unaware.discard(sender)
 
     def record_config(self, member: NodeId, decision: Decision) -> None:

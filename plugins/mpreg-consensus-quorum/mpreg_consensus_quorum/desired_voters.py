@@ -6,7 +6,7 @@ operators vote by hand.
 
 from collections.abc import Sequence
 
-from mpreg_consensus_quorum.messages import NO_CLUSTER, WIRE, VoterConfig, VoterStatus
+from mpreg_consensus_quorum.messages import NO_CLUSTER, NO_CONFIG_ID, WIRE, VoterConfig, VoterStatus
 from mpreg_consensus_quorum.state import PaxosState
 from mpreg_core import NS_PER_S, Member, NodeId, Voters
 from mpreg_core.toolbox import Placement
@@ -21,6 +21,9 @@ SMALL_CONFIG = 3
 
 DEAD_NS = 60 * NS_PER_S
 """Time after which a failed voter is removed, provided that `SMALL_CONFIG` voters remain, with the new ones."""
+
+CAUGHT_UP_NS = 5 * NS_PER_S
+"""A member's report that it has caught up counts for so long. Then it is asked again."""
 
 
 class DesiredVoters:
@@ -39,6 +42,7 @@ class DesiredVoters:
         self.before_wire_5: set[NodeId] = set()
         """Live members with a wire version below 5. They keep dead voters, and set no `votes` in a response."""
         self._placement = Placement(state.voters_max, state.voter_set.needed_of)
+        self._caught_up_ns: dict[NodeId, int] = {}  # member -> until when its report counts
         self._seen: set[NodeId] = set()
         self._gone_ns: dict[NodeId, int] = {}
         self._due_ns: dict[NodeId, int] = {}
@@ -64,6 +68,7 @@ class DesiredVoters:
             (older.add if wire < 3 else older.discard)(member.id)
             (takes_batches.add if wire >= 6 and member.id not in self.gone else takes_batches.discard)(member.id)
             (need_commits.add if wire < 7 and member.id not in self.gone else need_commits.discard)(member.id)
+            (self._state.pings.older.add if wire < 8 else self._state.pings.older.discard)(member.id)
             (cannot_compact.add if wire < 4 else cannot_compact.discard)(member.id)
             (self.before_wire_5.add if wire < 5 and member.id not in self.gone else self.before_wire_5.discard)(
                 member.id
@@ -91,13 +96,15 @@ class DesiredVoters:
             return
         self._seen -= self.gone - concerned
         self._state.voter_set.older -= self.gone - concerned
+        self._state.pings.older -= self.gone - concerned
         self._state.voter_set.cannot_compact -= self.gone - {*self.ids}
         self.gone &= concerned
         self._gone_ns = {node: since_ns for node, since_ns in self._gone_ns.items() if node in concerned}
         self.leavers &= concerned
+        self._caught_up_ns = {node: until_ns for node, until_ns in self._caught_up_ns.items() if node in concerned}
         self.boots = {node: boot for node, boot in self.boots.items() if node in concerned}
 
-    def on_status(self, member: NodeId, status: VoterStatus) -> bool:
+    def on_status(self, now_ns: int, member: NodeId, status: VoterStatus) -> bool:
         """Record a member's status. True if it changed."""
         voter_set = self._state.voter_set
         if status.leaves:  # if it is to vote all the same, it is asked again
@@ -110,7 +117,18 @@ class DesiredVoters:
             is_new = self.boots.get(member) != status.boot
             self.leavers.discard(member)
             self.boots[member] = status.boot
+            if is_new:
+                self._caught_up_ns.pop(member, None)
+            # Before the bootstrap there is nothing to learn, and an older member is no learner. A response must do.
+            needs_no_report = voter_set.config_id == NO_CONFIG_ID or member in self._state.pings.older
+            if member not in voter_set.ids and (status.caught_up or (needs_no_report and not status.asks)):
+                is_new = not self.has_caught_up(now_ns, member)
+                self._caught_up_ns[member] = now_ns + CAUGHT_UP_NS
         return is_new
+
+    def has_caught_up(self, now_ns: int, member: NodeId) -> bool:
+        """True if a member has lately shown that this node reaches it, and that it lacks few decisions."""
+        return member in self.boots and now_ns < self._caught_up_ns.get(member, now_ns)
 
     def present(self) -> list[NodeId]:
         """Return the desired voters that have not failed or left."""
@@ -131,16 +149,16 @@ class DesiredVoters:
         return sorted({*self._kept(now_ns)} - {*self._dead(now_ns)}, key=lambda node: (node in self.gone, node))
 
     def unconfirmed(self, now_ns: int) -> list[NodeId]:
-        """Return the promotable members whose status is unknown, if the configuration has room for another voter."""
+        """Return the promotable members that have to catch up, if the configuration has room for another voter."""
         has_room = len(self._kept(now_ns)) - len(self._dead(now_ns)) < self._state.voters_max
         has_room = has_room or self._is_misplaced(now_ns)
-        return [node for node in self.promotable(now_ns) if node not in self.boots] if has_room else []
+        return [node for node in self.promotable(now_ns) if not self.has_caught_up(now_ns, node)] if has_room else []
 
     def target(self, now_ns: int) -> VoterConfig | None:
         """Return the next configuration: remaining voters plus confirmed new ones. None if no change is due."""
         state, ids = self._state, self._state.voter_set.ids
         kept = self._kept(now_ns)
-        new = [node for node in self.promotable(now_ns) if node in self.boots or node == state.me]
+        new = [node for node in self.promotable(now_ns) if self.has_caught_up(now_ns, node) or node == state.me]
         spare = max(0, len(kept) + len(new) - min(SMALL_CONFIG, state.voters_max))
         kept = sorted({*kept}.difference(self._dead(now_ns)[:spare]))
         target = tuple(sorted(kept + new[: max(0, state.voters_max - len(kept))]))

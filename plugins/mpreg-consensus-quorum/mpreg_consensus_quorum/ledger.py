@@ -99,6 +99,11 @@ class Slot:
         """True if the last accepted value is a proposal, and not the no-op."""
         return self.accepted is not None and self.accepted.proposal.id != NOOP
 
+    @property
+    def decided_bytes(self) -> int:
+        """Size of the decided value."""
+        return len(self.decided.proposal.value) if self.decided else 0
+
     def value_bytes(self) -> int:
         """Bytes of the values held."""
         decided = len(self.decided.proposal.value) if self.decided else 0
@@ -212,15 +217,15 @@ class Ledger:
                 return tuple(entries), sequence - 1, True
             if self._changed[key] == sequence:
                 slot = self.slots[key]
-                entries.append(
-                    InventoryEntry(
-                        key, slot.known, slot.accepted.epoch if slot.accepted and slot.may_be_chosen else None
-                    )
-                )
+                open_epoch = slot.accepted.epoch if slot.accepted and slot.may_be_chosen else None
+                entries.append(InventoryEntry(key, slot.known, open_epoch, slot.decided_bytes))
         return tuple(entries), self._sequence, False
 
-    def transfer_page(self, since: int) -> tuple[tuple[TransferEntry, ...], int, bool]:
-        """Return a page like `inventory`, but with the accepted values, the promises and a limit in bytes."""
+    def transfer_page(self, since: int, held: int = 0) -> tuple[tuple[TransferEntry, ...], int, bool]:
+        """Return a page like `inventory`, but with the accepted values, the promises and a limit in bytes.
+
+        Up to the cursor `held`, it leaves out the keys that have only a decision.
+        """
         entries: list[TransferEntry] = []
         value_bytes = 0
         start = bisect_right(self._changes, (since, "\U0010ffff"))
@@ -229,10 +234,12 @@ class Ledger:
             if self._changed[key] != sequence:
                 continue
             slot = self.slots[key]
+            if sequence <= held and slot.accepted is None and slot.promised == NO_BALLOT:
+                continue
             value_bytes += len(slot.accepted.proposal.value) if slot.accepted else 0
             if len(entries) == INVENTORY_MAX or (entries and value_bytes > TRANSFER_BYTES_MAX):
                 return tuple(entries), sequence - 1, True
-            entries.append(TransferEntry(key, slot.known, slot.accepted, slot.promised))
+            entries.append(TransferEntry(key, slot.known, slot.accepted, slot.promised, slot.decided_bytes))
         return tuple(entries), self._sequence, False
 
     # changing

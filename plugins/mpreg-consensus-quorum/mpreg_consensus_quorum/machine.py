@@ -38,9 +38,10 @@ from typing import Any
 
 from msgspec import Struct
 
-from mpreg_consensus_quorum.acceptor import ANSWER_BYTES_MAX, Acceptor, Validator, commits_after, is_plausible_decision
+from mpreg_consensus_quorum.acceptor import Acceptor, Validator, commits_for, is_plausible_decision
 from mpreg_consensus_quorum.closure import Closure
 from mpreg_consensus_quorum.compaction import Compaction
+from mpreg_consensus_quorum.fetcher import Fetcher
 from mpreg_consensus_quorum.initial_state import inherits_decisions, records_of
 from mpreg_consensus_quorum.ledger import Ledger
 from mpreg_consensus_quorum.messages import (
@@ -55,6 +56,8 @@ from mpreg_consensus_quorum.messages import (
     Inventory,
     InventoryRequest,
     Nack,
+    Ping,
+    Pong,
     Prepare,
     Promise,
     QuorumMessage,
@@ -79,6 +82,7 @@ from mpreg_core import (
     MEMBERS_PER_POOL_MAX,
     NOTHING,
     NS_PER_MS,
+    CatchUp,
     Compacted,
     ConsensusContext,
     Decided,
@@ -118,16 +122,19 @@ class Quorum:
         out = Outbox(self._me, ledger, sum(map(len, context.records)), position)
         self._state = PaxosState(self._me, boot, context.rng, options, ledger, out)
         self._wall_ms = context.me.started_ms - context.now_ns // NS_PER_MS  # when `now_ns` was 0
-        self._acceptor = Acceptor(self._state, is_auto_voting=options.voting == "auto", validate=validate)
+        self._fetcher = Fetcher(self._state)
+        self._acceptor = Acceptor(
+            self._state, self._fetcher, is_auto_voting=options.voting == "auto", validate=validate
+        )
         self._proposer = Proposer(
             self._state, learn=self._learn, found_empty=lambda now_ns, key: self._reader.on_empty(now_ns, key)
         )
-        self._reader = Reader(self._state, self._proposer)
+        self._reader = Reader(self._state, self._proposer, self._fetcher)
         self._reconfiguration = Reconfiguration(
-            self._state, self._proposer, self._reader, context, ready=self._on_ready, learn=self._learn
+            self._state, self._proposer, self._reader, self._fetcher, context, ready=self._on_ready, learn=self._learn
         )
         self._closure = Closure(self._state, self._proposer, self._reader, context, self._learn)
-        self._compaction = Compaction(self._state, self._proposer, self._reader, self._on_rebased)
+        self._compaction = Compaction(self._state, self._proposer, self._reader, self._fetcher, self._on_rebased)
         self._members: dict[NodeId, int] = {}  # -> the start of its process, ms
         self._proposers: set[NodeId] = set()  # members that have sent a request since they last failed or started
         self._has_begun = False
@@ -157,6 +164,8 @@ class Quorum:
             StateTransferPage: self._reconfiguration.on_transfer_page,
             Scan: lambda now_ns, sender, message: self._compaction.on_scan(sender, message),
             ScanPage: self._compaction.on_page,
+            Ping: lambda now_ns, sender, message: out.send_last(sender, Pong(message.number)),
+            Pong: self._on_pong,
         }
 
     # inputs
@@ -276,7 +285,7 @@ class Quorum:
                     self._reader.on_sync(now_ns)
                     self._reconfiguration.on_sync()
                 case "fetch":
-                    self._reader.fetch_again()
+                    self._fetcher.on_timer(now_ns)
                 case "replay":
                     self._replay_decisions(now_ns)
                 case "bootstrap":
@@ -349,6 +358,10 @@ class Quorum:
         """The token of the last record that the journal had at the start."""
         return self._position
 
+    def catch_up(self) -> CatchUp | None:
+        """Return the progress of fetching the decisions that are known to be missing; None if there are none."""
+        return self._fetcher.catch_up()
+
     def decided(self) -> Sequence[Decided]:
         """The last decision of each key, for the engine that follows."""
         return self._closure.decided()
@@ -386,6 +399,8 @@ class Quorum:
         self._reader.on_decided(now_ns, proposal.key, decision.instance)
         self._compaction.on_change(now_ns)
         self._reconfiguration.try_activate(now_ns)
+        if proposal.key in self._acceptor.ahead:
+            self._acceptor.on_decided(now_ns, proposal.key)
         if state.is_paused:
             self._acceptor.reconsider_held(now_ns)
         elif proposal.gone and not wanted and state.wants_compaction:
@@ -424,7 +439,7 @@ class Quorum:
         elif key == VOTERS_KEY:
             self._reconfiguration.on_config_commit(now_ns, sender, decision)
         elif message.previous > known:
-            self._reader.on_gap(key, instance, sender)
+            self._fetcher.on_gap(key, instance, sender, len(decision.proposal.value))
         elif key not in state.ledger.slots and not state.ledger.has_room(key, 0):
             state.drop("full")
         else:
@@ -439,14 +454,18 @@ class Quorum:
         self._state.end(now_ns, tracked.proposal, "rejected", dict.fromkeys(refusals, False))
 
     def _on_fetch(self, now_ns: int, sender: NodeId, message: Fetch) -> None:
-        left = ANSWER_BYTES_MAX
-        for key, after in message.wants[:FETCH_MAX]:
-            for commit in commits_after(self._state, key, after):
-                left -= len(commit.decision.proposal.value)
-                if left < 0:
-                    return
-                self._state.out.send_to(sender, commit)
-            self._proposer.resend(sender, key)
+        for commit in commits_for(self._state, message):
+            self._state.out.send_to(sender, commit)
+        if not message.history_bytes:  # an older acceptor has dropped the request that made it fetch
+            for key, _ in message.wants[:FETCH_MAX]:
+                self._proposer.resend(sender, key)
+
+    def _on_pong(self, now_ns: int, sender: NodeId, message: Pong) -> None:
+        self._fetcher.on_pong(now_ns, sender, message.number)
+        if self._state.voter_set.ready:
+            self._proposer.on_pong(now_ns, sender, message.number)
+        for pages in (self._reader.pages, self._reconfiguration.pages, self._compaction.pages):
+            pages.on_pong(sender, message.number)
 
     # steps
 
@@ -509,6 +528,11 @@ class Quorum:
     def _finish(self, now_ns: int) -> Effects:
         """End a step, and return its effects with those of the proposals that waited for it."""
         self._handle_own(now_ns)
-        self._reader.set_fetch(now_ns)
+        if self._reconfiguration.learner.askers:
+            self._reconfiguration.report_if_caught_up()
+        if self._fetcher.missing:
+            self._fetcher.request(now_ns)
+        if self._state.pings.due:
+            self._state.pings.flush()
         self._batch_ns = None
         return self._state.out.take_effects()

@@ -12,10 +12,11 @@ from msgspec import Meta, Struct
 from mpreg_core import DECODE_ERRORS, ITEM_BYTES_MAX, KEY_BYTES_MAX, Horizon, NodeId, Proposal
 from mpreg_core.toolbox import COMPACTION_KEY
 
-WIRE = 7
+WIRE = 8
 """Version 1 refuses ballots of round 0. Up to version 2, the refusal of a configuration is final. Up to version 3,
 members do not compact. Up to version 4, they refuse to remove a dead voter. Up to version 5, they know no `Batch`.
-Up to version 6, they do not look for the commits that a failed proposer held (`series`).
+Up to version 6, they do not look for the commits that a failed proposer held (`series`). Up to version 7, they know no
+`Ping`, report no sizes, and catch up only as voters.
 """
 
 NUMBER_MAX = 1 << 53
@@ -32,6 +33,9 @@ TRANSFER_BYTES_MAX = 384 * 1024
 
 BATCH_MAX, BATCHED_BYTES_MAX = 64, 4_096
 """Messages in one `Batch`, and the size of the value in each. With the longest ids and lists, that fits a frame."""
+
+NO_SIZE = -1
+"""The `size` of a decided value, in bytes, if it was not reported."""
 
 _ID_CHARACTERS_MAX = 256
 
@@ -202,10 +206,16 @@ class Reject(Struct, frozen=True, array_like=True, tag=7):
 
 
 class Fetch(Struct, frozen=True, array_like=True, tag=8):
-    """Requests the decisions after each (key, instance)."""
+    """Requests the decisions after each (key, instance).
+
+    `history_bytes` limits the superseded decisions in the response, but allows one; 0 is no limit. Beyond it, a key is
+    left incomplete, or with `skips` gets only its last decision.
+    """
 
     cluster: ClusterId
     wants: tuple[tuple[str, int], ...]
+    history_bytes: int = 0
+    skips: bool = False
 
 
 class InventoryRequest(Struct, frozen=True, array_like=True, tag=9):
@@ -223,6 +233,7 @@ class InventoryEntry(Struct, frozen=True, array_like=True):
     key: str
     decided: int
     open_epoch: int | None
+    size: int = NO_SIZE
 
 
 class Inventory(Struct, frozen=True, array_like=True, tag=10):
@@ -244,6 +255,7 @@ class VoterStatus(Struct, frozen=True, array_like=True, tag=11):
 
     `asks`: the receiver should reply with its own status. `forgot`: the sender is a voter of this epoch but lost its
     state, so it will not vote. `votes`: it is active, and needs no more state transfer. `leaves`: it gives up its vote.
+    `promotes`: the receiver is to become a voter, and should report when it has `caught_up` (`learner`).
     """
 
     config_id: ConfigId
@@ -252,17 +264,21 @@ class VoterStatus(Struct, frozen=True, array_like=True, tag=11):
     forgot: bool = False
     votes: bool = False
     leaves: bool = False
+    promotes: bool = False
+    caught_up: bool = False
 
 
 class StateTransferRequest(Struct, frozen=True, array_like=True, tag=12):
     """Sent by a voter of `config_id` to a previous voter, which responds once it has sealed its old epoch.
 
-    Requests the keys changed after the cursor (`boot`, `since`).
+    Requests the keys changed after the cursor (`boot`, `since`). The sender has the receiver's decisions up to the
+    cursor `held`, so of those keys it needs only the ones with a promise or an accepted value.
     """
 
     config_id: ConfigId
     boot: int
     since: int
+    held: tuple[int, int] = (0, 0)
 
 
 class TransferEntry(Struct, frozen=True, array_like=True):
@@ -272,6 +288,7 @@ class TransferEntry(Struct, frozen=True, array_like=True):
     decided: int
     accepted: Accepted | None
     promised: Ballot = NO_BALLOT
+    size: int = NO_SIZE
 
 
 class StateTransferPage(Struct, frozen=True, array_like=True, tag=13):
@@ -307,6 +324,7 @@ class ScanEntry(Struct, frozen=True, array_like=True):
     key: str
     known: int
     is_decided: bool
+    size: int = NO_SIZE
 
 
 class ScanPage(Struct, frozen=True, array_like=True, tag=15):
@@ -331,9 +349,21 @@ class Batch(Struct, frozen=True, array_like=True, tag=16):
     messages: Annotated[tuple[Batched, ...], Meta(max_length=BATCH_MAX)]
 
 
+class Ping(Struct, frozen=True, array_like=True, tag=17):
+    """Follows requests on their connection, to find out whether they were lost (`pings`)."""
+
+    number: int
+
+
+class Pong(Struct, frozen=True, array_like=True, tag=18):
+    """Response to `Ping`. It follows the responses to all earlier requests."""
+
+    number: int
+
+
 QuorumMessage: TypeAlias = (
     Prepare | Promise | Accept | Vote | Nack | Commit | Reject | Fetch | InventoryRequest | Inventory | VoterStatus
-    | StateTransferRequest | StateTransferPage | Scan | ScanPage | Batch
+    | StateTransferRequest | StateTransferPage | Scan | ScanPage | Batch | Ping | Pong
 )  # fmt: skip
 
 

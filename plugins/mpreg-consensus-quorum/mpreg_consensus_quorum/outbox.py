@@ -45,6 +45,7 @@ class Outbox:
         self._responses: list[Send] = []
         self._own_responses: list[QuorumMessage] = []
         self._in_flight: dict[int, list[QuorumMessage]] = {}
+        self._behind: dict[int, dict[NodeId, QuorumMessage]] = {}  # token -> what follows its responses
         self._token = position
         self._is_counted = False  # the next token follows from the journal's last one
 
@@ -101,6 +102,13 @@ class Outbox:
         else:
             self._sends.append(Send((to,), message, lane))
 
+    def send_last(self, to: NodeId, message: QuorumMessage) -> None:
+        """Send a message after the responses that wait for the disk. It replaces one that waits for the same record."""
+        if self._in_flight or self._is_awaited:
+            self._behind.setdefault(self._token + 1 if self._is_awaited else max(self._in_flight), {})[to] = message
+        else:
+            self.send_to(to, message)
+
     def emit(self, event: Event) -> None:
         """Emit an event."""
         self._emits.append(Emit(event))
@@ -136,6 +144,9 @@ class Outbox:
     def on_durable(self, token: int) -> None:
         """Deliver this node's own responses that waited for a record."""
         self.inbox.extend(self._in_flight.pop(token, ()))
+        if self._behind:
+            for to, message in self._behind.pop(token, {}).items():
+                self.send_to(to, message)
 
     def take_effects(self) -> Effects:
         """End the step and return its effects."""

@@ -38,7 +38,7 @@ from mpreg_consensus_quorum.messages import (
 )
 from mpreg_consensus_quorum.series import Series
 from mpreg_consensus_quorum.state import PaxosState
-from mpreg_core import NodeId, Proposal
+from mpreg_core import DATAGRAM_BYTES_MAX, NodeId, Proposal
 from mpreg_core.toolbox import overtaken_at
 
 FAST_PATH_KEYS_MAX = 10_000
@@ -256,11 +256,37 @@ class Proposer:
         elif campaign.asked and not campaign.nacked:
             self.series.end()
             self._broadcast(now_ns, campaign)
+        elif campaign.phase != "idle" and not campaign.nacked and self._is_large(campaign):
+            self._ping_late(now_ns, campaign)
         elif campaign.phase == "idle" or campaign.nacked or not campaign.ballot.round:
             self._prepare(now_ns, campaign)
         else:
             campaign.attempts += 1
             self._broadcast(now_ns, campaign)
+
+    def _is_large(self, campaign: Campaign) -> bool:
+        """True if the phase's request or response may take more than one packet, and the late acceptors take pings."""
+        state, slot = self._state, self._state.ledger.slots.get(campaign.key)
+        size = len(campaign.value.value) if campaign.value else slot.value_bytes() if slot else 0
+        late = {*state.voter_set.others} - campaign.responders()
+        return size > DATAGRAM_BYTES_MAX and bool(late) and state.pings.older.isdisjoint(late)
+
+    def _ping_late(self, now_ns: int, campaign: Campaign) -> None:
+        state = self._state
+        campaign.attempts += 1
+        for node in {*state.voter_set.others} - campaign.responders():
+            campaign.pinged.setdefault(node, state.pings.number)
+            state.pings.ping(node)
+        state.timers.set(("campaign", campaign.key), now_ns + state.patience_ns(state.retry_ns, campaign.attempts))
+
+    def on_pong(self, now_ns: int, sender: NodeId, number: int) -> None:
+        """Repeat the large requests that an acceptor has not answered before a ping. It may have refused round 0."""
+        for campaign in [each for each in self._campaigns.values() if each.pinged.get(sender, number + 1) <= number]:
+            del campaign.pinged[sender]
+            if campaign.ballot.round:
+                self.resend(sender, campaign.key)
+            elif campaign.phase == "accept" and not campaign.parked and sender not in campaign.responders():
+                self._prepare(now_ns, campaign)
 
     def on_timeout(self, now_ns: int, proposal: str) -> None:
         """Report a proposal as timed out, with an unknown outcome. Late votes may still choose it."""
@@ -366,7 +392,7 @@ class Proposer:
         self._ask(campaign, campaign.asked, now_ns + hedge_ns)
 
     def _begin_phase(self, now_ns: int, campaign: Campaign) -> None:
-        campaign.phase_began_ns = now_ns
+        campaign.phase_began_ns, campaign.pinged = now_ns, {}
         self._broadcast(now_ns, campaign)
 
     def _broadcast(self, now_ns: int, campaign: Campaign) -> None:

@@ -11,21 +11,22 @@ Votes for the next configuration block no read. It decides nothing before a vote
 and such a voter does not report.
 """
 
+from collections import OrderedDict
+from collections.abc import Callable
 from itertools import islice
 
+from mpreg_consensus_quorum.fetcher import MISSING_MAX, Fetcher
 from mpreg_consensus_quorum.messages import (
-    FETCH_MAX,
     VOTERS_KEY,
-    Fetch,
     Inventory,
     InventoryEntry,
     InventoryRequest,
     is_key,
 )
+from mpreg_consensus_quorum.pings import PageRequests
 from mpreg_consensus_quorum.proposer import Proposer
 from mpreg_consensus_quorum.state import PaxosState
 from mpreg_core import NS_PER_S, Lane, NodeId, ReadDone
-from mpreg_core.toolbox import ENGINE_KEYS_MAX
 
 SYNC_INTERVAL_NS = 5 * NS_PER_S
 """Delay from a decision or membership change to the next sync with a random voter, with 25 % jitter.
@@ -36,8 +37,10 @@ While the pool is idle, the interval doubles up to eight times this.
 READS_MAX = 1_000
 """Reads that wait; further ones are refused at once."""
 
-MIRROR_KEYS_MAX = 2 * ENGINE_KEYS_MAX
 RECOVERIES_PER_ROUND_MAX = 16
+
+_LIST_NONCE = 1
+"""The nonce of a learner's request. It is below those of reads."""
 
 _NONCE_BITS = 20
 """Nonces start at the boot number shifted by this, so a response to an earlier run is not mistaken."""
@@ -56,7 +59,7 @@ class ReadRound:
 class Reader:
     """Batches local reads into rounds. One round runs at a time; later reads wait for the next."""
 
-    def __init__(self, state: PaxosState, proposer: Proposer) -> None:
+    def __init__(self, state: PaxosState, proposer: Proposer, fetcher: Fetcher) -> None:
         self._state = state
         self._proposer = proposer
         self._waiting: dict[str, None] = {}
@@ -64,10 +67,14 @@ class Reader:
         self._nonce = 0
         self._cursors: dict[NodeId, tuple[int, int]] = {}  # voter -> (its boot, last change received)
         self._votes: dict[str, dict[NodeId, tuple[int, int]]] = {}  # key -> voter -> (instance, epoch) of its vote
-        self._behind: dict[str, tuple[int, NodeId]] = {}  # key -> (decided instance missing here, its source)
-        self._fetching: dict[str, int] = {}  # key -> the instance that completes its fetch
+        self._unheld: dict[NodeId, OrderedDict[str, tuple[int, int]]] = {}
+        """Voter -> key -> the cursor before its report, and the decided instance that was missing. Oldest first."""
+        self._fetcher = fetcher
         self._idle_syncs = 0
-        self._fetches = 0
+        self.pages = PageRequests[InventoryRequest](state.out, state.pings)
+        """The voters whose inventory has further pages."""
+        fetcher.is_listing = lambda: bool(self.pages)
+        self.on_listed: Callable[[NodeId, tuple[int, int]], None] = lambda voter, cursor: None
 
     @property
     def waiting_count(self) -> int:
@@ -77,9 +84,24 @@ class Reader:
     @property
     def behind_count(self) -> int:
         """Keys of which this node lacks decisions, as far as it knows."""
-        return len(self._behind)
+        return len(self._fetcher.missing)
+
+    def held(self, voter: NodeId) -> tuple[int, int]:
+        """Return the cursor up to which a voter's changes have no decision that is missing here."""
+        (boot, upto), unheld = self._cursors.get(voter, (0, 0)), self._unheld.get(voter)
+        while unheld:
+            key, (since, instance) = next(iter(unheld.items()))
+            if self._state.ledger.known(key) < instance:
+                return boot, since
+            del unheld[key]
+        return boot, upto
 
     # inputs
+
+    def list_keys(self, voter: NodeId) -> None:
+        """Request a voter's inventory by stream. `on_listed` follows its last page."""
+        if self._state.voter_set.ready:
+            self._request_inventory(voter, _LIST_NONCE)
 
     def on_read(self, now_ns: int, read: str, timeout_ns: int) -> None:
         """Start a read, which ends within `timeout_ns`."""
@@ -122,8 +144,9 @@ class Reader:
         """Discard all reports, because this node joined another cluster."""
         self._cursors.clear()
         self._votes.clear()
-        self._behind.clear()
-        self._fetching.clear()
+        self._unheld.clear()
+        self._fetcher.reset()
+        self.pages.clear()
         self._round = None
         self._state.timers.cancel(("round", ""))
 
@@ -138,6 +161,8 @@ class Reader:
         self._idle_syncs = 0
         self._set_sync(now_ns)
         self._begin(now_ns)
+        if not self._state.ledger.config.active and not self._cursors:  # or a newcomer gets the keys by gossip, too
+            self._sync_with_one()
 
     def on_change(self, now_ns: int) -> None:
         """Reset the sync backoff after a decision or membership change."""
@@ -175,16 +200,23 @@ class Reader:
         if not message.since <= known <= message.upto or not self._are_plausible(message.entries):
             state.drop("stale")
             return
-        if len(self._behind) + len(self._votes) > MIRROR_KEYS_MAX:
+        if len(self._fetcher.missing) + len(self._votes) > MISSING_MAX:
             state.drop("full")  # asked for again when there is room; a read must not overlook it
             return
         self._cursors[sender] = (message.boot, message.upto)
-        self._absorb(sender, message.entries)
+        self._absorb(sender, message.entries, known)
+        waiting = self.pages.end(sender) if message.upto > known or not message.more else None
+        nonce = max(message.nonce, waiting.nonce) if waiting else message.nonce
         if message.more and message.upto > message.since:
-            self._request_inventory(sender, message.nonce)
-        elif self._round is not None and message.nonce == self._round.nonce:
-            self._round.reported.add(sender)
-        self._fetch()
+            if message.upto > known or sender not in state.pings.older:
+                self._request_inventory(sender, nonce, is_next_page=True)
+        else:
+            if self._round is not None and message.nonce == self._round.nonce:
+                self._round.reported.add(sender)
+            if nonce > message.nonce:
+                self._request_inventory(sender, nonce)
+            if message.nonce:
+                self.on_listed(sender, self._cursors[sender])
         self._check(now_ns)
 
     def on_timer(self, now_ns: int) -> None:
@@ -199,34 +231,21 @@ class Reader:
                 self._request_inventory(voter, current.nonce)
         if len(current.reported) >= state.voter_set.needed:
             for key in self._blocked(current):
-                self._proposer.recover(now_ns, key)
+                if not self._fetcher.is_coming(key):  # else each voter would send the decision once more
+                    self._proposer.recover(now_ns, key)
 
     def on_sync(self, now_ns: int) -> None:
         """Anti-entropy: request the inventory of one random voter."""
         self._idle_syncs += 1
         self._set_sync(now_ns)
+        self._sync_with_one()
+
+    def _sync_with_one(self) -> None:
         others = self._state.voter_set.others
         if self._state.voter_set.ready and others and self._round is None:
             self._request_inventory(self._state.rng.choice(others), 0)
 
-    def set_fetch(self, now_ns: int) -> None:
-        """Keep the fetch timer armed while known decisions are missing."""
-        timers = self._state.timers
-        if not self._behind:
-            self._fetches = 0
-        elif ("fetch", "") not in timers:
-            timers.set(("fetch", ""), now_ns + self._state.backoff_ns(self._state.retry_ns, self._fetches))
-            self._fetches += 1
-
-    def on_gap(self, key: str, instance: int, source: NodeId) -> None:
-        """Fetch the decisions of a key up to `instance`, which `source` has and this node lacks."""
-        if len(self._behind) < MIRROR_KEYS_MAX and instance > self._behind.get(key, (0, ""))[0]:
-            self._behind[key] = (instance, source)
-            self._fetch()
-
     def _settle(self, key: str, instance: int) -> None:
-        if key in self._behind and self._behind[key][0] <= instance:
-            del self._behind[key]
         votes = self._votes.get(key)
         if votes is not None:
             left = {voter: vote for voter, vote in votes.items() if vote[0] > instance}
@@ -237,26 +256,26 @@ class Reader:
 
     def on_decided(self, now_ns: int, key: str, instance: int) -> None:
         """An instance is settled here."""
-        if self._behind or self._votes:
+        if self._votes:
             self._settle(key, instance)
-        if key in self._fetching and self._fetching[key] <= instance:
-            del self._fetching[key]
-            self._fetches = 0
-            self._fetch()
+        if key in self._fetcher.missing:
+            self._fetcher.on_decided(now_ns, key)
         self.on_change(now_ns)
         if self._round is not None:
             self._check(now_ns)
 
-    def on_rebased(self) -> None:
+    def on_rebased(self, now_ns: int) -> None:
         """A compaction took effect here: nothing is missing or open in the instances that it skipped."""
-        for key in [*self._behind, *self._votes]:
-            self._settle(key, self._state.ledger.known(key))
-        self.fetch_again()
+        known = self._state.ledger.known
+        for key in list(self._votes):
+            self._settle(key, known(key))
+        for key in [key for key, each in self._fetcher.missing.items() if each.instance <= known(key)]:
+            self._fetcher.discard(now_ns, key)
 
     def on_empty(self, now_ns: int, key: str) -> None:
         """Discard a key's reported votes, because a recovery found that nothing was chosen."""
         self._votes.pop(key, None)
-        self._behind.pop(key, None)
+        self._fetcher.discard(now_ns, key)
         self._check(now_ns)
 
     # steps
@@ -288,11 +307,16 @@ class Reader:
             self._absorb(state.me, entries)
         self._cursors[state.me] = (state.ledger.boot, since)
 
-    def _absorb(self, voter: NodeId, entries: tuple[InventoryEntry, ...]) -> None:
+    def _absorb(self, voter: NodeId, entries: tuple[InventoryEntry, ...], since: int = 0) -> None:
+        self.held(voter)  # drops what has come since the last report
         for entry in entries:
             known = self._state.ledger.known(entry.key)
-            if entry.decided > known and entry.decided >= self._behind.get(entry.key, (0, ""))[0]:
-                self._behind[entry.key] = (entry.decided, voter)
+            if entry.decided > known:
+                self._fetcher.want(entry.key, entry.decided, voter, entry.size)
+                unheld = self._unheld.setdefault(voter, OrderedDict())
+                if entry.decided > unheld.get(entry.key, (0, 0))[1]:  # pages may overlap
+                    unheld[entry.key] = since, entry.decided
+                    unheld.move_to_end(entry.key)
             votes = self._votes.get(entry.key)
             if entry.open_epoch is not None and entry.decided + 1 > known:
                 self._votes.setdefault(entry.key, {})[voter] = (entry.decided + 1, entry.open_epoch)
@@ -302,7 +326,7 @@ class Reader:
     def _blocked(self, current: ReadRound) -> list[str]:
         """Return keys that block the round: missing decisions, and votes that may be part of a quorum."""
         voter_set = self._state.voter_set
-        found = list(islice(self._behind, RECOVERIES_PER_ROUND_MAX))
+        found = list(islice(self._fetcher.missing, RECOVERIES_PER_ROUND_MAX))
         silent = voter_set.ids - current.reported
         for key, votes in self._votes.items():
             if len(found) >= RECOVERIES_PER_ROUND_MAX:
@@ -333,38 +357,18 @@ class Reader:
                 self._state.out.emit(ReadDone(read, True))
         self._begin(now_ns)
 
-    def _request_inventory(self, voter: NodeId, nonce: int) -> None:
-        boot, since = self._cursors.get(voter, (0, 0))
-        self._state.out.send_to(
-            voter, InventoryRequest(self._state.voter_set.config_id, nonce, boot, since), _lane(nonce)
-        )
-
-    def _fetch(self, *, is_retry: bool = False) -> None:
-        """Ask for decisions that are known to exist, a batch at a time, of one member that has them.
-
-        That member may be gone, so a retry also goes to a random voter.
-        """
-        if self._fetching or not self._behind:
-            return
-        source = next(iter(self._behind.values()))[1]
-        batch = [key for key, (_, who) in islice(self._behind.items(), 4 * FETCH_MAX) if who == source][:FETCH_MAX]
-        self._fetching.update((key, self._behind[key][0]) for key in batch)
-        state = self._state
-        fetch = Fetch(state.voter_set.config_id.cluster, tuple((key, state.ledger.known(key)) for key in batch))
-        state.out.send_to(source, fetch)
-        if is_retry and (others := [voter for voter in state.voter_set.others if voter != source]):
-            state.out.send_to(state.rng.choice(others), fetch)
-
-    def fetch_again(self) -> None:
-        """Retry a fetch that timed out. Its keys move to the back, so that another source gets a turn."""
-        for key in sorted(self._fetching.keys() & self._behind.keys()):
-            self._behind[key] = self._behind.pop(key)
-        self._fetching.clear()
-        self._fetch(is_retry=True)
+    def _request_inventory(self, voter: NodeId, nonce: int, *, is_next_page: bool = False) -> None:
+        request = InventoryRequest(self._state.voter_set.config_id, nonce, *self._cursors.get(voter, (0, 0)))
+        if is_next_page or voter in self.pages:
+            self.pages.send(voter, request, _lane(nonce))
+        else:
+            self._state.out.send_to(voter, request, _lane(nonce))
 
     def _forget(self, voter: NodeId) -> None:
         """Discard the reports of a voter that restarted or was removed."""
         self._cursors.pop(voter, None)
+        self._unheld.pop(voter, None)
+        self.pages.end(voter)
         for key in [key for key, votes in self._votes.items() if votes.pop(voter, None) is not None and not votes]:
             del self._votes[key]
 

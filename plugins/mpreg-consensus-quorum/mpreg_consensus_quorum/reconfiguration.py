@@ -10,9 +10,9 @@ effect in two steps (Lamport, Malkhi and Zhou 2009, "Vertical Paxos", section 4)
 So nothing is chosen in a configuration after its successor has begun to vote, and every active voter holds all that was
 chosen before.
 
-The node supplies the desired voters (`desired_voters`). Clusters that were bootstrapped separately never merge: the
-younger is discarded with its decisions. One member's report of another configuration or cluster is not enough
-(`config_reports`).
+The node supplies the desired voters (`desired_voters`). A new one catches up first (`learner`). Clusters that were
+bootstrapped separately never merge: the younger is discarded with its decisions. One member's report of another
+configuration or cluster is not enough (`config_reports`).
 
 A voter that restarts without its state, or a part of it, says so and does not vote in the current configuration.
 The next one is decided without it, and makes it a voter again.
@@ -27,6 +27,8 @@ from mpreg_consensus_quorum.acceptor import commits_after
 from mpreg_consensus_quorum.bootstrap import Bootstrap
 from mpreg_consensus_quorum.config_reports import ConfigReports
 from mpreg_consensus_quorum.desired_voters import PROMOTION_DELAY_NS, DesiredVoters
+from mpreg_consensus_quorum.fetcher import Fetcher
+from mpreg_consensus_quorum.learner import Learner
 from mpreg_consensus_quorum.messages import (
     NO_CLUSTER,
     NO_CONFIG_ID,
@@ -53,7 +55,7 @@ CHANGE_DELAY_NS = 500 * NS_PER_MS
 """Approximate delay from a change of the desired voters to the reconfiguration."""
 
 URGENT_CHANGE_DELAY_NS = 50 * NS_PER_MS
-"""The delay while a pool forms, or while a voter waits to be removed or reinstated."""
+"""The delay while a pool forms, or while a member waits to be promoted, removed or reinstated."""
 
 CHANGE_TIMEOUT_NS = 10 * NS_PER_S
 FORMING_NS = 10 * NS_PER_S
@@ -82,6 +84,7 @@ class Reconfiguration:
         state: PaxosState,
         proposer: Proposer,
         reader: Reader,
+        fetcher: Fetcher,
         context: ConsensusContext,
         *,
         ready: Callable[[int], None],
@@ -99,7 +102,11 @@ class Reconfiguration:
         self._changed_ns: int | None = None
         self._awaited: set[NodeId] = set()
         self._has_handed_over = False
-        self._transfer = StateTransfer(state, reader)
+        self._transfer = StateTransfer(state, reader, fetcher)
+        self.pages = self._transfer.pages
+        self.learner = Learner(state, reader, fetcher)
+        reader.on_listed = self.learner.on_listed
+        self._invited: set[NodeId] = set()  # asked to catch up since the last timer
         self._pending_transfers: dict[NodeId, StateTransferRequest] = {}
         self._config_token = 0
         self._is_sealed = False
@@ -240,7 +247,11 @@ class Reconfiguration:
     def on_voter_status(self, now_ns: int, sender: NodeId, message: VoterStatus) -> bool:
         """Handle a member's status. True if it is new, restarted, is leaving or lost its state."""
         state, ours = self._state, self._state.voter_set.config_id
-        is_new = self._desired.on_status(sender, message)
+        is_new = self._desired.on_status(now_ns, sender, message)
+        if ours == NO_CONFIG_ID:
+            self.bootstrap.on_status(sender, message)
+        if message.promotes:
+            self.learner.on_request(now_ns, sender)
         if message.asks or (message.config_id == NO_CONFIG_ID and ours != NO_CONFIG_ID):
             self._send_status(sender, votes=message.config_id == ours and state.voter_set.ready and state.is_voter)
         if message.votes and message.config_id == ours:
@@ -254,8 +265,14 @@ class Reconfiguration:
             state.voter_set.forgot.add(sender)
             is_new = True
         if is_new:
-            self.review(now_ns)
+            self._invited.discard(sender)
+            self.review(now_ns, is_promotion=self._desired.has_caught_up(now_ns, sender))
         return is_new
+
+    def report_if_caught_up(self) -> None:
+        """Tell the voters that await it if this member has caught up."""
+        for voter in self.learner.advance():
+            self._send_status(voter, caught_up=True)
 
     def on_transfer_request(self, sender: NodeId, message: StateTransferRequest) -> None:
         """Serve a state transfer, or hold the request until the old epoch is sealed here."""
@@ -318,7 +335,8 @@ class Reconfiguration:
         if not voter_set.ready or not state.is_voter:
             return
         unconfirmed = self._desired.unconfirmed(now_ns)
-        self._query_some(unconfirmed)
+        self._invited.clear()
+        self._invite(unconfirmed)
         if target is not None:
             self._proposer.decide(now_ns, self._proposal(target))
         if target is not None or unconfirmed:
@@ -380,6 +398,8 @@ class Reconfiguration:
             state.out.send(
                 sorted({*config.before} - {*config.ids}), VoterStatus(state.voter_set.config_id, state.boot, votes=True)
             )
+        self._invited.clear()
+        self.learner.on_ready()
         self._ready(now_ns)
         self.review(now_ns)
 
@@ -408,15 +428,15 @@ class Reconfiguration:
         state.ledger.apply(config)
         self._config_token = state.out.persist(config)
 
-    def review(self, now_ns: int) -> None:
+    def review(self, now_ns: int, *, is_promotion: bool = False) -> None:
         """Schedule a reconfiguration if one is needed. Voters take turns in the order of their ids."""
         state, voter_set = self._state, self._state.voter_set
         if not voter_set.ready or not state.is_voter:
             return
         unconfirmed = self._desired.unconfirmed(now_ns)
-        self._query_some(unconfirmed)
+        self._invite(unconfirmed)
         target, self._changes = self._desired.target(now_ns), 0
-        cannot_wait = bool(voter_set.forgot) or state.is_closing
+        cannot_wait = bool(voter_set.forgot) or state.is_closing or is_promotion  # a learner falls behind again
         is_urgent = target is not None and (cannot_wait or not voter_set.ids <= set(target.ids))
         if target is None and not unconfirmed:
             next_ns = self._desired.next_ns(now_ns)
@@ -427,7 +447,9 @@ class Reconfiguration:
             base_ns = 0 if state.is_closing else URGENT_CHANGE_DELAY_NS if is_urgent or is_forming else CHANGE_DELAY_NS
             rank = sum(node < state.me for node in voter_set.ids - self._desired.gone)
             due_ns = now_ns + state.backoff_ns(base_ns, 0) + rank * URGENT_CHANGE_DELAY_NS
-            if voter_set.forgot and now_ns < self._due_ns:  # repeated reports must not postpone the change
+            if (
+                voter_set.forgot or is_promotion
+            ) and now_ns < self._due_ns:  # repeated reports must not postpone the change
                 due_ns = min(due_ns, self._due_ns)
             self._due_ns = due_ns
             state.timers.set(("change", ""), due_ns)
@@ -456,14 +478,22 @@ class Reconfiguration:
             self._learn(now_ns, decision)
         return decision is not None
 
-    def _query_some(self, unconfirmed: Sequence[NodeId]) -> None:
-        for node in self._state.rng.sample(unconfirmed, QUERIES_MAX) if len(unconfirmed) > QUERIES_MAX else unconfirmed:
+    def _invite(self, unconfirmed: Sequence[NodeId]) -> None:
+        for node in self._some([node for node in unconfirmed if node not in self._invited]):
+            self._invited.add(node)
+            self._send_status(node, asks=True, promotes=True)
+
+    def _query_some(self, members: Sequence[NodeId]) -> None:
+        for node in self._some(members):
             self._send_status(node, asks=True)
 
-    def _send_status(self, to: NodeId, *, asks: bool = False, forgot: bool = False, votes: bool = False) -> None:
+    def _some(self, members: Sequence[NodeId]) -> Sequence[NodeId]:
+        return self._state.rng.sample(members, QUERIES_MAX) if len(members) > QUERIES_MAX else members
+
+    def _send_status(self, to: NodeId, **flags: bool) -> None:
         state = self._state
         leaves = state.me not in self._desired.ids
-        status = VoterStatus(state.voter_set.config_id, state.boot, asks, forgot, votes, leaves)
+        status = VoterStatus(state.voter_set.config_id, state.boot, leaves=leaves, **flags)
         if to == state.me:
             state.out.to_self(status)
         else:

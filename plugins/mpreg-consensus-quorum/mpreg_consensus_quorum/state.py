@@ -8,6 +8,7 @@ from mpreg_consensus_quorum.ledger import Ledger
 from mpreg_consensus_quorum.messages import ConfigId, VoterConfig, is_internal
 from mpreg_consensus_quorum.options import QuorumOptions
 from mpreg_consensus_quorum.outbox import Outbox
+from mpreg_consensus_quorum.pings import Pings
 from mpreg_consensus_quorum.tracker import Status, Tracker
 from mpreg_consensus_quorum.voter_set import VoterSet
 from mpreg_core import NS_PER_MS, Backoff, Decided, NodeId, Proposal, ns
@@ -42,6 +43,7 @@ class PaxosState:
         self.rng = rng
         self.ledger = ledger
         self.out = out
+        self.pings = Pings(out)
         self.voter_set = VoterSet(me, options.threshold)
         self.learners: Sequence[NodeId] = ()
         """Members that get each commit whether they vote or not: placement must not delay their jobs and locks."""

@@ -3,6 +3,7 @@
 from collections import defaultdict
 
 from mpreg_consensus_quorum.acceptor import is_plausible_vote
+from mpreg_consensus_quorum.fetcher import Fetcher
 from mpreg_consensus_quorum.messages import (
     VOTERS_KEY,
     Accepted,
@@ -14,6 +15,7 @@ from mpreg_consensus_quorum.messages import (
     is_key,
     noop,
 )
+from mpreg_consensus_quorum.pings import PageRequests
 from mpreg_consensus_quorum.reader import Reader
 from mpreg_consensus_quorum.records import Promised, Voted
 from mpreg_consensus_quorum.state import PaxosState
@@ -43,15 +45,18 @@ class Source:
 class StateTransfer:
     """Both sides of the transfer: requests and merges pages, and serves them to later voters."""
 
-    def __init__(self, state: PaxosState, reader: Reader) -> None:
+    def __init__(self, state: PaxosState, reader: Reader, fetcher: Fetcher) -> None:
         self._state = state
         self._reader = reader
+        self._fetcher = fetcher
+        self.pages = PageRequests[StateTransferRequest](state.out, state.pings)
         self._sources: dict[NodeId, Source] = {}
         self._attempts = 0
 
     def begin(self, before: tuple[NodeId, ...]) -> None:
         """Start a transfer from these voters. A source of an earlier transfer sends only its later changes."""
         self._sources = {node: self._sources.get(node, Source()) for node in before}
+        self.pages.clear()
         for source in self._sources.values():
             source.complete = source.is_active = False
         self._attempts = 0
@@ -64,7 +69,8 @@ class StateTransfer:
                 self._request_page(node, source)
 
     def _request_page(self, node: NodeId, source: Source) -> None:
-        self._state.out.send_to(node, StateTransferRequest(self._state.voter_set.config_id, source.boot, source.upto))
+        config_id, held = self._state.voter_set.config_id, self._reader.held(node)
+        self.pages.send(node, StateTransferRequest(config_id, source.boot, source.upto, held))
 
     def on_transfer_page(self, sender: NodeId, message: StateTransferPage) -> bool:
         """Merge a page; a later entry for a key replaces an earlier one. False if the page was dropped."""
@@ -82,15 +88,17 @@ class StateTransfer:
             source.open.pop(entry.key, None)
             if entry.decided > self._state.ledger.known(entry.key):
                 source.ahead[entry.key] = entry.decided
-                self._reader.on_gap(entry.key, entry.decided, sender)
+                self._fetcher.on_gap(entry.key, entry.decided, sender, entry.size)
             if entry.accepted is not None:
                 source.open[entry.key] = (entry.decided + 1, entry.accepted)
             if entry.promised.round >= first_round(voter_set.epoch):
                 source.promised[entry.key] = (entry.decided + 1, entry.promised)
-        source.upto = message.upto
+        is_repeat, source.upto = message.more and message.upto == source.upto, message.upto
         source.complete, source.is_active = not message.more, message.is_active
-        if message.more:
-            self._request_page(sender, source)
+        if not is_repeat:
+            self.pages.end(sender)
+            if message.more:
+                self._request_page(sender, source)
         return True
 
     def _are_plausible(self, entries: tuple[TransferEntry, ...]) -> bool:
@@ -112,7 +120,8 @@ class StateTransfer:
             state.drop("not_active")
         else:
             since = message.since if message.boot == state.boot else 0
-            entries, upto, more = state.ledger.transfer_page(since)
+            held_boot, held = message.held
+            entries, upto, more = state.ledger.transfer_page(since, held if held_boot == state.boot else 0)
             state.out.send_to(
                 requester,
                 StateTransferPage(config_id, state.boot, since, upto, more, entries, config.active >= config_id.epoch),

@@ -118,13 +118,15 @@ def test_who_asks_about_a_decided_instance_is_told_the_decision(make_solo: Any) 
 
 def test_a_voter_that_lags_asks_before_it_votes(make_solo: Any) -> None:
     solo = make_solo()
-    for instance in (2, 3):
-        assert solo.hear("a", Prepare(solo.config_id, "k", instance, ballot(1))) == [Fetch(CLUSTER, (("k", 0),))]
+    assert solo.hear("a", Prepare(solo.config_id, "k", 2, ballot(1)))[0].wants == (("k", 0),)
+    assert solo.hear("a", Prepare(solo.config_id, "k", 3, ballot(1))) == [], "the response is on its way"
+    assert solo.hear("a", committed(solo)) == []
+    assert solo.hear("a", committed(solo, Y, instance=2)) == [Promise("k", 3, ballot(1), None)]
 
 
 def test_a_commit_with_a_gap_before_it_is_not_applied(make_solo: Any) -> None:
     solo = make_solo()
-    assert solo.hear("a", committed(solo, Y, instance=2)) == [Fetch(CLUSTER, (("k", 0),))]
+    assert solo.hear("a", committed(solo, Y, instance=2))[0].wants == (("k", 0),)
     assert solo.engine.snapshot().keys == 0
     solo.hear("a", committed(solo))
     solo.hear("a", committed(solo, Y, instance=2))

@@ -22,6 +22,7 @@ from mpreg_consensus_quorum.messages import (
     Inventory,
     InventoryEntry,
     InventoryRequest,
+    Pong,
     Prepare,
     Promise,
     StateTransferPage,
@@ -147,7 +148,8 @@ def test_a_voter_of_the_next_list_votes_when_it_knows_what_the_last_one_may_have
     me.hear("b", StateTransferPage(config_id, 1, 0, 1, False, (TransferEntry("k", 0, low),)))
     assert not me.solo.engine.snapshot().ready
     me.wait(0.7)
-    assert to_whom(me.sent(StateTransferRequest)) == ["a", "b", "c", "d"], "b may have become active since"
+    assert to_whom(me.sent(StateTransferRequest)) == ["b"], "b may have become active since; the others owe a page"
+    assert to_whom(me.hear("c", Pong(1)).sent(StateTransferRequest)) == ["c"], "its page is lost"
     me.hear("a", StateTransferPage(config_id, 1, 2, 3, False, (TransferEntry("gone", 0, None),)))
     assert me.solo.engine.snapshot().ready
     assert to_whom(message for message in me.sent(VoterStatus) if message[1].votes) == ["b", "d"], "they may leave now"
@@ -161,7 +163,7 @@ def test_a_voter_of_the_next_list_first_fetches_what_the_last_one_decided(me: St
     decide(me, list_of(3, *FIVE)).sent()
     for voter in ("a", "b"):
         me.hear(voter, StateTransferPage(ConfigId(3, CLUSTER), 1, 0, 1, False, (TransferEntry("k", 1, None),)))
-    assert me.sent(Fetch) == [(("a",), Fetch(CLUSTER, (("k", 0),)))]
+    assert [(to, fetch.wants) for to, fetch in me.sent(Fetch)] == [(("a",), (("k", 0),))]
     assert not me.solo.engine.snapshot().ready
     me.hear("a", Commit(CLUSTER, Decision(1, x(), 2, ("a", "b", "c"), ()), 0))
     assert me.solo.engine.snapshot().ready
@@ -225,7 +227,7 @@ def test_a_legacy_that_makes_no_sense_does_not_count(me: Story, transfer_page: S
 
 def test_a_promise_in_the_rounds_of_the_next_list_is_kept_and_passed_on(me: Story) -> None:
     config_id, low, high = ConfigId(3, CLUSTER), Ballot(9, "a", 1), Ballot(70_000, "a", 1)
-    entries = (TransferEntry("high", 0, None, high), TransferEntry("low", 0, None, low))
+    entries = (TransferEntry("high", 0, None, high, 0), TransferEntry("low", 0, None, low))
     decide(me, list_of(3, *FIVE)).hear("a", StateTransferPage(config_id, 1, 0, 2, False, entries, is_active=True))
     ((_, page),) = me.hear("b", StateTransferRequest(config_id, 0, 0)).sent(StateTransferPage)
     assert page.is_active
@@ -269,13 +271,14 @@ def test_a_non_voter_may_leave_and_an_only_voter_waits_for_its_successors(make_s
 # having it changed
 
 
-def test_newcomers_that_answer_become_voters_and_keep_the_number_of_their_life(me: Story) -> None:
+def test_newcomers_that_have_caught_up_become_voters_and_keep_the_number_of_their_life(me: Story) -> None:
     tell(me, *FIVE, "e", e="alive")
-    assert me.sent() == [(("e",), VoterStatus(me.solo.config_id, 1, asks=True))]
-    me.hear("e", VoterStatus(NO_CONFIG_ID, 7)).sent()
+    assert me.sent() == [(("e",), VoterStatus(me.solo.config_id, 1, asks=True, promotes=True))]
+    assert me.hear("e", VoterStatus(NO_CONFIG_ID, 7)).wait(3).sent(Prepare) == []
+    me.hear("e", VoterStatus(me.solo.config_id, 7, caught_up=True)).sent()
     seconds, prepare = me.next_sent(Prepare)
     assert prepare.key == VOTERS_KEY
-    assert 0.375 + 0.2 <= seconds <= 0.625 + 0.2, "half a second, and this is the fifth voter by name"
+    assert is_about(seconds - 0.2, 0.05), "before it falls behind again, and this is the fifth voter by name"
     me.promise("a", "b", key=VOTERS_KEY, instance=2)
     assert asked_for(me) == [VoterConfig(("a", "b", "c", "d", "e", "me"), (0, 0, 0, 0, 7, 0), FIVE)]
 

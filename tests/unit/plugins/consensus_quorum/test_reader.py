@@ -19,7 +19,7 @@ from mpreg_consensus_quorum.messages import (
     Promise,
 )
 from mpreg_consensus_quorum.options import QuorumOptions
-from mpreg_core import Proposal, ReadDone
+from mpreg_core import CatchUp, Proposal, ReadDone
 
 
 def done(me: Story) -> list[str]:
@@ -39,7 +39,7 @@ def report(
 
 
 def missing(*keys: str) -> tuple[InventoryEntry, ...]:
-    return tuple(InventoryEntry(key, 1, None) for key in keys)
+    return tuple(InventoryEntry(key, 1, None, 1) for key in keys)
 
 
 def commit(me: Story, *keys: str) -> Story:
@@ -148,10 +148,9 @@ def test_a_vote_that_was_replaced_by_a_decision_is_not_in_the_way(me: Story) -> 
 def test_what_was_missed_is_fetched_in_batches(me: Story) -> None:
     keys = [f"k{number:03}" for number in range(250)]
     me.hear("a", Inventory(0, 1, 0, 250, False, missing(*keys)))
-    assert fetched(me) == [("a", keys[:100])]
-    assert fetched(commit(me, *keys[:99])) == []
-    assert fetched(commit(me, keys[99])) == [("a", keys[100:200])]
-    assert fetched(commit(me, *keys[100:200])) == [("a", keys[200:])]
+    assert fetched(me) == [("a", keys[:100]), ("a", keys[100:200]), ("a", keys[200:])]
+    assert fetched(commit(me, *keys[:200])) == []
+    assert me.solo.engine.catch_up() == CatchUp(200, 250, "keys")
     assert me.solo.engine.snapshot().behind == 50
     assert fetched(commit(me, *keys[200:]).wait(4)) == []
     assert me.solo.engine.snapshot().behind == 0
@@ -166,18 +165,16 @@ def test_a_key_is_missed_until_its_last_decision_is_there(me: Story) -> None:
 
 def test_if_a_member_does_not_send_what_it_has_another_one_is_asked_and_ever_more_seldom(me: Story) -> None:
     me.hear("a", Inventory(0, 1, 0, 1, False, missing("k1")))
-    me.hear("b", Inventory(0, 1, 0, 1, False, missing("k2")))
+    me.hear("b", Inventory(0, 1, 0, 1, False, ()))
     assert fetched(me) == [("a", ["k1"])]
-    for expected, source in ((0.5, "b"), (1, "a"), (2, "b")):
+    for expected, is_reporter in ((0.5, False), (1, True), (2, False)):
         begun_ns = me.solo.now_ns
         while not (found := fetched(me)):
             me.solo.now_ns = me.solo.engine.next_deadline()
             me.do("on_deadline")
-        (first, keys), (second, same_keys) = found
-        assert (first, same_keys) == (source, keys)
-        assert second != source, "the source may be gone for good"
+        assert [(to == "a", keys) for to, keys in found] == [(is_reporter, ["k1"])], "it may be gone for good"
         assert is_about((me.solo.now_ns - begun_ns) / S, expected)
-    commit(me, "k1", "k2").wait(5).sent()
+    commit(me, "k1").wait(5).sent()
     me.hear("b", Inventory(0, 1, 1, 2, False, missing("k3"))).sent()
     begun_ns = me.solo.now_ns
     me.next_sent(Fetch)
