@@ -39,6 +39,9 @@ class SendWindow(Generic[Chunk]):
     def __len__(self) -> int:
         return len(self._chunks)
 
+    def __contains__(self, chunk: Chunk) -> bool:
+        return chunk in self._chunks
+
     def __iter__(self) -> Iterator[Chunk]:
         return iter(self._chunks)
 

@@ -36,7 +36,7 @@ from mpreg_consensus_etcd.messages import (
     Write,
 )
 from mpreg_consensus_etcd.options import EtcdOptions
-from mpreg_core import DECODE_ERRORS, Backoff, CompanionContext
+from mpreg_core import DATAGRAM_BYTES_MAX, DECODE_ERRORS, Backoff, CompanionContext
 from mpreg_core.toolbox import COMPACTION_KEY
 
 logger = logging.getLogger(__name__)
@@ -75,6 +75,8 @@ RETRY_S = Backoff(0.1, 5.0)
 class Companion:
     """Executes the requests of one engine. A queued request is replaced by a later one for the same key or kind.
 
+    The engine repeats its requests on a timer. A page or a large write that is still on its way is not sent again.
+
     `_delivered` is the revision up to which the engine has all changes; None while there is no watch.
     """
 
@@ -91,6 +93,7 @@ class Companion:
         self._writes: dict[str, Write | Delete | None] = {}
         self._queries: dict[type, Watch | Load] = {}
         self._writers = 0
+        self._in_flight: list[Sequence[Write | Delete]] = []
         self._delays_s: dict[bool, float] = {}
         self._is_querying = False
         self._delivered: int | None = None
@@ -116,6 +119,9 @@ class Companion:
                 tasks.start_soon(self._query)
             return
         if isinstance(request, Write):
+            is_large = len(request.record.proposal.value) > DATAGRAM_BYTES_MAX
+            if is_large and any(request in writes for writes in self._in_flight):
+                return
             self._writes[request.record.proposal.key] = request
         elif isinstance(request, Delete):
             self._writes.setdefault(request.key, request)
@@ -153,11 +159,15 @@ class Companion:
     async def _write(self) -> None:
         while self._writes:
             writes = self._batch()
+            self._in_flight.append(writes)
             try:
                 await self._commit(writes)
                 self._delays_s.pop(True, None)
             except EtcdError as error:
+                self._in_flight.remove(writes)
                 await self._back_off(error, writing=True)
+            else:
+                self._in_flight.remove(writes)
         self._writers -= 1
 
     def _batch(self) -> Sequence[Write | Delete]:
@@ -244,6 +254,8 @@ class Companion:
         found = await self._etcd.call("/v3/kv/range", body, RangeResponse)
         await self._history.read()
         entries = tuple(map(self._entry, found.kvs))
+        if self._queries.get(Load) == request:
+            del self._queries[Load]
         self._answer(Page(request.cursor, found.header.revision, entries, entries[-1].key if found.more else ""))
 
     async def _report_progress(self, request: Watch) -> None:

@@ -284,7 +284,7 @@ class Etcd:
         self._closure.learn(entries)
         effects: list[Effect] = []
         for entry in entries:
-            takeover.learn(entry.key)
+            takeover.learn(now_ns, entry.key)
             effects += self._apply_entry(now_ns, known, entry)
         if was_pending and self._loaded is None:
             for key in () if takeover.is_pending else list(self._waiting):

@@ -86,3 +86,20 @@ async def test_a_request_has_no_more_writes_than_etcd_takes():
     assert [len(companion._batch()), len(companion._batch())] == [4, 2]
     companion._writes["k"] = Write(0, record("k", b"x" * (BATCH_BYTES_MAX + 1)))
     assert len(companion._batch()) == 1
+
+
+async def test_a_large_write_is_not_sent_again_while_it_is_on_its_way(monkeypatch):
+    companion, sent, arrived = busy(), [], anyio.Event()
+    write = Write(0, record("k", bytes(100_000)))
+
+    async def commit(writes):
+        sent.extend(writes)
+        await arrived.wait()
+
+    monkeypatch.setattr(companion, "_commit", commit)
+    async with anyio.create_task_group() as tasks:
+        for _ in range(3):
+            companion._dispatch(tasks, write)
+            await anyio.lowlevel.checkpoint()
+        arrived.set()
+    assert sent == [write]
