@@ -304,7 +304,7 @@ class Leader:
         if response.boot != progress.boot:  # it restarted, and may have lost what it acknowledged
             progress.boot, progress.match, progress.catch_up_index = response.boot, 0, state.log.last_index
         if not response.ok:
-            if response.index >= progress.match and response.round >= progress.rewound_round:
+            if response.round >= progress.rewound_round:
                 self._resume_after(now_ns, sender, progress, response.index)
             return
         if response.index > progress.match:
@@ -325,7 +325,9 @@ class Leader:
 
     def _resume_after(self, now_ns: int, node: NodeId, progress: Progress, index: int) -> None:
         self._rewind(progress)
-        progress.next, progress.snapshot = index + 1, None
+        progress.next, progress.snapshot = max(index, progress.match) + 1, None
+        if index < progress.match and progress.next > self._state.log.base:
+            return  # the hint skips a whole term, or is outdated: the next heartbeat goes on from the match
         if self._needs_snapshot(progress):
             snapshot = self._state.capture()
             progress.snapshot, progress.offset = (snapshot.index, snapshot.term, encode(snapshot)), 0
