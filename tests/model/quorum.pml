@@ -319,7 +319,8 @@ inline on_chosen() {
 
 /* ---- The acceptor ---- */
 
-/* `acceptor.Acceptor._admit`. A node that lags fetches the decision first. A sealed epoch is not the node's own. */
+/* `acceptor.Acceptor._admit`. A node that lags fetches the decision first, and then handles the request as a late one
+ * (`acceptor.Acceptor.on_decided`). A sealed epoch is not the node's own. */
 #ifndef WITHOUT_SEAL
 #define votes_in(n) (node[n].active_in == node[n].epoch -> node[n].epoch : 0)
 #else
@@ -405,7 +406,8 @@ inline seal(n) {
 }
 
 /* `reconfiguration.Reconfiguration.on_transfer_request`, `state_transfer.StateTransfer.serve`,
- * `ledger.Ledger.transfer_page`. `carried` is the promise, if the requester keeps it. */
+ * `ledger.Ledger.transfer_page`. `carried` is the promise, if the requester keeps it. Up to `reader.Reader.held`, the
+ * engine omits a key without a promise or vote. The requester has its decision, so that entry would change nothing. */
 inline serve(it, n) {
     seal(n);
     it.is_held = 1; it.source = n; it.to = actor; it.is_active = node[n].active_in >= target;

@@ -7,6 +7,7 @@ import pytest
 from voting_pools import ENGINES, VotingPool
 
 from mpreg_core import NS_PER_S, Proposal
+from mpreg_core.toolbox import compaction
 from mpreg_testkit.sim.bandwidth import Bottleneck
 from mpreg_testkit.sim.fleet import region_name
 from mpreg_testkit.sim.world import PORTS
@@ -35,16 +36,16 @@ class ThinPool(VotingPool):
         monkeypatch.setattr(Bottleneck, "stream", counted)
 
     def propose(self, at: str, key: str, size: int) -> None:
-        """Propose a key of the engine alone."""
+        """Propose a key of the engine alone. An empty value removes it."""
         self._proposals += 1
-        proposal = Proposal(f"p-{self._proposals}", key, bytes(size), at, 0, 30 * NS_PER_S)
+        proposal = Proposal(f"p-{self._proposals}", key, bytes(size), at, 0, 30 * NS_PER_S, gone=not size)
         self.world.command(at, lambda _: self.stack(at).consensus.call("on_proposal", proposal))
 
     def fill(self, keys: int, size: int, versions: int = 1) -> None:
         for number in range(keys * versions):
             self.propose("a", f"k{number % keys}", size)
             if number % 50 == 49:
-                self.world.run(0.5)
+                self.world.run(0.1)
         self.world.run(2)
         self.sent.clear()
 
@@ -91,6 +92,32 @@ def test_a_join_takes_about_the_time_of_its_bytes_and_stops_no_write(
     assert pool.stack(pool.far).catch_up() is None
 
 
+def test_a_join_ends_while_keys_are_written_removed_and_compacted(engine, monkeypatch):
+    monkeypatch.setattr(compaction, "TOMBSTONES_MIN", 60)
+    pool = ThinPool(engine, "a", 2, monkeypatch)
+    pool.fill(30, 100_000)
+    pool.add("b")
+    floors = set()
+
+    def churn() -> bool:
+        pool.propose("a", "hot", 10_000)
+        for number in range(10):
+            pool.propose("a", f"gone-{pool.world.now_ns}-{number}", 0)
+        floors.add(pool.stack("a").consensus.machine.horizon().floor)
+        return pool.voters("a") == "ab" and pool.holds("b", 30)
+
+    pool.write_until(churn, 2 * 3e6 / pool.bytes_s)
+    assert len(floors) > 3
+
+
+def test_many_keys_on_a_fast_link_take_few_round_trips(engine, monkeypatch):
+    pool = ThinPool(engine, "a", 100, monkeypatch)
+    pool.fill(25_000, 10)
+    pool.add("b")
+    pool.write_until(lambda: pool.voters("a") == "ab", 4.5)
+    assert pool.holds("b", 25_000)
+
+
 def test_a_voter_that_returns_gets_each_value_once(engine, monkeypatch):
     pool = ThinPool(engine, "ab", 2, monkeypatch)
     pool.add("c")
@@ -114,8 +141,11 @@ def test_a_large_proposal_is_not_repeated_while_it_is_on_its_way(engine, at, mon
         pool.propose(at, "k0", 200_000)
         pool.world.run(10)
         assert 200_000 < pool.sent[PORTS["consensus"]] < 2.2 * 200_000, "as a proposal, and as a decision"
-    assert pool.holds("a", 1)
-    assert pool.holds("b", 1)
+    pool.propose(at, "k1", 200_000)
+    pool.world.later(1, lambda: pool.world.disconnect("b"))
+    pool.world.run(10)
+    assert pool.holds("a", 2), "a lost one is repeated"
+    assert pool.holds("b", 2)
 
 
 @pytest.mark.parametrize(("name", "tier"), [("a", "regional"), ("z", "regional"), ("a", "global")])

@@ -212,7 +212,7 @@ class Compaction:
         if message.generation >= ledger.generation:
             return
         since = message.since if message.boot == state.boot else 0
-        changed, upto, more = ledger.inventory(since)
+        changed, upto, more = ledger.inventory(since, message.page_bytes)
         held = tuple(ScanEntry(each.key, each.decided, ledger.newest(each.key) > 0, each.size) for each in changed)
         page = ScanPage(message.cluster, ledger.generation, ledger.horizon, state.boot, since, upto, more, held)
         state.out.send_to(sender, page)
@@ -245,8 +245,8 @@ class Compaction:
         self.on_change(now_ns)
 
     def _request_page(self, source: NodeId, boot: int, since: int) -> None:
-        ledger = self._state.ledger
-        self.pages.send(source, Scan(ledger.config.cluster, ledger.generation, boot, since))
+        ledger, page_bytes = self._state.ledger, self._fetcher.page_bytes(source) if since else 0
+        self.pages.send(source, Scan(ledger.config.cluster, ledger.generation, boot, since, page_bytes))
 
     def _has_fetched(self, now_ns: int, scan: ScanProgress) -> bool:
         while scan.missing and self._state.ledger.known(scan.missing[-1].key) >= scan.missing[-1].known:

@@ -84,6 +84,10 @@ class Fetcher:
         """Return how much a member can send in about one round trip."""
         return (self._sources.get(source) or Source()).window.limit
 
+    def page_bytes(self, source: NodeId) -> int:
+        """Return the size for a member's next page of keys, which shares the connection with the decisions."""
+        return self.window_bytes(source) // 2
+
     def is_coming(self, key: str) -> bool:
         """True if a key is missing, and no attempt to fetch it has failed."""
         return key in self.missing and not self.missing[key].has_failed

@@ -16,6 +16,8 @@ from mpreg_consensus_quorum.messages import (
     INVENTORY_MAX,
     NO_BALLOT,
     NOOP,
+    PAGE_BYTES,
+    PAGE_BYTES_MAX,
     TRANSFER_BYTES_MAX,
     VOTERS_KEY,
     Accept,
@@ -60,6 +62,7 @@ CHECKPOINT_BYTES_MIN = 256 * 1024
 """The journal grows by at least this much between two checkpoints."""
 
 _SLOT_BYTES = 128
+_ENTRY_BYTES = 20
 _LOG_STALE_MAX = 1_024
 
 
@@ -207,16 +210,18 @@ class Ledger:
             if of is None or slot.accepted.ballot.proposer in of
         ]
 
-    def inventory(self, since: int) -> tuple[tuple[InventoryEntry, ...], int, bool]:
+    def inventory(self, since: int, page_bytes: int = 0) -> tuple[tuple[InventoryEntry, ...], int, bool]:
         """Return a page of the keys changed after `since`: entries, the new cursor, and whether more follow."""
         entries: list[InventoryEntry] = []
+        left = min(page_bytes, PAGE_BYTES_MAX) if page_bytes > 0 else PAGE_BYTES
         start = bisect_right(self._changes, (since, "\U0010ffff"))
         for at in range(start, len(self._changes)):
             sequence, key = self._changes[at]
-            if len(entries) == INVENTORY_MAX:
+            if left <= 0 or (not page_bytes and len(entries) == INVENTORY_MAX):
                 return tuple(entries), sequence - 1, True
             if self._changed[key] == sequence:
                 slot = self.slots[key]
+                left -= _ENTRY_BYTES + len(key.encode())
                 open_epoch = slot.accepted.epoch if slot.accepted and slot.may_be_chosen else None
                 entries.append(InventoryEntry(key, slot.known, open_epoch, slot.decided_bytes))
         return tuple(entries), self._sequence, False

@@ -179,6 +179,8 @@ class Quorum:
             if each.status in ("failed", "left") or each.started_ms != self._members.get(each.id, each.started_ms)
         }
         for member in members:
+            if member.status in ("failed", "left"):
+                self._reader.pages.end(member.id)
             if member.status == "left":
                 self._members.pop(member.id, None)
                 self._state.early.discard(member.id)

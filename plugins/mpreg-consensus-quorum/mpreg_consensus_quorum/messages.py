@@ -26,7 +26,10 @@ FETCH_MAX = 100
 """Keys in one `Fetch`."""
 
 INVENTORY_MAX = 1_000
-"""Entries in one `Inventory`: at most half a frame."""
+"""Entries in one page of keys, unless its request names a size."""
+
+PAGE_BYTES, PAGE_BYTES_MAX = 64 * 1024, 384 * 1024
+"""Size of the entries in one `Inventory` or `ScanPage`: by default, and at most."""
 
 TRANSFER_BYTES_MAX = 384 * 1024
 """Limit on the values in one `StateTransferPage`. The first value may exceed it."""
@@ -219,12 +222,16 @@ class Fetch(Struct, frozen=True, array_like=True, tag=8):
 
 
 class InventoryRequest(Struct, frozen=True, array_like=True, tag=9):
-    """Requests the keys changed after the cursor (`boot`, `since`). `nonce` is echoed; it is 0 outside a read."""
+    """Requests the keys changed after the cursor (`boot`, `since`). `nonce` is echoed; it is 0 in the background.
+
+    `page_bytes` is the size of the response that suits the link, or 0 for the default.
+    """
 
     config_id: ConfigId
     nonce: int
     boot: int
     since: int
+    page_bytes: int = 0
 
 
 class InventoryEntry(Struct, frozen=True, array_like=True):
@@ -309,13 +316,14 @@ class StateTransferPage(Struct, frozen=True, array_like=True, tag=13):
 class Scan(Struct, frozen=True, array_like=True, tag=14):
     """Sent by a member that missed a compaction: requests the keys changed after the cursor (`boot`, `since`).
 
-    Only a receiver with a later `generation` responds.
+    Only a receiver with a later `generation` responds. `page_bytes` is as in `InventoryRequest`.
     """
 
     cluster: ClusterId
     generation: int
     boot: int
     since: int
+    page_bytes: int = 0
 
 
 class ScanEntry(Struct, frozen=True, array_like=True):

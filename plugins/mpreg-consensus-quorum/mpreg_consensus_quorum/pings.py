@@ -8,7 +8,7 @@ from typing import Generic, TypeVar
 
 from mpreg_consensus_quorum.messages import InventoryRequest, Ping, Scan, StateTransferRequest
 from mpreg_consensus_quorum.outbox import Outbox
-from mpreg_core import Lane, NodeId
+from mpreg_core import NodeId
 
 Request = TypeVar("Request", InventoryRequest, StateTransferRequest, Scan)
 
@@ -43,7 +43,7 @@ class PageRequests(Generic[Request]):
         self._out = out
         self._pings = pings
         self._open: dict[NodeId, int] = {}  # -> the first ping behind the request
-        self._waiting: dict[NodeId, tuple[Request, Lane]] = {}
+        self._waiting: dict[NodeId, Request] = {}
 
     def __len__(self) -> int:
         return len(self._open)
@@ -51,24 +51,24 @@ class PageRequests(Generic[Request]):
     def __contains__(self, member: NodeId) -> bool:
         return member in self._open
 
-    def send(self, to: NodeId, request: Request, lane: Lane = "stream") -> None:
+    def send(self, to: NodeId, request: Request) -> None:
         """Request a page."""
         if to in self._open and self._pings.ping(to):
-            self._waiting[to] = request, lane
+            self._waiting[to] = request
         else:
             self._open[to] = self._pings.number
-            self._out.send_to(to, request, lane)
+            self._out.send_to(to, request)
 
     def end(self, member: NodeId) -> Request | None:
         """Stop awaiting a member's page. Return the request that waited behind it."""
         self._open.pop(member, None)
-        return self._waiting.pop(member)[0] if member in self._waiting else None
+        return self._waiting.pop(member, None)
 
     def on_pong(self, sender: NodeId, number: int) -> None:
         """Send the waiting request if the page is lost."""
         if sender in self._waiting and self._open[sender] <= number:
             del self._open[sender]
-            self.send(sender, *self._waiting.pop(sender))
+            self.send(sender, self._waiting.pop(sender))
 
     def clear(self) -> None:
         """Stop awaiting any page."""

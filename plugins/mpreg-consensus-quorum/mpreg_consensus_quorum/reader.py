@@ -40,7 +40,7 @@ READS_MAX = 1_000
 RECOVERIES_PER_ROUND_MAX = 16
 
 _LIST_NONCE = 1
-"""The nonce of a learner's request. It is below those of reads."""
+"""The nonce of a learner's request, and of further pages in the background. It is below those of reads."""
 
 _NONCE_BITS = 20
 """Nonces start at the boot number shifted by this, so a response to an earlier run is not mistaken."""
@@ -183,7 +183,7 @@ class Reader:
                 self._proposer.series.end()
             boot = state.ledger.boot
             since = message.since if message.boot == boot else 0
-            entries, upto, more = state.ledger.inventory(since)
+            entries, upto, more = state.ledger.inventory(since, message.page_bytes)
             lane = _lane(message.nonce)
             state.out.send_to(sender, Inventory(message.nonce, boot, since, upto, more, entries), lane)
 
@@ -358,11 +358,12 @@ class Reader:
         self._begin(now_ns)
 
     def _request_inventory(self, voter: NodeId, nonce: int, *, is_next_page: bool = False) -> None:
-        request = InventoryRequest(self._state.voter_set.config_id, nonce, *self._cursors.get(voter, (0, 0)))
+        config_id, (boot, since) = self._state.voter_set.config_id, self._cursors.get(voter, (0, 0))
         if is_next_page or voter in self.pages:
-            self.pages.send(voter, request, _lane(nonce))
+            page_bytes = self._fetcher.page_bytes(voter)
+            self.pages.send(voter, InventoryRequest(config_id, nonce or _LIST_NONCE, boot, since, page_bytes))
         else:
-            self._state.out.send_to(voter, request, _lane(nonce))
+            self._state.out.send_to(voter, InventoryRequest(config_id, nonce, boot, since), _lane(nonce))
 
     def _forget(self, voter: NodeId) -> None:
         """Discard the reports of a voter that restarted or was removed."""

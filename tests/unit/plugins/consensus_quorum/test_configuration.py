@@ -283,7 +283,7 @@ def test_newcomers_that_have_caught_up_become_voters_and_keep_the_number_of_thei
     assert asked_for(me) == [VoterConfig(("a", "b", "c", "d", "e", "me"), (0, 0, 0, 0, 7, 0), FIVE)]
 
 
-def test_a_newcomer_is_asked_again_until_it_answers_and_is_a_voter_then(me: Story) -> None:
+def test_a_newcomer_is_asked_again_until_it_has_caught_up_and_is_a_voter_then(me: Story) -> None:
     tell(me, *FIVE, "e", e="alive").sent()
     me.next_sent(VoterStatus)
     for expected in (1, 2):
@@ -296,7 +296,7 @@ def test_a_newcomer_is_asked_again_until_it_answers_and_is_a_voter_then(me: Stor
             pass
         asked_at.append(me.solo.now_ns / S)
     assert asked_at[1] - asked_at[0] < 1.3, "another newcomer does not wait longer for the first one's sake"
-    me.hear("e", VoterStatus(NO_CONFIG_ID, 7)).next_sent(Prepare)
+    me.hear("e", VoterStatus(me.solo.config_id, 7, caught_up=True)).next_sent(Prepare)
 
 
 def test_a_newcomer_that_is_gone_before_it_votes_leaves_nothing_to_do(me: Story) -> None:
@@ -384,3 +384,25 @@ def test_a_member_that_does_not_answer_is_waited_for_and_then_most_found(make_so
         "l", VoterStatus(NO_CONFIG_ID, 3)
     )
     assert me.wait(60).solo.engine.voters() == [], "that is for l to do"
+
+
+def test_a_state_transfer_skips_only_the_reports_whose_decisions_are_here(me: Story) -> None:
+    for since, key in enumerate(("first", "second", "third")):
+        me.hear("a", Inventory(0, 7, since, since + 1, False, (InventoryEntry(key, 1, None, 1),)))
+    for key in ("first", "third"):
+        me.hear("a", Commit(CLUSTER, Decision(1, x(key, key), 2, ("a", "b", "c"), ()), 0))
+    held = {to: request.held for (to,), request in decide(me, list_of(3, *FIVE)).sent(StateTransferRequest)}
+    assert (held["a"], held["b"]) == ((7, 1), (0, 0))
+
+
+def test_of_the_keys_that_a_new_voter_holds_it_still_gets_the_votes_and_promises(me: Story) -> None:
+    for key in ("decided", "accepted", "promised"):
+        me.hear("a", Commit(CLUSTER, Decision(1, x(key, key), 2, ("a", "b", "c"), ()), 0))
+    me.hear("a", Accept(me.solo.config_id, "accepted", 2, Ballot(1, "a", 1), x("next", "accepted")))
+    me.hear("a", Prepare(me.solo.config_id, "promised", 2, Ballot(70_000, "a", 1)))
+    decide(me, list_of(3, *FIVE))
+    for boot, keys in ((1, {"accepted", "promised"}), (2, {"accepted", "promised", "decided"})):
+        ((_, page),) = me.hear("b", StateTransferRequest(ConfigId(3, CLUSTER), 0, 0, (boot, 99))).sent(
+            StateTransferPage
+        )
+        assert {entry.key for entry in page.entries} - {VOTERS_KEY} == keys, "a cursor holds for one process run"

@@ -1,0 +1,19 @@
+"""What `mpreg status` draws."""
+
+from rich.console import Console
+
+from mpreg_cli.status import draw
+
+NODE = {"id": "eu", "state": "ready", "hub_tier": "regional", "region": "eu", "uptime_seconds": 3, "incarnation": 1}
+
+
+def drawn(**pool):
+    pools, console = [{"id": "global", "strategies": {}, **pool}], Console(width=100)
+    with console.capture() as capture:
+        console.print(draw({"node": NODE | {"version": "1"}, "pools": pools, "parent_hub": "us", "children": []}))
+    return " ".join(capture.get().split())
+
+
+def test_a_catch_up_is_shown_while_it_lasts():
+    assert "catching up global: 1,200 of 5,000 keys" in drawn(catch_up={"done": 1200, "total": 5000, "unit": "keys"})
+    assert "catching up" not in drawn()
