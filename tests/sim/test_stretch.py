@@ -1,7 +1,7 @@
 """Requests on measured round trips: the default router goes straight, and the graph router takes the detours."""
 
 import os
-from itertools import combinations
+from itertools import combinations, permutations
 from pathlib import Path
 
 import pytest
@@ -70,3 +70,21 @@ def test_stretch_and_detours_between_the_regions_of_a_cloud(cloud):
     assert round(stretch[int(0.95 * len(stretch))], 2) <= 1.06
     probes = probe(warmed(latency, "graph"), latency)
     assert sum(each.took_detour for each in probes) >= 0.9 * sum(each.has_detour for each in probes)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("detector", ["swim", "phi"])
+@pytest.mark.parametrize("slow_ms", [400, 700, 1500])
+def test_a_link_that_becomes_slower_than_a_probes_timeout_gets_a_detour_too(detector, slow_ms):
+    rtts_ms = dict.fromkeys(permutations("abc", 2), 100)
+    fleet = Fleet.of_shape(
+        installed_parts("graph", detector), 1, 3, 0, 0, latency=LatencyMatrix(tuple("abc"), rtts_ms, {})
+    )
+    world, hops = fleet.world, []
+    for rtt_ms in (100, slow_ms, 100):
+        world.network.use_round_trips(fleet.regions, rtts_ms | dict.fromkeys(permutations("bc"), rtt_ms))
+        world.run(30)
+        token = world.ask("b", lambda core, answer: core.requests.ask(answer, "mpreg.echo", b"1", 5 * 10**9, node="c"))
+        world.run(2)
+        hops.append(len(world.nodes["b"].results[token].reply.path) - 1)
+    assert hops == [1, 2, 1]

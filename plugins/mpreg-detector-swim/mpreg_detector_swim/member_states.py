@@ -42,6 +42,8 @@ class Peer(Struct):
     """Time of its last direct ack; -1 before the first."""
     refusing_process: int = -1
     """`started_ms` of the run that was declared dead for a refused port. Its refusals count only once."""
+    timed: tuple[int, int] | None = None
+    """`seq` and time of the datagram whose ack will give a round trip."""
 
 
 class MemberStates:

@@ -155,6 +155,8 @@ class Prober:
             else:
                 self._timers.set(("indirect", probe.seq), now_ns + self._ack_timeout_ns())
         self._ping(peer, probe, "datagram")
+        if probe.sent_ns == now_ns:
+            peer.timed = probe.seq, now_ns
         return probe
 
     # escalation
@@ -206,6 +208,7 @@ class Prober:
 
     def on_ack(self, now_ns: int, sender: NodeId, ack: Ack) -> None:
         """Complete a probe on a direct or relayed ack."""
+        self._measure(now_ns, sender, ack)
         probe = self._open.get(ack.seq)
         if probe is None or (sender != probe.target and sender not in probe.helpers):
             self._counts.acks_unexpected += 1
@@ -219,13 +222,18 @@ class Prober:
             self._counts.acks_by_stream += ack.stream
             self._guard.answered(probe.sent_ns)
             peer.last_ack_ns = now_ns
-            if probe.pings == 1:  # else it is not known which ping was answered (Karn's rule)
-                self._out.append(Emit(RoundTrip(peer.id, now_ns - probe.sent_ns)))
         else:
             self._counts.acks_indirect += 1
         if not probe.heals:
             self._awareness.record_success()
         self._states.on_ack(now_ns, peer, ack.incarnation)
+
+    def _measure(self, now_ns: int, sender: NodeId, ack: Ack) -> None:
+        """Report a round trip, also if a helper's ack came first. Routers most need to know of the slow links."""
+        peer = self._states.peers.get(sender)
+        if peer is not None and peer.timed is not None and peer.timed[0] == ack.seq and not ack.stream:
+            self._out.append(Emit(RoundTrip(sender, now_ns - peer.timed[1])))
+            peer.timed = None
 
     def on_probe_timeout(self, now_ns: int, seq: int) -> None:
         """Fail a probe that got no ack: lower the local health and suspect the member."""
@@ -235,6 +243,8 @@ class Prober:
             return
         self._close(probe)
         peer = self._states.peers.get(probe.target)
+        if peer is not None:
+            peer.timed = None  # nobody reaches it, so a later ack would measure its pause and not the link
         if peer is None or probe.heals:
             return
         self._counts.probes_failed += 1
@@ -246,6 +256,8 @@ class Prober:
         """Cancel all open probes without a verdict."""
         for probe in list(self._open.values()):
             self._close(probe)
+        for peer in self._states.peers.values():
+            peer.timed = None
 
     def _ack_timeout_ns(self) -> int:
         return self._awareness.scale(self._timeout_ns) + self._guard.answer_slack_ns
@@ -263,7 +275,8 @@ class Prober:
             self._out.append(Send(others, news))
 
     def _ping(self, peer: Peer, probe: Probe, lane: Lane) -> None:
-        probe.pings += 1
+        if lane == "datagram":  # after a second one, it is not known which was answered (Karn's rule)
+            peer.timed = None
         updates = self._states.piggyback(peer)
         self._out.append(Send((peer.id,), Ping(probe.seq, peer.id, peer.incarnation, lane == "stream", updates), lane))
 

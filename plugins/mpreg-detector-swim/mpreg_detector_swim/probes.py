@@ -24,7 +24,6 @@ class Probe(Struct):
     seq: int
     target: NodeId
     sent_ns: int
-    pings: int = 0
     helpers: dict[NodeId, bool] = field(default_factory=dict)
     requester: NodeId = ""
     confirm_until_ns: int = 0
