@@ -1,13 +1,16 @@
 """A hub that drains, leaves and comes back costs no request that may be asked twice."""
 
+from functools import partial
+from itertools import permutations
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 from seeds import IS_DEEP
 from voting_pools import VotingPool
 
 from mpreg_node.api import vitals
-from mpreg_testkit import Fleet, installed_parts
+from mpreg_testkit import Fleet, LatencyMatrix, installed_parts
 
 pytestmark = pytest.mark.usefixtures("replays")
 
@@ -16,6 +19,8 @@ TIMEOUT_S, EVERY_S = 2.0, 0.02
 
 class Busy(Fleet):
     """Each cluster serves a service, and asks for another one's again and again."""
+
+    timeout_s, every_s = TIMEOUT_S, EVERY_S
 
     def begin(self, seed):
         self.rng = Random(seed)
@@ -29,15 +34,15 @@ class Busy(Fleet):
 
     def ask(self, at, service):
         def act(core, answer):
-            core.requests.ask(answer, service, b"1", round(TIMEOUT_S * 1e9), idempotent=True)
+            core.requests.ask(answer, service, b"1", round(self.timeout_s * 1e9), idempotent=True)
 
         self.asked[at, self.world.ask(at, act)] = service
 
     def work(self, duration_s):
-        for _ in range(round(duration_s / EVERY_S)):
+        for _ in range(round(duration_s / self.every_s)):
             for node in self.clusters:
                 self.ask(node, f"of-{self.rng.choice(self.clusters)}")
-            self.world.run(EVERY_S)
+            self.world.run(self.every_s)
 
     def failed(self):
         outcomes = {key: self.world.nodes[key[0]].results.get(key[1]) for key in self.asked}
@@ -46,6 +51,23 @@ class Busy(Fleet):
             for (at, token), outcome in outcomes.items()
             if outcome is None or outcome.reply.code
         ]
+
+
+def add_handshakes(world):
+    """From now on, frames wait for two round trips, as for TCP and TLS, if their nodes share no pool yet."""
+    transmit, open_ns = world._transmit, {}
+    pools = [
+        {it.member.id for it in stack.table} for n in world.nodes.values() for stack in n.core.state.lowest_first()
+    ]
+
+    def connect_and_transmit(node, action):
+        for to in action.to:
+            is_open = action.lane == "datagram" or any({node.id, to.host} <= pool for pool in pools)
+            handshakes_ns = 2 * world.network.round_trip_ns(node.id, to.host)
+            wait_ns = 0 if is_open else open_ns.setdefault((node.id, to), world.now_ns + handshakes_ns) - world.now_ns
+            world.later(max(0, wait_ns) / 1e9, partial(transmit, node, replace(action, to=(to,))))
+
+    world._transmit = connect_and_transmit
 
 
 @pytest.mark.slow
@@ -64,6 +86,25 @@ def test_a_drained_hub_costs_no_request(hub, seed):
     fleet.work(12)
     world.run(2 * TIMEOUT_S)
     assert len(fleet.asked) > 4000
+    assert fleet.failed() == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [1, 2, 3, 4] if IS_DEEP else [1])
+def test_requests_wait_for_local_hubs_that_move_to_a_far_region(seed):
+    regions = ("us", "eu", "ap")
+    latency = LatencyMatrix(regions, dict.fromkeys(permutations(regions, 2), 600), {})
+    fleet = Busy.of_shape(installed_parts(), 1, 3, 2, 1, seed=seed, latency=latency)
+    world, fleet.timeout_s, fleet.every_s = fleet.world, 10, 0.25
+    fleet.begin(seed)
+    world.run(8)
+    fleet.work(2)
+    add_handshakes(world)
+    world._do(world.nodes["eu"], world.nodes["eu"].core.drain(world.now_ns))
+    fleet.work(4)
+    world.leave("eu")
+    fleet.work(4)
+    world.run(fleet.timeout_s)
     assert fleet.failed() == []
 
 

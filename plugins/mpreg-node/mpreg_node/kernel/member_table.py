@@ -118,6 +118,11 @@ class MemberEntry(Struct, gc=False):
     former_ms: int | None = None
     reported_failed: int = -1
 
+    @property
+    def usual_rtt_ns(self) -> int:
+        """The lower of the last two round trips, which skips a delayed one. 0 if none was measured."""
+        return min(self.rtt_ns or 0, self.rtt_before_ns or self.rtt_ns or 0)
+
 
 class MergeResult(Struct, frozen=True):
     """The result of a merge, which the caller acts on.

@@ -37,6 +37,7 @@ from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Round, Timer
+from mpreg_node.kernel.uplink import MOVING_NS
 from mpreg_node.wire.directory_rows import (
     BREAKDOWN,
     COUNT,
@@ -77,9 +78,8 @@ LOAD_NS = NS_PER_S
 REPLACED_NS = 5 * NS_PER_S
 """A lost instance is forgotten if its region has another one after this time. Earlier, that one may be lost, too."""
 
-WITHDRAWN_NS = NS_PER_S
 WITHDRAWN_MAX = 65_536
-"""A withdrawn row is remembered for this time. If its node or client moved, the new hub advertises it by then."""
+"""Withdrawn rows that are remembered, each for as long as its node may be moving to another hub."""
 
 RECENT_MAX = 256
 """Changes that `changed_since` can list."""
@@ -118,7 +118,7 @@ class Directory(Feature, Timer):
         self._table = tables.open(TOPIC, _subscribes, check_row, self._on_table)
         self._stale: dict[str, None] = {}  # the keys whose rows are to be computed again
         self._ejected: dict[str, set[str]] = {}
-        self._withdrawn: BoundedCache[str, bool] = BoundedCache(WITHDRAWN_MAX)
+        self._withdrawn: BoundedCache[str, int] = BoundedCache(WITHDRAWN_MAX)
         self.observers: list[Callable[[str | None], None]] = []
         self.on_local: Callable[[], None] = lambda: None
         self.count_own: Callable[[], int] = lambda: 0
@@ -191,9 +191,10 @@ class Directory(Feature, Timer):
         names = [self._recent[-back] for back in range(1, min(count, RECENT_MAX) + 1)]
         return None if count > RECENT_MAX or None in names else set(filter(None, names))
 
-    def was_withdrawn(self, key: str) -> bool:
+    def was_withdrawn(self, key: str, within_ns: int) -> bool:
         """True if a member has just withdrawn the row with this key, or has left with it."""
-        return self._withdrawn.get(self._state.now_ns, key) is not None
+        at_ns = self._withdrawn.get(self._state.now_ns, key)
+        return at_ns is not None and self._state.now_ns < at_ns + within_ns
 
     def local_groups(self, service: str, dimensions: Dimensions = ()) -> Groups:
         """The instances at this node."""
@@ -307,7 +308,7 @@ class Directory(Feature, Timer):
         rows = self.rows_of(stack, member) if member is not None and member.status != "left" else {}
         for key in keys:
             if key not in rows:
-                self._withdrawn.keep(now_ns, key, True, now_ns + WITHDRAWN_NS)
+                self._withdrawn.keep(now_ns, key, now_ns, now_ns + MOVING_NS)
         self._touch(COUNT + node if key == COUNT and stack.tier == "global" else key for key in keys)
 
     def _on_member(self, stack: PoolStack, event: MemberChanged) -> None:

@@ -7,7 +7,8 @@ held in these cases:
 - Its routers have not yet seen a change of a pool.
 - The service was available a moment ago: it replied, or a node or program that served it was lost or is draining.
 - A node on the path has just seen the service withdrawn. A node that moves leaves its old hub before the new one
-  advertises its services, and only the hubs in between see that. They mark their refusal `is_transient`.
+  advertises its services, and only the hubs in between see that. They mark their refusal `is_transient` for as long as
+  the move can take, because they also know the round trips.
 
 A request for a service that was not served recently fails at once, unless a hub has just joined or left. So does a
 request whose target another node chose, because that node may have a second candidate, and any forwarded request at a
@@ -17,6 +18,8 @@ never go backwards.
 A request with `wait_for_ready` is always held at its first node (`parking.py`).
 """
 
+from collections.abc import Iterator
+
 from mpreg_core.backoff import Backoff
 from mpreg_core.ids import NodeId
 from mpreg_core.units import NS_PER_MS, NS_PER_S
@@ -25,8 +28,9 @@ from mpreg_node.features.requests.frames import FlowKey
 from mpreg_node.features.requests.request_state import PendingRequest
 from mpreg_node.features.shared.bounded_cache import BoundedCache
 from mpreg_node.features.topology.hierarchy import VIEW_NS
+from mpreg_node.kernel.member_table import MemberEntry
 from mpreg_node.kernel.state import NodeState
-from mpreg_node.kernel.uplink import Uplink
+from mpreg_node.kernel.uplink import MOVING_NS, Uplink
 from mpreg_node.wire.directory_rows import INSTANCE, SERVICE
 
 LOST_NS = 5 * NS_PER_S
@@ -34,6 +38,10 @@ LOST_NS = 5 * NS_PER_S
 
 GONE_NS = NS_PER_S
 """Hold time if the service is no longer known: it was deregistered, or is moving between hub summaries."""
+
+MOVE_ROUND_TRIPS = 8
+"""Until a moved node's services are known again: TCP and TLS handshakes in both directions (4), the probe and the
+first page of its table (2), and the way from its new hub to the others, whose links may be longer than this node's."""
 
 WAITS_NS = Backoff(50 * NS_PER_MS, 200 * NS_PER_MS)
 """Delays between the route lookups of a held request."""
@@ -95,11 +103,15 @@ class HoldPolicy:
         if flow.node is not None or flow.climb is not None:
             return False
         is_stale = flow.hub == self._state.id  # the previous hop still has this hub's row
-        if flow.instance is not None:
-            return (is_stale or directory.was_withdrawn(INSTANCE + flow.instance)) and not directory.holders(
-                flow.instance
-            )
-        return (is_stale or directory.was_withdrawn(SERVICE + flow.service)) and not directory.groups(flow.service)
+        key = SERVICE + flow.service if flow.instance is None else INSTANCE + flow.instance
+        if not (is_stale or directory.was_withdrawn(key, self._move_ns())):
+            return False
+        return not (directory.groups(flow.service) if flow.instance is None else directory.holders(flow.instance))
+
+    def _move_ns(self) -> int:
+        """Return the time within which a withdrawn row may return. It grows with distance while hubs come and go."""
+        far_ns = GONE_NS + MOVE_ROUND_TRIPS * max((it.usual_rtt_ns for it in self._other_hubs()), default=0)
+        return far_ns if self._is_hub_draining() or self._has_hub_changed(far_ns) else GONE_NS
 
     def _is_expected(self, pending: PendingRequest) -> bool:
         flow = pending.flow
@@ -109,12 +121,14 @@ class HoldPolicy:
         seen = self._last_seen.get(now_ns, flow.target)
         if seen is not None and (pending.search.is_known or now_ns < sum(seen)):
             return True
-        is_early = pending.previous is None and flow.node is None and now_ns < pending.started_ns + GONE_NS
-        may_move = is_early or (seen is not None and pending.previous is None and flow.node is None)
-        if may_move and any(hub.draining and hub.is_present for hub in self._state.summaries().values()):
-            return True  # its clients are moving, and this node may never have called them
-        if is_early and (self.is_transient(pending) or self._has_hub_changed()):
-            return True
+        if pending.previous is None and flow.node is None:
+            is_early = now_ns < pending.started_ns + GONE_NS
+            if (is_early or seen is not None) and self._is_hub_draining():
+                return True  # its clients are moving, and this node may never have called them
+            if is_early and self._has_hub_changed(GONE_NS):
+                return True
+            if now_ns < pending.started_ns + MOVING_NS and self.is_transient(pending):
+                return True
         lost = self._gone.things(now_ns)
         if pending.previous is not None or not lost:
             return False
@@ -122,18 +136,18 @@ class HoldPolicy:
         is_anywhere = flow.node is None and flow.instance is None
         return seen is not None or (is_anywhere and any(self._served(node, flow.service) for node in lost))
 
-    def _has_hub_changed(self) -> bool:
+    def _is_hub_draining(self) -> bool:
+        return any(hub.draining and hub.is_present for hub in self._state.summaries().values())
+
+    def _has_hub_changed(self, within_ns: int) -> bool:
         """Return True if another hub has just joined or left, so its directory or clients may not have arrived yet."""
-        state = self._state
-        return state.settings.tier != "cluster" and any(
-            it.member.tier != "cluster"
-            and it.member.id != state.id
-            and it.member.status in ("alive", "left")
-            and state.now_ns < it.since_ns + GONE_NS
-            for stack in state.lowest_first()
-            if stack.tier != "local"
-            for it in stack.table
-        )
+        since_ns = self._state.now_ns - within_ns
+        return any(it.member.status in ("alive", "left") and it.since_ns > since_ns for it in self._other_hubs())
+
+    def _other_hubs(self) -> Iterator[MemberEntry]:
+        for stack in self._state.lowest_first():
+            if stack.tier != "local":
+                yield from (it for it in stack.table if it.member.tier != "cluster" and it.member.id != self._state.id)
 
     def _served(self, node: NodeId, service: str) -> bool:
         members = ((stack, stack.table.member(node)) for stack in self._state.lowest_first())

@@ -326,11 +326,10 @@ class Planner:
         return rtt_ns + min((great_circle_km(here, it) for it in places if here and it), default=inf) * RTT_NS_PER_KM
 
     def _distance(self, stack: PoolStack, member: Member) -> tuple[float, float]:
-        """Return the round-trip time and the distance in km. The lower of two samples counts, to skip a delayed one."""
+        """Return the round-trip time and the distance in km."""
         here, entry = self._state.settings.coordinates, stack.table.get(member.id)
         km = great_circle_km(here, member.coordinates) if here and member.coordinates else inf
-        measured = [rtt_ns for rtt_ns in (entry.rtt_ns, entry.rtt_before_ns) if rtt_ns is not None] if entry else []
-        return min(measured, default=km * RTT_NS_PER_KM), km
+        return entry.usual_rtt_ns if entry and entry.rtt_ns is not None else km * RTT_NS_PER_KM, km
 
     def _default_route(self, parent: str, demand: Demand) -> BackendChoice:
         """Return the parent hub: the only route of a node in a local pool, and the last resort of other hubs."""
