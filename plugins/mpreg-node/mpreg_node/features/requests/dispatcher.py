@@ -242,10 +242,12 @@ class Dispatcher:
         pending.search.tried += (member.id, candidate.key or member.id)
         to, hedge_ms = endpoint_of(member.address, "routing"), pending.hedge_ms if is_to_hub else 0
         return_ms = self.placement.return_ns(pending) // NS_PER_MS if pending.may_spill and not candidate.backend else 0
+        entry = hop.stack.table.get(member.id)
         self._send(
             pending,
             to,
             hop.flow,
+            entry.usual_rtt_ns if entry is not None else 0,
             hedge_ms=hedge_ms,
             return_ms=return_ms,
             may_spill=pending.has_choice(candidate.backend),
@@ -271,7 +273,9 @@ class Dispatcher:
             return None
         path, now_ns = upstream.path, self._state.now_ns
         path.carry(len(pending.envelope.payload))
-        self._send(pending, path.endpoint, upstream.scope.flow, route=path.rest, is_shortcut=True, may_spill=True)
+        self._send(
+            pending, path.endpoint, upstream.scope.flow, path.rtt_ns, route=path.rest, is_shortcut=True, may_spill=True
+        )
         return Attempt(pending.id, now_ns, candidate.backend, to=path.first, endpoint=path.endpoint, shortcut=shortcut)
 
     def _relay(self, pending: PendingRequest) -> ReplyFrame | None:
@@ -294,6 +298,7 @@ class Dispatcher:
         pending: PendingRequest,
         to: Endpoint,
         flow: FlowKey,
+        rtt_ns: int = 0,
         *,
         may_spill: bool,
         hedge_ms: int = 0,
@@ -301,7 +306,7 @@ class Dispatcher:
         route: tuple[Waypoint, ...] = (),
         is_shortcut: bool = False,
     ) -> None:
-        """Send a request to another node, with the key `flow`."""
+        """Send a request to another node, with the key `flow`. `rtt_ns` is the round trip to the end of `route`."""
         frame = RequestFrame.of(
             pending.id,
             flow,
@@ -317,6 +322,7 @@ class Dispatcher:
             is_shortcut=pending.is_shortcut or is_shortcut,
             may_spill=may_spill,
             return_ms=return_ms,
+            transit_ms=pending.transit_ms + rtt_ns // NS_PER_MS,
             failed_at=pending.failed_at,
             wait_for_ready=pending.wait_for_ready,
             queued_ms=pending.queued_ms if pending.search.spillover is None else pending.waited_ms(self._state.now_ns),

@@ -96,6 +96,7 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
     - `queued_ms`: for how long earlier hops have found no room for it.
     - `return_ms`: if the sender has no choice, its round trip to the node that has one.
     - `wait_for_ready`: its first node parks it if no instance is left.
+    - `transit_ms`: the round trip from its first node to the receiver. `budget_ms` still includes that time.
     """
 
     id: Name
@@ -131,6 +132,7 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
     queued_ms: Natural = 0
     return_ms: Natural = 0
     wait_for_ready: bool = False
+    transit_ms: Natural = 0
 
     @staticmethod
     def of(
@@ -152,13 +154,14 @@ class RequestFrame(Struct, frozen=True, array_like=True, tag=1, gc=False):
         queued_ms: int = 0,
         return_ms: int = 0,
         wait_for_ready: bool = False,
+        transit_ms: int = 0,
     ) -> "RequestFrame":
         """Return the frame that carries an envelope to the next hop, with the budget that is left."""
         return RequestFrame(
             id, flow.service, it.payload, path, hops_left, budget_ms, idempotent, flow.node, flow.instance, flow.hub,
             flow.region, flow.climb, flow.policy, hedge_ms, is_hedge, it.client, it.trace, flow.served_in, flow.zone,
             flow.beyond_pool, is_retry, route, is_shortcut, may_spill, failed_at, it.identity, it.headers,
-            flow.selection, it.credit, it.priority, queued_ms, return_ms, wait_for_ready,
+            flow.selection, it.credit, it.priority, queued_ms, return_ms, wait_for_ready, transit_ms,
         )  # fmt: skip
 
     def envelope(self) -> RequestEnvelope:

@@ -63,7 +63,7 @@ class Placement:
             found,
             *lane_of(pending),
             since_ns=view.since_ns,
-            deadline_ns=pending.deadline_ns,
+            deadline_ns=max(self._state.now_ns, pending.deadline_ns - pending.transit_ms * NS_PER_MS),
             search=partial(self._search_again, pending, within),
             resume=partial(self._resume, pending, resume),
             rank=self.chooser.rank(pending),

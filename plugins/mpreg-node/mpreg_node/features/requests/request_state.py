@@ -99,6 +99,7 @@ class PendingRequest(Struct):
     failed_at: NodeId = ""
     queued_ms: int = 0
     return_ms: int = 0
+    transit_ms: int = 0
 
     state: CallState = "routing"
     sample: Caller | None = None

@@ -297,6 +297,7 @@ class Requests(Feature):
             may_spill=frame.may_spill,
             queued_ms=frame.queued_ms,
             return_ms=frame.return_ms,
+            transit_ms=frame.transit_ms if frame.transit_ms < BUDGET_MS_MAX else BUDGET_MS_MAX,
             wait_for_ready=frame.wait_for_ready,
         )
         if frame.is_retry:

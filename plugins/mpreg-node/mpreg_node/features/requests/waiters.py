@@ -31,7 +31,8 @@ class Waiter(Struct, eq=False):
 
     `search` returns a `Wait`, or anything else to end the wait. `resume` then gets that, and must begin its attempt at
     once, or it gets a `Refusal`. After `stay_ns`, unless that is 0, the request goes back to its sender. One that
-    `has_waited` was admitted to a queue before, here or at its sender.
+    `has_waited` was admitted to a queue before, here or at its sender. `deadline_ns` is the last moment at which a
+    reply from this node reaches the caller in time.
     """
 
     wait: Wait
