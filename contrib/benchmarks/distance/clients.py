@@ -13,7 +13,7 @@ from three_nodes import http
 from mpreg_client import Client, request_body, serving_body
 
 CHUNK = os.urandom(1 << 16)
-TOKENS_A_SECOND, TOKEN_BYTES = 50, 60
+TOKENS_A_SECOND, TOKEN_BYTES = 50, 20
 PATIENCE_S = 60
 
 
