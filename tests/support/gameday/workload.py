@@ -31,7 +31,7 @@ from mpreg_core import MpregError
 RETRY_S, TIMEOUT_S, LOCK_TTL_S = 0.5, 3.0, 15.0
 WEB_PORT = 9000
 SERVING = ("us", "eu")
-"""The regions with instances. The requests of the third always cross a link."""
+"""The regions with instances. The requests of the others always cross a link."""
 
 ROUTED, DECIDED = ("request", "gateway", "dns"), ("lock", "job", "write", "regional")
 PERIODS_S = dict.fromkeys(ROUTED, 0.5) | dict.fromkeys(DECIDED, 1.0)
@@ -60,7 +60,7 @@ class Workload:
     async def run(self, kinds):
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self.hold)
-            tasks.start_soon(self.work)
+            tasks.start_soon(self.work, tasks)
             for kind in kinds:
                 tasks.start_soon(self.repeat, tasks, kind)
                 await anyio.sleep(1 / len(kinds))
@@ -87,12 +87,18 @@ class Workload:
                 self.report("held", error=repr(errors.exceptions[0]))
             await anyio.sleep(RETRY_S)
 
-    async def work(self):
+    async def work(self, tasks):
+        """One job at a time would not keep up between continents, where workers compete for the oldest job."""
+
+        async def ack(job):
+            with suppress(MpregError):
+                await job.ack()
+
         while True:
             with suppress(MpregError):
-                async for job in self.client.queue("jobs").work(within=10.0):
+                async for job in self.client.queue("jobs").work(within=10.0, ahead=32):
                     self.report("worked", job.payload)
-                    await job.ack()
+                    tasks.start_soon(ack, job)
             await anyio.sleep(RETRY_S)
 
     async def request(self, number):
