@@ -1,4 +1,4 @@
-"""A pool whose voters are of 0.2.0 and of the head keeps its quorum."""
+"""A pool whose voters are of a release and of the head keeps its quorum."""
 
 import signal
 from contextlib import ExitStack
@@ -33,3 +33,37 @@ def test_a_new_hub_that_restarts_while_one_of_two_old_ones_is_dead_keeps_its_vot
         assert len(voters_at(old)) == 3
         new.wait_for_quorum()
         old.wait_for_quorum()
+
+
+@pytest.fixture(scope="module")
+def without_learners(tmp_path_factory):
+    return install("6acfb0e5", tmp_path_factory.mktemp("installed"))
+
+
+@pytest.mark.parametrize("engine", ["quorum", "raft"])
+@pytest.mark.parametrize("joiner", ["old", "new"])
+def test_a_hub_joins_the_large_state_of_another_release_and_votes(tmp_path, without_learners, engine, joiner):
+    """With raft, it gets a snapshot of many chunks."""
+    consensus = {"strategy": engine} | ({"snapshot_after": 16} if engine == "raft" else {})
+
+    def put(hub, key, value):
+        hub.must("PUT", f"/api/state/{key}?scope=federation&consistency=linearizable", {"value": value})
+
+    with Hub(tmp_path, "first") as first, Hub(tmp_path, "second") as second:
+        for hub in (first, second):
+            hub.config["node"]["data_dir"] += f"-{hub.name}"
+            hub.config["tiers"] = {"global": {"consensus": consensus}}
+        first.start(HEAD if joiner == "old" else without_learners)
+        first.wait()
+        first.wait_for_quorum()
+        for number in range(50):
+            put(first, f"k{number}", "x" * 50_000)
+        second.knows(first)
+        second.start(without_learners if joiner == "old" else HEAD)
+        second.wait()
+        until(lambda: len(voters_at(first)) == len(voters_at(second)) == 2, "both vote")
+        for writer, reader in ((second, first), (first, second)):
+            writer.wait_for_quorum()
+            put(writer, "k0", writer.name * 10_000)
+            read = reader.must("GET", "/api/state/k0?scope=federation&consistency=linearizable")
+            assert read["value"] == writer.name * 10_000
