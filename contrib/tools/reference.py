@@ -40,7 +40,7 @@ from mpreg_core.contracts.service import ServiceContext, ServicePlan, ServiceSpe
 from mpreg_core.contracts.strategy import BalancerSpec, ConsensusContext, GossipContext, StrategyContext, StrategySpec
 from mpreg_core.contracts.transport import Transport
 from mpreg_core.names import TIERS, tier_name
-from mpreg_core.toolbox import outliers, pause_guard, routing, send_window, timers
+from mpreg_core.toolbox import item_fetcher, item_offers, outliers, pause_guard, routing, send_window, timers
 from mpreg_node.config.model import SECTION_OF, NodeConfig, Section
 from mpreg_node.features.spec import FeatureAccess, FeatureContext, FeatureSpec
 from mpreg_node.kernel.feature import Feature
@@ -309,7 +309,7 @@ def python() -> str:
     return text + _names(
         {
             name: module.__name__
-            for module in (outliers, pause_guard, routing, send_window, timers)
+            for module in (item_fetcher, item_offers, outliers, pause_guard, routing, send_window, timers)
             for name in tools
             if name in vars(module)
         }

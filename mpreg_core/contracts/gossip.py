@@ -73,7 +73,11 @@ class Replica(Protocol):
 
 
 class GossipStrategy(Machine[MessageT], Protocol[MessageT]):
-    """Emits `Delivered` once for each item that arrives and is new here. The order does not matter."""
+    """Emits `Delivered` once for each item that arrives and is new here. The order does not matter.
+
+    A strategy may have `repair_bytes() -> int`: the size of the missing items that it is fetching. A watch or a backup
+    that needs most of them then waits, and does not read them from other members as well.
+    """
 
     def on_members(self, now_ns: int, members: Sequence[Member]) -> Effects:
         """These members are new or changed. The first call has all of them. It comes before items that concern them.

@@ -6,7 +6,7 @@ A machine gets a narrow, frozen context and no host object, so it cannot bypass 
 
 import warnings
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, field
 from random import Random
 from typing import Any, ClassVar, Generic, TypeVar, cast
 
@@ -54,9 +54,14 @@ class StrategyContext:
 
 @dataclass(frozen=True, slots=True)
 class GossipContext(StrategyContext):
-    """A gossip strategy's context. `replica` helps to filter duplicates and to repair what is missing."""
+    """A gossip strategy's context. `replica` helps to filter duplicates and to repair what is missing.
+
+    `is_expected(key)` is true while this node gets such items in bulk another way, as when its consensus engine catches
+    up. A large repair of them should wait, or they cross the link twice.
+    """
 
     replica: Replica
+    is_expected: Callable[[str], bool] = field(default=lambda key: False, kw_only=True, compare=False, repr=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,6 +12,8 @@ from mpreg_core.toolbox.compaction import (
     read_horizon,
 )
 from mpreg_core.toolbox.handover import Ending, begun_ms, committed, ending, next_number, proposal_of, read_ending
+from mpreg_core.toolbox.item_fetcher import ItemFetcher
+from mpreg_core.toolbox.item_offers import OFFER_ABOVE, OFFERED_MAX, Fetch, Fetched, ItemOffers, Offer
 from mpreg_core.toolbox.outliers import Outliers
 from mpreg_core.toolbox.pause_guard import PauseGuard
 from mpreg_core.toolbox.placement import Placement
@@ -33,10 +35,17 @@ __all__ = [
     "COMPACTION_KEY",
     "ENGINE_BYTES_MAX",
     "ENGINE_KEYS_MAX",
+    "OFFERED_MAX",
+    "OFFER_ABOVE",
     "RTT_NS_PER_KM",
     "Announcements",
     "Destinations",
     "Ending",
+    "Fetch",
+    "Fetched",
+    "ItemFetcher",
+    "ItemOffers",
+    "Offer",
     "Outliers",
     "PauseGuard",
     "Placement",

@@ -9,6 +9,7 @@ from typing import Any
 from msgspec import structs
 
 from mpreg_core import BULK, DIGEST_FANOUT, NORMAL, NS_PER_MS, URGENT, Address, Coordinates, Effect, Item, Member, ns
+from mpreg_core.contracts.members import Speaks
 from mpreg_core.limits import ITEM_BYTES_MAX, KEY_BYTES_MAX
 
 BORN_MS = 1_700_000_000_000
@@ -85,7 +86,7 @@ def version_of(item: Item) -> int:
 
 
 def make_member(
-    name: str, region: str = "eu", status: str = "alive", place: tuple[float, float] | None = None
+    name: str, region: str = "eu", status: str = "alive", place: tuple[float, float] | None = None, wire: int = 2
 ) -> Member:
     return Member(
         id=name,
@@ -95,6 +96,7 @@ def make_member(
         region=region,
         address=Address("127.0.0.1", gossip=1),
         started_ms=1,
+        speaks=(Speaks("gossip", "epidemic", 1, wire), Speaks("gossip", "plumtree", 1, wire)),
         coordinates=None if place is None else Coordinates(*place),
     )
 

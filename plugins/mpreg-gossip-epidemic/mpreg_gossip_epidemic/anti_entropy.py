@@ -3,12 +3,12 @@
 They compare roots, branches, leaves, and then the (key, stamp) pairs of a leaf (as in Dynamo: DeCandia et al. 2007,
 section 4.7). The exchange is stateless, so a lost message only delays repair to the next round. Only the replica knows
 which version is newer. The order of stamps just decides who sends first; the receiver of an old version responds with
-the newer one.
+the newer one. If the versions that differ are so large that they are offered, both sides offer theirs.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
-from operator import itemgetter
+from operator import itemgetter, lt, ne
 
 from mpreg_core import DIGEST_FANOUT, Item, NodeId, Replica, Send
 from mpreg_gossip_epidemic.codec import split, text_bytes
@@ -82,12 +82,16 @@ class AntiEntropy:
     def on_stamps(self, now_ns: int, sender: NodeId, message: Stamps) -> list[Send]:
         """Send what the sender lacks in these leaves, and request what this node lacks."""
         theirs = dict(message.entries)
-        lacking = filter(partial(_is_later, theirs), LeafCursor(self._replica, message.leaves))
+        differing = (it for it in map(self._replica.get, theirs) if it is not None and it.stamp != theirs[it.key])
+        yields = ne if self._repair_sender.offers.are_offered(sender, differing) else lt
+        lacking = filter(partial(_goes_first, yields, theirs), LeafCursor(self._replica, message.leaves))
         sends = self._repair_sender.send(now_ns, sender, self._items(map(_KEY, lacking)))
         wanted: list[str] = []
         for key, stamp in theirs.items():
             held = self._replica.get(key)
-            if (held is None or held.stamp < stamp) and self._pending.may_request(now_ns, version_id(key, stamp)):
+            if (held is None or yields(held.stamp, stamp)) and self._pending.may_request(
+                now_ns, version_id(key, stamp)
+            ):
                 wanted.append(key)
         runs = split(wanted, _key_bytes, self._message_bytes_max)
         return sends + [Send((sender,), Want(tuple(run)), lane) for run, lane in runs]
@@ -157,9 +161,9 @@ class LeafCursor(Iterator[tuple[str, int]]):
         return pair
 
 
-def _is_later(theirs: Mapping[str, int], ours: tuple[str, int]) -> bool:
+def _goes_first(yields: Callable[[int, int], bool], theirs: Mapping[str, int], ours: tuple[str, int]) -> bool:
     key, stamp = ours
-    return theirs.get(key, -1) < stamp
+    return yields(theirs.get(key, -1), stamp)
 
 
 def _branch_id(branch: int) -> int:

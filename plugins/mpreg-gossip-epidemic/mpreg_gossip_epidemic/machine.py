@@ -35,11 +35,14 @@ from mpreg_core import (
     Send,
     ns,
 )
+from mpreg_core.toolbox import Fetch, Fetched, ItemFetcher, ItemOffers, Offer
 from mpreg_gossip_epidemic.anti_entropy import AntiEntropy
 from mpreg_gossip_epidemic.codec import text_bytes, unpack
 from mpreg_gossip_epidemic.message_repair import MessageRepair
 from mpreg_gossip_epidemic.messages import (
     CARRIED_HOPS_MAX,
+    PROTOCOL,
+    WIRE,
     Branches,
     Carried,
     Digest,
@@ -126,10 +129,12 @@ class EpidemicMachine:
         self._replica = context.replica
         self._interval_ns = ns(options.interval)
         self._peers = Peers(context.me, selection.ranks)
-        self._pusher = Pusher(context.now_ns, options, selection, self._peers, context.rng)
+        self._offers = ItemOffers(context.replica, PROTOCOL, WIRE)
+        self._fetcher = ItemFetcher(context, self._was_seen, self._compare_again)
+        self._pusher = Pusher(context.now_ns, options, selection, self._peers, context.rng, self._offers)
         self._seen = Seen()
         self._recent = Recent(max(HOLD_INTERVALS * self._interval_ns, HOLD_NS_MIN), options.max_gossip_messages)
-        self._repair_sender = RepairSender(context.now_ns, options)
+        self._repair_sender = RepairSender(context.now_ns, options, self._offers, self._recent)
         self._pending = PendingRequests(self._interval_ns // 2)
         size = options.max_message_size
         self._anti_entropy = AntiEntropy(context.replica, self._repair_sender, self._pending, size)
@@ -144,6 +149,8 @@ class EpidemicMachine:
 
     def on_members(self, now_ns: int, members: Sequence[Member]) -> Effects:
         """Update the peers. If more joined than were known, this node is new and syncs at once."""
+        self._offers.on_members(members)
+        self._fetcher.on_members(members)
         known = len(self._peers.live)
         joined = self._peers.update(members)
         if joined:
@@ -182,6 +189,8 @@ class EpidemicMachine:
                     return NOTHING
                 return self._on_news(now_ns, sender, news)
             case Branches():
+                if not self._fetcher.may_compare(now_ns):
+                    return NOTHING
                 self._lanes.on_compared(sender, differs=True)
                 return self._lanes.route(sender, self._anti_entropy.on_branches(now_ns, sender, message))
             case Leaves():
@@ -194,10 +203,16 @@ class EpidemicMachine:
                 return self._messages.on_ids(now_ns, sender, message)
             case Pull():
                 return self._messages.on_pull(now_ns, sender, message)
+            case Offer():
+                return self._fetcher.on_offer(now_ns, sender, message)
+            case Fetch():
+                return self._repair_sender.on_fetch(now_ns, sender, message)
+            case Fetched():
+                return self._fetcher.on_fetched(now_ns, sender, message)
 
     def on_deadline(self, now_ns: int) -> Effects:
-        """Run whichever is due of the push, the initial sync and the periodic exchange."""
-        effects: list[Effect] = []
+        """Run whichever is due of fetching, the push, the initial sync and the periodic exchange."""
+        effects: list[Effect] = [*self._fetcher.on_deadline(now_ns)]
         if self._pusher.due_ns is not None and self._pusher.due_ns <= now_ns:
             effects += self._pusher.flush(now_ns)
         if self._fill is not None and self._fill[0] <= now_ns:
@@ -208,9 +223,9 @@ class EpidemicMachine:
         return effects
 
     def next_deadline(self) -> int | None:
-        """The earliest of the three."""
+        """The earliest of the four."""
         due_ns = self._exchange_ns
-        for other_ns in (self._pusher.due_ns, self._fill and self._fill[0]):
+        for other_ns in (self._pusher.due_ns, self._fill and self._fill[0], self._fetcher.next_deadline()):
             if other_ns is not None and (due_ns is None or other_ns < due_ns):
                 due_ns = other_ns
         return due_ns
@@ -218,6 +233,10 @@ class EpidemicMachine:
     def on_leave(self, now_ns: int) -> Effects:
         """Flush the push queue."""
         return self._pusher.flush(now_ns)
+
+    def repair_bytes(self) -> int:
+        """Return the size of what anti-entropy is fetching."""
+        return self._fetcher.repair_bytes()
 
     def snapshot(self) -> EpidemicSnapshot:
         """Counts and lengths."""
@@ -250,9 +269,12 @@ class EpidemicMachine:
             id_ = version_id(item.key, item.stamp)
             seen = id_ in self._seen
             # A repaired item that was seen before has since been lost here. Store it, but do not push it again.
-            if seen and (id_ in taken or not (news.repair and item.kept)):
+            is_duplicate = seen and (id_ in taken or not (news.repair and item.kept))
+            is_news = not is_duplicate and self._replica.is_news(item)
+            is_bulk = news.repair and self._fetcher.on_item(sender, item, is_news=is_news)
+            if is_duplicate:
                 self._counters.duplicates += 1
-            elif not self._replica.is_news(item):
+            elif not is_news:
                 self._counters.stale += 1
                 if news.repair and item.kept:
                     stale.append(item)
@@ -261,7 +283,7 @@ class EpidemicMachine:
                 effects.append(Emit(_delivered(carried)))
                 onward = Carried(item, min(carried.hops + 1, CARRIED_HOPS_MAX))
                 self._remember(now_ns, id_, onward)
-                if push and not seen and carried.hops < HOPS_MAX:
+                if push and not seen and not is_bulk and carried.hops < HOPS_MAX:
                     self._pusher.add(id_, onward, sender, self._must_cross(sender, news, carried))
         if stale:
             effects += self._anti_entropy.on_stale(now_ns, sender, stale)
@@ -280,10 +302,16 @@ class EpidemicMachine:
         if not news.repair:
             return
         if news.more:
-            self._pending.clear()
-            self._fill = (now_ns + 1, sender)
-        elif count > PUSH_REPAIRED_MAX and self._fill is None:
+            self._compare_again(now_ns, sender)
+        elif count > PUSH_REPAIRED_MAX and self._fill is None and not self._fetcher:
             self._fill = (now_ns + int(self._rng.random() * FILL_NS), None)
+
+    def _compare_again(self, now_ns: int, peer: NodeId) -> None:
+        self._pending.clear()
+        self._fill = (now_ns + 1, peer)
+
+    def _was_seen(self, key: str, stamp: int) -> bool:
+        return version_id(key, stamp) in self._seen
 
     def _remember(self, now_ns: int, id_: int, carried: Carried) -> None:
         if id_ in self._seen:
@@ -336,6 +364,8 @@ class EpidemicMachine:
         if not sends:
             branches = self._anti_entropy.on_root(sender, message.root)
             self._lanes.on_compared(sender, differs=bool(branches))
+            if branches and not self._fetcher.may_compare(now_ns):
+                return self._messages.on_digest(now_ns, sender, message)
             sends = self._lanes.route(sender, branches) + self._messages.on_digest(now_ns, sender, message)
         if sends:
             self._counters.differing += 1

@@ -6,14 +6,18 @@ The exchanges are stateless: each response depends only on what the responder ho
     Digest -> Branches -> Leaves -> News or Stamps -> News or Want -> News       the kept items, by their Merkle tree
     Digest -> Ids -> News or Pull -> News                                        the recent messages, by their ids
 
-`Stamps` and `Ids` without leaves and slices are offers: large items are not pushed but offered.
+Large items and long repairs are offered instead: Offer -> Fetch -> News, Fetched (`mpreg_core.toolbox.ItemOffers`).
+In wire version 1, `Stamps` and `Ids` without leaves and slices offer large items, and repairs come in chunks.
 """
 
-from typing import Annotated
+from typing import Annotated, get_args
 
 from msgspec import Meta, Struct
 
 from mpreg_core import DIGEST_FANOUT, FRAME_BYTES_MAX, Item
+from mpreg_core.toolbox import Fetch, Fetched, Offer
+
+PROTOCOL, WIRE = "epidemic", 2
 
 LEAVES = DIGEST_FANOUT * DIGEST_FANOUT
 SLICES_MAX = 16
@@ -110,5 +114,5 @@ class Pull(Struct, frozen=True, array_like=True, tag=9):
     ids: MessageIds
 
 
-EpidemicMessage = News | Packed | Digest | Branches | Leaves | Stamps | Want | Ids | Pull
-MESSAGES: tuple[type[EpidemicMessage], ...] = (News, Packed, Digest, Branches, Leaves, Stamps, Want, Ids, Pull)
+EpidemicMessage = News | Packed | Digest | Branches | Leaves | Stamps | Want | Ids | Pull | Offer | Fetch | Fetched
+MESSAGES: tuple[type[EpidemicMessage], ...] = get_args(EpidemicMessage)

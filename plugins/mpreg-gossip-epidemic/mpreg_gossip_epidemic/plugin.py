@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from mpreg_core import GossipContext, GossipSpec, GossipStrategy, hookimpl
-from mpreg_gossip_epidemic.messages import MESSAGES, EpidemicMessage
+from mpreg_gossip_epidemic.messages import MESSAGES, PROTOCOL, WIRE, EpidemicMessage
 from mpreg_gossip_epidemic.options import EpidemicOptions
 
 EpidemicSpec = GossipSpec[EpidemicOptions, EpidemicMessage]
@@ -17,7 +17,13 @@ def _spec(name: str, summary: str) -> EpidemicSpec:
         return EpidemicMachine(context, options, SELECTIONS[name])
 
     return GossipSpec(
-        name=name, summary=summary, options=EpidemicOptions, messages=MESSAGES, create=create, protocol="epidemic"
+        name=name,
+        summary=summary,
+        options=EpidemicOptions,
+        messages=MESSAGES,
+        create=create,
+        protocol=PROTOCOL,
+        wire=(1, WIRE),
     )
 
 

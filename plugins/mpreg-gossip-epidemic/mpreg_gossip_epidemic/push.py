@@ -4,6 +4,7 @@ from collections.abc import Iterable, Sequence
 from random import Random
 
 from mpreg_core import NS_PER_MS, Item, NodeId, Send
+from mpreg_core.toolbox import OFFER_ABOVE, ItemOffers, Offer
 from mpreg_gossip_epidemic.codec import pack
 from mpreg_gossip_epidemic.messages import Carried, Ids, Stamps
 from mpreg_gossip_epidemic.options import EpidemicOptions
@@ -15,14 +16,14 @@ from mpreg_gossip_epidemic.selection import Selection, crossing_targets, push_ta
 BATCH_DELAY_NS = 5 * NS_PER_MS
 """Minimum time between two pushes, unless `batch_size` items are queued."""
 
-OFFER_ABOVE = 8 * 1024
-"""Larger items are only announced (lazy push), so each member gets them once, not `fanout` times."""
-
 
 class Pusher:
     """Queues and sends pushes. `due_ns` is the next flush; None if the queue is empty."""
 
-    def __init__(self, now_ns: int, options: EpidemicOptions, selection: Selection, peers: Peers, rng: Random) -> None:
+    def __init__(
+        self, now_ns: int, options: EpidemicOptions, selection: Selection, peers: Peers, rng: Random, offers: ItemOffers
+    ) -> None:
+        self._offers = offers
         self._options = options
         self._selection = selection
         self._peers = peers
@@ -74,14 +75,17 @@ class Pusher:
         small = [carried for carried in items if len(carried.item.payload) <= OFFER_ABOVE]
         sends: list[Send] = []
         if len(small) < len(items):
-            large = (carried.item for carried in items if len(carried.item.payload) > OFFER_ABOVE)
-            sends += (Send(targets, offer) for offer in _offers(large))
+            large = [carried.item for carried in items if len(carried.item.payload) > OFFER_ABOVE]
+            if newer := tuple(peer for peer in targets if peer in self._offers.peers):
+                sends += (Send(newer, offer) for item in large for offer in Offer.of((item,)))
+            if older := tuple(peer for peer in targets if peer not in newer):
+                sends += (Send(older, offer) for offer in _offers_of_wire_1(large))
         messages = pack(small, self._options.max_message_size, self._options.compression_enabled)
         sends += (Send(targets, message, lane) for message, lane in messages)
         return sends
 
 
-def _offers(items: Iterable[Item]) -> Iterable[Stamps | Ids]:
+def _offers_of_wire_1(items: Iterable[Item]) -> Iterable[Stamps | Ids]:
     for item in items:
         if item.kept:
             yield Stamps((), ((item.key, item.stamp),))

@@ -1,18 +1,20 @@
 """Flow control for anti-entropy: chunked transfers, a token bucket, and suppression of duplicate requests.
 
-A member that lacks much gets one chunk, and the sender keeps a cursor. When the member has applied a chunk
-(`News.more`), it sends a `Digest`, which releases the next. So the tree is searched once, each step is short, and a
-slow member is not flooded.
+A member that lacks much gets an offer, and fetches the items at its own pace. One of wire version 1 gets one chunk, and
+the sender keeps a cursor. When it has applied a chunk (`News.more`), it sends a `Digest`, which releases the next.
 """
 
 from collections.abc import Iterable, Iterator
+from itertools import islice
 
 from msgspec import Struct
 
-from mpreg_core import NS_PER_S, NodeId, Send
+from mpreg_core import NS_PER_S, Item, NodeId, Send
+from mpreg_core.toolbox import OFFERED_MAX, Fetch, ItemOffers
 from mpreg_gossip_epidemic.codec import carried_bytes, pack
 from mpreg_gossip_epidemic.messages import Carried
 from mpreg_gossip_epidemic.options import EpidemicOptions
+from mpreg_gossip_epidemic.recent import Recent, version_id
 
 CHUNK_BYTES_MAX = 32 * 1024
 """A chunk ends with the item that reaches this size."""
@@ -45,7 +47,9 @@ class Transfer(Struct):
 class RepairSender:
     """Sends missing items to members, within the limits."""
 
-    def __init__(self, now_ns: int, options: EpidemicOptions) -> None:
+    def __init__(self, now_ns: int, options: EpidemicOptions, offers: ItemOffers, recent: Recent) -> None:
+        self.offers = offers
+        self._recent = recent
         self._options = options
         self._tokens = float(REPAIR_BYTES_PER_S)
         self._refilled_ns = now_ns
@@ -54,7 +58,11 @@ class RepairSender:
         self.refusals = 0
 
     def send(self, now_ns: int, to: NodeId, items: Iterable[Carried]) -> list[Send]:
-        """Return the messages for the first chunk of the items. `send_next` continues."""
+        """Return an offer of the items, or the messages for their first chunk. `send_next` then continues."""
+        if to in self.offers.peers:
+            items = list(islice(items, OFFERED_MAX))
+            if self.offers.are_offered(to, found := [carried.item for carried in items]):
+                return self.offers.offer(now_ns, to, found)
         transfer = Transfer(iter(items), now_ns + TRANSFER_NS)
         sends, more = self._next_chunk(now_ns, to, transfer)
         if more:
@@ -80,14 +88,31 @@ class RepairSender:
             del self._transfers[to]
         return sends
 
-    def _next_chunk(self, now_ns: int, to: NodeId, transfer: Transfer) -> tuple[list[Send], bool]:
-        """The messages for the next part, urgent items first, and whether there may be more."""
+    def on_fetch(self, now_ns: int, to: NodeId, fetch: Fetch) -> list[Send]:
+        """Return the response to a `Fetch`."""
+        allowed = fetch if self._has_tokens(now_ns) else Fetch(fetch.number)
+        items, end = self.offers.on_fetch(to, allowed, self._find_message)
+        chunk = [(not it.kept and self._recent.find(version_id(it.key, it.stamp))) or Carried(it, 1) for it in items]
+        self._tokens -= sum(map(carried_bytes, chunk))
+        self.items += len(chunk)
+        messages = pack(chunk, self._options.max_message_size, self._options.compression_enabled, repair=True)
+        return [*(Send((to,), message, "stream") for message, _ in messages), end]
+
+    def _find_message(self, key: str, stamp: int) -> Item | None:
+        carried = self._recent.find(version_id(key, stamp))
+        return None if carried is None else carried.item
+
+    def _has_tokens(self, now_ns: int) -> bool:
         self._tokens = min(
             self._tokens + (now_ns - self._refilled_ns) * REPAIR_BYTES_PER_S / NS_PER_S, REPAIR_BYTES_PER_S
         )
         self._refilled_ns = now_ns
-        if self._tokens <= 0:
-            self.refusals += 1
+        self.refusals += self._tokens <= 0
+        return self._tokens > 0
+
+    def _next_chunk(self, now_ns: int, to: NodeId, transfer: Transfer) -> tuple[list[Send], bool]:
+        """The messages for the next part, urgent items first, and whether there may be more."""
+        if not self._has_tokens(now_ns):
             return [], False
         chunk: list[Carried] = []
         size = 0

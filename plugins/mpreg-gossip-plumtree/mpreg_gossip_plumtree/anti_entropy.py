@@ -3,8 +3,9 @@
 from collections.abc import Iterable, Sequence
 
 from mpreg_core import DIGEST_FANOUT, Effect, Item, NodeId, Replica, Send
+from mpreg_core.toolbox import Fetch, ItemFetcher, ItemOffers
 from mpreg_gossip_plumtree.messages import PARTS_MAX, Carried, Digest, DigestMismatch, Gossip, Graft, Stamps
-from mpreg_gossip_plumtree.recent import Recent, digest
+from mpreg_gossip_plumtree.recent import Recent, digest, version_id
 
 REPAIR_BYTES_MAX = 256 * 1024
 STAMPS_MAX = 4 * PARTS_MAX
@@ -17,7 +18,11 @@ _LEAF_STEP = 21  # about a third of the leaves, and odd, so that each of them co
 class AntiEntropy:
     """Both sides of the exchange. Each response depends only on what the responder holds now."""
 
-    def __init__(self, replica: Replica, recent: Recent, message_bytes_max: int) -> None:
+    def __init__(
+        self, replica: Replica, recent: Recent, offers: ItemOffers, fetcher: ItemFetcher, message_bytes_max: int
+    ) -> None:
+        self._offers = offers
+        self._fetcher = fetcher
         self._replica = replica
         self._recent = recent
         self._message_bytes_max = message_bytes_max
@@ -28,27 +33,29 @@ class AntiEntropy:
         since_ms, until_ms = self._recent.window()
         return Digest(self._replica.root(), since_ms, until_ms, digest(self._recent.messages(since_ms, until_ms)))
 
-    def on_digest(self, sender: NodeId, theirs: Digest) -> list[Effect]:
+    def on_digest(self, now_ns: int, sender: NodeId, theirs: Digest) -> list[Effect]:
         """Respond with `DigestMismatch` if the digests differ."""
         ids = self._recent.messages(theirs.since_ms, theirs.until_ms)
-        roots_differ = theirs.root != self._replica.root()
+        roots_differ = theirs.root != self._replica.root() and self._fetcher.may_compare(now_ns)
         if not roots_differ and digest(ids) == theirs.messages:
             return []
         branches = tuple(self._replica.branches()) if roots_differ else ()
         return [Send((sender,), DigestMismatch(branches, tuple(ids)), "stream")]
 
-    def on_digest_mismatch(self, sender: NodeId, theirs: DigestMismatch) -> list[Effect]:
+    def on_digest_mismatch(self, now_ns: int, sender: NodeId, theirs: DigestMismatch) -> list[Effect]:
         """Send the messages that the peer lacks, request those missing here, and send differing stamps."""
         since_ms, until_ms = self._recent.window()
         known = set(theirs.ids)
         ours = [id_ for id_ in self._recent.messages(since_ms, until_ms) if id_ not in known]
-        effects = self.send_repair(sender, (carried for id_ in ours if (carried := self._recent.get(id_)) is not None))
+        effects = self.send_repair(
+            now_ns, sender, (carried for id_ in ours if (carried := self._recent.get(id_)) is not None)
+        )
         lacking = tuple(id_ for id_ in theirs.ids if id_ not in self._recent)
         if lacking:
             effects.append(Send((sender,), Graft(lacking), "stream"))
         branches = enumerate(zip(self._replica.branches(), theirs.branches, strict=False))
         wrong = [at for at, (our, their) in branches if our != their]
-        if wrong:
+        if wrong and self._fetcher.may_compare(now_ns):
             # One message may not hold them all. So each comparison begins elsewhere.
             self._turns += 1
             rounds, turn = divmod(self._turns, len(wrong))
@@ -58,18 +65,21 @@ class AntiEntropy:
             effects.append(Send((sender,), Stamps(tuple(wrong), stamps, first_leaf=first_leaf), "stream"))
         return effects
 
-    def on_stamps(self, sender: NodeId, theirs: Stamps) -> list[Effect]:
+    def on_stamps(self, now_ns: int, sender: NodeId, theirs: Stamps) -> list[Effect]:
         """Send the items that differ, and respond once with this node's stamps."""
         ours = self._stamps(theirs.branches, theirs.first_leaf)
         keys = [key for key, stamp in ours.items() if theirs.stamps.get(key) != stamp]
         items = (item for key in keys if (item := self._replica.get(key)) is not None)
-        effects = self.send_repair(sender, (Carried(item, 1) for item in items))
+        effects = self.send_repair(now_ns, sender, (Carried(item, 1) for item in items))
         if not theirs.answer and any(ours.get(key) != stamp for key, stamp in theirs.stamps.items()):
             effects.append(Send((sender,), Stamps(theirs.branches, ours, True, theirs.first_leaf), "stream"))
         return effects
 
-    def send_repair(self, to: NodeId, items: Iterable[Carried]) -> list[Effect]:
-        """Items for repair, up to `REPAIR_BYTES_MAX`; what is left is found by the next comparison."""
+    def send_repair(self, now_ns: int, to: NodeId, items: Iterable[Carried]) -> list[Effect]:
+        """Offer items for repair, or send up to `REPAIR_BYTES_MAX`; what is left is found by the next comparison."""
+        items = list(items)
+        if self._offers.are_offered(to, found := [carried.item for carried in items]):
+            return [*self._offers.offer(now_ns, to, found)]
         chosen: list[Carried] = []
         room = REPAIR_BYTES_MAX
         for carried in items:
@@ -77,7 +87,19 @@ class AntiEntropy:
             if chosen and (room < 0 or len(chosen) >= PARTS_MAX):
                 break
             chosen.append(carried)
-        return [Send((to,), Gossip(tuple(run), True), "stream") for run in runs(chosen, self._message_bytes_max)]
+        return self._repairs(to, chosen)
+
+    def on_fetch(self, sender: NodeId, fetch: Fetch) -> list[Effect]:
+        """Send the requested items."""
+        items, end = self._offers.on_fetch(sender, fetch, self._find_message)
+        return [*self._repairs(sender, [Carried(item, 1) for item in items]), end]
+
+    def _find_message(self, key: str, stamp: int) -> Item | None:
+        carried = self._recent.get(version_id(key, stamp))
+        return None if carried is None else carried.item
+
+    def _repairs(self, to: NodeId, items: Sequence[Carried]) -> list[Effect]:
+        return [Send((to,), Gossip(tuple(run), True), "stream") for run in runs(items, self._message_bytes_max)]
 
     def _stamps(self, branches: Iterable[int], first_leaf: int) -> dict[str, int]:
         """Return one message's worth of the stamps in these branches, starting at a leaf and wrapping around."""

@@ -24,9 +24,12 @@ from mpreg_core import (
     Send,
     ns,
 )
+from mpreg_core.toolbox import OFFER_ABOVE, Fetch, Fetched, ItemFetcher, ItemOffers, Offer
 from mpreg_gossip_plumtree.anti_entropy import AntiEntropy, runs
 from mpreg_gossip_plumtree.messages import (
     CARRIED_HOPS_MAX,
+    PROTOCOL,
+    WIRE,
     Carried,
     Digest,
     DigestMismatch,
@@ -87,7 +90,11 @@ class Plumtree:
         self._view = ActiveView(context.me.id, options.links, context.now_ns, context.rng)
         self._tree = Tree(ns(options.graft_timeout))
         self._recent = Recent(options.max_gossip_messages)
-        self._anti_entropy = AntiEntropy(context.replica, self._recent, options.max_message_size)
+        self._offers = ItemOffers(context.replica, PROTOCOL, WIRE)
+        self._fetcher = ItemFetcher(context, self._was_seen, self._compare_again)
+        self._anti_entropy = AntiEntropy(
+            context.replica, self._recent, self._offers, self._fetcher, options.max_message_size
+        )
         self._waiting: dict[NodeId, list[Carried]] = {}  # by source, which they are not sent back to
         self._waits = 0
         self._sent_ns = context.now_ns - BATCH_DELAY_NS
@@ -101,6 +108,8 @@ class Plumtree:
 
     def on_members(self, now_ns: int, members: Sequence[Member]) -> Effects:
         """Replace failed neighbours at once. A node that was alone starts anti-entropy at once."""
+        self._offers.on_members(members)
+        self._fetcher.on_members(members)
         was_alone = not self._view.live
         lost = self._view.update(members)
         for peer in lost:
@@ -132,23 +141,18 @@ class Plumtree:
                     return self._view.settle(sender)
                 self._tree.on_announced(now_ns, sender, (id_ for id_ in message.ids if id_ not in self._recent))
             case Graft():
-                return self._on_graft(sender, message)
+                return self._on_graft(now_ns, sender, message)
             case Prune():
                 self._tree.on_prune(sender)
-            case Digest():
-                return self._anti_entropy.on_digest(sender, message)
-            case DigestMismatch():
-                self._reset_backoff(now_ns)
-                return self._anti_entropy.on_digest_mismatch(sender, message)
-            case Stamps():
-                return self._anti_entropy.on_stamps(sender, message)
             case Neighbor() | NeighborResponse() | Disconnect():
                 return self._on_overlay(now_ns, sender, message)
+            case _:
+                return self._on_repair(now_ns, sender, message)
         return NOTHING
 
     def on_deadline(self, now_ns: int) -> Effects:
-        """Run whichever is due of the push, grafts, neighbour requests and anti-entropy."""
-        effects: list[Effect] = []
+        """Run whichever is due of fetching, the push, grafts, neighbour requests and anti-entropy."""
+        effects: list[Effect] = [*self._fetcher.on_deadline(now_ns)]
         if self._flush_ns is not None and self._flush_ns <= now_ns:
             effects += self._flush(now_ns)
         fetch_ns = self._tree.due_ns()
@@ -161,9 +165,9 @@ class Plumtree:
         return effects
 
     def next_deadline(self) -> int | None:
-        """The earliest of the four."""
+        """The earliest of the five."""
         best = min(self._seek_ns, self._anti_entropy_ns)
-        for due_ns in (self._flush_ns, self._tree.due_ns()):
+        for due_ns in (self._flush_ns, self._tree.due_ns(), self._fetcher.next_deadline()):
             if due_ns is not None and due_ns < best:
                 best = due_ns
         return best
@@ -174,6 +178,10 @@ class Plumtree:
         for peer in list(self._view.linked):
             effects += self._view.drop(peer)
         return effects
+
+    def repair_bytes(self) -> int:
+        """Return the size of what anti-entropy is fetching."""
+        return self._fetcher.repair_bytes()
 
     def snapshot(self) -> PlumtreeSnapshot:
         """Counts and lengths."""
@@ -205,12 +213,14 @@ class Plumtree:
             id_ = version_id(item.key, item.stamp)
             effects += self._tree.arrived(id_, by_tree=not message.repair)
             # A repaired item that was seen before has since been lost here, so store it again.
-            if (id_ in self._recent and not (message.repair and item.kept)) or not self._replica.is_news(item):
+            is_news = (id_ not in self._recent or (message.repair and item.kept)) and self._replica.is_news(item)
+            is_bulk = message.repair and self._fetcher.on_item(sender, item, is_news=is_news)
+            if not is_news:
                 self._duplicates += 1
                 continue
             news += 1
             effects.append(Emit(_delivered(carried)))
-            if id_ not in self._recent:
+            if id_ not in self._recent and not is_bulk:
                 self._enqueue(now_ns, id_, Carried(item, min(carried.hops + 1, CARRIED_HOPS_MAX)), sender)
         if news:
             self._delivered += news
@@ -232,7 +242,12 @@ class Plumtree:
             return
         self._waiting.setdefault(source, []).append(carried)
         self._waits += 1
-        self._tree.announce(id_, source)
+        if not self._is_offered(carried.item):
+            self._tree.announce(id_, source)
+
+    def _is_offered(self, item: Item) -> bool:
+        """True for a large item. On a thin link, its graft timer would expire while its eager push is on its way."""
+        return len(item.payload) > OFFER_ABOVE and self._offers.peers.issuperset(self._view.linked)
 
     def _send_on(self, now_ns: int) -> list[Effect]:
         if not self._waits:
@@ -244,7 +259,11 @@ class Plumtree:
 
     def _flush(self, now_ns: int) -> list[Effect]:
         effects: list[Effect] = []
-        for source, items in self._waiting.items():
+        for source, waiting in self._waiting.items():
+            items = [carried for carried in waiting if not self._is_offered(carried.item)]
+            if len(items) < len(waiting) and (linked := tuple(peer for peer in self._view.linked if peer != source)):
+                large = [carried.item for carried in waiting if self._is_offered(carried.item)]
+                effects += [Send(linked, offer, "stream") for offer in Offer.of(large)]
             to = tuple(peer for peer in self._tree.eager if peer != source)
             if to:
                 items.sort(key=lambda carried: carried.item.priority)
@@ -254,11 +273,11 @@ class Plumtree:
         self._sent_ns, self._flush_ns = now_ns, None
         return effects + self._tree.flush()
 
-    def _on_graft(self, sender: NodeId, message: Graft) -> Effects:
+    def _on_graft(self, now_ns: int, sender: NodeId, message: Graft) -> Effects:
         if sender in self._view.linked:
             self._tree.link(sender)
         found = (self._recent.get(id_) for id_ in dict.fromkeys(message.ids))
-        return self._anti_entropy.send_repair(sender, (carried for carried in found if carried is not None))
+        return self._anti_entropy.send_repair(now_ns, sender, (carried for carried in found if carried is not None))
 
     # the overlay
 
@@ -293,6 +312,30 @@ class Plumtree:
         return effects
 
     # anti-entropy
+
+    def _on_repair(
+        self, now_ns: int, sender: NodeId, message: Digest | DigestMismatch | Stamps | Offer | Fetch | Fetched
+    ) -> Effects:
+        match message:
+            case Digest():
+                return self._anti_entropy.on_digest(now_ns, sender, message)
+            case DigestMismatch():
+                self._reset_backoff(now_ns)
+                return self._anti_entropy.on_digest_mismatch(now_ns, sender, message)
+            case Stamps():
+                return self._anti_entropy.on_stamps(now_ns, sender, message)
+            case Offer():
+                return self._fetcher.on_offer(now_ns, sender, message)
+            case Fetch():
+                return self._anti_entropy.on_fetch(sender, message)
+            case Fetched():
+                return self._fetcher.on_fetched(now_ns, sender, message)
+
+    def _was_seen(self, key: str, stamp: int) -> bool:
+        return version_id(key, stamp) in self._recent
+
+    def _compare_again(self, now_ns: int, peer: NodeId) -> None:
+        self._anti_entropy_ns = min(self._anti_entropy_ns, now_ns + 1)
 
     def _reset_backoff(self, now_ns: int) -> None:
         """Schedule anti-entropy within one interval, because something changed."""

@@ -3,15 +3,19 @@
 Neighbor -> NeighborResponse | Disconnect       the overlay (HyParView)
 Gossip, IHave -> Graft -> Gossip, Prune         the broadcast tree (Plumtree)
 Digest -> DigestMismatch -> Stamps -> Gossip    anti-entropy with any member
+Offer -> Fetch -> Gossip, Fetched               large items and long repairs, since wire version 2
 """
 
 import warnings
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, get_args
 
 from msgspec import Meta, Struct
 
 from mpreg_core import DIGEST_FANOUT, Item
+from mpreg_core.toolbox import Fetch, Fetched, Offer
 from mpreg_gossip_plumtree.aliases import ALIASES
+
+PROTOCOL, WIRE = "plumtree", 2
 
 PARTS_MAX = 1024
 """Items, ids or keys in one message."""
@@ -102,10 +106,8 @@ class Stamps(Struct, frozen=True, array_like=True, tag=10):
 
 PlumtreeMessage = (
     Neighbor | NeighborResponse | Disconnect | Gossip | IHave | Graft | Prune | Digest | DigestMismatch | Stamps
-)
-MESSAGES: tuple[type[PlumtreeMessage], ...] = (
-    Neighbor, NeighborResponse, Disconnect, Gossip, IHave, Graft, Prune, Digest, DigestMismatch, Stamps,
-)  # fmt: skip
+) | (Offer | Fetch | Fetched)
+MESSAGES: tuple[type[PlumtreeMessage], ...] = get_args(PlumtreeMessage)
 
 
 if not TYPE_CHECKING:

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from mpreg_core import GossipContext, GossipSpec, GossipStrategy, hookimpl
-from mpreg_gossip_plumtree.messages import MESSAGES, PlumtreeMessage
+from mpreg_gossip_plumtree.messages import MESSAGES, PROTOCOL, WIRE, PlumtreeMessage
 from mpreg_gossip_plumtree.options import PlumtreeOptions
 
 
@@ -15,11 +15,12 @@ def create(context: GossipContext, options: PlumtreeOptions) -> GossipStrategy[P
 
 
 SPEC: GossipSpec[PlumtreeOptions, PlumtreeMessage] = GossipSpec(
-    name="plumtree",
+    name=PROTOCOL,
     summary="Broadcasts along a spanning tree, so that a member gets each item about once: for large pools.",
     options=PlumtreeOptions,
     messages=MESSAGES,
     create=create,
+    wire=(1, WIRE),
 )
 
 

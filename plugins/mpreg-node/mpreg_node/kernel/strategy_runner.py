@@ -136,7 +136,9 @@ class StrategyRunner:
         place, federation = (me, stack.pool, stack.tier, rng, state.now_ns), state.settings.federation
         context: StrategyContext | GossipContext | ConsensusContext
         if part.family == "gossip":
-            context = GossipContext(*place, stack.items, federation=federation)
+            context = GossipContext(
+                *place, stack.items, federation=federation, is_expected=lambda key: stack.items.is_expected(key)
+            )
         elif part.family == "consensus":
             given = self.journal.records(), lambda: stack.capture(), self.follows, decided
             context = ConsensusContext(*place, *given, federation=federation)

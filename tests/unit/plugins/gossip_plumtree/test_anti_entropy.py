@@ -108,8 +108,9 @@ def test_after_one_comparison_both_hold_the_newest_of_everything(ours, theirs, o
     assert len(compare(one, other)) == 1, "a digest that is equal needs no answer"
 
 
-def test_much_that_is_missing_comes_in_bounded_parts():
+def test_much_that_an_older_member_misses_comes_in_bounded_parts():
     one, other = pair([], [make_item(f"key/{number}", size=4000) for number in range(200)])
+    other.machine.on_members(0, [make_member("one", wire=1)])
     parts = 0
     while one.replica.root() != other.replica.root():
         got = given_in(compare(one, other))

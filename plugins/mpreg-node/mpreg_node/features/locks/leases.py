@@ -35,7 +35,8 @@ from mpreg_node.crdt.registers import Decision, Lease
 from mpreg_node.features.locks.ages import LeaseAges
 from mpreg_node.features.requests.request_state import Outcome
 from mpreg_node.features.spec import Answer, FeatureContext
-from mpreg_node.features.state.decisions import OWN_KEYS, DecisionMade
+from mpreg_node.features.state.decisions import DecisionMade
+from mpreg_node.features.state.replication import OWN_KEYS
 from mpreg_node.features.state.scopes import STATE_SERVICE
 from mpreg_node.kernel.timers import Scheduled
 

@@ -51,7 +51,7 @@ from mpreg_node.features.registry.policies import (
     check_policy,
 )
 from mpreg_node.features.state.origins import horizon_of, is_decided_by, marked, stem_of
-from mpreg_node.features.state.replication import Replication, state_item
+from mpreg_node.features.state.replication import OWN_KEYS, Replication, state_item
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
@@ -83,10 +83,6 @@ class Decree(Struct, array_like=True):
     """The key's newest index at the proposer. A decision at or below it is ignored."""
     epoch: int = 0
     """The key's restore epoch. A decision of an older epoch is ignored."""
-
-
-OWN_KEYS = "mpreg."
-"""Prefix of the federation's own keys, which may use spare capacity if users have filled the store."""
 
 
 class DecisionMade(Struct, frozen=True):

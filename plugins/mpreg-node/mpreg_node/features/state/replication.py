@@ -19,7 +19,7 @@ from mpreg_core.contracts.gossip import NORMAL, Item
 from mpreg_core.contracts.merge import MergeFunction
 from mpreg_core.deprecation import renamed
 from mpreg_core.errors import MpregError, NotFoundError, PayloadTooLargeError, UnavailableError
-from mpreg_core.ids import NodeId
+from mpreg_core.ids import NodeId, PoolId
 from mpreg_node.crdt.clock import Stamp
 from mpreg_node.crdt.history import Change
 from mpreg_node.crdt.keys import SCOPES, FullKey, check_key, full_key, read_path
@@ -35,15 +35,19 @@ from mpreg_node.features.registry.policies import (
     check_policy,
 )
 from mpreg_node.features.shared.journaled_store import STATE_JOURNAL, JournaledStore
+from mpreg_node.features.state.engine_progress import EngineProgress
 from mpreg_node.features.state.scopes import Scopes
 from mpreg_node.kernel.feature import Feature, Usage
-from mpreg_node.kernel.item_store import make_item
+from mpreg_node.kernel.item_store import make_item, topic_of
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.topics import Topic
 
 STATE = "s"
 """The topic of replicated keys. An item's key is `s/<first letter of the scope>/<domain>/<key>`."""
+
+OWN_KEYS = "mpreg."
+"""Prefix of the federation's own keys, which may use spare capacity if users have filled the store."""
 
 REVISIONS_APART = 1 << 24
 """Minimum number of revisions that a process skips when it restarts from a journal."""
@@ -67,6 +71,17 @@ def _read(key: str) -> FullKey:
     if letter not in _SCOPES:
         raise ValueError(f"{key!r:.80} is of no known scope")
     return read_path(_SCOPES[letter], path)
+
+
+def _is_expected(pool: PoolId, engine: EngineProgress, key: str) -> bool:
+    """True for the item of a key that the pool's engine may be about to bring. mpreg's own keys never wait."""
+    if topic_of(key) != STATE or not engine.is_catching_up():
+        return False
+    try:
+        full = _read(key)
+    except ValueError:
+        return False
+    return full.pool == pool and not full.key.startswith(OWN_KEYS)
 
 
 class Replication(Feature):
@@ -264,6 +279,7 @@ class Replication(Feature):
 
     def on_pool(self, stack: PoolStack) -> None:
         """Offer the keys that belong in a newly joined pool to its anti-entropy."""
+        stack.items.is_expected = partial(_is_expected, stack.pool, EngineProgress(stack))
         for full in self.store.held_keys():
             if self.scopes.belongs(stack, full):
                 stack.items.put(self._item(full))
