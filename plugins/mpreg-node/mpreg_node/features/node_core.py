@@ -100,7 +100,7 @@ class NodeCore(Kernel):
         self.leases = EventualLeases(state, self.replication)
         self.writes = EventualWrites(self.replication, self.leases)
         self.puts = ClientPuts(state, self.requests, self.replication, self.writes, self.decisions)
-        self.messages = Messages(state, self.tables)
+        self.messages = Messages(state, self.tables, self.pacer)
         binding_keys = BindingKeys(state, self.replication, self.decisions, self.messages.fanout.bound)
         self.clients = Clients(state, self.requests, self.registry, services, self.messages)
         self.succession = Succession(state, self.joining, self.pools, self.decisions)

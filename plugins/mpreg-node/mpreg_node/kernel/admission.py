@@ -13,6 +13,7 @@ from mpreg_node.kernel.frames import Hello, NodeHere, Refused, Welcome
 from mpreg_node.kernel.known_hubs import KnownHubs
 from mpreg_node.kernel.member_table import is_credible, listens_at
 from mpreg_node.kernel.overcommit import ChildLimit
+from mpreg_node.kernel.pacer import Pacer
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.uplink import Uplink
@@ -27,7 +28,8 @@ ASK_OTHERS = ("tier", "full", "draining", "bootstrap")
 class Admission:
     """Handler of `Hello`. It is idempotent: a member that sends another one is welcomed again."""
 
-    def __init__(self, state: NodeState, uplink: Uplink, book: KnownHubs) -> None:
+    def __init__(self, state: NodeState, uplink: Uplink, book: KnownHubs, pacer: Pacer) -> None:
+        self._pacer = pacer
         self._state = state
         self._uplink = uplink
         self._book = book
@@ -65,7 +67,7 @@ class Admission:
         gone_s = tuple(stack.table.gone_ns(state.now_ns, each.id) // NS_PER_S for each in page)
         scope = state.chosen_scope()
         welcome = Welcome(stack.pool, page, hubs, stack.keys, token=hello.token, gone_s=gone_s, default_scope=scope)
-        state.tell((member.address,), welcome)
+        self._pacer.send(member, "membership", stack.pool, welcome, len(msgpack.encode(page)))
 
     def take_back(self, stack: PoolStack, here: NodeHere) -> None:
         """Readmit a member that this node has forgotten. The checks are those of a `Hello`."""

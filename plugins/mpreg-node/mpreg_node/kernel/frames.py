@@ -11,7 +11,8 @@ from msgspec import Meta, Struct
 from mpreg_core.api.state import Scope
 from mpreg_core.contracts.members import Member
 from mpreg_core.frames.codec import FrameEncoder, FrameError, MessageDecoder, decode_frame
-from mpreg_core.ids import PoolId, PoolTier
+from mpreg_core.frames.numbers import Natural
+from mpreg_core.ids import Plane, PoolId, PoolTier
 from mpreg_core.limits import POOL_KEYS_MAX
 from mpreg_node.wire.channels import CONTROL_CHANNEL
 from mpreg_node.wire.hub_summary import HubSummary
@@ -75,6 +76,20 @@ class Goodbye(Struct, frozen=True, array_like=True, tag=5):
 
     pool: PoolId
     member: Member
+
+
+class Mark(Struct, frozen=True, array_like=True, tag=24):
+    """Follows a chunk of paced messages on the connection of `plane`. See `pacer.py`."""
+
+    plane: Plane
+    number: Natural
+
+
+class MarkEcho(Struct, frozen=True, array_like=True, tag=25):
+    """Response to a `Mark`."""
+
+    plane: Plane
+    number: Natural
 
 
 class WhoIsThere(Struct, frozen=True, array_like=True, tag=8):

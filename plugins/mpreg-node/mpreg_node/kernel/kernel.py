@@ -34,9 +34,10 @@ from mpreg_node.kernel.admission import Admission
 from mpreg_node.kernel.bindings import NODE_JOURNAL, PersistentState
 from mpreg_node.kernel.events import KernelEvent, PositionChanged, VotersDue
 from mpreg_node.kernel.feature import CONTROL, Feature, OnEvent, OnFrame
-from mpreg_node.kernel.frames import Goodbye, Hello, PoolKeys, Refused, Welcome
+from mpreg_node.kernel.frames import Goodbye, Hello, Mark, MarkEcho, PoolKeys, Refused, Welcome
 from mpreg_node.kernel.ingress import Ingress
 from mpreg_node.kernel.join import Joiner
+from mpreg_node.kernel.pacer import Pacer
 from mpreg_node.kernel.pool_keys import DatagramVerifier
 from mpreg_node.kernel.pool_stack import MEMBER, PoolStack
 from mpreg_node.kernel.pools import VOTERS_REMEMBERED, Pools
@@ -64,13 +65,14 @@ class Kernel:
         self.pools = Pools(state, self.topics, self._entered, self._drain_events)
         self.uplink = Uplink(state)
         self.joining = Joiner(state, self.pools, self.uplink, self._attached)
-        self.admission = Admission(state, self.uplink, self.joining.book)
+        self.pacer = Pacer(state)
+        self.admission = Admission(state, self.uplink, self.joining.book, self.pacer)
         self.sealing = DatagramVerifier(state)
         self.witness = Witness(state)
         self._persist_round = Round(state, lambda: REMEMBER_NS, self._persist)
         self._voter_round = Round(state, lambda: NEVER_NS, self._set_voters)
         self._timers = Scheduler(state)
-        self._timers.add((self.joining, self._persist_round, self._voter_round, self.witness))
+        self._timers.add((self.joining, self._persist_round, self._voter_round, self.witness, self.pacer))
         self._timers.add((Round(state, lambda: state.settings.cleanup_ns, self._clean),))
         self._features: list[Feature] = []
         self._at_end: list[Callable[[], object]] = []
@@ -114,6 +116,7 @@ class Kernel:
     def _on_member(self, stack: PoolStack, event: MemberChanged) -> None:
         self.joining.on_member(stack, event)
         self.witness.on_member(stack)
+        self.pacer.on_member(event)
         if not self._remembered.has_peers:
             self._persist_round.hurry()
         is_hub_news = event.member.tier != "cluster" and {event.previous, event.member.status} & {
@@ -135,6 +138,8 @@ class Kernel:
             Refused: lambda source, endpoint, refused: self.joining.on_refused(source, refused),
             Goodbye: lambda source, endpoint, goodbye: self.state.on_goodbye(source, goodbye),
             PoolKeys: lambda source, endpoint, told: self.sealing.on_keys(source, endpoint, told),
+            Mark: lambda source, endpoint, mark: self.pacer.on_mark(endpoint, mark),
+            MarkEcho: lambda source, endpoint, echo: self.pacer.on_echo(source, echo),
         }
 
     # lifecycle
@@ -181,6 +186,7 @@ class Kernel:
         """Announce the departure to every pool. Afterwards the node only waits until it `may_stop`."""
         state = self.step(now_ns)
         state.set_phase("stopped")
+        self.pacer.flush()
         for stack in state.lowest_first():
             stack.say_goodbye()
             self._drain_events()

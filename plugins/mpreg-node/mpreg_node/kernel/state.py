@@ -52,10 +52,10 @@ from mpreg_node.wire.hub_summary import HubSummary, nodes_below
 IMPOSTOR = "impostor"
 """The reason for which a frame is dropped if its sender is not the owner of the certificate."""
 
-CORE_PROTOCOL = Speaks("transport", "mpreg.core", 2, 9)
+CORE_PROTOCOL = Speaks("transport", "mpreg.core", 2, 10)
 """Entry of a member's record: the node replicates tables (2), compares clocks and answers probes (3), resolves
 shortcuts (4), witnesses journals (5), places voters by failure domain (6), knows owners and checks (7), knows
-headers, tags and keys (8), and knows balancers, priorities, reported load and bindings (9).
+headers, tags and keys (8), knows balancers, priorities, reported load and bindings (9), and paces transfers (10).
 
 Older nodes relay this entry, but would drop a new field of the record.
 """

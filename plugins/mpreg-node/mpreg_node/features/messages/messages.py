@@ -46,6 +46,7 @@ from mpreg_node.features.messages.unclaimed import HeldMessage, PublishCallback,
 from mpreg_node.features.shared.notices import is_present
 from mpreg_node.features.shared.tables import Tables
 from mpreg_node.kernel.feature import CONTROL, Feature, Problem
+from mpreg_node.kernel.pacer import Pacer
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.topics import UNREADABLE, Topic
@@ -64,14 +65,14 @@ WAIT_NS = UNCLAIMED_S_MAX * NS_PER_S
 class Messages(Feature):
     """Publishes local messages and forwards received ones."""
 
-    def __init__(self, state: NodeState, tables: Tables) -> None:
+    def __init__(self, state: NodeState, tables: Tables, pacer: Pacer) -> None:
         self._state = state
         self.fanout = Fanout(state, tables, on_announced=self._on_interests)
         self.subscribe, self.unsubscribe = self.fanout.subscribe, self.fanout.unsubscribe
-        self.custody = StoreAndForward(state, self.fanout)
+        self.custody = StoreAndForward(state, self.fanout, pacer)
         self._unclaimed = UnclaimedMessages(state, self.fanout, self._publish_durably)
         self._leases = ReceiverLeases(state, self.fanout.answer)
-        recovery = InterestRecovery(state, self.fanout.propagation.table)
+        recovery = InterestRecovery(state, self.fanout.propagation.table, pacer)
         self.timed = (self.custody.due, self._unclaimed, self._leases, recovery)
         self.events = {
             MemberChanged: recovery.on_member,

@@ -3,7 +3,7 @@
 Such a message is always sent directly, never by gossip. Each node keeps it in a journal until the next hops have taken
 custody of it (custody transfer, RFC 4838 section 3.10). So it survives lost frames, and the restart of any node on its
 path that has a disk. It may be delivered twice. The next hops are looked up for each retransmission, because hubs fail
-over and subscribers move.
+over and subscribers move. `kernel/pacer.py` sends no second copy while the first is on its way.
 
 The plain subscribers and each queue group have separate entries. For a group, the message goes to one next hop. That
 node accepts it only if it has a member of the group or a further route to one. Otherwise the sender tries another.
@@ -31,6 +31,7 @@ from mpreg_node.features.messages.spool import Key, Spool, SpooledMessage, Spool
 from mpreg_node.features.shared.bounded_cache import BoundedCache
 from mpreg_node.features.shared.journaled_store import CUSTODY_JOURNAL, JournaledStore
 from mpreg_node.features.shared.notices import Counts, is_expected, is_present
+from mpreg_node.kernel.pacer import Pacer
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState, has_protocol
 from mpreg_node.kernel.timers import TimerQueue
@@ -67,7 +68,8 @@ HAND_OVER_BATCH, HAND_OVER_NS = 256, NS_PER_S // 2
 class StoreAndForward:
     """Retransmits, acknowledges and expires the messages in the spool `kept`."""
 
-    def __init__(self, state: NodeState, fanout: Fanout) -> None:
+    def __init__(self, state: NodeState, fanout: Fanout, pacer: Pacer) -> None:
+        self._pacer = pacer
         self._state = state
         self._fanout = fanout
         self.kept = Spool()
@@ -189,6 +191,7 @@ class StoreAndForward:
         if entry is not None and (took.pool, source) in entry.waiting:
             entry.waiting.remove((took.pool, source))
             entry.taken.add((took.pool, source))
+            self._pacer.cancel(source, "gossip", (took.pool, entry.kept.key))
             entry.is_unconfirmed = False
             self._end_if_done(entry)
 
@@ -246,12 +249,12 @@ class StoreAndForward:
 
     def _forward(self, entry: SpoolEntry, but: NodeId = "") -> None:
         """Look up the next hops, and send to those that have not acknowledged. A group is never routed to `but`."""
-        if entry.kept.group:
+        if not entry.kept.group:
+            self._update_next_hops(entry)
+        elif not any(self._is_underway(entry, *hop) for hop in entry.waiting):
             self._choose_group_member(entry, but)
             if self._hands_over(entry):
                 self._choose_heir(entry, but)
-        else:
-            self._update_next_hops(entry)
         if self.kept.get(entry.kept.key) is None:
             return
         self._send(entry)
@@ -322,17 +325,20 @@ class StoreAndForward:
             self._forget(entry)
 
     def _send(self, entry: SpoolEntry) -> None:
-        kept = entry.kept
-        item = message_item(kept.record, kept.born_ms)
+        kept, item = entry.kept, None
         for pool, node in sorted(entry.waiting):
             stack = self._state.stacks.get(pool)
             member = stack.table.member(node) if stack is not None else None
-            if member is not None:
+            if member is not None and not self._is_underway(entry, pool, node):
+                item = item or message_item(kept.record, kept.born_ms)
                 relay = self._fanout.is_gateway(node) or self._hands_over(entry)
                 deliver = Deliver(
                     pool, item.key, item.payload, item.born_ms, kept.served, kept.group, relay, entry.is_unconfirmed
                 )
-                self._state.send((member.address,), CONTROL_CHANNEL, "gossip", deliver)
+                self._pacer.send(member, "gossip", (pool, kept.key), deliver, len(item.key) + len(item.payload))
+
+    def _is_underway(self, entry: SpoolEntry, pool: PoolId, node: NodeId) -> bool:
+        return self._pacer.is_underway(node, "gossip", (pool, entry.kept.key))
 
     def _end_if_done(self, entry: SpoolEntry) -> None:
         is_done = bool(entry.taken) if entry.kept.group else not entry.waiting and not self._expects_subscribers(entry)
@@ -357,6 +363,8 @@ class StoreAndForward:
         self._state.exceeded(limit)
 
     def _forget(self, entry: SpoolEntry) -> None:
+        for pool, node in entry.waiting:
+            self._pacer.cancel(node, "gossip", (pool, entry.kept.key))
         self.kept.remove(entry.kept.key)
         self.due.cancel(entry.kept.key)
 

@@ -11,15 +11,20 @@ false need no rules of their own:
                                             <-  Ack(digest, "applied" or "gap")
     Delta(digest, {}), if no Ack fits       ->  the same: this is the probe, repeated with back-off
     Page(rows, is_first, is_last) on a gap  ->  collects a snapshot beside the old copy, then replaces that
-                                            <-  Ack(digest, "page") asks for the next page
+                                            <-  Ack(digest, "page") makes room for further pages
 
 Deltas that come between two pages are applied to the snapshot, so a table that keeps changing is still copied.
+Pages are numbered and paced by a `SendWindow`. During a snapshot, the probe is an empty page. An `Ack` shows that
+earlier pages without one were lost, and only their rows are sent again. If the writer still knows the changes since
+the subscriber's digest, the snapshot has only those.
 """
 
+from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from itertools import dropwhile
 from typing import Annotated, Literal, TypeAlias
 
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, field
 
 from mpreg_core.backoff import Backoff
 from mpreg_core.contracts.events import MemberChanged, SuccessionChanged
@@ -28,13 +33,15 @@ from mpreg_core.frames.numbers import Natural
 from mpreg_core.ids import NodeId, PoolTier
 from mpreg_core.limits import TABLE_BYTES_MAX, TABLES_BYTES_MAX
 from mpreg_core.names import Endpoint, Name
+from mpreg_core.toolbox.send_window import SendWindow
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.compat.peers import has_tables
 from mpreg_node.kernel.feature import Channel, Feature
 from mpreg_node.kernel.item_store import make_stamp
 from mpreg_node.kernel.member_table import intern
+from mpreg_node.kernel.pacer import PACING_PROTOCOL
 from mpreg_node.kernel.pool_stack import PoolStack
-from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.state import NodeState, has_protocol
 from mpreg_node.kernel.timers import Round
 from mpreg_node.kernel.topics import UNREADABLE
 from mpreg_node.wire.channels import TABLE_CHANNEL
@@ -56,6 +63,12 @@ PROBE_BACKOFF_NS = Backoff(GREET_NS, PROBE_NS_MAX)
 FRAME_BYTES = 256 * 1024
 """A frame ends with the row that reaches this size."""
 
+PAGES_MAX = 64
+"""A snapshot is given up if so many pages and probes have no acknowledgement."""
+
+UNCONFIRMED_MAX = 256
+"""Deltas whose keys a writer remembers while a subscriber is behind. One that missed more gets the whole table."""
+
 ROW_BYTES = 128
 """The memory that a row takes beside its key and its value."""
 
@@ -75,7 +88,7 @@ class Delta(Struct, frozen=True, array_like=True, tag=1):
 
 
 class Page(Struct, frozen=True, array_like=True, tag=2):
-    """A part of a snapshot."""
+    """A part of a snapshot. With a `base`, the snapshot begins as the copy that has this digest."""
 
     topic: Name
     tier: PoolTier
@@ -83,15 +96,18 @@ class Page(Struct, frozen=True, array_like=True, tag=2):
     rows: Changes
     is_first: bool
     is_last: bool
+    number: Natural = 0
+    base: Natural = 0
 
 
 class Ack(Struct, frozen=True, array_like=True, tag=3):
-    """The response to each `Delta` and `Page`, with the digest of the subscriber's copy."""
+    """The response to each `Delta` and `Page`, with the digest of the subscriber's copy and the page's number."""
 
     topic: Name
     tier: PoolTier
     digest: Natural
     outcome: Literal["applied", "gap", "page"]
+    number: Natural = 0
 
 
 class Rows:
@@ -101,6 +117,11 @@ class Rows:
         self.rows: dict[str, bytes] = {}
         self.digest = 0
         self.size = 0
+
+    def copy(self) -> "Rows":
+        made = Rows()
+        made.rows, made.digest, made.size = dict(self.rows), self.digest, self.size
+        return made
 
     def apply(self, changes: Mapping[str, bytes | None]) -> None:
         for key, row in changes.items():
@@ -123,16 +144,28 @@ class Replica(Rows):
         self.snapshot: Rows | None = None
 
 
-class Subscriber(Struct):
-    """A subscriber that has not confirmed the current digest, as its writer sees it.
+class Transfer(Struct):
+    """A snapshot at its writer: the keys that are `unsent`, and those of the `pages` in flight, by number.
 
-    `unsent` are the keys that the running snapshot still lacks. It is None if no snapshot runs.
+    A subscriber of an earlier release is not `is_paced`. It gets one page at a time, and starts anew after a loss.
     """
+
+    tier: PoolTier
+    base: int
+    is_paced: bool
+    unsent: list[str]
+    pages: dict[int, list[str]] = field(default_factory=dict)
+    window: SendWindow[int] = field(default_factory=SendWindow)
+    has_begun: bool = False
+
+
+class Subscriber(Struct):
+    """A subscriber that has not confirmed the current digest, as its writer sees it."""
 
     behind_since_ns: int
     probe_ns: int
     backoff_ns: int
-    unsent: list[str] | None = None
+    transfer: Transfer | None = None
 
 
 class Export(Rows):
@@ -142,6 +175,12 @@ class Export(Rows):
         super().__init__()
         self.pending: Changes = {}
         self.behind: dict[NodeId, Subscriber] = {}
+        self.unconfirmed: deque[tuple[int, list[str]]] = deque(maxlen=UNCONFIRMED_MAX)  # the base and keys of deltas
+
+    def changed_since(self, digest: int) -> list[str]:
+        """Return the keys that have changed since the table had a digest; none if that is not known."""
+        since = dropwhile(lambda delta: delta[0] != digest, self.unconfirmed)
+        return list(dict.fromkeys(key for _, keys in since for key in keys))
 
 
 Subscribes: TypeAlias = Callable[[PoolTier, Member, Member], bool]
@@ -177,6 +216,7 @@ class Table:
         self._check = check
         self._on_change = on_change
         self._exports: dict[PoolTier, Export] = {}
+        self._pages = 0
         self.due_ns = NEVER_NS
 
     # reading
@@ -230,18 +270,28 @@ class Table:
             subscribers = self._subscribers(stack) if stack is not None else {}
             export.behind = {node: each for node, each in export.behind.items() if node in subscribers}
             pending, export.pending = export.pending, {}
-            for changes in _frames(pending.items()):
+            for changes in _frames(pending.items(), FRAME_BYTES):
                 self._send(subscribers.values(), Delta(self._topic, tier, started_ms, export.digest, changes))
+                export.unconfirmed.append((export.digest, [*changes]))
                 export.apply(changes)
             for node in subscribers if pending else ():
                 self._expect(export, node, PROBE_NS)
+            if not export.behind:
+                export.unconfirmed.clear()
             for node, subscriber in export.behind.items():
                 if subscriber.probe_ns <= self._state.now_ns:
-                    subscriber.unsent, subscriber.backoff_ns = None, PROBE_BACKOFF_NS.after(subscriber.backoff_ns)
-                    subscriber.probe_ns = self._state.now_ns + subscriber.backoff_ns
-                    self._send((subscribers[node],), Delta(self._topic, tier, started_ms, export.digest, {}))
+                    self._probe(export, tier, subscribers[node], subscriber)
         probes = (each.probe_ns for export in self._exports.values() for each in export.behind.values())
         self.due_ns = min(probes, default=NEVER_NS)
+
+    def _probe(self, export: Export, tier: PoolTier, to: Member, subscriber: Subscriber) -> None:
+        subscriber.backoff_ns = PROBE_BACKOFF_NS.after(subscriber.backoff_ns)
+        subscriber.probe_ns = self._state.now_ns + subscriber.backoff_ns
+        if (transfer := subscriber.transfer) is not None and transfer.is_paced and len(transfer.pages) < PAGES_MAX:
+            self._send_page(to, transfer, {}, is_last=False)
+        else:
+            subscriber.transfer = None
+            self._send((to,), Delta(self._topic, tier, self._state.settings.started_ms, export.digest, {}))
 
     def greet(self, stack: PoolStack, nodes: Iterable[NodeId]) -> None:
         """Probe members that may lack this node's table: they are new to it, have restarted, or were cut off."""
@@ -254,7 +304,7 @@ class Table:
             if member is None or not self._is_subscriber(stack, me, member):
                 continue
             subscriber = self._expect(export, node, 0)
-            if subscriber.unsent is None:
+            if subscriber.transfer is None:
                 subscriber.probe_ns, subscriber.backoff_ns = self._state.now_ns, GREET_NS
                 self._hurry(self._state.now_ns)
 
@@ -263,7 +313,7 @@ class Table:
         export = self._exports.get(stack.tier)
         if export is None or not self._is_subscriber(stack, self._me(stack), leader):
             return
-        rows = next(_frames(export.rows.items()), {})
+        rows = next(_frames(export.rows.items(), FRAME_BYTES), {})
         if rows and len(rows) == len(export.rows):
             self._send((leader,), Page(self._topic, stack.tier, self._state.settings.started_ms, rows, True, True))
 
@@ -273,15 +323,20 @@ class Table:
         if export is None or not self._is_subscriber(stack, self._me(stack), source):
             return
         subscriber = self._expect(export, source.id, PROBE_NS)
+        transfer = subscriber.transfer
+        if transfer is not None and ack.outcome != "page" and ack.number in transfer.pages:
+            transfer = subscriber.transfer = None
         if ack.outcome == "page":
-            if subscriber.unsent:
-                self._send_page(export, source, subscriber, ack.tier, is_first=False)
+            if transfer is not None:
+                self._on_page_ack(export, source, subscriber, transfer, ack.number)
         elif ack.digest == export.digest:
             del export.behind[source.id]
-        elif ack.outcome == "gap" and subscriber.unsent is None:
+        elif ack.outcome == "gap" and transfer is None:
             self._state.count("mpreg_table_snapshots_total", pool=stack.pool)
-            subscriber.unsent = list(export.rows)
-            self._send_page(export, source, subscriber, ack.tier, is_first=True)
+            is_paced = has_protocol(source, PACING_PROTOCOL)
+            missed = export.changed_since(ack.digest) if is_paced else []
+            subscriber.transfer = Transfer(ack.tier, ack.digest if missed else 0, is_paced, missed or [*export.rows])
+            self._send_pages(export, source, subscriber, subscriber.transfer)
         elif ack.outcome == "applied":  # it follows, and later deltas are on their way
             subscriber.behind_since_ns = self._state.now_ns
 
@@ -293,12 +348,40 @@ class Table:
             self._hurry(subscriber.probe_ns)
         return subscriber
 
-    def _send_page(self, export: Export, to: Member, subscriber: Subscriber, tier: PoolTier, *, is_first: bool) -> None:
-        unsent = subscriber.unsent or []
-        rows = next(_frames((key, export.rows.get(key)) for key in reversed(unsent)), {})
-        del unsent[len(unsent) - len(rows) :]
-        subscriber.probe_ns = self._state.now_ns + PROBE_NS_MAX
-        self._send((to,), Page(self._topic, tier, self._state.settings.started_ms, rows, is_first, not unsent))
+    def _on_page_ack(self, export: Export, to: Member, subscriber: Subscriber, transfer: Transfer, number: int) -> None:
+        pages = transfer.pages
+        number = number if transfer.is_paced else next(iter(pages), 0)
+        if number not in pages:
+            return
+        if pages.pop(number):
+            subscriber.backoff_ns = PROBE_NS
+        if lost := [key for earlier in [*pages] if earlier < number for key in pages.pop(earlier)]:
+            transfer.unsent += lost
+            transfer.window.on_lost()
+        elif number in transfer.window:
+            transfer.window.on_arrived(self._state.now_ns, number)
+        self._send_pages(export, to, subscriber, transfer)
+
+    def _send_pages(self, export: Export, to: Member, subscriber: Subscriber, transfer: Transfer) -> None:
+        """Fill the window. The last page waits until all others have arrived, so it may be empty."""
+        unsent, window = transfer.unsent, transfer.window
+        while not transfer.pages or (unsent and transfer.is_paced and window.has_room):
+            size = min(window.chunk_bytes, FRAME_BYTES) if transfer.is_paced and transfer.has_begun else FRAME_BYTES
+            rows = next(_frames(((key, export.rows.get(key)) for key in reversed(unsent)), size), {})
+            del unsent[len(unsent) - len(rows) :]
+            self._send_page(to, transfer, rows, is_last=not unsent and not transfer.pages)
+        wait_ns = max(PROBE_NS, subscriber.backoff_ns) if transfer.is_paced else PROBE_NS_MAX
+        subscriber.probe_ns = self._state.now_ns + wait_ns
+        self._hurry(subscriber.probe_ns)
+
+    def _send_page(self, to: Member, transfer: Transfer, rows: Changes, *, is_last: bool) -> None:
+        self._pages += 1
+        transfer.pages[self._pages] = [*rows]
+        if rows:
+            transfer.window.on_sent(self._state.now_ns, self._pages, sum(map(_wire_size, rows, rows.values())))
+        started_ms, is_first, transfer.has_begun = self._state.settings.started_ms, not transfer.has_begun, True
+        page = Page(self._topic, transfer.tier, started_ms, rows, is_first, is_last, self._pages, transfer.base)
+        self._send((to,), page)
 
     def _subscribers(self, stack: PoolStack) -> dict[NodeId, Member]:
         me = self._me(stack)
@@ -344,7 +427,7 @@ class Table:
         replicas = stack.told[self._topic]
         replica: Replica = replicas.get(source.id) or Replica(message.started_ms)
         if isinstance(message, Page) and message.is_first:
-            replica.snapshot = Rows()
+            replica.snapshot = replica.copy() if message.base == replica.digest else None if message.base else Rows()
         elif isinstance(message, Delta) and not message.rows:
             replica.snapshot = None  # the writer probes, so it has given the snapshot up
         if not self._may_take(replicas.values(), replica.snapshot or replica, message.rows):
@@ -367,7 +450,8 @@ class Table:
             outcome = "gap"
         before = {key: replica.rows.get(key) for key in changes}
         replica.apply(changes)
-        self._send((source,), Ack(self._topic, stack.tier, replica.digest, outcome))
+        number = message.number if isinstance(message, Page) else 0
+        self._send((source,), Ack(self._topic, stack.tier, replica.digest, outcome, number))
         if before:
             self._on_change(stack, source.id, before)
 
@@ -451,13 +535,17 @@ def _size(key: str, row: bytes | None) -> int:
     return 0 if row is None else ROW_BYTES + len(key) + len(row)
 
 
-def _frames(rows: Iterable[tuple[str, bytes | None]]) -> Iterator[Changes]:
+def _wire_size(key: str, row: bytes | None) -> int:
+    return len(key.encode(errors="replace")) + len(row or b"") + 8
+
+
+def _frames(rows: Iterable[tuple[str, bytes | None]], bytes_max: int) -> Iterator[Changes]:
     frame: Changes = {}
     size = 0
     for key, row in rows:
         frame[key] = row
-        size += len(key.encode(errors="replace")) + len(row or b"") + 8
-        if size >= FRAME_BYTES:
+        size += _wire_size(key, row)
+        if size >= bytes_max:
             yield frame
             frame, size = {}, 0
     if frame:
