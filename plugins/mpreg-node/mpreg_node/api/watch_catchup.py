@@ -10,22 +10,26 @@ these holds:
   A node below the pool that decides has its hub prove this, and reads the keys there.
 
 Otherwise it refuses, and the watch retries.
+
+A large difference is read from one member at a time, without the versions that the node has. If it is most of what
+gossip is fetching anyway, the node waits for that.
 """
 
 from base64 import b64decode, b64encode
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from itertools import count, islice, takewhile
+from itertools import accumulate, count, islice, takewhile
 from typing import NamedTuple
 
 import anyio
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from mpreg_client.wire.services import DECIDED, STAMPED, UNORDERED, Rank, Seen
 from mpreg_core.api.state import Scope
 from mpreg_core.errors import MpregError, NotFoundError, ProtocolError, UnavailableError
 from mpreg_core.ids import NodeId
+from mpreg_core.toolbox import OFFERED_MAX
 from mpreg_core.units import ns
 from mpreg_node.api.commands import Commands
 from mpreg_node.api.rpc import fitting
@@ -35,6 +39,7 @@ from mpreg_node.crdt.keys import FullKey, full_key, read_path
 from mpreg_node.crdt.registers import Decision, FWWRegister, LWWRegister
 from mpreg_node.crdt.version import decode
 from mpreg_node.kernel.item_store import make_stamp
+from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.runtime.driver import Driver
 
 VERSIONS_SERVICE = "mpreg.versions"
@@ -52,6 +57,12 @@ HUB_S = 2 * (PEER_S + CONFIRM_S) + 1
 
 PAGE_S = 5.0
 """Time for each further call to a member that has responded. A failure wastes all calls before it."""
+
+BRIEF_BYTES = 16 * 1024
+"""So much of a first response crosses a thin link within `PEER_S`, from each of the members."""
+
+GOSSIP_S = 0.1
+"""Interval of the looks at gossip's progress."""
 
 
 class Span(Struct, frozen=True):
@@ -72,6 +83,9 @@ class VersionsCall(Struct, omit_defaults=True):
 
     With `catches_up`, the asked node first catches up itself. With `offered`, it merges those versions instead, and
     answers with the tombstones of the stale ones.
+
+    The response `is_deferred` if the rest of the span has more than `bytes_max`, unless that is 0. The versions whose
+    stamps are `held` come as empty texts.
     """
 
     span: Span
@@ -80,6 +94,8 @@ class VersionsCall(Struct, omit_defaults=True):
     digest: int
     catches_up: bool = False
     offered: list[tuple[str, str]] = []
+    bytes_max: int = 0
+    held: list[int] = []
 
 
 class VersionsAnswer(Struct, omit_defaults=True):
@@ -90,6 +106,7 @@ class VersionsAnswer(Struct, omit_defaults=True):
     has_majority: bool = False
     has_decisions: bool = False
     differs: bool = False
+    is_deferred: bool = False
 
 
 class Proof(NamedTuple):
@@ -198,10 +215,15 @@ class CatchUp:
         alive = [it.id for it in stack.table.present() if it.id != state.id]
         peers = sorted(alive, key=lambda node: (node not in voters, node < state.id))[:PEERS_MAX]
         answers: dict[NodeId, VersionsAnswer] = {}
+        turn = anyio.Lock()
 
         async def read(node: NodeId) -> None:
             try:
-                answers[node] = await self._read_at(node, span, catches_up=node == hub)
+                answer = await self._read_at(node, span, catches_up=node == hub)
+                if answer.is_deferred:
+                    async with turn:
+                        await self._read_at(node, span, beside=stack)
+                answers[node] = answer
             except NotFoundError:  # of an older release: gossip is all that there is
                 answers[node] = VersionsAnswer("", has_majority=True, has_decisions=True)
             except MpregError:
@@ -228,15 +250,28 @@ class CatchUp:
             return True
         return False
 
-    async def _read_at(self, node: NodeId, span: Span, *, catches_up: bool) -> VersionsAnswer:
-        """Merge another node's versions of a span, and return its first response."""
+    async def _read_at(
+        self, node: NodeId, span: Span, *, catches_up: bool = False, beside: PoolStack | None = None
+    ) -> VersionsAnswer:
+        """Merge another node's versions of a span, and return its first response.
+
+        Without `beside`, a large difference is deferred. With it, that is read beside this pool's gossip.
+        """
         first, after = None, ""
         while True:
             mine = list(islice(self.versions(span, after), COMPARED_MAX))
             last = mine[-1][0].key if len(mine) == COMPARED_MAX else ""
             call = VersionsCall(span, after, last, _digest(mine), catches_up and first is None)
-            answer = await self._call(node, call, PEER_S if first is None else PAGE_S)
+            call.bytes_max = BRIEF_BYTES if beside is None else _repair_bytes(beside) // 2
+            call.held = [] if beside is None else [make_stamp(payload, full.key) for full, payload in mine]
+            answer = await self._call(node, call, PEER_S if first is None and beside is None else PAGE_S)
             first = first or answer
+            if answer.is_deferred:
+                if beside is None:
+                    return structs.replace(first, is_deferred=True)
+                while 0 < _repair_bytes(beside) // 2 <= call.bytes_max:
+                    await anyio.sleep(GOSSIP_S)
+                continue
             following = answer.versions[-1][0] if answer.versions else last
             if answer.differs:
                 listed = {key for key, _ in answer.versions}
@@ -256,7 +291,7 @@ class CatchUp:
         timeout_s = HUB_S if call.catches_up else timeout_s
         answer = await self._commands.ask(node, VERSIONS_SERVICE, call, VersionsAnswer, timeout_s=timeout_s)
         refusals = self._core.replication.refusals
-        self._merge(node, call.span, answer.versions)
+        self._merge(node, call.span, [it for it in answer.versions if it[1]])
         if self._core.replication.refusals > refusals:
             raise UnavailableError(f"the store is full, or its time is wrong: it refuses versions of {node}")
         return answer
@@ -283,8 +318,20 @@ class CatchUp:
         asked = takewhile(lambda it: not call.last or it[0].key <= call.last, self.versions(call.span, call.after))
         held = list(islice(asked, COMPARED_MAX + 1))
         if _digest(held) != call.digest:
-            answer.versions, answer.differs = _encoded(held), True
+            rest = islice(self.versions(call.span, call.after), OFFERED_MAX if call.bytes_max else 0)
+            answer.differs, theirs = True, set(call.held)
+            answer.is_deferred = any(size > call.bytes_max for size in accumulate(len(it[1]) for it in rest))
+            if not answer.is_deferred:
+                answer.versions = _encoded(
+                    (full, b"" if make_stamp(it, full.key) in theirs else it) for full, it in held
+                )
         return answer
+
+
+def _repair_bytes(stack: PoolStack) -> int:
+    """Return the size of what a pool's gossip is fetching, or 0 if that is too little to wait for."""
+    size: int = 0 if stack.is_left or stack.gossip.stopped else getattr(stack.gossip.machine, "repair_bytes", int)()
+    return size if size > BRIEF_BYTES else 0
 
 
 def _encoded(versions: Iterable[tuple[FullKey, bytes]]) -> list[tuple[str, str]]:
