@@ -17,6 +17,7 @@ import msgspec
 from msgspec import structs
 
 from mpreg_client.compat.hubs import lacks_field
+from mpreg_client.flow_control.byte_window import SMALL_BYTES
 from mpreg_client.keys.write_order import raise_if_late
 from mpreg_client.wire.services import Late, Window, to_json
 from mpreg_client.wire.windows import STAMPS_PER_MS, LateWriteError, place_in
@@ -36,12 +37,16 @@ from mpreg_node.api.commands import Commands
 from mpreg_node.compat.versions import legacy_version_of
 from mpreg_node.crdt.registers import Decision, FWWRegister, Lease, LWWRegister, holder_of
 from mpreg_node.crdt.store import ABSENT
+from mpreg_node.crdt.value import decode_value, encode_value
 from mpreg_node.crdt.version import policy_of, version_of
 from mpreg_node.features.spec import LOCKS
 from mpreg_node.features.state.decisions import DecisionMade
 from mpreg_node.features.state.scopes import STATE_SERVICE
 from mpreg_node.runtime import clock
 from mpreg_node.runtime.driver import Driver
+
+OLDER_HUB_NS = ns(60)
+"""After a hub of an older release has refused `no_echo`, calls do without it for this long."""
 
 
 class StateCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
@@ -53,6 +58,7 @@ class StateCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     - `undecided`: `if_version` is the caller's local version, which was written without a decision.
     - `to_keeper`: the callee has the key's wait queue, as far as the caller knows.
     - `window`: for put, take and delete. If the call misses it, the response is `Late`.
+    - `no_echo`: for put. The entry in the response lacks its value if that is the one of the call.
     """
 
     verb: str
@@ -66,6 +72,7 @@ class StateCall(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     undecided: bool = False
     to_keeper: bool = False
     window: Window | None = None
+    no_echo: bool = False
 
 
 async def forward(call: StateCall, ask: Callable[[StateCall], Awaitable[Any]]) -> Any:
@@ -75,7 +82,7 @@ async def forward(call: StateCall, ask: Callable[[StateCall], Awaitable[Any]]) -
     except InvalidInputError as error:  # hubs of an older release refuse new fields, and do without them
         if lacks_field(error, "window"):
             return await forward(structs.replace(call, window=None), ask)
-        if call.undecided:
+        if call.undecided and not lacks_field(error, "no_echo"):
             return await forward(structs.replace(call, undecided=False), ask)
         raise
     raise_if_late(answer)
@@ -90,6 +97,7 @@ class LinearizableAccess:
         self._feature = feature
         self._commands = commands
         self._core = driver.core.itself
+        self._echoes_until_ns = 0
 
     async def act(self, call: StateCall, caller: NodeId = "") -> Any:
         """Execute an operation if this node is in the deciding pool, else forward it up the tree.
@@ -113,7 +121,7 @@ class LinearizableAccess:
 
             async def send(left_s: float) -> Any:
                 call.timeout = left_s
-                return await forward(call, lambda it: ask(to_json(it), it.timeout))
+                return await self._forward(call, lambda it: ask(to_json(it), it.timeout))
 
             if call.verb not in ("put", "delete"):
                 return await send(call.timeout)
@@ -123,7 +131,10 @@ class LinearizableAccess:
         if call.verb in ("take", "renew"):
             return await self._feature(LOCKS).act(call)
         if call.verb == "put":
-            return (await self._decide(call, caller)).written(call.key)
+            entry = (await self._decide(call, caller)).written(call.key)
+            if call.no_echo and entry.value == call.value:
+                return {name: part for name, part in msgspec.to_builtins(entry).items() if name != "value"}
+            return entry
         if call.verb == "delete":
             if call.if_version is not None and self._holder(call):
                 await self._feature(LOCKS).release(call, lambda: self._decide(call, caller))
@@ -132,6 +143,19 @@ class LinearizableAccess:
             return self._core.replication.store.revision
         await self._confirm(call.scope, call.timeout)
         return self._core.replication.get(call.key, call.scope)
+
+    async def _forward(self, call: StateCall, ask: Callable[[StateCall], Awaitable[Any]]) -> Any:
+        """Forward a call, so that a large value does not come back in the response."""
+        is_large = call.verb == "put" and len(msgspec.json.encode(to_json(call.value))) > SMALL_BYTES
+        if is_large and clock.now_ns() >= self._echoes_until_ns:
+            try:
+                entry = await forward(structs.replace(call, no_echo=True), ask)
+                return {"value": decode_value(encode_value(to_json(call.value))), **entry}
+            except InvalidInputError as error:
+                if not lacks_field(error, "no_echo"):
+                    raise
+                self._echoes_until_ns = clock.now_ns() + OLDER_HUB_NS
+        return await forward(call, ask)
 
     async def _confirm(self, scope: Scope, timeout_s: float) -> None:
         """Read barrier: wait until all earlier commits are applied here. Raises `NoQuorumError`."""
