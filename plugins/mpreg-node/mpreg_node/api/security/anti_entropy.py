@@ -49,10 +49,14 @@ class AntiEntropy:
                 tasks.start_soon(self._sync, node)
 
     async def on_sync(self, peer: Peer, call: Sync) -> SecurityRecord:
-        """Merge a neighbour's record, and return this one."""
-        await self._replica.merge(call.record)
+        """Merge a neighbour's record, and return this one, or an empty one if they are the same."""
+        self._replica.take(call.record)
         member = self._state.member(peer.identity.node)
-        return self._replica.record_for(peer, member.tier if member is not None else "")
+        ours = self._replica.record_for(peer, member.tier if member is not None else "")
+        if member is not None and ours == call.record:
+            self._synced[member.id], ours = (member.started_ms, self._replica.version), SecurityRecord()
+        await self._replica.settle()
+        return ours
 
     def _is_behind(self, node: NodeId, started_ms: int) -> bool:
         is_synced = self._synced.get(node) == (started_ms, self._replica.version)
@@ -77,4 +81,4 @@ class AntiEntropy:
                 node.id, lambda it: Sync(replica.record_for(it, node.tier)), SecurityRecord
             )
         await replica.merge(theirs)
-        self._synced[node.id] = node.started_ms, version
+        self._synced[node.id] = node.started_ms, replica.version if replica.record == theirs else version

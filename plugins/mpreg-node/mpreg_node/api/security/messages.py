@@ -10,7 +10,7 @@ from mpreg_node.security.record import SecurityRecord
 
 
 class Sync(Struct, frozen=True, tag=1):
-    """Anti-entropy: both ends merge the other's record. The response is the receiver's record."""
+    """Anti-entropy: both ends merge the other's record. The response is the receiver's record, if it differs."""
 
     record: SecurityRecord
 

@@ -47,6 +47,11 @@ class Replica:
 
     async def merge(self, other: SecurityRecord) -> None:
         """Merge a record. When this returns, it is in force and stored, or `problem` says why not."""
+        self.take(other)
+        await self.settle()
+
+    def take(self, other: SecurityRecord) -> None:
+        """Merge a record in memory. `settle` must follow."""
         merged = self.record.merge(other if self._node.hub_tier == "global" else other.without_issuer_key())
         if merged != self.record:
             parts = [name for name in merged.__struct_fields__ if getattr(merged, name) != getattr(self.record, name)]
@@ -54,7 +59,6 @@ class Replica:
             self.record = merged
             self.version += 1
             self.on_change()
-        await self.settle()
 
     async def settle(self) -> None:
         """Apply and store what is new. Call it periodically, because secrets end, and a failure may pass."""

@@ -78,11 +78,11 @@ class Security:
             except Exception as error:  # another node's record must not stop this node
                 self._failure = f"the security settings are not kept up to date: {in_words(error)}"
                 logger.exception("%s", self._failure, extra={"event": "SecurityFailed"})
+                self._anti_entropy = AntiEntropy(self._state, self._replica, self._tunnel)
             await anyio.sleep(RESTART_S)
             self._failure = ""
 
     async def _run_parts(self) -> None:
-        self._anti_entropy = AntiEntropy(self._state, self._replica, self._tunnel)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._watch_members)
             tasks.start_soon(self._renew)

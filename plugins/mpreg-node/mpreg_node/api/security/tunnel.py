@@ -26,6 +26,7 @@ from mpreg_core.api.messages import Request
 from mpreg_core.errors import ForbiddenError, InvalidInputError, OverloadedError
 from mpreg_core.ids import NodeId
 from mpreg_core.sockets import certificate_of
+from mpreg_core.toolbox.silence import BYTES_PER_S_MIN
 from mpreg_node.api.running_node import RunningNode
 from mpreg_node.api.security.messages import Call
 from mpreg_node.security.pem_certificates import Certificates
@@ -33,7 +34,7 @@ from mpreg_node.security.pem_certificates import Certificates
 T = TypeVar("T")
 
 TIMEOUT_S = 3.0
-"""Timeout of each of the two requests."""
+"""Timeout of each of the two requests, plus the time of its bytes on a thin link."""
 
 HANDSHAKES_MAX = 256
 """Handshakes that wait for their second request. A further caller is refused, and retries."""
@@ -106,7 +107,8 @@ class Tunnel:
             return msgpack.decode(session.receive(response), type=kind)
 
     async def _exchange(self, node: NodeId, records: bytes) -> bytes:
-        reply = await self._node.commands.request(SECURITY_TUNNEL, records, target=node, timeout_s=TIMEOUT_S)
+        timeout_s = TIMEOUT_S + len(records) // BYTES_PER_S_MIN
+        reply = await self._node.commands.request(SECURITY_TUNNEL, records, target=node, timeout_s=timeout_s)
         return _as_bytes(reply.payload)
 
     async def _on_request(self, request: Request) -> bytes:
