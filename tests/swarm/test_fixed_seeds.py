@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 from swarm.command import replay_command
-from swarm.plan import draw
+from swarm.plan import DISTANCE, draw
 from swarm.run import Run
 
 pytestmark = pytest.mark.timeout(300)
@@ -118,6 +118,10 @@ def without_newer_parts(plan):
     return plan.keeping(set(plan.parts) - NEWER_THAN_SEEDS)
 
 
+def without_distance(plan):
+    return plan.keeping({part for part in plan.parts if part.partition("-")[0] not in (*DISTANCE, "thin_link")})
+
+
 def name_of(plan):
     return f"{plan.seed}-{plan.engine}"
 
@@ -130,14 +134,14 @@ def check(plan):
 @pytest.mark.slow_except_first
 @pytest.mark.parametrize("plan", [without_apart(draw(seed)) for seed in FIXED], ids=name_of)
 def test_all_checks_hold(plan):
-    check(plan)
+    check(without_distance(plan))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("plan", [draw(seed) for seed in SEEDS_APART], ids=name_of)
 @pytest.mark.parametrize("workload", sorted(APART))
 def test_the_checks_of_one_workload_hold(plan, workload):
-    check(replace(plan.keeping(set(plan.parts) - {"slow_pool"}), workloads=(workload,)))
+    check(replace(without_distance(plan).keeping(set(plan.parts) - {"slow_pool"}), workloads=(workload,)))
 
 
 @pytest.mark.slow
@@ -149,4 +153,4 @@ def test_the_checks_of_one_workload_hold(plan, workload):
     ids=name_of,
 )
 def test_a_seed_that_failed_once(plan):
-    check(without_newer_parts(plan))
+    check(without_distance(without_newer_parts(plan)))

@@ -4,6 +4,7 @@ import errno
 import shutil
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING
@@ -12,6 +13,7 @@ from mpreg_core import ns
 from mpreg_testkit.sim.network import Link
 from swarm.chance import log_uniform
 from swarm.federation import Host, NodeHost
+from swarm.newcomers import MBIT_S
 from swarm.trouble import Script, Trouble
 
 if TYPE_CHECKING:
@@ -129,6 +131,12 @@ def slow_link(trouble: Trouble, step: "Step", rng: Random) -> Script:
     yield from trouble.lasting(step, hub, f"has {link}", lambda: slow.pop(hub.machine.name, None))
 
 
+def thin_link(trouble: Trouble, step: "Step", rng: Random) -> Script:
+    hub, limit, mbit_s = trouble.hub(rng), trouble.federation.limit, log_uniform(rng, 0.5, 10)
+    limit(hub, mbit_s * MBIT_S)
+    yield from trouble.lasting(step, hub, f"has a link of {mbit_s:.1f} Mbit/s", lambda: limit(hub, inf))
+
+
 # clocks and disks
 
 
@@ -208,7 +216,7 @@ FAULTS = {
     each.__name__: each
     for each in (
         *(crash, power_cut, blackout, pause, pause_at_change),
-        *(partition, one_way, reset, silent_drop, slow_link),
+        *(partition, one_way, reset, silent_drop, slow_link, thin_link),
         *(wrong_clock, slow_disk, slow_disks, empty_disk, short_disk, older_disk),
     )
 }

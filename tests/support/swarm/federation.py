@@ -224,7 +224,8 @@ class NodeHost(Host):
 class Federation:
     """`deciders` are the hubs of `pool`, which decides for `scope`. `entries` are the hubs that clients know.
 
-    Programs begin operations only while it `is_busy`, and end their loops once it `is_over`.
+    Programs begin operations only while it `is_busy`, and end their loops once it `is_over`. `newcomers` are
+    hubs outside the layout, which get no faults and no programs.
     """
 
     def __init__(self, plan: "Plan", folder: Path) -> None:
@@ -234,6 +235,7 @@ class Federation:
         self.hubs: list[NodeHost] = []
         self.leaves: list[NodeHost] = []
         self.pods: list[NodeHost] = []
+        self.newcomers: list[NodeHost] = []
         self.clients: list[ClientHost] = []
         self.is_busy = self.is_over = False
         self.pod_program: Program | None = None
@@ -308,6 +310,18 @@ class Federation:
         self.clients.append(host)
         host.start()
         return host
+
+    def limit(self, host: Host, bytes_s: float) -> None:
+        """Put a host at a site of its own, behind a link with this bandwidth. The machines of no site share it."""
+        bandwidth, site = self.world.bandwidth, host.machine.name
+        bandwidth.regions[site] = site
+        for other in dict.fromkeys(("", *bandwidth.regions.values())):
+            if other != site:
+                bandwidth.limit(site, other, bytes_s)
+
+    def kill(self) -> None:
+        for host in (*self.hosts, *self.newcomers):
+            host.kill()
 
     def listeners_at(self, host: NodeHost) -> list[str]:
         """The first of the `entries` and the last hub have the listeners that the workloads need."""
@@ -406,5 +420,4 @@ def formed(
             federation.world.run(15)
             yield federation
         finally:
-            for host in federation.hosts:
-                host.kill()
+            federation.kill()

@@ -76,6 +76,10 @@ LIMITS: dict[str, tuple[int, ...]] = {
 }
 """Small values for names of `mpreg_core.limits`."""
 
+DISTANCE = {"large_state": 0.2, "firewalled_hub": 0.2, "late_hub": 0.4}
+"""The share of runs that begin with megabytes of keys, that begin beside a hub which nobody can connect to, and that
+end with a hub that joins over a thin link."""
+
 
 @dataclass(frozen=True)
 class Step:
@@ -109,6 +113,8 @@ class Plan:
     """The pool that decides has three failure domains: a planet has a third region, and a region has zones."""
     has_slow_pool: bool = False
     """The run ends with a lease beside slow disks or an import."""
+    distance: tuple[str, ...] = ()
+    """Names of `DISTANCE`."""
 
     @property
     def has_pods(self) -> bool:
@@ -127,7 +133,7 @@ class Plan:
     @property
     def parts(self) -> list[str]:
         """The names of all that shrinking may leave out."""
-        flags = ["domains"] * self.has_domains + ["slow_pool"] * self.has_slow_pool
+        flags = ["domains"] * self.has_domains + ["slow_pool"] * self.has_slow_pool + [*self.distance]
         return [*(step.name for step in self.steps), *self.workloads, *self.settings, *self.limits, *flags]
 
     def keeping(self, parts: Collection[str]) -> "Plan":
@@ -139,6 +145,7 @@ class Plan:
             steps=tuple(step for step in self.steps if step.name in parts),
             has_domains=self.has_domains and "domains" in parts,
             has_slow_pool=self.has_slow_pool and "slow_pool" in parts,
+            distance=tuple(name for name in self.distance if name in parts),
         )
 
 
@@ -170,6 +177,8 @@ def draw(seed: int, engine: str = "") -> Plan:
     if any(step.kind in OPERATIONS for step in steps) and (rng := stream("slow machines")).random() < 0.5:
         # Operations change the voters. A fault that waits for that, but begins at a random time, mostly misses it.
         steps.append(Step("pause_at_change", "slow_machines", rng.randrange(rounds), 0, log_uniform(rng, 1, 4)))
+    has_slow_pool = stream("slow pool").random() < 0.3
+    shares = DISTANCE | ({"late_hub": 0} if has_slow_pool else {})  # a late hub would need minutes for the import
     return Plan(
         seed=seed,
         engine=engine,
@@ -185,7 +194,8 @@ def draw(seed: int, engine: str = "") -> Plan:
         workloads=tuple(some("workloads", WORKLOADS, 0.2, 0.4, 0.7)),
         steps=tuple(sorted(steps, key=lambda step: (step.round, step.at_s))),
         has_domains=layout in ("planet:2", "region:3") and stream("domains").random() < 0.5,
-        has_slow_pool=stream("slow pool").random() < 0.3,
+        has_slow_pool=has_slow_pool,
+        distance=tuple(name for name, share in shares.items() if stream(name).random() < share),
     )
 
 

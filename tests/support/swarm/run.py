@@ -17,7 +17,7 @@ import anyio
 
 from mpreg_core import MpregError, ns
 from mpreg_node.features.operations.kinds import KINDS
-from swarm import goodput, liveness, slow_pool, system, tables, traffic
+from swarm import goodput, liveness, newcomers, slow_pool, system, tables, traffic
 from swarm.faults import FAULTS, shorten
 from swarm.federation import CLEANUP_S, Federation, Host, NodeHost, Violation
 from swarm.operations import OPERATIONS, POD
@@ -79,8 +79,7 @@ class Run:
             finally:
                 self._note("the run ends")
                 self.digest, self._say = federation.internet.digest.hexdigest(), lambda line: None
-                for host in federation.hosts:
-                    host.kill()
+                federation.kill()
         return None
 
     def _note(self, text: str) -> None:
@@ -99,7 +98,11 @@ class Run:
     # phases
 
     def _form(self) -> None:
-        federation = self.federation
+        federation, rng = self.federation, Random(f"{self.plan.seed}/distance")
+        if "firewalled_hub" in self.plan.distance:
+            self._note("a hub starts behind a firewall")
+            newcomers.start_firewalled(federation, newcomers.newcomer(federation, "firewalled"))
+            federation.world.run(rng.uniform(0, 2))
         for node in federation.hosts:
             node.start()
         self._check_deadlines()
@@ -107,6 +110,10 @@ class Run:
         federation.world.run(FORMED_S * bool(federation.leaves))
         first = federation.deciders[0]
         federation.call(first, lambda node: node.state.put("formed", 1, scope=federation.scope, if_absent=True))
+        for hub in federation.newcomers:
+            newcomers.check_firewalled(federation, hub, rng)
+        if "large_state" in self.plan.distance:
+            newcomers.fill(federation, rng, rng.uniform(1e6, 3e6))
         for workload in self.workloads:
             workload.set_up()
         federation.pod_program = self._program
@@ -192,11 +199,13 @@ class Run:
             self._check_tables()
         if self.plan.has_slow_pool:
             self._check_slow_pool()
-        if len(federation.hubs) == 1:
-            self._check_lone_disk(federation.hubs[0])
-        elif "requests" in self.plan.workloads:
+        if len(federation.hubs) > 1 and "requests" in self.plan.workloads:
             self._note("the calls are counted")
             traffic.check(federation, Random(f"{self.plan.seed}/traffic"))
+        if "late_hub" in self.plan.distance:
+            newcomers.check_late_hub(federation, Random(f"{self.plan.seed}/late hub"), self._note)
+        elif len(federation.hubs) == 1:
+            self._check_lone_disk(federation.hubs[0])
 
     # waiting
 
@@ -337,7 +346,7 @@ class Run:
         def differences() -> list[str]:
             wanted, held = expected(), {hub.name: self._keys_at(hub) for hub in self.federation.entries}
             return [
-                f"{key} is {keys.get(key)!r} at {name}, not {wanted.get(key)!r}"
+                f"{key} is {keys.get(key)!r:.200} at {name}, not {wanted.get(key)!r:.200}"
                 for name, keys in held.items()
                 for key in sorted(keys.keys() | wanted.keys())
                 if keys.get(key) != wanted.get(key)

@@ -1,7 +1,7 @@
 """TCP and UDP sockets over the simulator's network, for the real transport and the real client.
 
 A segment that cannot pass is retransmitted with backoff, in order, until `TCP_USER_TIMEOUT`. A closed socket goes on
-sending what it holds. Buffers have no bound, and there is no TLS.
+sending what it holds. Only the send buffer of a connection over a link with a bandwidth has a bound. There is no TLS.
 """
 
 import errno
@@ -15,6 +15,7 @@ from typing import Any, Self
 
 from mpreg_core import NS_PER_S, ns
 from mpreg_core.sockets.keepalive import INFO, KEEPIDLE, TCP_INFO, TCP_RTO_MAX_MS
+from mpreg_testkit.sim.bandwidth import SEGMENT_BYTES, Bottleneck
 from mpreg_testkit.sim.world import World
 from swarm.processes import Machine, Process
 
@@ -22,6 +23,11 @@ RETRANSMIT_S_MIN, RETRANSMIT_S_MAX = 0.2, 120.0
 GIVE_UP_S = 120.0
 SYN, ACCEPT, FIN = "syn", "accept", b""
 IP_RECVERR = 11
+SEND_BUFFER_BYTES = 256 * 1024
+"""Of bytes that wait for a link, unless `TCP_NOTSENT_LOWAT` is set."""
+
+BURST_BYTES = 10 * SEGMENT_BYTES
+"""So many bytes pass a link with a bandwidth as one segment."""
 
 
 def _error(number: int) -> OSError:
@@ -70,6 +76,7 @@ class Socket:
         self._keepalive_s = self._missed = 0
         self._heard_ns = self._world.now_ns
         self._retransmit_s_max = RETRANSMIT_S_MAX
+        self._unsent_bytes_max, self._passed_bytes = SEND_BUFFER_BYTES, 0
 
     def __enter__(self) -> Self:
         return self
@@ -81,7 +88,15 @@ class Socket:
         return self.number
 
     def is_ready(self, reads: bool) -> bool:
-        return bool(self._error or (self._inbox or self._refusals if reads else self._is_connected))
+        if reads:
+            return bool(self._error or self._inbox or self._refusals)
+        return bool(self._error) or (self._is_connected and self._waiting_bytes() < self._unsent_bytes_max)
+
+    def _link(self) -> Bottleneck | None:
+        return self._world.bandwidth.between(self._local[0], self._remote[0])
+
+    def _waiting_bytes(self) -> int:
+        return sum(map(len, self._unsent)) if self._unsent and self._link() is not None else 0
 
     def fileno(self) -> int:
         return -1 if self._is_closed else self.number
@@ -98,6 +113,8 @@ class Socket:
                 self._passes()
         if (level, option) == (socket.IPPROTO_TCP, TCP_RTO_MAX_MS):
             self._retransmit_s_max = value / 1000
+        if (level, option) == (socket.IPPROTO_TCP, getattr(socket, "TCP_NOTSENT_LOWAT", None)):
+            self._unsent_bytes_max = value or SEND_BUFFER_BYTES
         self._lingers_not |= (level, option) == (socket.SOL_SOCKET, socket.SO_LINGER)
 
     def getsockopt(self, level: int, option: int, size: int = 0) -> Any:
@@ -108,7 +125,8 @@ class Socket:
                 raise _error(errno.EBADF)
             quiet_ms = (self._world.now_ns - self._heard_ns) // 10**6
             rtt_us = self._world.network.round_trip_ns(self._local[0], self._remote[0]) // 1000
-            return INFO.pack(min(self._missed, 255), 0, len(self._unsent), quiet_ms, quiet_ms, rtt_us, 0, 0)
+            sizes = self._passed_bytes, self._waiting_bytes()
+            return INFO.pack(min(self._missed, 255), 0, len(self._unsent), quiet_ms, quiet_ms, rtt_us, *sizes)
         assert (level, option) == (socket.SOL_SOCKET, socket.SO_ERROR)
         return self._error
 
@@ -160,10 +178,18 @@ class Socket:
     # datagrams
 
     def sendto(self, data: bytes, address: tuple[str, int]) -> int:
-        if not self._is_closed and self._internet.reaches(self._local[0], address[0]):
-            for at_ns in self._world.network.datagram(self._world.now_ns, self._local[0], address[0], len(data)):
-                self._world._at(at_ns, partial(self._datagram_arrives, data, address))
+        world, ends = self._world, (self._local[0], address[0])
+        is_admitted = world.network.track_datagram(world.now_ns, self._local, address)
+        if is_admitted and not self._is_closed and self._internet.reaches(*ends):
+            if (link := world.bandwidth.between(*ends)) is None:
+                self._propagate_datagram(data, address)
+            else:
+                link.datagram(ends, len(data), partial(self._propagate_datagram, data, address))
         return len(data)
+
+    def _propagate_datagram(self, data: bytes, address: tuple[str, int]) -> None:
+        for at_ns in self._world.network.datagram(self._world.now_ns, self._local[0], address[0], len(data)):
+            self._world._at(at_ns, partial(self._datagram_arrives, data, address))
 
     def _datagram_arrives(self, data: bytes, address: tuple[str, int]) -> None:
         if target := self._internet.machines[address[0]].bound.get((self.type, address[1])):
@@ -205,8 +231,16 @@ class Socket:
     def send(self, data: bytes) -> int:
         if self._error or self._is_shut or self._is_closed:
             raise _error(self._error or errno.EPIPE)
-        self._queue(bytes(data))
-        return len(data)
+        if self._link() is None:
+            self._queue(bytes(data))
+            return len(data)
+        if (room := self._unsent_bytes_max - self._waiting_bytes()) <= 0:
+            raise _error(errno.EAGAIN)
+        taken = bytes(data[: max(room, BURST_BYTES)])
+        joined = self._unsent.pop() + taken if len(self._unsent) > 1 else taken
+        for offset in range(0, len(joined), BURST_BYTES):
+            self._queue(joined[offset : offset + BURST_BYTES])
+        return len(taken)
 
     def recv(self, size: int, flags: int = 0) -> bytes:
         chunk = self._take()
@@ -248,7 +282,8 @@ class Socket:
     def _passes(self, counts: bool = True) -> bool:
         """Whether a segment is acknowledged now. The loss of a first transmission is not counted, as on Linux."""
         here, there, reaches = self._local[0], self._remote[0], self._internet.reaches
-        if not self._is_dropped and reaches(here, there) and reaches(there, here):
+        is_filtered = self._peer is None and there != here and there in self._world.network.replies_only
+        if not self._is_dropped and not is_filtered and reaches(here, there) and reaches(there, here):
             if not self._unsent and (self._peer._is_closed or self._peer._error) and not self._peer._is_shut:
                 self._peer._reset_peer()
             self._missed, self._heard_ns = 0, self._world.now_ns
@@ -268,14 +303,14 @@ class Socket:
             self._transmit(self._world.now_ns, RETRANSMIT_S_MIN)
 
     def _transmit(self, since_ns: int, wait_s: float) -> None:
-        world, here, there = self._world, self._local[0], self._remote[0]
+        world = self._world
         if not self._unsent:
             return
         if self._passes(counts=world.now_ns > since_ns):
-            while self._unsent:
-                segment = self._unsent.popleft()
-                at_ns = world.network.stream(world.now_ns, here, there, len(segment))
-                world._at(at_ns, partial(self._segment_arrives, segment))
+            if (link := self._link()) is not None:
+                link.stream(self, len(self._unsent[0]), self._on_passed)
+            while self._unsent and link is None:
+                self._propagate(self._unsent.popleft())
         elif world.now_ns - since_ns >= ns(self._timeout_s):
             self.fail(errno.ETIMEDOUT)
         else:
@@ -283,6 +318,18 @@ class Socket:
             world.later(
                 min(wait_s, left_s + 1e-6), partial(self._transmit, since_ns, min(2 * wait_s, self._retransmit_s_max))
             )
+
+    def _on_passed(self) -> None:
+        """The first segment has had its share of the link."""
+        if self._unsent and self._passes(counts=False):
+            self._passed_bytes += len(self._unsent[0])
+            self._propagate(self._unsent.popleft())
+            self.process.poll(self.number)
+        self._transmit(self._world.now_ns, RETRANSMIT_S_MIN)
+
+    def _propagate(self, segment: Any) -> None:
+        at_ns = self._world.network.stream(self._world.now_ns, self._local[0], self._remote[0], len(segment))
+        self._world._at(at_ns, partial(self._segment_arrives, segment))
 
     def _segment_arrives(self, segment: Any) -> None:
         peer = self._peer
