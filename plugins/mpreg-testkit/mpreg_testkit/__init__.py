@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from mpreg_testkit.conformance.balancer_inputs import FakeRequest as FakeRequest
     from mpreg_testkit.conformance.balancer_inputs import balancer_context as balancer_context
     from mpreg_testkit.conformance.kit import check_strategy as check_strategy
+    from mpreg_testkit.conformance.report import Figure as Figure
     from mpreg_testkit.conformance.report import Finding as Finding
     from mpreg_testkit.conformance.report import Report as Report
     from mpreg_testkit.conformance.subject import Pool as Pool
@@ -47,7 +48,7 @@ if TYPE_CHECKING:
 _EXPORTS = {
     "conformance.balancer_inputs": "FakeCandidate FakeRequest balancer_context",
     "conformance.kit": "check_strategy",
-    "conformance.report": "Finding Report",
+    "conformance.report": "Figure Finding Report",
     "conformance.subject": "Pool Subject",
     "installed": "core_with installed_features installed_parts",
     "sim.disk": "Disk DiskFaults",

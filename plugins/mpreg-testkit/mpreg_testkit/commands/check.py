@@ -35,6 +35,7 @@ def command(
     ] = None,
     deep: Annotated[bool, typer.Option("--deep", help="Five times the seeds; takes minutes.")] = False,
     output: OutputOption = None,
+    thin_link: Annotated[bool, typer.Option("--thin-link", help="Also measure bulk on a long, thin link.")] = False,
 ) -> None:
     """Run the conformance kit on strategies. Exit code 1: one of them failed.
 
@@ -55,7 +56,7 @@ def command(
         fail(str(error), USAGE)
     except MpregError as error:
         fail(str(error), NO)
-    reports = [_checked(name, spec, options, deep) for name, spec in specs]
+    reports = [_checked(name, spec, options, deep, thin_link) for name, spec in specs]
     if wants_json(output):
         print(to_json([{name: value for name, value in each.items() if name != "card"} for each in reports], indent=2))
     else:
@@ -70,11 +71,13 @@ def _option(text: str) -> tuple[str, Any]:
     return name, json_or_text(value)
 
 
-def _checked(name: str, spec: "AnySpec | MergePolicySpec", options: dict[str, Any], deep: bool) -> dict[str, Any]:
+def _checked(
+    name: str, spec: "AnySpec | MergePolicySpec", options: dict[str, Any], deep: bool, thin_link: bool
+) -> dict[str, Any]:
     """Check one strategy in a subprocess with a time limit, because it is untrusted code."""
     limit_s = DEEP_STRATEGY_S if deep else STRATEGY_S
     say(f"mpreg: checking {_family(spec)} {spec.name} ...")
-    asked = json.dumps({"name": name, "options": options, "deep": deep})
+    asked = json.dumps({"name": name, "options": options, "deep": deep, "thin_link": thin_link})
     command = [sys.executable, "-m", "mpreg_testkit.commands.check", asked]
     try:
         with waiting(f"checking {spec.name}"):
@@ -136,7 +139,7 @@ def _play(asked: str) -> None:
 
     resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
     wanted = json.loads(asked)
-    report = check_strategy(spec_named(wanted["name"]), wanted["options"], deep=wanted["deep"], name=wanted["name"])
+    report = check_strategy(spec_named(wanted["name"]), **wanted)
     found: Any = report.as_json()
     print(json.dumps({**found, "card": str(report)}))
 

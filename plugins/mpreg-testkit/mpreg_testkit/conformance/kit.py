@@ -1,7 +1,7 @@
 """The table of checks, and their runner."""
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import msgspec
@@ -21,11 +21,14 @@ from mpreg_testkit.conformance import outside_checks as outside
 from mpreg_testkit.conformance import router_checks as router
 from mpreg_testkit.conformance import takeover_checks as takeover
 from mpreg_testkit.conformance import transport_checks as transport
+from mpreg_testkit.conformance.join_figures import join_figures
 from mpreg_testkit.conformance.merge_checks import check_merge_policy
 from mpreg_testkit.conformance.report import Finding, NoPoolError, NotApplicableError, NotConformingError, Report
 from mpreg_testkit.conformance.spec_lookup import command_for, name_of
 from mpreg_testkit.conformance.stand_ins import NoOptions
 from mpreg_testkit.conformance.subject import Subject
+from mpreg_testkit.conformance.thin_link import SETTING
+from mpreg_testkit.conformance.transport_figures import transport_figures
 
 SEEDS, DEEP_SEEDS = (1, 2), tuple(range(1, 11))
 MACHINES: tuple[Family, ...] = ("failure_detector", "gossip", "consensus", "routing")
@@ -144,6 +147,8 @@ CHECKS: Sequence[Check] = (
 )
 """Every check, in the order in which they are played."""
 
+FIGURES = {"consensus": join_figures, "gossip": join_figures, "transport": transport_figures}
+
 
 def check_strategy(
     spec: AnySpec | MergePolicySpec,
@@ -152,13 +157,14 @@ def check_strategy(
     deep: bool = False,
     only: Sequence[str] = (),
     name: str = "",
+    thin_link: bool = False,
 ) -> Report:
     """Play the checks of its family on a strategy, or the laws on a merge policy.
 
     Raises `ConfigError` for options that it does not take.
 
     `deep` plays more seeds; `only` names checks to play. `name` is `module:SPEC` for runs in other processes, found
-    by itself where the spec lies in its plugin's module.
+    by itself where the spec lies in its plugin's module. `thin_link` adds the report's `figures`.
     """
     if isinstance(spec, MergePolicySpec):
         return check_merge_policy(spec, name=name)
@@ -176,7 +182,19 @@ def check_strategy(
                     finding = Finding(check.name, check.says, "skipped", f"no pool forms: see {first!r}")
                 first = first or check.name
             report.findings.append(finding)
-    return report
+    return _with_figures(report, subject) if thin_link else report
+
+
+def _with_figures(report: Report, subject: Subject) -> Report:
+    if subject.family not in FIGURES:
+        return replace(report, thin_link="not measured: this family transfers no bulk")
+    try:
+        return replace(report, figures=tuple(FIGURES[subject.family](subject)), thin_link=SETTING)
+    except (NotApplicableError, NotConformingError) as reason:
+        return replace(report, thin_link=f"not measured: {reason}")
+    except Exception as error:
+        cause = transport.first_of(error)
+        return replace(report, thin_link=f"not measured: {in_words(cause)} ({place_of(cause)})")
 
 
 def options_of(spec: AnySpec | MergePolicySpec, options: Struct | dict[str, Any] | None) -> Struct:

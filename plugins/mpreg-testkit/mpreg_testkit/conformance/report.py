@@ -1,6 +1,6 @@
 """The results of the conformance kit: a report that an author can publish."""
 
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from typing import Literal
 
 from mpreg_core import Family, Json
@@ -34,13 +34,37 @@ class Finding:
 
 
 @dataclass(frozen=True, slots=True)
+class Figure:
+    """A measurement, and the `goal` that it should not exceed. `value` is None for a transfer that did not end."""
+
+    name: str
+    value: float | None
+    unit: str
+    goal: float
+
+    @property
+    def is_met(self) -> bool:
+        """True if the value is within the goal."""
+        return self.value is not None and self.value <= self.goal
+
+    def __str__(self) -> str:
+        value = "unfinished" if self.value is None else f"{self.value:.2f} {self.unit}"
+        return f"{'within' if self.is_met else 'over':<8} {self.name:<46}{value:>10}  (goal {self.goal:g} {self.unit})"
+
+
+@dataclass(frozen=True, slots=True)
 class Report:
-    """All findings on one strategy. `replay` is the command that plays them again, empty if there is none."""
+    """All findings on one strategy. `replay` is the command that plays them again, empty if there is none.
+
+    `figures` were measured on a thin link, and fail nothing. `thin_link` describes that link, or why there are none.
+    """
 
     strategy: str
     family: Family | Literal["merge_policy"]
     replay: str
     findings: list[Finding] = field(default_factory=list)
+    figures: tuple[Figure, ...] = ()
+    thin_link: str = ""
 
     @property
     def passed(self) -> bool:
@@ -57,6 +81,8 @@ class Report:
         lines = [f"{self.family} {self.strategy}: {self._counts()}"]
         for finding in self.findings:
             lines.append(f"  {finding.verdict:<8} {finding.check:<34}{finding.detail}".rstrip())
+        if self.thin_link:
+            lines += [f"on a thin link: {self.thin_link}", *(f"  {figure}" for figure in self.figures)]
         if self.failed and self.replay:
             lines.append(f"again: {self.replay}")
         return "\n".join(lines)
@@ -68,6 +94,7 @@ class Report:
 
     def as_json(self) -> Json:
         """The card for machines."""
+        measured: dict[str, Json] = {"thin_link": self.thin_link, "figures": [asdict(each) for each in self.figures]}
         return {
             "strategy": self.strategy,
             "family": self.family,
@@ -77,4 +104,5 @@ class Report:
                 {"check": each.check, "says": each.says, "verdict": each.verdict, "detail": each.detail}
                 for each in self.findings
             ],
+            **(measured if self.thin_link else {}),
         }

@@ -117,13 +117,14 @@ def _run(check: Callable[[Subject], Awaitable[None]]) -> Callable[[Subject], Non
             found = group.subgroup(NotConformingError)
             if found is None:
                 raise
-            raise _first(found) from None
+            raise first_of(found) from None
 
     sync.__doc__ = check.__doc__
     return sync
 
 
-def _first(group: BaseException) -> BaseException:
+def first_of(group: BaseException) -> BaseException:
+    """Return the first exception in nested groups."""
     while isinstance(group, BaseExceptionGroup):
         group = group.exceptions[0]
     return group
@@ -270,7 +271,7 @@ async def a_taken_port_is_told(subject: Subject) -> None:
                 pass
         except BaseExceptionGroup as group:
             found = group.subgroup(TransportError)
-            error = _first(found) if found is not None else group
+            error = first_of(found) if found is not None else group
         except TransportError as caught:
             error = caught
         else:
