@@ -49,6 +49,8 @@ STREAM_ITEM_BYTES_MAX = 256 * 1024  # of one item that a handler yields
 """Refused: `PayloadTooLargeError`."""
 STREAMS_OPEN_MAX = 256  # of one service at one server, unless it sets a concurrency
 """Refused: `OverloadedError`."""
+WINDOW_GROWTH_BYTES_MAX = 32 * 1024 * 1024  # by which the receive windows of one connection's calls grow together
+"""Harmless: their senders wait."""
 BODIES_OPEN_MAX = 64  # at one server
 """Refused: `OverloadedError`."""
 
@@ -105,6 +107,8 @@ UNCLAIMED_S_MAX = 2  # then the publisher is told that nobody subscribed
 # a program that runs a client or a node
 OUTBOX_BYTES_MAX = 8 * 1024 * 1024  # waiting for one peer, all lanes
 """Finding `limit_exceeded`, at a node. A client refuses further requests and messages."""
+OUTBOX_PARTS_BYTES_MAX = 64 * 1024 * 1024  # of streams and bodies, waiting for one peer on a multiplexed connection
+"""Finding `limit_exceeded`, at a node, and their senders repeat them. At a client, they wait."""
 EVENT_QUEUE_MAX = 10_000  # of messages or events, for each listener
 """Finding `limit_exceeded`, at the node or at the hub of the client. The program's log says so, too."""
 CLIENT_CALLS_MAX = 1_000  # handlers of one service that run at once in a client, unless it sets a concurrency

@@ -201,7 +201,7 @@ class Exchange:
         call = self._call
         with self._in_time():
             while not (call.is_over or call.channel.receiver.received):
-                if call.channel.sender.has_credit and not call.is_closed:
+                if call.may_send() and not call.is_closed:
                     return True
                 await call.changed()
         if call.error is not None and not call.channel.receiver.received:

@@ -63,13 +63,13 @@ class ByteWindow(Generic[Write]):
     `bytes_min` returns how many bytes may be open whatever delay they add.
     """
 
-    def __init__(self, bytes_min: Callable[[], float] = lambda: 0) -> None:
+    def __init__(self, bytes_min: Callable[[], float] = lambda: 0, limit: ByteLimit | None = None) -> None:
         self._bytes_min = bytes_min
         self._queue: FairQueue[Write] = FairQueue()
         self._waiting: dict[Write, tuple[Hashable, int]] = {}  # their keys and sizes
         self._lanes: dict[Hashable, _Lane] = {}  # by key
         self._open: dict[Write, tuple[int, int]] = {}  # their sizes, and when they began
-        self._limit = ByteLimit()
+        self._limit = limit or ByteLimit()
         self._open_bytes = 0
 
     def enter(self, now_ns: int, write: Write, key: Hashable, size: int) -> bool:

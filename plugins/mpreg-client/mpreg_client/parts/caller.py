@@ -236,7 +236,8 @@ class OutgoingCall(Duplex):
             self._start_over(segment.call)
         if path is not self.path:
             self._switch_to(path)
-        self.address = segment.address or self.address
+        if segment.address is not None:
+            self.address, self.peer = segment.address, (segment.address.path, segment.address.instance)
         self.on_segment(segment)
 
     @property

@@ -12,6 +12,7 @@ something is acknowledged.
 
 from collections import deque
 
+from mpreg_client.parts.autotuning import Autotuning
 from mpreg_client.parts.messages import Address, End, Segment
 from mpreg_client.wire.parts import KEEPALIVE_S
 from mpreg_core.backoff import Backoff
@@ -23,8 +24,8 @@ ITEM_COST_MIN = 512
 SEGMENT_BYTES = 256 * 1024
 """A segment has one item, or items of up to this cost."""
 
-KEPT_COST_MAX = 2 * 1024 * 1024
-"""A sender keeps no more than this for retransmission, whatever credit it gets."""
+KEPT_COST_MAX, UNSENT_BYTES_MAX = 16 * 1024 * 1024, SEGMENT_BYTES
+"""A sender keeps no more than this in all, and of unsent items, whatever credit it gets."""
 
 TAIL_BYTES = 16 * 1024
 """A call may end with so many bytes unacknowledged. Most calls thus end without a further round trip."""
@@ -44,11 +45,15 @@ def cost_of(item: bytes) -> int:
 
 
 class Sender:
-    """The outgoing direction. `acknowledged` items are gone, the next ones are in flight, and the rest is `unsent`."""
+    """The outgoing direction. `acknowledged` items are gone, the next ones are in flight, and the rest is `unsent`.
+
+    The owner sets `is_waiting` when it has an item, and no credit.
+    """
 
     def __init__(self, credit: int) -> None:
-        self.credit = credit
-        self.spent = self.acknowledged = self._kept = 0
+        self.credit = self.first_credit = credit
+        self.spent = self.acknowledged = self.unsent_bytes = self._kept = 0
+        self.is_waiting = False
         self.epoch = 1
         self.in_flight: deque[bytes] = deque()
         self.unsent: deque[bytes] = deque()
@@ -57,7 +62,12 @@ class Sender:
     @property
     def has_credit(self) -> bool:
         """True if another item may follow."""
-        return self.spent < self.credit and self._kept < KEPT_COST_MAX
+        return self.spent < self.credit and self._kept < KEPT_COST_MAX and self.unsent_bytes < UNSENT_BYTES_MAX
+
+    @property
+    def is_blocked(self) -> bool:
+        """True if only the peer's window holds the next item back."""
+        return self.is_waiting and self.spent >= self.credit > 0 and not self.unsent
 
     @property
     def tail_bytes(self) -> int:
@@ -68,16 +78,23 @@ class Sender:
         """Add an item. There must be credit."""
         cost = cost_of(item)
         self.unsent.append(item)
+        self.is_waiting = False
+        self.unsent_bytes += len(item)
         self.spent += cost
         self._kept += cost
 
-    def take(self) -> list[bytes]:
-        """Return the items of the next segment."""
+    def take(self, size_max: int = SEGMENT_BYTES) -> list[bytes]:
+        """Return the items of the next segment: one, or as many as fit."""
         items: list[bytes] = []
-        unsent, cost = self.unsent, 0
-        while unsent and ((cost := cost + cost_of(unsent[0])) <= SEGMENT_BYTES or not items):
+        unsent, cost, size = self.unsent, 0, 0
+        while unsent:
+            cost, longer = cost + cost_of(unsent[0]), size + len(unsent[0])
+            if items and (cost > SEGMENT_BYTES or longer > size_max):
+                break
             items.append(unsent.popleft())
+            size = longer
         self.in_flight += items
+        self.unsent_bytes -= size
         return items
 
     def on_segment(self, segment: Segment) -> None:
@@ -85,25 +102,39 @@ class Sender:
         if segment.received > (made := self.acknowledged + len(self.in_flight) + len(self.unsent)):
             raise InvalidInputError(f"expected at most {made} acknowledged items, got {segment.received}")
         for _ in range(segment.received - self.acknowledged):
+            if not self.in_flight:
+                self.unsent_bytes -= len(self.unsent[0])
             self._kept -= cost_of((self.in_flight or self.unsent).popleft())
         self.acknowledged, self.credit = max(self.acknowledged, segment.received), max(self.credit, segment.credit)
+        self.first_credit = self.first_credit or self.credit
         if segment.gap_in == self.epoch:
+            self.unsent_bytes += self.tail_bytes
             self.in_flight, self.unsent, self.epoch = deque(), self.in_flight + self.unsent, self.epoch + 1
 
 
 class Receiver:
-    """The incoming direction. The peer may be a `window` ahead of the reader. `end` follows the unread `items`."""
+    """The incoming direction. `end` follows the unread `items`.
+
+    The peer may be ahead of the reader by the `window`, and by the growth that `tuning` adds.
+    """
 
     def __init__(self, window: int) -> None:
         self.window = self.granted = window
+        self.tuning = Autotuning()
         self.received = self.gap_in = self._spent = self._read = 0
         self.items: deque[bytes] = deque()
         self.end: End | None = None
 
     @property
     def owes_credit(self) -> bool:
-        """True once the reader has freed half of the window."""
-        return 2 * (self._read + self.window - self.granted) >= self.window > 0 and self.end is None
+        """True once half of the first window is free."""
+        free = self._read + self.window + self.tuning.growth - self.granted
+        return 2 * free >= self.window > 0 and self.end is None
+
+    @property
+    def granted_growth(self) -> int:
+        """The credit beyond the first window that the reader has yet to use."""
+        return max(0, self.granted - self._read - self.window)
 
     def take(self) -> bytes:
         """Return the next item."""
@@ -112,7 +143,7 @@ class Receiver:
 
     def grant(self) -> int:
         """Return the credit for the next segment."""
-        self.granted = self._read + self.window
+        self.granted = max(self.granted, self._read + self.window + self.tuning.growth)
         return self.granted
 
     def on_segment(self, segment: Segment) -> None:
@@ -133,7 +164,8 @@ class Receiver:
 class Channel:
     """Both directions. The owner sends `next_segment` until it is None, and asks again at `due_s` or after a change.
 
-    An instance has an `address`, which it repeats until the caller has responded on the current path.
+    An instance has an `address`, which it repeats until the caller has responded on the current path. The owner
+    may lower the `allowance`, the bytes of items in the next segment.
     """
 
     def __init__(self, call: str, window: int, credit: int, now_s: float) -> None:
@@ -144,6 +176,8 @@ class Channel:
         self.heard_s = self._sent_s = self._probed_s = now_s
         self._pause_s = PROBE_S.first
         self._congested_until_s = 0.0
+        self._blocked_at = 0  # the credit at the last report
+        self.allowance = SEGMENT_BYTES
         self._is_due = self._is_heard = self._wants_response = self._is_resumed = False
 
     @property
@@ -168,10 +202,13 @@ class Channel:
     @property
     def owes_segment(self) -> bool:
         """True if a segment is due, whatever the time."""
-        return self._is_due or self.receiver.owes_credit or self._has_items
+        if self._is_due or self.receiver.owes_credit or (self.has_items and self.allowance):
+            return True
+        return self.sender.is_blocked and self._blocked_at != self.sender.credit
 
     @property
-    def _has_items(self) -> bool:
+    def has_items(self) -> bool:
+        """True if the next segment has items, unless the `allowance` is 0."""
         return bool(self.sender.unsent) and self.reset is None and not self._is_held_back
 
     @property
@@ -203,21 +240,24 @@ class Channel:
             self._congested_until_s = now_s + CONGESTED_S
         self.sender.on_segment(segment)
         self.receiver.on_segment(segment)
+        self.receiver.tuning.on_segment(now_s, has_items=bool(segment.items), is_blocked=segment.is_blocked)
         self._is_due = self._is_due or segment.is_probe or self.receiver.gap_in != gap_in
 
     def next_segment(self, now_s: float) -> Segment | None:
         """Return a segment if one is due."""
         sender, is_probe = self.sender, self._wants_response or now_s >= self.due_s
-        has_items = self._has_items
+        has_items = self.has_items and self.allowance > 0
         if not (has_items or is_probe or self.owes_segment):
             return None
-        segment = self.summary(sender.take() if has_items else [])
+        segment = self.summary(sender.take(self.allowance) if has_items else [])
         segment.is_probe = is_probe or (segment.end is not None and self._needs_ack)
         if has_items:
             segment.is_probe, self._sent_s = segment.is_probe or self._is_held_back, now_s
             self._pause_s = min(self._pause_s, CONGESTED_PAUSE_S) if now_s < self._congested_until_s else PROBE_S.first
         if is_probe:
             self._sent_s, self._probed_s, self._pause_s = now_s, now_s, PROBE_S.after(self._pause_s)
+        if sender.is_blocked:
+            segment.is_blocked, self._blocked_at = True, sender.credit
         self._is_due = self._wants_response = False
         return segment
 

@@ -53,6 +53,7 @@ class Segment(Struct, array_like=True):
     - `received` acknowledges items. `credit` is the total cost up to which the peer may begin another one.
     - `epoch` grows whenever the sender goes back. `gap_in` is the peer's last epoch in which an item was missing.
     - If it `is_probe`, the peer responds at once. A `reset` aborts both directions.
+    - If it `is_blocked`, all items are sent, and the next one waits for credit.
     """
 
     call: Name
@@ -66,6 +67,7 @@ class Segment(Struct, array_like=True):
     is_probe: bool = False
     reset: End | None = None
     address: Address | None = None
+    is_blocked: bool = False
 
     def encode(self) -> bytes:
         """Return the payload of a part. It has the form of a program's bytes, so that recordings redact it."""

@@ -79,12 +79,14 @@ class IncomingCall(Duplex):
         if not receiver.window:
             receiver.window = window
             self.notify()
+        if not receiver.items:
+            self._on_wait()
         # a cancelled body must not look complete
         return await self._wait_for(lambda: not self.is_closed and bool(receiver.items or receiver.end), timeout_s)
 
     async def wait_for_credit(self, timeout_s: float) -> bool:
         """Wait until `send` need not wait."""
-        return await self._wait_for(lambda: self.channel.sender.has_credit or self.is_closed, timeout_s)
+        return await self._wait_for(lambda: self.may_send() or self.is_closed, timeout_s)
 
     async def _wait_for(self, is_done: Callable[[], bool], timeout_s: float) -> bool:
         silence = Silence(timeout_s, time.monotonic())
@@ -224,6 +226,7 @@ class CallServer:
         return await self._serve(call, request, path)
 
     async def _serve(self, call: IncomingCall, request: Request, path: ServedPath) -> Response:
+        call.peer = *request.path, request.client
         try:
             return await call.serve(path, Address(self.parts, request.path[-1], path.instance, tuple(request.path)))
         except anyio.get_cancelled_exc_class():

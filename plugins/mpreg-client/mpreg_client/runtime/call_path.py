@@ -6,6 +6,7 @@ from typing import Protocol
 
 from msgspec import Struct
 
+from mpreg_client.flow_control.call_windows import CallWindows
 from mpreg_client.wire.parts import INTERRUPTED
 from mpreg_client.wire.reasons import Reason, reason_of
 from mpreg_core.api.messages import Payload
@@ -64,6 +65,7 @@ class CallPath:
         """Forget the request, before the carrier sends another attempt."""
         self.send: Callable[[bytes, bool], None] = _ignore
         self.buffer: SendBuffer | None = None
+        self.windows: CallWindows | None = None  # of the carrier's connection
         self.on_accepted: Callable[[int], None] = _ignore
         self.accepted_ns = self.first_item_ns = 0
 

@@ -91,6 +91,7 @@ class Commands:
             request_ids.append(request_id)
             if path is not None:
                 self._driver.paths[request_id], path.send = path, partial(self._send_part, request_id)
+                path.windows = self._driver.handlers.windows
 
         try:
             outcome: Outcome = await self._driver.perform(ask)

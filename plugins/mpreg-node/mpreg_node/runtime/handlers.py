@@ -5,6 +5,7 @@ from functools import partial
 
 from anyio.abc import TaskGroup
 
+from mpreg_client.flow_control.call_windows import CallWindows
 from mpreg_client.runtime.call_path import ServedPath
 from mpreg_client.runtime.calls import Ended, HandlerPool
 from mpreg_client.runtime.handler_call import Served, outcome_of
@@ -38,6 +39,7 @@ class Handlers:
         send_part: Callable[[str, bytes, bool], None] = lambda *part: None,
     ) -> None:
         self._send_part = send_part
+        self.windows = CallWindows()  # the calls that this node's program makes share them, too
         self._tasks = tasks
         self._handled = handled
         self._by_name: dict[str, tuple[Served, Slots]] = {}
@@ -70,6 +72,7 @@ class Handlers:
             is_user_code = not service.startswith(INTERNAL)  # pauses would split the batches of writes
             if is_user_code and envelope.credit > 0:
                 path = ServedPath(envelope.credit, partial(self._send_part, call))
+                path.windows = self.windows
             run = partial(outcome_of, served.handler, call, service, envelope, invoke.path, seconds(invoke.deadline_ns))
             self._calls.start(call, run, timeout_s, self._handled, slots, served.context, path, may_block=is_user_code)
         elif not self._by_name:  # every node serves something as soon as it has started

@@ -32,6 +32,7 @@ LOST = {
     "LOST_INSTANCES_MAX": "services that have lost their last instance are no longer reported",
     "MEMBERS_PER_POOL_MAX": "a pool is at its limit of members or hubs",
     "OUTBOX_BYTES_MAX": "frames were dropped for a slow peer",
+    "OUTBOX_PARTS_BYTES_MAX": "parts of streams or bodies were dropped for a slow peer, and are sent again",
     "OUTBOX_PEERS_MAX": "frames were dropped because too many peers had queued frames",
     "QUESTIONS_MAX": "requests to the external consensus engine were dropped",
     "RECENT_BYTES_MAX": "subscribers that moved here may have missed recent messages",
