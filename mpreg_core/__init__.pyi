@@ -188,6 +188,8 @@ from mpreg_core.contracts.strategy import RouterSpec as RouterSpec
 from mpreg_core.contracts.strategy import StrategyContext as StrategyContext
 from mpreg_core.contracts.strategy import StrategySpec as StrategySpec
 from mpreg_core.contracts.strategy import TransportSpec as TransportSpec
+from mpreg_core.contracts.transport import Flow as Flow
+from mpreg_core.contracts.transport import FlowSink as FlowSink
 from mpreg_core.contracts.transport import FrameSink as FrameSink
 from mpreg_core.contracts.transport import Tls as Tls
 from mpreg_core.contracts.transport import Transport as Transport
@@ -226,6 +228,7 @@ from mpreg_core.errors import UnavailableError as UnavailableError
 from mpreg_core.errors import UnknownStrategyError as UnknownStrategyError
 from mpreg_core.errors import did_you_mean as did_you_mean
 from mpreg_core.frames.codec import DECODE_ERRORS as DECODE_ERRORS
+from mpreg_core.frames.framing import LARGE_BYTES as LARGE_BYTES
 from mpreg_core.frames.framing import Framer as Framer
 from mpreg_core.frames.framing import one_batch as one_batch
 from mpreg_core.frames.framing import stream_batches as stream_batches

@@ -38,7 +38,7 @@ from mpreg_core.contracts.outside import AskingEngine, CompanionContext, Outside
 from mpreg_core.contracts.router import Forward, Local, Refuse, Router, Target, View
 from mpreg_core.contracts.service import ServiceContext, ServicePlan, ServiceSpec
 from mpreg_core.contracts.strategy import BalancerSpec, ConsensusContext, GossipContext, StrategyContext, StrategySpec
-from mpreg_core.contracts.transport import Transport
+from mpreg_core.contracts.transport import FlowSink, Transport
 from mpreg_core.names import TIERS, tier_name
 from mpreg_core.toolbox import item_fetcher, item_offers, outliers, pause_guard, routing, send_window, timers
 from mpreg_node.config.model import SECTION_OF, NodeConfig, Section
@@ -76,6 +76,7 @@ CONTRACTS = (
     Refuse,
     Local,
     Transport,
+    FlowSink,
     Balancer,
     BalancerSpec,
     BalancerContext,

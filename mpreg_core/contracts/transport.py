@@ -4,9 +4,9 @@ A transport knows endpoints and bytes. It knows no pools and no messages. It run
 spec names its `backends`.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypeAlias, runtime_checkable
 
 from mpreg_core.api.identity import Identity
 from mpreg_core.contracts.failure_detector import Trouble
@@ -78,6 +78,37 @@ class FrameSink(Protocol):
         Only a transport with a broker can know this. `reason` tells an operator what is wrong. While the link is down,
         the node suspects nobody for silence.
         """
+
+
+class Flow(NamedTuple):
+    """The place of a frame among the others for the same peer. Frames with equal `key` must keep their order.
+
+    - `owner`: the flows of one owner share its part of the bandwidth.
+    - `kind`: a `part` belongs to a stream or a body. A `reply` should arrive even if its sender stops. A `barrier`
+      follows all earlier frames but parts.
+    - `call`: if set, the frame follows the earlier frames with the same `call`, and joins their flow for that.
+    """
+
+    key: Hashable = None
+    owner: Hashable = None
+    kind: Literal["message", "part", "reply", "barrier"] = "message"
+    call: Hashable = None
+
+
+@runtime_checkable
+class FlowSink(Protocol):
+    """Further callbacks of a node's `FrameSink`, for a transport that lets small frames overtake bulk.
+
+    Such a transport queues the frames of the routing plane itself. Its `stats` has the bytes that wait as
+    `waiting_bytes`, and those for the peer with the most as `fullest_bytes`. Before the node stops, it awaits the
+    transport's `settle_flows()`, which gives queued replies a few seconds to arrive.
+    """
+
+    def flow_of(self, frame: bytes) -> Flow:
+        """Return the flow of a frame that the node sends on the routing plane. This decodes it."""
+
+    def on_unsent(self, to: Endpoint, frames: Sequence[bytes], why: str) -> None:
+        """Frames were dropped before any of their bytes had left. `why` is empty if the queue was full."""
 
 
 class Transport(Protocol):

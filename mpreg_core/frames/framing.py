@@ -17,6 +17,11 @@ LARGE_BYTES = 16 * 1024
 READ_BYTES, READ_LARGE_BYTES = 64 * 1024, 256 * 1024
 """Sizes of a read. The larger one is for large frames: each frame that two reads share is copied once more."""
 
+RECORD_FLAG = 1 << 31
+"""This bit of a length marks a record of `records.py`, on a connection whose ends have agreed on that."""
+
+RECORD_BYTES_MAX = FRAME_BYTES_MAX + 64
+
 Fault = Literal["", "bad_length", "oversized"]
 
 
@@ -63,12 +68,15 @@ class Framer:
     """Cuts the bytes of a stream into frames. It holds at most one frame that is not complete.
 
     `fault` is set if a length was not allowed; the rest is then ignored. `pending_bytes` is how much it holds.
-    `read_bytes` is a good size for the next read.
+    `read_bytes` is a good size for the next read. If it `takes_records`, `feed` returns those too, and adds their
+    indexes to `records`. The caller clears that.
     """
 
-    __slots__ = ("_pending", "fault", "pending_bytes", "read_bytes")
+    __slots__ = ("_pending", "fault", "pending_bytes", "read_bytes", "records", "takes_records")
 
-    def __init__(self) -> None:
+    def __init__(self, *, takes_records: bool = False) -> None:
+        self.takes_records = takes_records
+        self.records: set[int] = set()
         self.fault: Fault = ""
         self.read_bytes = READ_BYTES
         self.pending_bytes = 0
@@ -93,11 +101,13 @@ class Framer:
                 end = len(chunk)
                 self._pending.clear()
             else:
-                (length,) = HEADER.unpack_from(self._pending)
+                is_record, length = divmod(HEADER.unpack_from(self._pending)[0], RECORD_FLAG)
                 begin = header + length - len(self._pending)
                 if begin > end:
                     self._pending += chunk
                     return frames
+                if is_record:
+                    self.records.add(0)
                 frames.append(b"".join((memoryview(self._pending)[header:], memoryview(chunk)[:begin])))
                 self._pending.clear()
         unpack, last = HEADER.unpack_from, -1 if self.fault else end - header
@@ -105,8 +115,12 @@ class Framer:
             (length,) = unpack(chunk, begin)
             stop = (start := begin + header) + length
             if not length or length > FRAME_BYTES_MAX:
-                self.fault = "oversized" if length else "bad_length"
-                break
+                if not (self.takes_records and 0 < length - RECORD_FLAG <= RECORD_BYTES_MAX):
+                    self.fault = "oversized" if length else "bad_length"
+                    break
+                length, stop = length - RECORD_FLAG, stop - RECORD_FLAG
+                if stop <= end:
+                    self.records.add(len(frames))
             if stop > end:
                 break
             frames.append(chunk[start:stop])

@@ -23,8 +23,9 @@ from mpreg_core.sockets.dialer import connect
 
 IS_LINUX = sys.platform == "linux"
 TCP_INFO, TCP_RTO_MAX_MS = 11, 44  # linux/tcp.h; the latter since 6.15
-INFO = struct.Struct("=2xBB20xI24xII8xI48xQ16xI")
-"""Of `tcp_info`: retransmits, probes, unacked, last_data_recv, last_ack_recv, rtt, bytes_acked, notsent_bytes."""
+INFO = struct.Struct("=2xBB12xI4xI24xII8xI8xI16xI16xQ16xII")
+"""Of `tcp_info`: retransmits, probes, snd_mss, unacked, last_data_recv, last_ack_recv, rtt, snd_cwnd, total_retrans,
+bytes_acked, notsent_bytes, min_rtt."""
 
 KEEPIDLE = getattr(socket, "TCP_KEEPIDLE", 0x10)  # macOS calls it TCP_KEEPALIVE
 KEEPIDLE_S_MIN = 1
@@ -55,6 +56,10 @@ class TcpState(NamedTuple):
     unacked_segments: int = 0
     acked_bytes: int = 0
     unsent_bytes: int = 0
+    segment_bytes: int = 0
+    window_bytes: int = 0  # the congestion window
+    retransmitted: int = 0  # segments, since the connection began
+    rtt_min_s: float = 0.0
 
 
 def tcp_state(connected: socket.socket) -> TcpState:
@@ -63,8 +68,10 @@ def tcp_state(connected: socket.socket) -> TcpState:
         info = connected.getsockopt(socket.IPPROTO_TCP, TCP_INFO, INFO.size) if IS_LINUX else b""
     except OSError:
         info = b""
-    retransmits, probes, unacked, data_ms, ack_ms, rtt_us, acked, unsent = INFO.unpack(info.ljust(INFO.size, b"\0"))
-    return TcpState(retransmits + probes, min(data_ms, ack_ms) / 1e3, rtt_us / 1e6, unacked, acked, unsent)
+    fields = INFO.unpack(info.ljust(INFO.size, b"\0"))
+    retransmits, probes, mss, unacked, data_ms, ack_ms, rtt_us, cwnd, total, acked, unsent, min_us = fields
+    quiet_s, rtt_s, rtt_min_s = min(data_ms, ack_ms) / 1e3, rtt_us / 1e6, min(min_us, rtt_us) / 1e6
+    return TcpState(retransmits + probes, quiet_s, rtt_s, unacked, acked, unsent, mss, cwnd * mss, total, rtt_min_s)
 
 
 def keep_alive(connected: socket.socket, every_s: int, timeout_s: float) -> None:

@@ -11,7 +11,7 @@ pytestmark = pytest.mark.timeout(300)
 
 FIXED = (21, 20, *range(22, 36))  # `make test` runs the first, which is quick
 
-APART = {"bindings", "handlers", "interfaces", "security"}
+APART = {"bindings", "bulk", "handlers", "interfaces", "security"}
 SEEDS_APART = (7403, 7411, 7413)
 """These run each workload of `APART` alone. The other seeds here leave those out."""
 
@@ -101,7 +101,7 @@ FAILED_AS_DRAWN = (
 )
 """New workloads change these plans, so `test_swarm_itself.py` also has each cause alone."""
 
-NEWER_THAN_SEEDS = {"handlers", "hubs.cancels_lost_streams", "hubs.queues_streams", "hubs.detects_congestion"}
+NEWER_THAN_SEEDS = {"bulk", "handlers", "hubs.cancels_lost_streams", "hubs.queues_streams", "hubs.detects_congestion"}
 
 
 def as_it_failed(seed, engine, *without):

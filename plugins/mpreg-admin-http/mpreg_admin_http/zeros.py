@@ -30,7 +30,7 @@ LABELLED = {
     ("mpreg_limit_exceeded_total", "limit"): (
         "CLOCK_AHEAD_MS_MAX", "EVENTS_PER_STEP_MAX", "EVENT_QUEUE_MAX", "FRAME_BYTES_MAX", "ITEM_BYTES_MAX",
         "OUTBOX_BYTES_MAX", "OUTBOX_PEERS_MAX", "QUESTIONS_MAX", "STATE_BYTES_MAX", "STATE_KEYS_MAX",
-        "UNHEARD_BYTES_MAX", "UNHEARD_HUBS_BYTES_MAX", "WIRE_VERSION", "WIRING_ROUNDS_MAX",
+        "UNHEARD_BYTES_MAX", "UNHEARD_HUBS_BYTES_MAX", "WIRE_VERSION", "WIRING_ROUNDS_MAX", "OUTBOX_PARTS_BYTES_MAX",
         "CUSTODY_BYTES_MAX", "CUSTODY_MESSAGES_MAX", "CUSTODY_S_MAX", "RECENT_BYTES_MAX", "RECENT_MESSAGES_MAX",
         "SUBSCRIPTIONS_MAX", "UNCLAIMED_S_MAX", "LOST_INSTANCES_MAX", "BREAKDOWN_BYTES_MAX", "MEMBERS_PER_POOL_MAX",
     ),
@@ -60,7 +60,7 @@ OF_POOLS = (
     "mpreg_table_snapshots_total",
 )
 DOORS = ("client", "consul", "gateway", "http")
-UNSENT = ("outbox_full", "outbox_peers", "unreachable")
+UNSENT = ("outbox_full", "outbox_parts", "outbox_peers", "unreachable")
 ALERTED = ("certificate", "forged", "impostor", "unsealed")
 """Reasons of inbound drops that have an alert. `increase` misses the first count of a series that begins with it."""
 ENDS = ("committed", "rejected", "timeout")

@@ -88,7 +88,8 @@ class Admission(Generic[InboundT]):
 class PartialFrames(Generic[HolderT]):
     """Accounts for the memory of partly received frames. Over the limit, the host that holds most loses one."""
 
-    def __init__(self) -> None:
+    def __init__(self, bytes_max: int) -> None:
+        self._bytes_max = bytes_max
         self._held: dict[HolderT, tuple[str, int]] = {}
         self.bytes = 0
 
@@ -97,7 +98,7 @@ class PartialFrames(Generic[HolderT]):
         self.bytes += size - self._held.pop(holder, (host, 0))[1]
         if size:
             self._held[holder] = host, size
-        if self.bytes <= PARTIAL_BYTES_MAX:
+        if self.bytes <= self._bytes_max:
             return None
         by_host: Counter[str] = Counter()
         for each, held in self._held.values():

@@ -4,18 +4,22 @@ import socket
 import ssl
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from math import inf
 from time import perf_counter
 
 import anyio
+from anyio.abc import TaskGroup
 from anyio.lowlevel import checkpoint
 
 from mpreg_core import (
+    LARGE_BYTES,
     Endpoint,
     ForbiddenError,
     Framer,
     Identity,
     Plane,
+    ProtocolError,
     Tls,
     TransportError,
     one_batch,
@@ -24,17 +28,23 @@ from mpreg_core import (
 from mpreg_core.sockets import (
     WOULD_BLOCK,
     DropDetector,
+    Multiplexer,
     Readiness,
     SockAddr,
+    Subflow,
+    Writer,
     certificate_of,
     end_writing,
     evidence_of,
+    join_in,
     reason_of,
     receive,
-    send_all,
     tcp_state,
+    with_offer,
+    without_offer,
 )
 from mpreg_transport_tcp.machine import ConnectionTimeouts
+from mpreg_transport_tcp.multiplexing import Multiplexing
 from mpreg_transport_tcp.options import TcpOptions
 from mpreg_transport_tcp.reports import Reports
 from mpreg_transport_tcp.sockets import tune
@@ -47,10 +57,12 @@ class Connection:
     """A live connection.
 
     `remote` is the peer's socket address. `to` is the endpoint that the caller of `send` named; None if inbound.
-    `identity` is the owner of the peer's certificate. `open` is true while it accepts writes. `rest` holds the bytes
-    that `write_now` could not write; `write_rest` must follow. While an outbound connection is silent, it is not
-    `open`, and `verdict` is set when it has recovered or ended. `host_connected_at` is when the peer's host last
-    opened a connection to this node. Each write adds the connection to `in_use`.
+    `identity` is the owner of the peer's certificate. `open` is true while it accepts writes. While an outbound
+    connection is silent, it is not `open`, and `verdict` is set when it has recovered or ended. `host_connected_at` is
+    when the peer's host last opened a connection to this node. Each write adds the connection to `in_use`.
+
+    With `multiplexing`, its first frame decides if it gets a `multiplexer`, or becomes a subflow of another
+    connection's. In the second case, it calls `on_joined`.
     """
 
     def __init__(
@@ -63,6 +75,9 @@ class Connection:
         reports: Reports,
         identity: Identity | None,
         in_use: "dict[Connection, None]",
+        tasks: TaskGroup,
+        multiplexing: "Multiplexing[Connection] | None",
+        on_joined: Callable[[], object],
     ) -> None:
         self.plane = plane
         self.remote = remote
@@ -70,12 +85,16 @@ class Connection:
         host, _, *scope = connected.getsockname()
         self.local: SockAddr = (host, 0, *scope)  # this machine's address, without the port
         self.open = True
-        self.rest = b""
+        self.multiplexer: Multiplexer | None = None
         self.verdict: anyio.Event | None = None
         self.host_connected_at = -inf
-        self._is_ending = False
+        self._is_ending = self._is_in_write = False
         self._socket = connected
         self._readiness = Readiness(connected, self._receive)
+        self._writer = Writer(connected, tasks.start_soon, self._on_writable, self._on_write_error)
+        self._tasks, self._multiplexing, self._on_joined = tasks, multiplexing, on_joined
+        self._joined: tuple[Connection, Subflow] | None = None
+        self._may_be_subflow = to is None and multiplexing is not None  # until its first frame shows that it is none
         self._watch = watch
         self._reports = reports
         self._identity = identity
@@ -89,7 +108,7 @@ class Connection:
     @property
     def writing(self) -> bool:
         """If a write is under way."""
-        return self._write_lock.locked()
+        return self._writer.is_blocked or self._is_in_write
 
     @property
     def is_in_use(self) -> bool:
@@ -118,57 +137,49 @@ class Connection:
         """
         counts = self._reports.counts
         async with self._write_lock:
-            self._in_use[self] = None
+            self._in_use[self], self._is_in_write = None, True
             try:
-                await self._send_rest()
-                for batch in stream_batches(frames):
-                    await send_all(self._socket, batch)
-                    counts["bytes_out"] += len(batch)
-                    self._writes += 1
+                if self.multiplexer is not None and self.multiplexer.takes(frames):
+                    self._queue(self.multiplexer, frames)
+                else:
+                    for batch in stream_batches(frames if self._writes else self._offering(frames)):
+                        self._writer.write(batch)
+                        if not (self._writer.buffered_bytes and self.multiplexer and self.multiplexer.takes(frames)):
+                            await self._writer.drain()
+                        counts["bytes_out"] += len(batch)
+                        self._writes += 1
+                    counts["frames_out"] += len(frames)
             except OSError as error:
-                self._reports.evidence(self.to or self.remote, evidence_of(error))
-                self.end()
                 raise TransportError(f"the connection broke: {reason_of(error)}", where=str(self.remote)) from error
             except BaseException:
                 self.end()
                 raise
-        counts["frames_out"] += len(frames)
+            finally:
+                self._is_in_write = False
         await checkpoint()  # yield, or a writer whose socket never blocks would starve other tasks
 
     def write_now(self, frames: Sequence[bytes]) -> bool:
-        """Write frames without waiting, and keep unsent bytes in `rest`. Return False if no frame was accepted."""
-        if self.rest or not self.open or self._write_lock.locked():
+        """Write frames without waiting. Return False if no frame was accepted."""
+        if not self.open or self._is_in_write:
             return False
-        data = one_batch(frames)
-        if not data:
+        multiplexer, writer = self.multiplexer, self._writer
+        data = b"" if multiplexer is not None and multiplexer.is_on else one_batch(frames)
+        size = len(data)
+        if not 0 < size <= LARGE_BYTES and multiplexer is not None and multiplexer.takes(frames):
+            self._queue(multiplexer, frames)
+            return True
+        if writer.is_blocked or not size or not writer.write(data, may_refuse=True):
             return False
-        try:
-            sent = self._socket.send(data)
-        except BlockingIOError:
-            return False
-        except (ssl.SSLWantWriteError, ssl.SSLWantReadError):
-            sent = 0  # OpenSSL requires a retry with the same bytes, so keep them all in `rest`
-        except OSError as error:
-            self._reports.evidence(self.to or self.remote, evidence_of(error))
-            self.end()
-            return False
-        self.rest = data[sent:]
         counts = self._reports.counts
-        counts["bytes_out"] += len(data)
+        counts["bytes_out"] += size
         counts["frames_out"] += len(frames)
         self._writes += 1
         self._in_use[self] = None
         return True
 
-    async def write_rest(self) -> None:
-        """Write what did not fit."""
-        with suppress(TransportError):
-            await self.write(())
-
-    async def _send_rest(self) -> None:
-        if self.rest:
-            await send_all(self._socket, self.rest)
-            self.rest = b""
+    def _on_write_error(self, error: OSError) -> None:
+        self._reports.evidence(self.to or self.remote, evidence_of(error))
+        self.end()
 
     async def read(self) -> None:
         """Pass received frames to the sink until either side ends the connection, then close it."""
@@ -180,12 +191,13 @@ class Connection:
                 if self._socket.fileno() >= 0:  # else it was ended meanwhile
                     self._readiness = Readiness(self._socket, self._receive)
                     await self._readiness.run()
-            if self._framer.pending_bytes:
+            if self._framer.pending_bytes and not self._joined:  # the frames of a subflow are repeated
                 self._reports.dropped(self.plane, "truncated", self.remote)
         finally:
             self._reports.partial_frames.hold(self, self.remote.host, 0)
             self._framer = Framer()  # free a partial frame now, not at the next garbage collection
             self.end()
+            self._end_multiplexing()
 
     def _receive(self) -> bool:
         """Read the available bytes. Return True if the connection has ended."""
@@ -203,9 +215,14 @@ class Connection:
         if frames := framer.feed(chunk):
             self._frames_in += len(frames)
             begun = perf_counter()
-            reports.frames(self.plane, self.remote, frames, "stream", self._identity)
+            if framer.records or self._may_be_subflow:
+                self._unwrap(frames)
+            else:
+                reports.frames(self.plane, self.remote, frames, "stream", self._identity)
             taken_s = perf_counter() - begun
             self._rest_s = taken_s if taken_s > LONG_S and not framer.fault else 0.0
+        elif self._joined:
+            self._joined[1].silent_ticks = 0
         reports.counts["bytes_in"] += len(chunk)
         if framer.pending_bytes != held:
             largest = reports.partial_frames.hold(self, self.remote.host, framer.pending_bytes)
@@ -215,6 +232,108 @@ class Connection:
             reports.dropped(self.plane, framer.fault, self.remote)
         return bool(framer.fault or self._rest_s) or not chunk
 
+    # multiplexing
+
+    def _offering(self, frames: Sequence[bytes]) -> Sequence[bytes]:
+        """Return the first frames of a connection, with the offer if it is outbound."""
+        if self.to is None or self._multiplexing is None or not frames:
+            return frames
+        dial = partial(self._multiplexing.dial, self.remote, self._identity)
+        self.multiplexer = Multiplexer(self._writer, self._tasks.start_soon, self._on_dialed_frames, dial)
+        self._framer.takes_records = True
+        return [with_offer(frames[0]), *frames[1:]]
+
+    def _on_first_frames(self, multiplexing: "Multiplexing[Connection]", frames: list[bytes]) -> None:
+        if (join := join_in(frames[0])) is not None:
+            self._join(multiplexing, *join)
+            return
+        self._may_be_subflow = False
+        if (first := without_offer(frames[0])) is not None:
+            frames[0], self._framer.takes_records = first, True
+            self.multiplexer = Multiplexer(self._writer, self._tasks.start_soon, self._deliver)
+            self.multiplexer.accept(multiplexing.new_token(self))
+        self._reports.frames(self.plane, self.remote, frames, "stream", self._identity)
+
+    def _join(self, multiplexing: "Multiplexing[Connection]", token: bytes, is_bulk: bool) -> None:
+        primary, subflow = multiplexing.by_token.get(token), Subflow(self._writer, self.end, is_bulk=is_bulk)
+        if (
+            primary is not None
+            and primary.multiplexer is not None
+            and type(primary._socket) is type(self._socket)  # with TLS, or without
+            and multiplexing.admit(self._socket, self._identity, primary._identity)
+            and primary.multiplexer.add(subflow)
+        ):
+            self._joined, self._framer.takes_records, self.open = (primary, subflow), True, False
+            self._on_joined()
+        else:
+            self._reports.counts["subflows_refused"] += 1
+            self.end()
+
+    def _queue(self, multiplexer: Multiplexer, frames: Sequence[bytes]) -> None:
+        assert self._multiplexing is not None
+        sink, counts, refused = self._multiplexing.sink, self._reports.counts, []
+        for frame in frames:
+            if multiplexer.scheduler.has_room(frame, flow := sink.flow_of(frame)):
+                multiplexer.put(frame, flow)
+                counts["bytes_out"] += len(frame)
+                counts["frames_out"] += 1
+            else:
+                refused.append(frame)
+        self._multiplexing.queueing.add(self)
+        self._note_write()
+        multiplexer.pump()
+        if refused:
+            sink.on_unsent(self.to or self.remote, refused, "")
+
+    def _note_write(self) -> None:
+        self._writes += 1
+        self._in_use[self] = None
+
+    def _on_writable(self) -> None:
+        if (multiplexer := (self._joined[0] if self._joined else self).multiplexer) is not None:
+            multiplexer.pump()
+
+    def _unwrap(self, frames: list[bytes]) -> None:
+        primary, subflow = self._joined or (self, None)
+        if (multiplexer := primary.multiplexer) is None:
+            assert self._multiplexing is not None
+            self._on_first_frames(self._multiplexing, frames)
+            return
+        try:
+            due = multiplexer.unwrap(subflow or multiplexer.primary, frames, self._framer.records)
+        except ProtocolError as error:
+            self._reports.dropped(self.plane, error.code, primary.remote)
+            primary.end()
+        else:
+            primary._deliver(due)
+
+    def _on_dialed_frames(self, frames: list[bytes]) -> None:
+        self._reports.counts["bytes_in"] += sum(map(len, frames))
+        self._deliver(frames)
+
+    def _deliver(self, frames: list[bytes]) -> None:
+        """Pass on the frames of the multiplexer, whichever connection has carried them."""
+        if self.multiplexer is None or self._multiplexing is None or self._socket.fileno() < 0:
+            return
+        self._note_write()  # the multiplexer acknowledges them here
+        if frames:
+            self._reports.frames(self.plane, self.remote, frames, "stream", self._identity)
+        if (largest := self._multiplexing.held.hold(self, self.remote.host, self.multiplexer.held_bytes)) is not None:
+            largest.evict()
+
+    def _end_multiplexing(self) -> None:
+        joined, self._joined, self._on_joined = self._joined, None, bool  # both refer back to this
+        if joined is not None and joined[0].multiplexer is not None:
+            joined[0].multiplexer.remove(joined[1])
+        elif self.multiplexer is not None and self._multiplexing is not None:
+            unsent = self.multiplexer.scheduler.unsent()
+            self._multiplexing.forget(self, self.multiplexer.token)
+            self.multiplexer.close()
+            if unsent:
+                self._multiplexing.sink.on_unsent(self.to or self.remote, unsent, "the connection broke")
+
+    # timeouts and the end
+
     def evict(self) -> None:
         """Close it, because partial frames use too much memory."""
         self._framer = Framer()
@@ -223,15 +342,14 @@ class Connection:
 
     def look(self, now: float) -> None:
         """Close it if a frame is overdue or it has been idle too long."""
-        partial = self._framer.pending_bytes > 0
-        verdict = self._watch.look(now, self._frames_in, self._writes, partial=partial)
+        verdict = self._watch.look(now, self._frames_in, self._writes, partial=self._framer.pending_bytes > 0)
         if verdict:
             self._reports.counts[f"connections_{verdict}"] += 1
             self.end()
 
     def is_idle(self, now: float, idle_s: float) -> bool:
         """True if the peer has all that was written, and `look` has seen no activity for this long."""
-        is_busy = self.writing or self.rest or self._framer.pending_bytes or self._writes != self._writes_acked
+        is_busy = self.writing or self._framer.pending_bytes or self._writes != self._writes_acked
         return self.open and not is_busy and now - self.active_at >= idle_s
 
     def has_missed(self) -> bool:
@@ -239,6 +357,8 @@ class Connection:
         if not self._writes and not self.writing:
             return False
         state = tcp_state(self._socket)
+        if self.multiplexer is not None:
+            self.multiplexer.look(state)
         if not state.unacked_segments and not state.unsent_bytes:
             self._writes_acked = self._writes
         return state.missed > 0
@@ -248,8 +368,9 @@ class Connection:
         verdict = anyio.Event()
 
         def hold() -> None:
-            self.open, self.verdict = False, verdict
-            on_silent()
+            if self.multiplexer is None or not self.multiplexer.hears_subflows:  # else the link only loses packets
+                self.open, self.verdict = False, verdict
+                on_silent()
 
         try:
             if await detector.is_dropped(self._socket, hold):
@@ -290,7 +411,8 @@ class Connection:
         async with self._write_lock:
             self.open, self._is_ending = False, True
             with suppress(OSError):
-                await self._send_rest()
+                await self._writer.drain()
+            self._writer.close()  # or the multiplexer would acknowledge what still comes
             end_writing(self._socket)
 
     def report_closed(self) -> None:
@@ -300,5 +422,6 @@ class Connection:
     def end(self) -> None:
         """Close at once. Idempotent."""
         self.open, self._is_ending = False, True
+        self._writer.close()
         self._readiness.stop()
         self._socket.close()

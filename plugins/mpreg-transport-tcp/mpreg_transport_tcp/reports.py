@@ -8,7 +8,7 @@ import anyio
 
 from mpreg_core import Endpoint, FrameSink, Identity, Lane, Plane, Trouble
 from mpreg_core.sockets import certificate_trouble, evidence_of
-from mpreg_transport_tcp.admission import PartialFrames
+from mpreg_transport_tcp.admission import PARTIAL_BYTES_MAX, PartialFrames
 from mpreg_transport_tcp.machine import EvidenceLimiter
 
 
@@ -23,7 +23,7 @@ class Reports:
         self._sink = sink
         self.screen = sink.screen
         self._limiter = EvidenceLimiter()
-        self.partial_frames: PartialFrames[Any] = PartialFrames()
+        self.partial_frames: PartialFrames[Any] = PartialFrames(PARTIAL_BYTES_MAX)
 
     def frames(
         self,

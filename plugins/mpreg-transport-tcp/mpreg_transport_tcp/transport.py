@@ -12,6 +12,7 @@ from anyio.abc import TaskGroup, TaskStatus
 from mpreg_core import (
     FRAME_BYTES_MAX,
     Endpoint,
+    FlowSink,
     ForbiddenError,
     FrameSink,
     Identity,
@@ -21,6 +22,7 @@ from mpreg_core import (
     TransportError,
 )
 from mpreg_core.sockets import (
+    Multiplexer,
     SockAddr,
     certificate_trouble,
     connections_max,
@@ -35,6 +37,7 @@ from mpreg_transport_tcp.connection import Connection
 from mpreg_transport_tcp.datagrams import DatagramPort
 from mpreg_transport_tcp.handshakes import Handshakes, InboundConnection
 from mpreg_transport_tcp.machine import ConnectionTimeouts, ReconnectDelays
+from mpreg_transport_tcp.multiplexing import Multiplexing
 from mpreg_transport_tcp.options import TcpOptions
 from mpreg_transport_tcp.reports import Reports
 from mpreg_transport_tcp.sockets import CONNECTIONS_MAX, PlanePort, bind_all, has_ended, is_unassigned, tune
@@ -77,6 +80,7 @@ class TcpTransport:
         self._datagrams: dict[Plane, DatagramPort] = {}
         self._acceptors: list[Acceptor] = []
         self._reports: Reports | None = None  # there while it serves
+        self._multiplexing: Multiplexing[Connection] | None = None  # likewise, if the sink knows flows
         self._group: TaskGroup | None = None
         self._closed = False
         self._quiet: anyio.Event | None = None  # set by the last connection to end while closing
@@ -98,6 +102,8 @@ class TcpTransport:
             async with anyio.create_task_group() as group:
                 self._group = group
                 self._reports = Reports(sink, self._counts)
+                if isinstance(sink, FlowSink):
+                    self._multiplexing = Multiplexing(sink, self._tls, self._slots // 4)
                 self._handshakes = Handshakes()
                 self._watchdog = Watchdog(self._connections, group)
                 for plane, port in ports.items():
@@ -106,7 +112,7 @@ class TcpTransport:
                 group.start_soon(self._watch_connections)
                 task_status.started({plane: port.endpoint for plane, port in ports.items()})
         finally:
-            self._group = self._reports = None
+            self._group = self._reports = self._multiplexing = None
             self._datagrams.clear()
             self._acceptors.clear()
             for port in ports.values():
@@ -151,11 +157,7 @@ class TcpTransport:
     def send_now(self, to: Endpoint, plane: Plane, frames: Sequence[bytes]) -> bool:
         """See `mpreg_core.Transport`."""
         connection = self._outbound.get((plane, to)) or self._by_remote.get((plane, to))
-        if connection is None or self._group is None or not connection.write_now(frames):
-            return False
-        if connection.rest:
-            self._group.start_soon(connection.write_rest)
-        return True
+        return connection is not None and self._group is not None and connection.write_now(frames)
 
     def _serving(self, to: Endpoint) -> Reports:
         if self._closed or self._reports is None:
@@ -250,7 +252,19 @@ class TcpTransport:
         idle_s = IDLE_INBOUND_S if inbound else IDLE_OUTBOUND_S
         watch = ConnectionTimeouts(anyio.current_time(), timeout_s=timeout_s, idle_s=idle_s, inbound=inbound)
         tune(connected, self._options, plane if inbound else None)
-        connection = Connection(connected, plane, remote, to, watch, reports, identity, self._watchdog.in_use)
+        connection = Connection(
+            connected,
+            plane,
+            remote,
+            to,
+            watch,
+            reports,
+            identity,
+            self._watchdog.in_use,
+            self._group,
+            self._multiplexing if plane == "routing" else None,
+            lambda: None if incoming is None else self._admission.leave(incoming),
+        )
         self._connections[connection] = None
         self._by_remote[plane, remote] = connection
         if to is not None:
@@ -357,7 +371,23 @@ class TcpTransport:
             group.cancel_scope.cancel()
         await stopped.wait()
 
+    async def settle_flows(self) -> None:
+        """See `mpreg_core.FlowSink`."""
+        async with anyio.create_task_group() as tasks:
+            for multiplexer in self._queueing():
+                tasks.start_soon(multiplexer.settle)
+
+    def _queueing(self) -> list[Multiplexer]:
+        connections = () if self._multiplexing is None else self._multiplexing.queueing
+        return [it.multiplexer for it in connections if it.multiplexer is not None]
+
     def stats(self) -> Mapping[str, int]:
-        """See `mpreg_core.Transport`. `connections_open` and `partial_bytes` are gauges; the rest are counters."""
+        """See `mpreg_core.Transport`. Names that end in `_open` or `_bytes` are gauges; the rest are counters."""
         half = self._reports.partial_frames.bytes if self._reports is not None else 0
-        return {**self._counts, "connections_open": len(self._connections), "partial_bytes": half}
+        stats = {**self._counts, "connections_open": len(self._connections), "partial_bytes": half}
+        if self._multiplexing is not None:
+            schedulers = [it.scheduler for it in self._queueing()]
+            stats["subflows_open"] = self._multiplexing.count_subflows()
+            stats["waiting_bytes"] = sum(it.waiting_bytes + it.part_bytes for it in schedulers)
+            stats["fullest_bytes"] = max((it.waiting_bytes for it in schedulers), default=0)
+        return stats

@@ -74,6 +74,7 @@ class Socket:
         self._is_closed = self._is_connected = self._is_shut = self._lingers_not = False
         self._timeout_s = GIVE_UP_S
         self._keepalive_s = self._missed = 0
+        self._retransmitted = 0.0  # the expected number of segments
         self._heard_ns = self._world.now_ns
         self._retransmit_s_max = RETRANSMIT_S_MAX
         self._unsent_bytes_max, self._passed_bytes = SEND_BUFFER_BYTES, 0
@@ -125,8 +126,9 @@ class Socket:
                 raise _error(errno.EBADF)
             quiet_ms = (self._world.now_ns - self._heard_ns) // 10**6
             rtt_us = self._world.network.round_trip_ns(self._local[0], self._remote[0]) // 1000
-            sizes = self._passed_bytes, self._waiting_bytes()
-            return INFO.pack(min(self._missed, 255), 0, len(self._unsent), quiet_ms, quiet_ms, rtt_us, *sizes)
+            sizes, missed = (self._passed_bytes, self._waiting_bytes()), min(self._missed, 255)
+            times, congestion = (quiet_ms, quiet_ms, rtt_us), (BURST_BYTES // SEGMENT_BYTES, int(self._retransmitted))
+            return INFO.pack(missed, 0, SEGMENT_BYTES, len(self._unsent), *times, *congestion, *sizes, rtt_us)
         assert (level, option) == (socket.SOL_SOCKET, socket.SO_ERROR)
         return self._error
 
@@ -328,6 +330,7 @@ class Socket:
         self._transmit(self._world.now_ns, RETRANSMIT_S_MIN)
 
     def _propagate(self, segment: Any) -> None:
+        self._retransmitted += self._world.network.faults.loss * (1 + len(segment) // SEGMENT_BYTES)
         at_ns = self._world.network.stream(self._world.now_ns, self._local[0], self._remote[0], len(segment))
         self._world._at(at_ns, partial(self._segment_arrives, segment))
 

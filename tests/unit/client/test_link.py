@@ -160,7 +160,7 @@ async def test_a_hub_that_reads_late_gets_all_in_order_and_one_that_does_not_is_
         tasks.start_soon(run, link, tasks, [])
         await anyio.wait_all_tasks_blocked()
         count = 0
-        while link._out_bytes + 51_000 < OUTBOX_BYTES_MAX:
+        while link._backlog_bytes + 51_000 < OUTBOX_BYTES_MAX:
             link.put(message(count, 50_000))
             count += 1
         for refused in (message(count, 100_000), ClientRequest(count, "s", b"x" * 100_000, 1_000)):
@@ -177,7 +177,7 @@ async def test_a_hub_that_reads_late_gets_all_in_order_and_one_that_does_not_is_
 async def test_a_hub_that_takes_nothing_still_gets_what_it_must_hear_until_that_is_too_much(monkeypatch):
     monkeypatch.setattr(link_module, "OUTBOX_BYTES_MAX", 200)
     async with linked() as (_, link), anyio.create_task_group() as tasks:
-        monkeypatch.setattr(link, "_write", lambda: False)
+        link._writer.is_blocked = link._writer._is_waiting = True
         tasks.start_soon(run, link, tasks, [])
         await anyio.wait_all_tasks_blocked()
         for must in (Ping(), Handled("call", "", b"x" * 200), Offer(0, "s", False), Subscribe(0, "t", False)):
@@ -186,7 +186,7 @@ async def test_a_hub_that_takes_nothing_still_gets_what_it_must_hear_until_that_
         for _ in range(100):
             link.put(Ping())
         assert "wait to be sent to hub already" in link._broken
-        assert link._out_bytes < 500
+        assert link._backlog_bytes < 500
         # `run` ends by itself
 
 
@@ -198,7 +198,7 @@ async def test_a_hub_that_is_always_a_little_behind_may_be_sent_to_for_ever():
         link._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 16)  # fixed, so that it does not grow
         hub.connected.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 16)
         count = 0
-        while not link._rest:
+        while not link._backlog_bytes:
             link.put(message(count, 50_000))
             count += 1
         unheard = count + 20
@@ -210,7 +210,7 @@ async def test_a_hub_that_is_always_a_little_behind_may_be_sent_to_for_ever():
                 await anyio.sleep(0)
         await hub.hear(count)
         assert [each.number for each in hub.heard] == list(range(count))
-        assert link._out_bytes == 0
+        assert link._backlog_bytes == 0
         tasks.cancel_scope.cancel()
 
 
@@ -218,7 +218,7 @@ async def test_a_hub_that_is_always_a_little_behind_may_be_sent_to_for_ever():
 async def test_what_was_put_last_goes_out_before_a_link_is_closed():
     async with linked() as (hub, link):
         count = 0
-        while not link._rest:  # nobody waits for room: it does not run
+        while not link._backlog_bytes:  # nobody waits for room: it does not run
             link.put(message(count, 50_000))
             count += 1
         async with anyio.create_task_group() as tasks:

@@ -2,14 +2,16 @@
 
 The first frame of an event-loop iteration is written at once. Further frames are coalesced into bursts, and flushed at
 the end of the iteration. The reaction to a lone message begins no burst, which spares the event loop an iteration.
+While the connection is congested, its `Multiplexer` decides which frame goes next.
 """
 
 import socket
 import struct
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Sequence
 from contextlib import suppress
+from functools import partial
 from math import inf
 from ssl import SSLContext
 
@@ -19,7 +21,9 @@ from msgspec import Struct
 
 from mpreg_client.connection.clock_offset import ClockOffset
 from mpreg_client.connection.remedies import explain, remedy_of
+from mpreg_client.flow_control.call_windows import CallWindows
 from mpreg_client.keys.write_order import HubClock
+from mpreg_client.wire.flows import flow_of
 from mpreg_client.wire.frames import (
     PADDING_BYTES,
     TO_CLIENT,
@@ -36,25 +40,30 @@ from mpreg_client.wire.outcomes import error_of
 from mpreg_core.api.identity import identify
 from mpreg_core.api.state import Scope
 from mpreg_core.errors import ForbiddenError, UnavailableError, WrongFederationError
-from mpreg_core.frames.codec import CLIENT_CHANNEL, DECODE_ERRORS, FrameEncoder, channel_decoder
-from mpreg_core.frames.framing import HEADER, Framer, framed
-from mpreg_core.limits import OUTBOX_BYTES_MAX, WIRE_VERSION
+from mpreg_core.frames.codec import CLIENT_CHANNEL, DECODE_ERRORS, FrameEncoder, FrameError, channel_decoder
+from mpreg_core.frames.framing import LARGE_BYTES, Framer, framed
+from mpreg_core.limits import OUTBOX_BYTES_MAX, OUTBOX_PARTS_BYTES_MAX, WIRE_VERSION
 from mpreg_core.names import Endpoint
 from mpreg_core.sockets import (
     WOULD_BLOCK,
     DropDetector,
+    Multiplexer,
     Readiness,
+    Writer,
     bound_retransmission,
     dial,
     end_of_turn,
     end_writing,
+    endpoint_of,
     keep_alive,
     reason_of,
     receive,
     secure,
     tcp_state,
+    with_offer,
 )
 from mpreg_core.sockets.keepalive import DROPPED, wait_for_reply
+from mpreg_core.sockets.writer import Task
 from mpreg_core.units import MS_PER_S, NS_PER_S, seconds
 
 FLUSH_S, FLUSH_LOOK_S = 0.2, 0.001
@@ -93,29 +102,32 @@ class Link:
     round trip of the handshake, and `name` is the client's.
     """
 
-    def __init__(self, connected: socket.socket, frames: FrameEncoder) -> None:
+    def __init__(
+        self, connected: socket.socket, frames: FrameEncoder, dial_again: Callable[[], Awaitable[socket.socket]]
+    ) -> None:
         self.hub = self.next_hub = self.name = ""
         self.default_scope: Scope = "federation"  # the hub's
         self.clock = HubClock()
         self.has_shortcuts = self.has_metadata = self.has_balancers = False
         self.rtt_ns = 0
         self.heard_at = time.monotonic()
+        self.windows = CallWindows()
         self.left = anyio.Event()
         self._offset = ClockOffset()
         self._exchanged_s = self._checked_s = -inf
         self._acked_bytes = 0
         self._socket = connected
         self._frames = frames
-        self._framer = Framer()
+        self._framer = Framer(takes_records=True)
+        self._writer = Writer(connected, self._start_soon, self._on_writable, self._on_write_error)
+        self._multiplexer = Multiplexer(self._writer, self._start_soon, self._on_subflow_frames, dial_again)
+        self._unstarted: list[Task] = []  # tasks that wait for `run`
         self._readiness = Readiness(connected, self._receive)
         self._on_messages: Callable[[Sequence[Struct]], None] = lambda messages: None
         self._tasks: TaskGroup | None = None
         self._early: list[Struct] = []
         self._broken = ""
         self._out: deque[bytes] = deque()
-        self._out_bytes = 0
-        self._rest: bytes | memoryview = b""  # of a write that did not fit
-        self._is_full = False  # the socket's buffer is full, and a task waits for it
         self._writable: anyio.Event | None = None  # what `wait_writable` waits for
         self._in_turn = False  # something was written in this turn; its end is awaited
         self._is_reacting = False  # a lone message has come, and nothing was written since
@@ -141,8 +153,8 @@ class Link:
             connected = await _connect(Endpoint(host, port), federation, tls)
         except (OSError, ValueError) as error:
             raise BrokenLinkError(explain(error)) from error
-        link, hint = cls(connected, FrameEncoder(CLIENT_CHANNEL, name)), MAYBE_TLS if tls is None else MAYBE_REVOKED
-        link.name = name
+        link = cls(connected, FrameEncoder(CLIENT_CHANNEL, name), partial(_connect_again, connected, federation, tls))
+        link.name, hint = name, MAYBE_TLS if tls is None else MAYBE_REVOKED
         try:
             padding = bytes(PADDING_BYTES if shortcut_to else 0)
             if shortcut_to and await link._exchange(Ping(True, padding), hint) != Pong(False, shortcut_to, padding):
@@ -162,8 +174,8 @@ class Link:
     async def _exchange(self, message: Struct, hint: str) -> Struct:
         """Send a message of the handshake, and read the response. `hint` tells people why the hub may hang up."""
         sent_ns = time.monotonic_ns()
-        self._exchanged_s = seconds(sent_ns)
-        self.put(message)
+        frame, is_first, self._exchanged_s = self._frames.encode(message), self._exchanged_s == -inf, seconds(sent_ns)
+        self._writer.write(framed([with_offer(frame) if is_first else frame]))
         while not self._early:
             try:
                 await wait_for_reply(self._socket)
@@ -193,7 +205,8 @@ class Link:
         """Dispatch received messages until the connection ends or `on_messages` raises. Raises `BrokenLinkError`."""
         self._tasks, self._on_messages, self._later = tasks, on_messages, end_of_turn(tasks)
         try:
-            self._write()
+            while self._unstarted:
+                tasks.start_soon(self._unstarted.pop())
             if self._early:
                 early, self._early = self._early, []
                 on_messages(early)
@@ -202,10 +215,17 @@ class Link:
             self._tasks = self._later = None
         raise BrokenLinkError(self._broken or CLOSED)
 
+    def _start_soon(self, task: Task) -> None:
+        if self._tasks is None:
+            self._unstarted.append(task)
+        else:
+            self._tasks.start_soon(task)
+
     async def watch(self, every_s: float) -> None:
         """Raise `BrokenLinkError` once a firewall has dropped the connection."""
         detector = DropDetector()
-        while not (tcp_state(self._socket).missed and await detector.is_dropped(self._socket)):
+        while not ((state := tcp_state(self._socket)).missed and await detector.is_dropped(self._socket)):
+            self._multiplexer.look(state)
             await anyio.sleep(every_s)
         raise BrokenLinkError(DROPPED)
 
@@ -274,6 +294,13 @@ class Link:
             self._broken = CLOSED
             return False
         frames = self._framer.feed(chunk)
+        if self._framer.records:
+            try:
+                frames = self._multiplexer.unwrap(self._multiplexer.primary, frames, self._framer.records)
+            except FrameError as error:
+                self._broken = error.detail
+                return False
+            self._wake_writers()
         try:
             self._early += [
                 it.body for it in map(_decode, frames) if it.channel == CLIENT_CHANNEL and it.version == WIRE_VERSION
@@ -286,58 +313,83 @@ class Link:
             self._broken = f"expected frames, got {said}; is this the routing_port of a hub?"
         return not self._framer.fault
 
+    def _on_subflow_frames(self, frames: list[bytes]) -> None:
+        self.heard_at = time.monotonic()
+        self._wake_writers()
+        if messages := [message for message in map(_decoded, frames) if message is not None]:
+            self._on_messages(messages)
+
     # sending
 
-    def put(self, message: Struct) -> None:
+    def put(self, message: Struct, caller: Hashable = None) -> None:
         """Queue a message. Raises `UnavailableError` for a request or a publication if the send buffer is full.
 
         Other messages must reach the hub: they are small, or have awaited `wait_writable`. If even those overflow the
-        buffer, the connection ends.
+        buffer, the connection ends. The parts for one `caller` together get one share of the bandwidth.
         """
         frame = self._frames.encode(message)
-        out_bytes = self._out_bytes + len(frame)
-        if out_bytes > OUTBOX_BYTES_MAX:
-            full = f"{self._out_bytes} bytes wait to be sent to {self.hub} already"
-            if isinstance(message, ClientRequest | Publish):
-                raise UnavailableError(f"{full}; retry when the send buffer has drained", where=self.hub)
-            if self._out_bytes > 2 * OUTBOX_BYTES_MAX:
-                self._broken = full
-                self._readiness.stop()
+        size, multiplexer = len(frame), self._multiplexer
+        if multiplexer.is_on or self._writer.is_blocked or size > LARGE_BYTES:
+            if not self._admits(message, size):
                 return
+            if multiplexer.takes((frame,)):
+                self._write()
+                multiplexer.put(frame, flow_of(message, caller))
+                multiplexer.pump()
+            else:
+                self._out.append(frame)
+                self._write()
+            return
         self._out.append(frame)
-        self._out_bytes = out_bytes + HEADER.size
         if self._later is None:
             self._write()
-        elif not self._in_turn and not self._is_full:
+        elif not self._in_turn:
             self._write()
             if self._is_reacting:
                 self._is_reacting = False
             else:
                 self._in_turn = True
                 self._later(self._end_turn)
-        elif len(self._out) >= BURST and not self._is_full:
+        elif len(self._out) >= BURST:
             self._write()
+
+    def _admits(self, message: Struct, size: int) -> bool:
+        if (backlog := self._backlog_bytes) + size <= OUTBOX_BYTES_MAX:
+            return True
+        full = f"{backlog} bytes wait to be sent to {self.hub} already"
+        if isinstance(message, ClientRequest | Publish):
+            raise UnavailableError(f"{full}; retry when the send buffer has drained", where=self.hub)
+        if backlog > 2 * OUTBOX_BYTES_MAX:
+            self._broken = full
+            self._readiness.stop()
+        return backlog <= 2 * OUTBOX_BYTES_MAX
+
+    @property
+    def _backlog_bytes(self) -> int:
+        return self._writer.buffered_bytes + self._multiplexer.scheduler.waiting_bytes
 
     @property
     def is_writable(self) -> bool:
         """True if the send buffer is below its limit."""
-        return self._out_bytes < OUTBOX_BYTES_MAX
+        return not (self._writer.is_blocked or self._multiplexer.is_on) or self._backlog_bytes < OUTBOX_BYTES_MAX
 
     async def wait_writable(self) -> None:
         """Wait until the send buffer is below its limit."""
-        while self._out_bytes >= OUTBOX_BYTES_MAX:
+        while not self.is_writable:
             if self._writable is None:
                 self._writable = anyio.Event()
             await self._writable.wait()
 
-    def put_part(self, call: int | str, payload: bytes, has_items: bool) -> None:
+    def put_part(self, call: int | str, payload: bytes, has_items: bool, caller: Hashable = None) -> None:
         """Queue a `Part`."""
-        self.put(Part(call, payload, has_items))
+        self.put(Part(call, payload, has_items), caller)
 
     @property
     def has_room_for_parts(self) -> bool:
         """True unless the backlog is so long that items should wait, and leave the buffer to requests and replies."""
-        return self._out_bytes < PARTS_BACKLOG_BYTES
+        if self._multiplexer.is_on:
+            return self._multiplexer.scheduler.part_bytes < OUTBOX_PARTS_BYTES_MAX
+        return self._writer.buffered_bytes < PARTS_BACKLOG_BYTES
 
     async def wait_for_room(self) -> None:
         """Wait until the backlog has moved, or for a moment: the call may get another path."""
@@ -348,49 +400,42 @@ class Link:
 
     def _end_turn(self) -> None:
         self._in_turn = False
-        if not self._is_full:
-            self._write()
+        self._write()
 
-    def _write(self) -> bool:
-        """Write as much of the buffer as the socket takes now. Return True if that was all."""
-        while self._rest or self._out:
-            if not self._rest:
-                self._rest = framed(self._out)
-                self._out.clear()
-            try:
-                sent = self._socket.send(self._rest)
-            except WOULD_BLOCK:
-                if self._tasks is not None and not self._is_full:
-                    self._is_full = True
-                    self._tasks.start_soon(self._write_backlog)
-                return False
-            except OSError as error:
-                self._broken = reason_of(error)
-                self._readiness.stop()
-                return False
-            self._rest = memoryview(self._rest)[sent:] if sent < len(self._rest) else b""
-            self._out_bytes -= sent
-            if self._writable is not None and self._out_bytes < OUTBOX_BYTES_MAX:
-                self._writable.set()
-                self._writable = None
-        return True
+    def _write(self) -> None:
+        if self._out:
+            data = framed(self._out)
+            self._out.clear()
+            self._writer.write(data)
 
-    async def _write_backlog(self) -> None:
-        with suppress(anyio.ClosedResourceError):
-            try:
-                while not self._broken:
-                    await anyio.wait_writable(self._socket)
-                    self.heard_at = time.monotonic()
-                    if self._write():
-                        return
-            finally:
-                self._is_full = False
+    def _on_writable(self) -> None:
+        self.heard_at = time.monotonic()
+        self._multiplexer.pump()
+        self._wake_writers()
+
+    def _wake_writers(self) -> None:
+        if self._writable is not None and self.is_writable:
+            self._writable.set()
+            self._writable = None
+
+    def _on_write_error(self, error: OSError) -> None:
+        self._broken = reason_of(error)
+        self._readiness.stop()
 
     async def flush(self, timeout_s: float) -> None:
         """Wait until the buffer is written, or the time is up."""
+        self._write()
         with anyio.move_on_after(timeout_s, shield=True):
-            while not self._broken and not self._write():
+            self._writer.poll()
+            while self._writer.is_blocked and self._writer.error is None and not self._broken:
                 await anyio.sleep(FLUSH_LOOK_S)
+                self._writer.poll()
+
+    def _poll(self) -> None:
+        """Write, and read acknowledgements, after `run` has ended."""
+        self._writer.poll()
+        if self._receive():
+            self._writer.close()
 
     def discard_at_close(self) -> None:
         """Have `close` reset the connection. Else the system would go on sending requests that nobody waits for."""
@@ -399,9 +444,15 @@ class Link:
 
     async def close(self) -> None:
         """Close the connection. Buffered frames are written first, if that does not block."""
+        self._on_messages = lambda messages: None
         try:
+            if not self._broken:
+                with anyio.CancelScope(shield=True):
+                    await self._multiplexer.settle(self._poll)
             await self.flush(FLUSH_S)
         finally:
+            self._multiplexer.close()
+            self._unstarted.clear()
             self._readiness.stop()
             end_writing(self._socket)
             self._socket.close()
@@ -423,6 +474,11 @@ async def _connect(to: Endpoint, federation: str, tls: SSLContext | None) -> soc
         secured.close()
         raise
     return secured
+
+
+async def _connect_again(primary: socket.socket, federation: str, tls: SSLContext | None) -> socket.socket:
+    """Connect to the same address: a name may have several."""
+    return await _connect(endpoint_of(primary.getpeername()), federation, tls)
 
 
 def _decoded(frame: bytes) -> Struct | None:

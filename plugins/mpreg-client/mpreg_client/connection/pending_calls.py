@@ -124,6 +124,7 @@ class PendingCalls:
         if path is not None and waiting is not None and waiting.link is link:
             if path.buffer is not link:
                 waiting.again, path.buffer, path.send = False, link, partial(link.put_part, number)
+                path.windows = link.windows
             path.receive(part.payload, part.has_items)
 
     def go_away(self, link: Link) -> None:

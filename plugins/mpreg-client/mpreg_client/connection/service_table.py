@@ -76,6 +76,8 @@ class ServiceTable:
 
         path = None
         if call.credit > 0:
-            path = ServedPath(call.credit, partial(link.put_part, call.call), link.name)
-            path.buffer, path.next_hub = link, link.next_hub
+            path = ServedPath(
+                call.credit, partial(link.put_part, call.call, caller=(call.path[:1], call.client)), link.name
+            )
+            path.buffer, path.windows, path.next_hub = link, link.windows, link.next_hub
         calls.start(call.call, run, deadline_s - now_s + ROUNDING_S, ended, slots, served.context, path)

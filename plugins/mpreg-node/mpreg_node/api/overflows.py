@@ -10,7 +10,11 @@ from collections.abc import Sequence
 from mpreg_client.messages.feeds import Drops
 from mpreg_node.runtime.driver import Driver
 
-OF_OUTBOX = {"outbox_full": "OUTBOX_BYTES_MAX", "outbox_peers": "OUTBOX_PEERS_MAX"}
+OF_OUTBOX = {
+    "outbox_full": "OUTBOX_BYTES_MAX",
+    "outbox_parts": "OUTBOX_PARTS_BYTES_MAX",
+    "outbox_peers": "OUTBOX_PEERS_MAX",
+}
 
 
 class DriverOverflows:

@@ -16,7 +16,7 @@ from mpreg_node.runtime import clock
 from mpreg_node.runtime.driver import Driver
 from mpreg_node.security.certificates import Certificates, own_certificate
 
-TRANSPORT_GAUGES = frozenset(("connections_open", "partial_bytes"))
+TRANSPORT_GAUGES = frozenset(("connections_open", "fullest_bytes", "partial_bytes", "subflows_open", "waiting_bytes"))
 """The transport statistics that are gauges. All others are counters."""
 
 
@@ -26,7 +26,7 @@ def health(driver: Driver, tls: Certificates | None, status: Status, added: Mapp
         observed_in(driver.core.itself, status, clock.now_ns()),
         storage_error=driver.journal.failure,
         disk_space=driver.journal.disk_space,
-        outbox_bytes=float(driver.outbox.fullest_bytes),
+        outbox_bytes=float(max(driver.outbox.fullest_bytes, driver.transport.stats().get("fullest_bytes", 0))),
         locked_out_s=seconds(driver.refused_ns - driver.opened_ns),
         certificate=own_certificate(tls, clock.wall_ms()) if tls is not None else None,
     )
@@ -94,7 +94,8 @@ def counters(driver: Driver, tls: Certificates | None) -> Mapping[CounterKey, fl
     for name, feature in core.plugin_features.items():
         state.core_errors.attempt(f"the figures of feature {name}", lambda it: numbers.update(it.gauges()), feature)
     numbers["mpreg_event_loop_lag_seconds", ()] = driver.lag_s
-    numbers["mpreg_outbox_bytes", ()] = float(driver.outbox.waiting_bytes)
+    stats = driver.transport.stats()
+    numbers["mpreg_outbox_bytes", ()] = float(driver.outbox.waiting_bytes + stats.get("waiting_bytes", 0))
     numbers["mpreg_requests_pending", ()] = float(len(core.requests))
     for service, calls in demand_by_service(core.requests.admission, core.searches.demand(), OTHER_SERVICES).items():
         numbers["mpreg_service_demand", (("service", service),)] = float(calls)
@@ -108,7 +109,7 @@ def counters(driver: Driver, tls: Certificates | None) -> Mapping[CounterKey, fl
     for stack in state.stacks.values():
         numbers["mpreg_gossip_items", (("pool", stack.pool),)] = float(len(stack.items))
         numbers["mpreg_records_rejected_total", (("pool", stack.pool),)] = float(stack.table.rejected)
-    for name, count in driver.transport.stats().items():
+    for name, count in stats.items():
         suffix = "" if name in TRANSPORT_GAUGES else "_total"
         numbers[f"mpreg_transport_{name}{suffix}", ()] = float(count)
     return numbers

@@ -23,13 +23,14 @@ from mpreg_client.wire.outcomes import NODE_STOPPED, error_at
 from mpreg_core.api.identity import Identity
 from mpreg_core.contracts.events import Occurrence, StorageFailed
 from mpreg_core.contracts.failure_detector import Trouble
-from mpreg_core.contracts.transport import Datagram, Transport
+from mpreg_core.contracts.transport import Datagram, Flow, Transport
 from mpreg_core.errors import MpregError, UnavailableError
 from mpreg_core.ids import UPPER_POOL, Lane, Plane, PoolTier
 from mpreg_core.names import Endpoint
 from mpreg_core.sockets import end_of_turn
 from mpreg_core.units import NS_PER_MS, ns, seconds
 from mpreg_node.features.node_core import NodeCore
+from mpreg_node.features.requests.flows import flow_of_frame
 from mpreg_node.features.shared.journaled_store import STATE_JOURNAL
 from mpreg_node.kernel.actions import (
     Abandon,
@@ -291,6 +292,20 @@ class Driver:
                 self.cut_off[tier] = reason
         if self._has_core:
             self.carry_out([])  # other timers count now
+
+    def flow_of(self, frame: bytes) -> Flow:
+        """For the transport."""
+        return flow_of_frame(frame, self.core.itself.requests.admission.pending)
+
+    def on_unsent(self, to: Endpoint, frames: Sequence[bytes], why: str) -> None:
+        """From the transport."""
+        for frame in () if self._is_over else frames:
+            if not why:
+                is_part = self.flow_of(frame).kind == "part"
+                self._on_outbox_dropped("routing", "outbox_parts" if is_part else "outbox_full", 1)
+            elif not self._is_optional(to, "routing"):
+                self._on_outbox_dropped("routing", "unreachable", 1)
+            self.carry_out(self.core.on_unsent(clock.now_ns(), to, frame, why))
 
     def _input(self, name: str) -> Callable[..., None]:
         """Return a callback that runs this input method of the node as a step."""

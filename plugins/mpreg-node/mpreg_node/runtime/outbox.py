@@ -105,11 +105,13 @@ class Outbox:
             self._writing = False
 
     async def flush(self, timeout_s: float) -> None:
-        """Wait until the transport has taken everything, for `timeout_s` at most."""
+        """Wait until the transport has taken everything, for `timeout_s` at most, and then for its own queues."""
         self.write()
         with anyio.move_on_after(timeout_s):
             while self.waiting_bytes:
                 await anyio.sleep(0.005)
+        if (settle := getattr(self._transport, "settle_flows", None)) is not None:
+            await settle()
 
     def _begin(self, to: Endpoint, plane: Plane, frames: list[bytes]) -> None:
         queue = self._queues.get((to, plane))

@@ -163,6 +163,11 @@ class Transports:
         seals = self._driver.seals
         return frames if seals is None else [seals.seal(plane, frame) for frame in frames]
 
+    async def settle_flows(self) -> None:
+        """See `FlowSink`."""
+        if (settle := getattr(self.sockets, "settle_flows", None)) is not None:
+            await settle()
+
     async def close(self) -> None:
         """See `Transport`."""
         for transport in (*(relay.transport for relay in self.relays), self.sockets):
@@ -189,6 +194,8 @@ class TransportSink:
         self.on_closed = driver.on_closed
         self.on_dropped = driver.on_dropped
         self.on_link = driver.on_link
+        self.flow_of = driver.flow_of
+        self.on_unsent = driver.on_unsent
 
     def on_evidence(self, peer: Endpoint, evidence: Trouble) -> None:
         """See `FrameSink`."""

@@ -2,6 +2,7 @@
 
 from swarm.workloads.barriers import Barriers
 from swarm.workloads.bindings import Bindings
+from swarm.workloads.bulk import Bulk
 from swarm.workloads.gateway import Gateway
 from swarm.workloads.grants import LostGrants
 from swarm.workloads.handlers import Handlers
@@ -46,4 +47,5 @@ WORKLOADS = {
     "interfaces": Interfaces,
     "security": SecurityChanges,
     "handlers": Handlers,
+    "bulk": Bulk,
 }

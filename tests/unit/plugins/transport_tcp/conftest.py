@@ -92,6 +92,17 @@ class Sink:
 
 
 @dataclass
+class SinkWithFlows(Sink):
+    """A sink for which the transport multiplexes. `unsent` has the reason for each frame."""
+
+    flow_of: Any = None
+    unsent: list[str] = field(default_factory=list)
+
+    def on_unsent(self, to: Endpoint, frames: Sequence[bytes], why: str) -> None:
+        self.unsent += [why] * len(frames)
+
+
+@dataclass
 class Served:
     """A transport that serves, what it reports, and where."""
 
@@ -136,11 +147,14 @@ def serve() -> Serve:
 
     @asynccontextmanager
     async def serving(
-        listen: Mapping[Plane, Endpoint] | None = None, create: Callable[[], Any] | None = None, **options: Any
+        listen: Mapping[Plane, Endpoint] | None = None,
+        create: Callable[[], Any] | None = None,
+        flow_of: Any = None,
+        **options: Any,
     ) -> AsyncIterator[Served]:
         transport, sink = (
             create() if create is not None else SPEC.create(TransportContext(), TcpOptions(**options)),
-            Sink(),
+            Sink() if flow_of is None else SinkWithFlows(flow_of=flow_of),
         )
         if listen is None:
             listen = {"gossip": Endpoint("127.0.0.1", 0)}

@@ -7,7 +7,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from mpreg_core.limits import CLIENTS_MAX
-from mpreg_transport_tcp import admission as admission_module
 from mpreg_transport_tcp.admission import Admission, PartialFrames
 from mpreg_transport_tcp.sockets import CONNECTIONS_MAX
 
@@ -90,9 +89,8 @@ def test_if_all_places_are_taken_a_guest_that_said_nothing_makes_room_whatever_i
     assert is_refused(admission, "g")
 
 
-def test_of_half_frames_the_largest_of_the_host_that_holds_most_has_to_go(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(admission_module, "PARTIAL_BYTES_MAX", 100)
-    halves: PartialFrames[str] = PartialFrames()
+def test_of_half_frames_the_largest_of_the_host_that_holds_most_has_to_go() -> None:
+    halves: PartialFrames[str] = PartialFrames(100)
     assert [halves.hold(*each) for each in (("a1", "a", 30), ("a2", "a", 20), ("b", "b", 40), ("a1", "a", 35))] == [
         None
     ] * 4

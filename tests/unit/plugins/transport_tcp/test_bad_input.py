@@ -106,7 +106,7 @@ async def test_what_is_held_of_half_frames_is_known_and_given_back(serve: Any, w
 
 
 async def test_half_frames_together_have_a_bound(serve: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mpreg_transport_tcp.admission.PARTIAL_BYTES_MAX", 100_000)
+    monkeypatch.setattr("mpreg_transport_tcp.reports.PARTIAL_BYTES_MAX", 100_000)
     async with serve() as node, serve() as good, raw_client(node.gossip) as one, raw_client(node.gossip) as two:
         for client in (one, two):
             await client.send(FRAME_BYTES_MAX.to_bytes(4, "big") + bytes(60_000))

@@ -1,0 +1,95 @@
+"""Bulk fills a thin, long link, and delays nothing else on it. The hubs and clients are whole, as in the swarm."""
+
+from collections import Counter
+from functools import partial
+
+import anyio
+import pytest
+from swarm.federation import formed
+from swarm.newcomers import MBIT_S
+from swarm.plan import calm
+
+from mpreg_client import request_body, serving_body
+from mpreg_testkit.sim.network import Link
+
+pytestmark = pytest.mark.slow
+
+BYTES_S, RTT_S, BLOCK = 10 * MBIT_S, 0.15, bytes(200_000)
+
+
+@pytest.fixture(params=["between the hubs", "at the server"])
+def programs(request, tmp_path):
+    """A server, and two callers on the other side of the link."""
+    with formed(calm(0, "quorum", "hubs:3", {"network.shortcuts": False}), tmp_path) as federation:
+        near, far, _ = federation.hubs
+        server = far if request.param == "between the hubs" else federation.client("server", [near])
+        callers = [federation.client(name, [near]) for name in ("greedy", "modest")]
+        federation.world.network.slow[server.machine.name] = Link(delay_s=RTT_S / 2)
+        federation.limit(server, BYTES_S)
+        federation.world.run(5)
+        yield server, *callers
+
+
+@pytest.mark.parametrize("kind", ["bodies", "streams", "requests"])
+def test_small_requests_take_a_round_trip_beside_bulk_and_no_caller_starves(programs, kind):
+    (server, greedy, modest), moved = programs, Counter()
+    federation = server.federation
+
+    async def sink(request, body):
+        async for part in body:
+            moved[request.client] += len(part)
+
+    async def blocks(request):
+        while True:
+            yield BLOCK
+
+    async def take(request):
+        moved[request.client] += len(request.payload)
+
+    async def serve():
+        for service, handler in (("blocks", blocks), ("take", take), ("small", take)):
+            await server.api.serve(service, handler)
+        async with serving_body(server.api, "sink", sink):
+            await anyio.sleep_forever()
+
+    async def load(host):
+        if kind == "bodies":
+            await request_body(host.api, "sink", [BLOCK] * 300)
+        while kind == "requests":
+            await host.api.request("take", BLOCK, timeout=30)
+        async for item in host.api.stream("blocks", None):
+            moved[host.name] += len(item)
+
+    async def ask(api):
+        began_s = federation.now_s
+        await api.request("small", b"")
+        return federation.now_s - began_s
+
+    server.process.spawn(serve)
+    federation.world.run(3)
+    alone_s = min(federation.call(greedy, ask) for _ in range(2))
+    tasks = [host.process.spawn(partial(load, host)) for host in [greedy] * 12 + [modest]]
+    federation.world.run(4)
+    moved.clear()
+    began_s, times = federation.now_s, [federation.call(greedy, ask) for _ in range(50)]
+    assert max(times) < 1.5 * alone_s
+    assert moved.total() > 0.8 * BYTES_S * (federation.now_s - began_s)
+    assert moved["modest"] > moved.total() / len(tasks)
+    assert not any(task.done() for task in tasks)
+
+
+def test_a_server_that_stops_has_delivered_its_large_replies(programs):
+    (server, caller, _), begun = programs, []
+    federation = server.federation
+
+    async def block(request):
+        begun.append(request)
+        return BLOCK
+
+    federation.call(server, lambda api: api.serve("block", block))
+    federation.world.run(3)
+    tasks = [caller.process.spawn(partial(caller.api.request, "block", None, timeout=20)) for _ in range(8)]
+    assert federation.wait(lambda: len(begun) == len(tasks), 5, 0.01)
+    server.stop()
+    assert federation.wait(lambda: all(task.done() for task in tasks), 10)
+    assert all(task.result().payload == BLOCK for task in tasks)
