@@ -1,7 +1,8 @@
 """A secured federation of `mpreg init` keeps working under each fault, and `doctor` names the cause.
 
 `tox -e gameday` plays all scenarios, and holds the gaps to the bounds of `docs/guarantees.md`. That needs an idle
-machine. Other runs play the smallest federation, and check all but the times.
+machine. Other runs play the smallest federation and one of five continents,
+and check all but the times.
 """
 
 import time
@@ -13,8 +14,8 @@ from signal import SIGKILL, SIGTERM
 from typing import NamedTuple
 
 import pytest
-from gameday import faults
-from gameday.deployment import IS_MEASURED, LAYOUTS, REGIONS, deployed
+from gameday import faults, planet
+from gameday.deployment import IS_MEASURED, REGIONS, ROLES, deployed
 from gameday.workload import LOCK_TTL_S, ROUTED
 
 pytestmark = [pytest.mark.integration, pytest.mark.namespaces, pytest.mark.slow, pytest.mark.timeout(600)]
@@ -32,7 +33,6 @@ class Scenario(NamedTuple):
     lost: str = ""
 
 
-ROLES = LAYOUTS["twelve"]
 SCENARIOS = {
     **{f"drain-{it}": Scenario(partial(faults.stop, hub=f"eu-{it}", by=SIGTERM), PLANNED) for it in ROLES},
     "rolling-update": Scenario(faults.rolling_update, PLANNED),
@@ -43,6 +43,19 @@ SCENARIOS = {
     "cut-link": Scenario(faults.break_link, SILENCE, "link_down"),
     "one-way": Scenario(partial(faults.break_link, both_ways=False), SILENCE, "one_way_link"),
     "loss-30": Scenario(partial(faults.break_link, rules="numgen random mod 10 < 3 drop"), UNBOUNDED, "packet_loss"),
+}
+
+ROUND_TRIPS = 12
+"""Between continents, a gap may be longer by so many of the longest round trip, also during planned work."""
+
+
+def far(scenario):
+    more_s = ROUND_TRIPS * 2 * max(way.delay_ms for way in planet.LINKS.values()) / 1000
+    return scenario._replace(bounds=tuple(bound_s + more_s for bound_s in scenario.bounds or (0, 0)))
+
+
+FAR_SCENARIOS = {name: far(scenario) for name, scenario in SCENARIOS.items()} | {
+    "slow-link": Scenario(partial(faults.slow_link, pair=("us", "sa"), round_trip_ms=600, detour="eu"), (2, 2))
 }
 
 
@@ -62,8 +75,8 @@ def until_blamed(deployment, region, cause, names):
 
 
 def play(deployment, name):
-    fault, bounds, cause, lost = SCENARIOS[name]
-    regions = [region for region in REGIONS if region != lost]
+    fault, bounds, cause, lost = (FAR_SCENARIOS if deployment.layout.links else SCENARIOS)[name]
+    regions = [region for region in deployment.regions if region != lost]
     if lost and len(deployment.hubs[lost]) == 1:
         cause = "dead_hub"  # nothing tells a single machine from its network
     deployment.until_well()
@@ -96,4 +109,17 @@ def test_the_smallest_federation_survives(deployment, name):
 @pytest.mark.parametrize("name", SCENARIOS)
 @pytest.mark.parametrize("deployment", ["twelve"], indirect=True)
 def test_a_federation_of_all_tiers_survives(deployment, name):
+    play(deployment, name)
+
+
+@pytest.mark.parametrize("name", ["slow-link", "cut-eu"])
+@pytest.mark.parametrize("deployment", ["five"], indirect=True)
+def test_a_planet_takes_a_detour_and_survives_the_loss_of_a_region(deployment, name):
+    play(deployment, name)
+
+
+@pytest.mark.skipif(not IS_MEASURED, reason="eleven hubs need an idle machine: tox -e gameday")
+@pytest.mark.parametrize("name", SCENARIOS)
+@pytest.mark.parametrize("deployment", ["eleven"], indirect=True)
+def test_a_planet_of_all_tiers_survives(deployment, name):
     play(deployment, name)

@@ -1,4 +1,4 @@
-"""Three regions as `mpreg init` writes them. Each has a further host, `REGION-app`, with the workload."""
+"""Regions as `mpreg init` writes them. Each has a further host, `REGION-app`, with the workload."""
 
 import json
 import os
@@ -6,18 +6,41 @@ import ssl
 import subprocess
 import sys
 import time
+from collections.abc import Mapping
 from contextlib import contextmanager
 from itertools import pairwise
+from typing import NamedTuple
 
 import yaml
 from network_hosts import ApiInside, network_of
+from slow_switch import Way
 
-from gameday import workload
+from gameday import planet, workload
 from gameday.workload import PERIODS_S, SERVING, TIMEOUT_S, WEB_PORT, Sample
 
 REGIONS = (*SERVING, "ap")
-LAYOUTS = {"three": ("global",), "twelve": ("global", "regional", "standby", "local-1")}
-"""The hubs of each region, by the number of all."""
+ROLES = ("global", "regional", "standby", "local-1")
+
+
+class Layout(NamedTuple):
+    """The regions in `tiered` have hubs of all `ROLES`, and the others a global hub. Without `links`, all are near."""
+
+    tiered: tuple[str, ...] = ()
+    regions: tuple[str, ...] = REGIONS
+    links: Mapping[tuple[str, str], Way] = {}
+    router: str = ""
+
+    def hubs(self, region: str) -> list[str]:
+        return [f"{region}-{role}" for role in (ROLES if region in self.tiered else ROLES[:1])]
+
+
+LAYOUTS = {
+    "three": Layout(),
+    "twelve": Layout(REGIONS),
+    "five": Layout((), planet.REGIONS, planet.LINKS, "graph"),
+    "eleven": Layout(SERVING, planet.REGIONS, planet.LINKS),
+}
+"""By the number of all hubs."""
 
 PATIENCE_S = 90
 IS_MEASURED = bool(os.environ.get("GAME_DAY_MEASURED"))
@@ -26,11 +49,13 @@ IS_MEASURED = bool(os.environ.get("GAME_DAY_MEASURED"))
 @contextmanager
 def deployed(tools, folder, layout, spare=(), **inventory):
     """Yield a `Deployment` whose workload runs. Skips the test if there can be no namespaces or firewalls."""
-    roles = LAYOUTS[layout]
-    names = [f"{region}-{role}" for region in REGIONS for role in (*roles, "app")]
-    with network_of([*names, *spare], firewalls=True) as hosts:
+    layout = LAYOUTS[layout]
+    region_of = {host: region for region in layout.regions for host in (*layout.hubs(region), f"{region}-app")}
+    with network_of([*region_of, *spare], slow=bool(layout.links), firewalls=True, region_of=region_of) as hosts:
+        for pair, way in layout.links.items():
+            hosts.set_link(*pair, way)
         try:
-            deployment = Deployment(tools, folder, hosts, roles, inventory)
+            deployment = Deployment(tools, folder, hosts, layout, inventory)
             deployment.start()
             yield deployment
         finally:
@@ -38,11 +63,12 @@ def deployed(tools, folder, layout, spare=(), **inventory):
 
 
 class Deployment:
-    def __init__(self, tools, folder, hosts, roles, inventory):
+    def __init__(self, tools, folder, hosts, layout, inventory):
+        self.layout, self.regions = layout, layout.regions
         self.tools, self.folder, self.hosts = tools, folder, hosts
-        self.hubs = {region: [f"{region}-{role}" for role in roles] for region in REGIONS}
-        self.kinds = [kind for kind in PERIODS_S if kind != "regional" or "regional" in roles]
-        self.nodes, self._samples, self._offsets = {}, [], dict.fromkeys(REGIONS, 0)
+        self.hubs = {region: layout.hubs(region) for region in self.regions}
+        self.kinds = [kind for kind in PERIODS_S if kind != "regional" or layout.tiered == layout.regions]
+        self.nodes, self._samples, self._offsets = {}, [], dict.fromkeys(self.regions, 0)
         regions = {region: [hosts.address(hub) for hub in hubs] for region, hubs in self.hubs.items()}
         (folder / "hosts.yaml").write_text(
             yaml.safe_dump({"regions": regions, "dns_allow": ["10.0.0.0/8"], **inventory})
@@ -58,6 +84,8 @@ class Deployment:
     def add_node(self, host):
         """Return the node whose directory has the name of its host."""
         config = yaml.safe_load((self.folder / host / "node.yaml").read_text())
+        if self.layout.router:
+            config["routing"] = {"strategy": self.layout.router}
         where = {"namespace": self.hosts.of[host], "api": self.api_of(host, self._token)}
         node = self.tools.node(self.folder / host, config, is_daemon=IS_MEASURED, **where)
         self.nodes[node.id], self.host_of[node.id] = node, host
@@ -90,12 +118,11 @@ class Deployment:
         for node in self.nodes.values():
             node.start()
         self.until_ready()
-        for region in REGIONS:
+        for region in self.regions:
             hubs = self.hubs[region][:0:-1] or dict.fromkeys([*self.hubs[region], *self.nodes])
             host = f"{region}-app"
-            self.run(
-                host, region, workload.__file__, region, ",".join(self.kinds), *map(self.hosts.address, (host, *hubs))
-            )
+            lists = ",".join(self.kinds), ",".join(SERVING if self.layout.links else self.regions)
+            self.run(host, region, workload.__file__, region, *lists, *map(self.hosts.address, (host, *hubs)))
         for region in SERVING:
             url = f"http://{self.hosts.address(f'{region}-app')}:{WEB_PORT}/"
             words = f"clusters register web-{region} --service web --endpoint {url} --check {url} --check-interval 2"
@@ -113,7 +140,7 @@ class Deployment:
         return [host for region in regions for host in (*self.hubs[region], f"{region}-app")]
 
     def samples(self, since_s=0.0):
-        for region in REGIONS:
+        for region in self.regions:
             with open(self.folder / f"{region}.out", "rb") as file:
                 file.seek(self._offsets[region])
                 lines = [line for line in file if line.endswith(b"\n")]
@@ -133,6 +160,12 @@ class Deployment:
     def findings(self, region):
         """Return the findings of `mpreg doctor` at the lowest hub of a region."""
         return self.nodes[self.hubs[region][-1]].get("/api/doctor")["findings"]
+
+    def regions_between(self, source: str, target: str) -> list[str] | None:
+        """Send a request between the lowest hubs of two regions. Return the other regions on its path, or None."""
+        body = {"service": "mpreg.echo", "payload": 1, "target": self.hubs[target][-1]}
+        status, reply = self.nodes[self.hubs[source][-1]].ask("POST", "/api/requests", body)
+        return sorted({self.hosts.region_of[it] for it in reply["path"]} - {source, target}) if status == 200 else None
 
     def until_none(self, what, find, patience_s=PATIENCE_S):
         """Wait until `find` returns nothing. It is called once a second, so that it adds little load."""
@@ -159,12 +192,12 @@ class Deployment:
     def until_well(self):
         """Wait until all operations succeed, each region holds its lock, and each accepted job was delivered."""
         self.until_ready()
-        self.until_working(REGIONS)
+        self.until_working(self.regions)
         accepted = {it.result for it in self.samples() if it.kind == "job" and not it.error}
         self.until_none("lost jobs", lambda: accepted - {it.result for it in self.samples() if it.kind == "worked"})
 
         def without_lock():
             holds = {it.region: not it.error for it in self.samples() if it.kind == "held"}
-            return [region for region in REGIONS if not holds.get(region)]
+            return [region for region in self.regions if not holds.get(region)]
 
         self.until_none("no lock", without_lock)

@@ -4,11 +4,12 @@ Hosts drop what they receive, so a sender gets no error.
 """
 
 import signal
+import time
 from contextlib import contextmanager
 
 import yaml
 
-from gameday.deployment import PATIENCE_S, REGIONS
+from gameday.deployment import PATIENCE_S
 
 
 @contextmanager
@@ -52,7 +53,7 @@ def rolling_update(deployment):
 
 @contextmanager
 def cut_region(deployment, region):
-    others = [it for it in REGIONS if it != region]
+    others = [it for it in deployment.regions if it != region]
     with _filtered(deployment, {region: others} | {it: [region] for it in others}, "drop"):
         yield [region]
 
@@ -66,11 +67,35 @@ def break_link(deployment, rules="drop", *, both_ways=True):
 
 
 @contextmanager
+def slow_link(deployment, pair, round_trip_ms, detour):
+    """Requests between the two regions must pass the region `detour` while the link is slow, and only then."""
+
+    def until_through(*regions):
+        def other_paths():
+            return [it for ends in (pair, pair[::-1]) if (it := deployment.regions_between(*ends)) != [*regions]]
+
+        began_s = time.monotonic()
+        deployment.until_none(f"requests do not pass just {regions}", other_paths)
+        return time.monotonic() - began_s
+
+    usual = deployment.layout.links[pair]
+    until_through()
+    deployment.hosts.set_link(*pair, usual._replace(delay_ms=round_trip_ms / 2))
+    try:
+        detour_s = until_through(detour)
+        yield []
+    finally:
+        deployment.hosts.set_link(*pair, usual)
+    print(f"\nthe detour began after {detour_s:.1f} s, and ended {until_through():.1f} s after the link's recovery")
+
+
+@contextmanager
 def forget_connections(deployment):
     """Between regions, only the TCP connections that begin from now on pass."""
     flow = "ip saddr . tcp sport . tcp dport"
     rules = f"tcp flags syn add @opened {{ {flow} }}; {flow} != @opened drop"
-    with _filtered(deployment, {region: set(REGIONS) - {region} for region in REGIONS}, rules):
+    regions = deployment.regions
+    with _filtered(deployment, {region: set(regions) - {region} for region in regions}, rules):
         yield []
 
 

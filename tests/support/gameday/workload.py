@@ -1,4 +1,6 @@
-"""The programs of one region: `workload.py REGION KIND,... ADDRESS HUB...` prints a `Sample` for each operation.
+"""The programs of one region. They print a `Sample` for each operation.
+
+    workload.py REGION KIND,... WORKER_REGION,... ADDRESS HUB...
 
 Operations start at a fixed rate, whether or not the earlier ones have ended. So a gap measures the federation, and not
 the timeout.
@@ -57,10 +59,11 @@ class Workload:
     def report(self, kind, result="", error=""):
         print(json.dumps(Sample(time.monotonic(), self.region, kind, result, error)), flush=True)
 
-    async def run(self, kinds):
+    async def run(self, kinds, has_worker):
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self.hold)
-            tasks.start_soon(self.work, tasks)
+            if has_worker:
+                tasks.start_soon(self.work, tasks)
             for kind in kinds:
                 tasks.start_soon(self.repeat, tasks, kind)
                 await anyio.sleep(1 / len(kinds))
@@ -170,7 +173,7 @@ def serve_web(region, address):
     threading.Thread(target=ThreadingTCPServer((address, WEB_PORT), Handler).serve_forever, daemon=True).start()
 
 
-async def main(region, kinds, address, *hubs):
+async def main(region, kinds, workers, address, *hubs):
     async def where(request):
         return region
 
@@ -180,7 +183,7 @@ async def main(region, kinds, address, *hubs):
         if region in SERVING:
             serve_web(region, address)
             await server.serve("where", where)
-        await Workload(region, hubs, caller).run(kinds.split(","))
+        await Workload(region, hubs, caller).run(kinds.split(","), region in workers.split(","))
 
 
 if __name__ == "__main__":
