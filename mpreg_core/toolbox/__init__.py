@@ -29,9 +29,11 @@ from mpreg_core.toolbox.routing import (
     standing,
 )
 from mpreg_core.toolbox.send_window import SendWindow
+from mpreg_core.toolbox.silence import BYTES_PER_S_MIN
 from mpreg_core.toolbox.timers import Timers
 
 __all__ = [
+    "BYTES_PER_S_MIN",
     "COMPACTION_KEY",
     "ENGINE_BYTES_MAX",
     "ENGINE_KEYS_MAX",

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from mpreg_consensus_quorum.messages import FETCH_MAX, NO_SIZE, Fetch
 from mpreg_consensus_quorum.state import PaxosState
 from mpreg_core import ITEM_BYTES_MAX, NS_PER_S, CatchUp, NodeId
-from mpreg_core.toolbox import ENGINE_KEYS_MAX, SendWindow
+from mpreg_core.toolbox import BYTES_PER_S_MIN, ENGINE_KEYS_MAX, SendWindow
 
 TIMER = ("fetch", "")
 MISSING_MAX = 2 * ENGINE_KEYS_MAX
@@ -23,9 +23,6 @@ COMMIT_BYTES = 128
 
 HISTORY_BYTES = 16 * 1024
 """Superseded decisions that a request allows at first. For a key that has more, the allowance doubles."""
-
-RATE_MIN_BYTES_S = 32 * 1024
-"""A source is silent if its next frame would have arrived at this rate."""
 
 
 class Missing:
@@ -170,6 +167,14 @@ class Fetcher:
                 else:
                     self._fail(key)
 
+    def give_up(self, node: NodeId) -> None:
+        """Let all keys of a source fail, because it is silent or gone."""
+        if (source := self._sources.get(node)) is not None:
+            for key in [*(key for request in source.window for key in request.wants), *source.queue]:
+                self._fail(key)
+            source.queue.clear()
+            source.window.on_lost()
+
     def on_timer(self, now_ns: int) -> None:
         """Ping the sources, give up the silent ones, and ask another member for the keys that have failed."""
         state = self._state
@@ -177,13 +182,10 @@ class Fetcher:
         for node, source in self._sources.items():
             if not source.window:
                 continue
-            frame_ns = min(next(iter(source.window)).size, ITEM_BYTES_MAX) * NS_PER_S // RATE_MIN_BYTES_S
+            frame_ns = min(next(iter(source.window)).size, ITEM_BYTES_MAX) * NS_PER_S // BYTES_PER_S_MIN
             is_silent = now_ns - source.heard_ns >= max(state.retry_ns // 2, 2 * state.phase_ns) + frame_ns
             if is_silent and (node in state.pings.older or state.voter_set.others != (node,)):
-                for key in [*(key for request in source.window for key in request.wants), *source.queue]:
-                    self._fail(key)
-                source.queue.clear()
-                source.window.on_lost()
+                self.give_up(node)
             else:
                 state.pings.ping(node)
         failed, self._failed = self._failed, {}

@@ -181,6 +181,7 @@ class Quorum:
         for member in members:
             if member.status in ("failed", "left"):
                 self._reader.pages.end(member.id)
+                self._fetcher.give_up(member.id)
             if member.status == "left":
                 self._members.pop(member.id, None)
                 self._state.early.discard(member.id)

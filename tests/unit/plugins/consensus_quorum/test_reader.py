@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from quorum_story import OTHERS, S, Story, is_about, x
+from quorum_story import OTHERS, S, Story, is_about, member, x
 
 from mpreg_consensus_quorum.messages import (
     Accept,
@@ -280,3 +280,10 @@ def test_a_read_gives_up_finishing_in_time(make_solo: Any) -> None:
     me.do("on_read", "unused", 0).wait(60)
     assert me.events(ReadDone)[-1] == ReadDone("r", False, "no quorum")
     assert me.wait(10).solo.engine.snapshot().campaigns == 0
+
+
+def test_a_large_value_is_awaited_until_its_source_has_failed(me: Story) -> None:
+    me.hear("a", Inventory(0, 1, 0, 1, False, (InventoryEntry("k", 1, None, 200_000),)))
+    assert fetched(me.wait(2)) == [("a", ["k"])]
+    ((source, keys),) = fetched(me.do("on_members", [member("a", "failed")]).wait(3))
+    assert (source != "a", keys) == (True, ["k"])
