@@ -20,6 +20,7 @@
  *
  * Learning. A node learns a decision or a configuration in the first step that needs it. To learn it earlier would
  * only keep the node from voting, as lost messages do. A proposer may also learn at any other time.
+ * `messages.Chosen` is a Commit that names its value by the ballot.
  *
  * `WITHOUT_...` removes a safety rule. check.py removes each, and the search must then find a fault.
  */

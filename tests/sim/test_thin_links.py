@@ -136,11 +136,12 @@ def test_a_large_proposal_is_not_repeated_while_it_is_on_its_way(engine, at, mon
     pool = ThinPool(engine, "a", 1, monkeypatch)
     pool.add("b")
     assert pool.settles("ab")
+    copies = 2 if (engine, at) == ("raft", "b") else 1  # to the leader, and back in the log
     for _ in range(2):
         pool.sent.clear()
         pool.propose(at, "k0", 200_000)
         pool.world.run(10)
-        assert 200_000 < pool.sent[PORTS["consensus"]] < 2.2 * 200_000, "as a proposal, and as a decision"
+        assert 200_000 < pool.sent[PORTS["consensus"]] < (copies + 0.2) * 200_000
     pool.propose(at, "k1", 200_000)
     pool.world.later(1, lambda: pool.world.disconnect("b"))
     pool.world.run(10)

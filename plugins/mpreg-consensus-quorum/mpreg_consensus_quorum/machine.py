@@ -36,7 +36,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from mpreg_consensus_quorum.acceptor import Acceptor, Validator, commits_for, is_plausible_decision
 from mpreg_consensus_quorum.closure import Closure
@@ -49,6 +49,7 @@ from mpreg_consensus_quorum.messages import (
     VOTERS_KEY,
     Accept,
     Batch,
+    Chosen,
     Commit,
     ConfigId,
     Decision,
@@ -104,7 +105,7 @@ REQUESTS = frozenset((Prepare, Accept))
 RESPONSES = (Promise, Vote, Nack, Reject, Inventory)
 """Messages that a node drops until it is active in its configuration."""
 
-CLUSTER_SCOPED = (Commit, Fetch, Scan, ScanPage)
+CLUSTER_SCOPED = (Commit, Chosen, Fetch, Scan, ScanPage)
 
 
 class Quorum:
@@ -153,6 +154,7 @@ class Quorum:
             Vote: self._proposer.on_vote,
             Nack: self._proposer.on_nack,
             Commit: self._on_commit,
+            Chosen: self._on_chosen,
             Reject: self._on_reject,
             Fetch: self._on_fetch,
             InventoryRequest: lambda now_ns, sender, message: self._reader.on_inventory_request(sender, message),
@@ -447,6 +449,19 @@ class Quorum:
             state.drop("full")
         else:
             self._learn(now_ns, decision)
+
+    def _on_chosen(self, now_ns: int, sender: NodeId, message: Chosen) -> None:
+        """Take the value from this acceptor's vote in that ballot, which has no other. Without the vote, fetch it."""
+        state, decision = self._state, message.decision
+        key, instance, slot = decision.proposal.key, decision.instance, state.ledger.slots.get(decision.proposal.key)
+        vote = slot.accepted if slot is not None and instance == slot.known + 1 else None
+        if vote is not None and (vote.ballot, vote.proposal.id) == (message.ballot, decision.proposal.id):
+            whole = structs.replace(decision, proposal=vote.proposal)
+            self._on_commit(now_ns, sender, Commit(message.cluster, whole, instance - 1))
+        elif not is_plausible_decision(decision, state.number_max):
+            state.drop("malformed")
+        elif instance > state.ledger.known(key):
+            self._fetcher.on_gap(key, instance, sender, message.size)
 
     def _on_reject(self, now_ns: int, sender: NodeId, message: Reject) -> None:
         tracked = self._state.tracker.get(message.proposal)

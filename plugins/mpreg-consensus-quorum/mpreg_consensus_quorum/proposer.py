@@ -23,6 +23,7 @@ from mpreg_consensus_quorum.messages import (
     VOTERS_KEY,
     Accept,
     Ballot,
+    Chosen,
     Commit,
     Decision,
     Nack,
@@ -433,7 +434,15 @@ class Proposer:
         if not (may_wait and self.series.hold(now_ns, commit)):
             voter_config = voter_config_of(value)
             added = voter_config.ids if voter_config else ()
-            state.out.send(sorted({*state.voter_set.others, *state.learners, value.proposer, *added}), commit)
+            receivers = {*state.voter_set.others, *state.learners, value.proposer, *added}
+            if len(value.value) > BATCHED_BYTES_MAX and not is_internal(campaign.key):
+                asked = (
+                    {*(campaign.asked or state.voter_set.others)} - state.pings.older - campaign.nacked - campaign.no
+                )
+                brief = structs.replace(decision, proposal=structs.replace(value, value=b""))
+                state.out.send(sorted(asked), Chosen(commit.cluster, brief, campaign.ballot, len(value.value)))
+                receivers -= asked
+            state.out.send(sorted(receivers), commit)
         self._learn(now_ns, decision)
 
     def _on_refused(self, now_ns: int, campaign: Campaign, value: Proposal) -> None:

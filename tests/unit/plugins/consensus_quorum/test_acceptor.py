@@ -18,6 +18,7 @@ from mpreg_consensus_quorum.messages import (
     Accept,
     Accepted,
     Ballot,
+    Chosen,
     ClusterId,
     Commit,
     ConfigId,
@@ -548,3 +549,14 @@ def test_a_voter_may_leave_only_if_a_quorum_of_the_others_is_up(make_solo: Any, 
     solo = make_solo()
     solo.call("on_members", [member(node, "failed") for node in failed])
     assert set(votes_on_list(solo, 1, ("b", "c", "d", "me"))) == {yes}
+
+
+def test_a_decision_without_its_value_takes_it_only_from_the_vote_of_its_ballot(make_solo: Any) -> None:
+    solo = make_solo()
+    solo.hear("a", Accept(solo.config_id, "k", 1, ballot(1), X))
+    for other in (Y, X):
+        brief = committed(solo, structs.replace(other, value=b"")).decision
+        solo.hear("a", Chosen(CLUSTER, brief, ballot(1 if other is Y else 2), 1))
+        assert (solo.engine.decided(), solo.engine.snapshot().behind) == ([], 1)
+    solo.hear("a", Chosen(CLUSTER, brief, ballot(1), 1))
+    assert [each.value for each in solo.engine.decided()] == [X.value]
