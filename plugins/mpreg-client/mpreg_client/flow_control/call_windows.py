@@ -9,18 +9,15 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 
-from mpreg_client.flow_control.byte_window import ByteLimit, ByteWindow
+from mpreg_client.flow_control.byte_window import DELAY_NS, ByteLimit, ByteWindow
 from mpreg_core.limits import OUTBOX_BYTES_MAX, WINDOW_GROWTH_BYTES_MAX
-from mpreg_core.units import MIB, NEVER_NS, NS_PER_S
+from mpreg_core.units import MIB, NEVER_NS
 
 BYTES_MIN, BYTES_MAX = MIB // 2, OUTBOX_BYTES_MAX - MIB
 """Of a congestion window. The largest one still fits into the buffer of a hub that does not multiplex."""
 
-SMALL_WINDOW_BYTES = 2 * MIB
-"""Up to this size, it has at least the first windows of its calls, and it may more than double in a round trip."""
-
-DELAY_NS = NS_PER_S // 2
-"""The delay that large segments may add to each other. Small frames overtake them."""
+SMALL_WINDOW_BYTES, SMALL_WINDOW_GAIN = 2 * MIB, 5
+"""Up to this size, it has at least the first windows of its calls, and it grows so many times as fast."""
 
 
 @dataclass(slots=True, eq=False)
@@ -49,8 +46,10 @@ class _ProportionalLimit(ByteLimit):
     def on_end(self, size: int, took_ns: int, *, others_wait: bool) -> None:
         self._quickest_ns = min(self._quickest_ns, took_ns)
         change = size * (self._quickest_ns + DELAY_NS - took_ns) // max(1, took_ns)
-        most = min(BYTES_MAX, max(SMALL_WINDOW_BYTES, self.bytes + (size if others_wait else 0)))
-        self.bytes = min(most, max(BYTES_MIN, self.bytes + change))
+        if change > 0 and self.bytes < SMALL_WINDOW_BYTES:
+            self.bytes = min(SMALL_WINDOW_BYTES, self.bytes + SMALL_WINDOW_GAIN * change)
+        else:
+            self.bytes = min(BYTES_MAX, max(BYTES_MIN, self.bytes + min(change, size if others_wait else 0)))
 
 
 class _Peer:
