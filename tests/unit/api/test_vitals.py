@@ -92,7 +92,9 @@ def test_a_pool_is_silent_only_if_no_strategy_hears_anything(federation, monkeyp
     now_ns = fed.world.now_ns + 1_000 * NS_PER_S
     monkeypatch.setattr(clock, "now_ns", lambda: now_ns)
     journal, outbox = SimpleNamespace(failure="", disk_space=None), SimpleNamespace(fullest_bytes=0)
-    driver = SimpleNamespace(core=hub, journal=journal, outbox=outbox, opened_ns=0, refused_ns=0)
+    driver = SimpleNamespace(
+        core=hub, journal=journal, outbox=outbox, transport=SimpleNamespace(stats=dict), opened_ns=0, refused_ns=0
+    )
 
     def ill():
         checks = health(driver, None, NodeViews(hub, "tcp").status(), {}).checks

@@ -18,11 +18,11 @@ from mpreg_client.wire.frames import (
     Ping,
     Pong,
 )
-from mpreg_client.wire.services import GATEWAY_STREAM, RENEW
+from mpreg_client.wire.services import BY_GRANTS, ECHO, GATEWAY_STREAM, RENEW
 from mpreg_core.contracts.transport import Flow
-from mpreg_core.names import INTERNAL
 
 IN_ORDER = Flow()
+OPERATIONS = BY_GRANTS - {ECHO, RENEW}
 
 
 def request_flow(call: Hashable, service: str, caller: Hashable) -> Flow:
@@ -30,10 +30,9 @@ def request_flow(call: Hashable, service: str, caller: Hashable) -> Flow:
 
     A renewal depends on nothing in flight, and a tunnel has one call in flight in each direction.
     """
-    if service in (RENEW, GATEWAY_STREAM):
+    if service == GATEWAY_STREAM:
         return Flow((call, service), caller, call=call)
-    is_internal = service.startswith(INTERNAL)
-    return Flow(caller if is_internal else (caller, service), caller, call=call)
+    return Flow(caller if service in OPERATIONS else (caller, service), caller, call=call)
 
 
 def flow_of(message: Struct, caller: Hashable = None) -> Flow:
