@@ -101,6 +101,14 @@ FAILED_AS_DRAWN = (
 )
 """New workloads change these plans, so `test_swarm_itself.py` also has each cause alone."""
 
+FAILED_AT_A_DISTANCE = (
+    (31878272, "quorum"),  # in 0.4.0, a firewalled hub kept a lone hub from ever deciding
+    (31878261, "raft"),  # in 0.4.0, a firewalled hub became a voter
+    (31878285, "raft"),  # in 0.4.0, a lone hub decided nothing while another joined over a thin link
+    (31878340, "quorum"),  # the same
+)
+"""These run without workloads and steps. All other seeds here leave out `DISTANCE` and thin links."""
+
 NEWER_THAN_SEEDS = {"bulk", "handlers", "hubs.cancels_lost_streams", "hubs.queues_streams", "hubs.detects_congestion"}
 
 
@@ -154,3 +162,9 @@ def test_the_checks_of_one_workload_hold(plan, workload):
 )
 def test_a_seed_that_failed_once(plan):
     check(without_distance(without_newer_parts(plan)))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("plan", [draw(*each) for each in FAILED_AT_A_DISTANCE], ids=name_of)
+def test_a_seed_that_failed_at_a_distance(plan):
+    check(plan.keeping([*plan.distance, *plan.settings, *plan.limits]))

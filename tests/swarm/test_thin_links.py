@@ -1,7 +1,13 @@
 """Large transfers over a thin link take at most twice TCP's time and 1.5 times its bytes, also with a break."""
 
 import pytest
-from swarm.transfers import measure
+from msgspec.structs import replace
+from swarm.transfers import Sites, measure
+
+from mpreg_core import InvalidInputError
+from mpreg_core.toolbox import ItemFetcher
+from mpreg_node.api.linearizable import LinearizableAccess
+from mpreg_node.features.shared import tables
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]
 
@@ -19,6 +25,8 @@ CASES = (
             ("writes", {"hubs": 3}),
         )
     ),
+    ("join_decided", {"engine": "quorum"}),
+    ("join_decided", {"engine": "raft"}),
     ("join_below", {}),
     ("forwarded_writes", FAST),
     ("messages", FAST | {"breaks": True}),
@@ -38,3 +46,40 @@ def test_a_transfer_is_paced_by_what_has_arrived(tmp_path, name, how):
     cost = measure(name, tmp_path, **how)
     assert 1 <= cost.time <= 2, cost
     assert 1 <= cost.bytes <= 1.5, cost
+
+
+def test_a_catch_up_without_gossip_reads_each_key_once_and_resumes_after_a_break(tmp_path, monkeypatch):
+    monkeypatch.setattr(ItemFetcher, "may_compare", lambda *_: False)
+    cost = measure("backup", tmp_path, hubs=2, breaks=True)
+    assert cost.time < 3, cost
+    assert 4 / 3 <= cost.bytes < 1.7, f"Base64 adds a third: {cost}"
+
+
+def test_a_subscriber_of_an_earlier_release_gets_a_table_page_by_page(tmp_path, monkeypatch):
+    on_ack = tables.Table.on_ack
+    monkeypatch.setattr(tables, "has_protocol", lambda *_: False)
+    monkeypatch.setattr(tables.Table, "on_ack", lambda *given: on_ack(*given[:-1], replace(given[-1], number=0)))
+    cost = measure("table_snapshot", tmp_path, size=1_000_000)
+    assert cost.time <= 2, cost
+    assert cost.bytes <= 1.5, cost
+
+
+@pytest.mark.parametrize(("engine", "layout"), [("quorum", "hubs:1")])
+@pytest.mark.parametrize(("is_older", "expected"), [(False, [True, True]), (True, [True, False, False])])
+def test_a_forwarded_write_returns_its_large_value(federation, monkeypatch, is_older, expected):
+    sites, value, asked, act = Sites(federation, [], 0, False), {"text": "x" * 5_000}, [], LinearizableAccess.act
+
+    async def noting(self, call, caller=""):
+        if caller:
+            asked.append(call.no_echo)
+        if call.no_echo and is_older:
+            raise InvalidInputError("Object contains unknown field `no_echo`")
+        return await act(self, call, caller)
+
+    monkeypatch.setattr(LinearizableAccess, "act", noting)
+    sites.lower()
+    sites.join()
+    how = {"scope": "federation", "consistency": "linearizable"}
+    for _ in range(2):
+        assert federation.call(sites.far, lambda node: node.state.put("k", value, **how)).value == value
+    assert asked == expected
