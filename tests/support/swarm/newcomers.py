@@ -12,6 +12,7 @@ import anyio
 
 from mpreg_core import MpregError
 from mpreg_testkit.sim.network import Link
+from mpreg_transport_tcp.options import TcpOptions
 from swarm.chance import log_uniform
 from swarm.federation import Federation, NodeHost, Violation
 
@@ -132,7 +133,7 @@ def check_late_hub(federation: Federation, rng: Random, note: Callable[[str], No
             start_firewalled(federation, hub)
             world.run(rng.uniform(0, FIREWALLED_S))
             world.network.replies_only.remove(hub.machine.name)
-            within_s += federation.config_of(hub).network.connection_timeout  # of an attempt that the firewall dropped
+            within_s += TcpOptions().connection_timeout  # of an attempt that the firewall dropped
         note(situation)
         began_s = federation.now_s
         hub.start()
