@@ -59,7 +59,7 @@ def test_messages_need_no_other_feature_but_tables(federation):
     def make(settings, parts_of):
         core = Kernel(NodeState(settings, parts_of))
         tables = Tables(core.state)
-        core.messages = Messages(core.state, tables)
+        core.messages = Messages(core.state, tables, core.pacer)
         for feature in (core.messages.fanout.propagation, core.messages, tables):
             core.add(feature)
         return core

@@ -45,7 +45,6 @@ class ItemStore:
 
     def __init__(self, judge: Callable[[Item], bool]) -> None:
         self._judge = judge
-        self.is_expected: Callable[[str], bool] = lambda key: False  # see `GossipContext`
         self._items: dict[str, Item] = {}
         self._root = 0
         self._branches = [0] * DIGEST_FANOUT

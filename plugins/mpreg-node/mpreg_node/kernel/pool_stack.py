@@ -94,7 +94,7 @@ class PoolStack:
     - `summaries`: the newest summary of each known hub. `hub` is the next hop towards the pool above.
     - `told`: topic -> member -> a feature's decoded form of the item `<topic>/<member>`.
     - `unverified`: bounds the items of nodes that never sent this node a frame.
-    - `capture`: returns the state that a checkpoint of the engine covers.
+    - `capture`: returns the state that a checkpoint of the engine covers. `is_expected`: see `GossipContext`.
     - `view_dirty`: the router needs a new view.
     - `is_left`: this node has left the pool. While it `is_leaving`, it only completes what it has begun there.
     - `entered_ns`, `changed_ns`, `led_ns`: when this node entered, when a member last changed its status, and when the
@@ -125,6 +125,7 @@ class PoolStack:
         self.hosted: tuple[StrategyRunner, ...] = ()
         self.refused: dict[tuple[NodeId, Family], tuple[str, str]] = {}
         self.capture: Callable[[], bytes] = bytes
+        self.is_expected: Callable[[str], bool] = lambda key: False
         self.view_dirty = True
         self.is_left = self.is_leaving = False
         self.voters = Voters(0, ())

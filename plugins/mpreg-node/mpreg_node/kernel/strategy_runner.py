@@ -49,6 +49,7 @@ class PoolContext(Protocol):
     table: MemberTable
     refused: dict[tuple[NodeId, Family], tuple[str, str]]
     capture: Callable[[], bytes]
+    is_expected: Callable[[str], bool]
     is_left: bool
 
     def invalidate_view(self) -> None: ...
@@ -137,7 +138,7 @@ class StrategyRunner:
         context: StrategyContext | GossipContext | ConsensusContext
         if part.family == "gossip":
             context = GossipContext(
-                *place, stack.items, federation=federation, is_expected=lambda key: stack.items.is_expected(key)
+                *place, stack.items, federation=federation, is_expected=lambda key: stack.is_expected(key)
             )
         elif part.family == "consensus":
             given = self.journal.records(), lambda: stack.capture(), self.follows, decided

@@ -279,7 +279,7 @@ class Replication(Feature):
 
     def on_pool(self, stack: PoolStack) -> None:
         """Offer the keys that belong in a newly joined pool to its anti-entropy."""
-        stack.items.is_expected = partial(_is_expected, stack.pool, EngineProgress(stack))
+        stack.is_expected = partial(_is_expected, stack.pool, EngineProgress(stack))
         for full in self.store.held_keys():
             if self.scopes.belongs(stack, full):
                 stack.items.put(self._item(full))
