@@ -1,6 +1,6 @@
 """mpreg across a long, thin link, in turn with HAProxy, plain TCP or etcd on the same link.
 
-    python contrib/benchmarks/distance_comparison.py                          # all rows, about five minutes
+    python contrib/benchmarks/distance_comparison.py                          # all rows, under eight minutes
     python contrib/benchmarks/distance_comparison.py loss --beside ../0.4.0   # one row, also with another checkout
 
 Each measurement has new servers and a new network, from the test bed of `tests/support/network_hosts.py`. mpreg has

@@ -25,6 +25,7 @@ listen far
   timeout client 5m
   timeout server 5m
   http-reuse always
+  option http-no-delay
   bind 127.0.0.1:{port}
   server far {server}
 """
