@@ -1,8 +1,7 @@
 """A secured federation of `mpreg init` keeps working under each fault, and `doctor` names the cause.
 
 `tox -e gameday` plays all scenarios, and holds the gaps to the bounds of `docs/guarantees.md`. That needs an idle
-machine. Other runs play the smallest federation and one of five continents,
-and check all but the times.
+machine. Other runs play the smallest federation, and check all but the times.
 """
 
 import time
@@ -112,6 +111,7 @@ def test_a_federation_of_all_tiers_survives(deployment, name):
     play(deployment, name)
 
 
+@pytest.mark.skipif(not IS_MEASURED, reason="five regions need an idle machine: tox -e gameday")
 @pytest.mark.parametrize("name", ["slow-link", "cut-eu"])
 @pytest.mark.parametrize("deployment", ["five"], indirect=True)
 def test_a_planet_takes_a_detour_and_survives_the_loss_of_a_region(deployment, name):
