@@ -89,6 +89,11 @@ class CallShare:
             self._next.has_come = peer.window.enter(now_ns, self._next, self, self._next.size)
         return self._next.size if self._next.has_come else 0
 
+    @property
+    def is_alone(self) -> bool:
+        """True if no other call uses its congestion window. The acknowledgements that come with credit then suffice."""
+        return len(self._windows.of_peer[self._peer].calls) == 1
+
     def on_sent(self, end: int) -> None:
         """Count the segment until all items before `end` are acknowledged."""
         if (turn := self._next) is not None:

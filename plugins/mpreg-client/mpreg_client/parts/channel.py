@@ -11,6 +11,7 @@ something is acknowledged.
 """
 
 from collections import deque
+from math import inf
 
 from mpreg_client.parts.autotuning import Autotuning
 from mpreg_client.parts.messages import Address, End, Segment
@@ -35,6 +36,9 @@ CONGESTED_S, CONGESTED_PAUSE_S = 5.0, 2.0
 
 A repeated segment is probed after up to `CONGESTED_PAUSE_S`.
 """
+
+BLOCKED_S = 0.01
+"""A blocked sender says so in its next segment, or after this time. On a local network, credit comes sooner."""
 
 PROBE_S = Backoff(0.5, KEEPALIVE_S)
 
@@ -176,7 +180,8 @@ class Channel:
         self.heard_s = self._sent_s = self._probed_s = now_s
         self._pause_s = PROBE_S.first
         self._congested_until_s = 0.0
-        self._blocked_at = 0  # the credit at the last report
+        self._blocked_at = 0  # the credit at which the sender was last blocked
+        self.report_s = inf  # when the peer is to learn of that
         self.allowance = SEGMENT_BYTES
         self._is_due = self._is_heard = self._wants_response = self._is_resumed = False
 
@@ -202,9 +207,7 @@ class Channel:
     @property
     def owes_segment(self) -> bool:
         """True if a segment is due, whatever the time."""
-        if self._is_due or self.receiver.owes_credit or (self.has_items and self.allowance):
-            return True
-        return self.sender.is_blocked and self._blocked_at != self.sender.credit
+        return self._is_due or self.receiver.owes_credit or (self.has_items and self.allowance > 0)
 
     @property
     def has_items(self) -> bool:
@@ -247,7 +250,11 @@ class Channel:
         """Return a segment if one is due."""
         sender, is_probe = self.sender, self._wants_response or now_s >= self.due_s
         has_items = self.has_items and self.allowance > 0
-        if not (has_items or is_probe or self.owes_segment):
+        if not sender.is_blocked:
+            self.report_s = inf
+        elif self._blocked_at != sender.credit:
+            self._blocked_at, self.report_s = sender.credit, now_s + BLOCKED_S
+        if not (has_items or is_probe or self.owes_segment or now_s >= self.report_s):
             return None
         segment = self.summary(sender.take(self.allowance) if has_items else [])
         segment.is_probe = is_probe or (segment.end is not None and self._needs_ack)
@@ -257,7 +264,7 @@ class Channel:
         if is_probe:
             self._sent_s, self._probed_s, self._pause_s = now_s, now_s, PROBE_S.after(self._pause_s)
         if sender.is_blocked:
-            segment.is_blocked, self._blocked_at = True, sender.credit
+            segment.is_blocked, self._blocked_at, self.report_s = True, sender.credit, inf
         self._is_due = self._wants_response = False
         return segment
 

@@ -107,7 +107,7 @@ class Duplex:
             channel.allowance = SEGMENT_BYTES
         segment = channel.next_segment(now_s)
         if is_large and segment is not None and segment.items:
-            segment.is_probe = True
+            segment.is_probe = segment.is_probe or not share.is_alone
             share.on_sent(segment.number + len(segment.items))
         return segment
 
@@ -176,7 +176,7 @@ class Duplex:
     async def sleep_until(self, time_s: float) -> None:
         """Wait between two calls of `flush`."""
         if self.path is not None:
-            time_s = min(time_s, self.channel.receiver.tuning.due_s)
+            time_s = min(time_s, self.channel.report_s, self.channel.receiver.tuning.due_s)
         self._wakes_at_s = time_s
         await self._alarm.sleep(time_s - time.monotonic())
         if time.monotonic() - time_s >= RISKY_PAUSE_S:
