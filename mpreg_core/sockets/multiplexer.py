@@ -21,7 +21,7 @@ from mpreg_core.backoff import Backoff
 from mpreg_core.contracts.transport import Flow
 from mpreg_core.errors import ForbiddenError
 from mpreg_core.frames.codec import FrameError
-from mpreg_core.frames.framing import LARGE_BYTES
+from mpreg_core.frames.framing import BATCH_BYTES, LARGE_BYTES
 from mpreg_core.frames.records import ACCEPT, ACK, ACK_FIELDS, CHUNK, DATA_HEAD, LAST_CHUNK, WHOLE, record
 from mpreg_core.frames.resequencer import Resequencer
 from mpreg_core.frames.scheduler import ALL_BANDS, BULK_BANDS, MESSAGE_BAND, PART_BANDS, Outgoing, Scheduler
@@ -142,7 +142,8 @@ class Multiplexer:
             writer = self.primary.writer
             state = tcp_state(writer.socket)
             room = state.window_bytes - state.unacked_segments * state.segment_bytes + rate_of(state) * QUANTUM_S
-            if writer.is_blocked or (state.window_bytes and state.unsent_bytes + sum(map(len, frames)) > room):
+            has_backlog = writer.is_blocked or state.unsent_bytes > BATCH_BYTES  # a proxy may hide a thin link
+            if has_backlog or (state.window_bytes and state.unsent_bytes + sum(map(len, frames)) > room):
                 self._turn_on(state)
         return self.is_on
 
@@ -159,7 +160,7 @@ class Multiplexer:
         self._on_until = self._tick + HEARTBEAT_TICKS
         if not self.is_on:
             self.is_on, self._is_fenced = True, False
-            self.primary.pace(rate_of(state), self._lag_s)
+            self.primary.pace(min(rate_of(state), BATCH_BYTES / QUANTUM_S), self._lag_s)
             self._keep_ticking()
 
     def _turn_off_if_idle(self) -> None:
