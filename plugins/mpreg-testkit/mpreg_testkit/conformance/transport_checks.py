@@ -75,10 +75,12 @@ Served = tuple[Transport, Sink, Mapping[Plane, Endpoint]]
 
 
 @asynccontextmanager
-async def serving(subject: Subject, listen: Mapping[Plane, Endpoint] | None = None) -> AsyncIterator[Served]:
+async def serving(
+    subject: Subject, listen: Mapping[Plane, Endpoint] | None = None, sink: Sink | None = None
+) -> AsyncIterator[Served]:
     """A transport that listens, on free ports unless told otherwise."""
     transport: Transport = subject.create(TransportContext(node="kit", federation="conformance"))
-    sink = Sink()
+    sink = sink or Sink()
     async with anyio.create_task_group() as tasks:
         places = listen or {plane: Endpoint(HOST, 0) for plane in PLANES}
 

@@ -6,6 +6,7 @@ congestion control does not see the delay.
 
 import os
 import socket
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -13,11 +14,12 @@ from math import inf
 import anyio
 from anyio.abc import ObjectReceiveStream, SocketAttribute, SocketStream, TaskStatus
 
-from mpreg_core import Endpoint, Plane
+from mpreg_core import Endpoint, Flow, Plane
+from mpreg_core.frames.codec import encode_frame
 from mpreg_testkit.conformance.report import Figure, NotApplicableError
 from mpreg_testkit.conformance.subject import Subject
 from mpreg_testkit.conformance.thin_link import BYTES_PER_S, GIVE_UP_S, PAYLOAD_BYTES, ROUND_TRIP_S, transfer_figures
-from mpreg_testkit.conformance.transport_checks import HOST, serving
+from mpreg_testkit.conformance.transport_checks import HOST, Sink, serving, until
 
 FRAME_BYTES = 50_000
 READ_BYTES = 8 * 1024
@@ -26,8 +28,18 @@ SMALL_EVERY_S, POLL_S = 0.1, 0.005
 SLACK_S = 0.02
 """The relay reads so far ahead of the link, so that a late timer does not leave the link idle."""
 
-BESIDE: dict[Plane, str] = {"gossip": "the same plane", "membership": "another plane"}
+BESIDE: dict[Plane, str] = {"routing": "the same plane", "membership": "another plane"}
 _ENDED = (anyio.EndOfStream, anyio.BrokenResourceError, anyio.ClosedResourceError, OSError)
+
+
+class SinkWithFlows(Sink):
+    """Implements `FlowSink`: small frames may overtake bulk."""
+
+    def flow_of(self, frame: bytes) -> Flow:
+        return Flow("bulk", kind="part") if len(frame) == FRAME_BYTES else Flow()
+
+    def on_unsent(self, to: Endpoint, frames: Sequence[bytes], why: str) -> None:
+        self.dropped += len(frames)
 
 
 class Relay:
@@ -81,8 +93,8 @@ async def _measure(subject: Subject) -> list[Figure]:
     sent_s: dict[tuple[Plane, bytes], float] = {}
     delays_s: dict[Plane, list[float]] = {plane: [] for plane in BESIDE}
     async with (
-        serving(subject) as (sender, _, _),
-        serving(subject) as (_, sink, bound),
+        serving(subject, sink=SinkWithFlows()) as (sender, _, _),
+        serving(subject, sink=SinkWithFlows()) as (_, sink, bound),
         anyio.create_task_group() as tasks,
     ):
         to = {plane: await tasks.start(relay.serve, bound[plane]) for plane in BESIDE}
@@ -94,8 +106,12 @@ async def _measure(subject: Subject) -> list[Figure]:
 
         async def send_bulk() -> None:
             for _ in range(PAYLOAD_BYTES // FRAME_BYTES):
-                await send("gossip", os.urandom(FRAME_BYTES))
+                await send("routing", os.urandom(FRAME_BYTES))
 
+        await send("routing", encode_frame(0, "kit", b"\0"))  # the connection is in use before bulk comes
+        await until(lambda: bool(sink.frames), "a frame passes the relay")
+        await anyio.sleep(ROUND_TRIP_S)
+        sink.frames.clear()
         tasks.start_soon(send_bulk)
         began_s = small_s = now_s = anyio.current_time()
         while arrived_bytes < PAYLOAD_BYTES and now_s < began_s + GIVE_UP_S:
@@ -115,5 +131,5 @@ async def _measure(subject: Subject) -> list[Figure]:
     figures = transfer_figures("bulk", now_s - began_s if arrived_bytes >= PAYLOAD_BYTES else None, relay.sent_bytes)
     for plane, where in BESIDE.items():
         p90_s = sorted(delays_s[plane])[len(delays_s[plane]) * 9 // 10]
-        figures.append(Figure(f"p90 delay of small frames on {where}", p90_s, "s", 1.0 if plane == "gossip" else 0.2))
+        figures.append(Figure(f"p90 delay of small frames on {where}", p90_s, "s", 1.0 if plane == "routing" else 0.2))
     return figures
