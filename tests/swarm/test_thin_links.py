@@ -29,6 +29,7 @@ CASES = (
     ("join_decided", {"engine": "raft"}),
     ("join_below", {}),
     ("forwarded_writes", FAST),
+    ("forwarded_writes", {"mbit_s": 1}),
     ("messages", FAST | {"breaks": True}),
     ("group_messages", {"value_bytes": 5_000, "breaks": True}),
     ("table_snapshot", FAST | {"breaks": True}),

@@ -25,6 +25,9 @@ T = TypeVar("T")
 WINDOW_MS = 2_000
 """Width of a write's first window. The write after an unknown outcome is stamped at most so far ahead."""
 
+SLOW_MS = 60_000
+"""After a write has spent its window on a slow link, first windows are wider for this long. Else each is sent twice."""
+
 MARGIN_MS = 2
 """Least width of a window, if the one before ends in the future."""
 
@@ -66,7 +69,7 @@ class WriteOrder:
     def __init__(self, now_ms: Callable[[], int]) -> None:
         self._now_ms = now_ms
         self._floors: dict[tuple[Scope, str], Floor] = {}
-        self._sweep_ms = 0
+        self._sweep_ms = self._slow_until_ms = self._slow_width_ms = 0
 
     async def write(
         self, scope: Scope, key: str, timeout_s: float, send: Callable[[Window | None, float], Awaitable[T]]
@@ -76,6 +79,8 @@ class WriteOrder:
         begun, left_s, width_ms, ahead = now_s(), timeout_s, WINDOW_MS, 0
         while now_ms := self._now_ms():
             self._sweep(now_ms)
+            if now_ms < self._slow_until_ms:
+                width_ms = max(width_ms, self._slow_width_ms)
             floor = self._floors.get((scope, key))
             after = floor.stamp if floor is not None else 0
             until = max(now_ms * STAMPS_PER_MS, ahead) + width_ms * STAMPS_PER_MS
@@ -83,6 +88,8 @@ class WriteOrder:
             try:
                 return await send(Window(after, until), left_s)
             except LateWriteError as late:
+                if (took_ms := self._now_ms() - now_ms) >= width_ms:
+                    self._slow_width_ms, self._slow_until_ms = min(2 * took_ms, SLOW_MS), now_ms + took_ms + SLOW_MS
                 ahead, width_ms = late.stamp, Backoff(WINDOW_MS, IN_DOUBT_MS).after(width_ms)
             except MpregError as error:
                 if lacks_field(error, "window"):
