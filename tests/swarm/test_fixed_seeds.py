@@ -106,6 +106,7 @@ FAILED_AT_A_DISTANCE = (
     (31878261, "raft"),  # in 0.4.0, a firewalled hub became a voter
     (31878285, "raft"),  # in 0.4.0, a lone hub decided nothing while another joined over a thin link
     (31878340, "quorum"),  # the same
+    (77123034, "quorum"),  # after a broken connection, each voter sent a newcomer the lost values again and again
 )
 """These run without workloads and steps. All other seeds here leave out `DISTANCE` and thin links."""
 

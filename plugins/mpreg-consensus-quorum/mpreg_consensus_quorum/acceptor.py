@@ -17,11 +17,13 @@ from mpreg_consensus_quorum.fetcher import Fetcher
 from mpreg_consensus_quorum.ledger import REFUSALS_MAX, Slot
 from mpreg_consensus_quorum.messages import (
     FETCH_MAX,
+    NO_BALLOT,
     NO_SIZE,
     NOOP,
     VOTERS_KEY,
     Accept,
     Accepted,
+    Chosen,
     Commit,
     Decision,
     Fetch,
@@ -31,6 +33,7 @@ from mpreg_consensus_quorum.messages import (
     Vote,
     is_internal,
     is_key,
+    is_sent_once,
     is_well_formed,
     voter_config_of,
 )
@@ -154,6 +157,16 @@ class Acceptor:
             held, slot.held = slot.held, None
             self.on_accept(now_ns, held.ballot.proposer, held)
 
+    def _send_decisions(self, proposer: NodeId, key: str, after: int) -> None:
+        """Update a proposer that lags. Each acceptor does so, so large values are only announced, and fetched once."""
+        state, commits = self._state, commits_after(self._state, key, after)
+        size = sum(len(each.decision.proposal.value) for each in commits)
+        if is_sent_once(key, size) and proposer not in state.pings.older:
+            state.out.send_to(proposer, Chosen.of(commits[-1], NO_BALLOT))
+        else:
+            for commit in commits:
+                state.out.send_to(proposer, commit)
+
     def _admit(self, sender: NodeId, message: Prepare | Accept) -> Slot | None:
         """Return the slot if the request may be handled. Otherwise respond or drop it, and return None."""
         state, ballot = self._state, message.ballot
@@ -172,8 +185,7 @@ class Acceptor:
             return None
         known = state.ledger.known(message.key)
         if message.instance <= known:
-            for commit in commits_after(state, message.key, message.instance - 1):
-                out.send_to(sender, commit)
+            self._send_decisions(sender, message.key, message.instance - 1)
             return None
         if state.is_paused and not is_internal(message.key):
             state.drop("compacting")

@@ -46,6 +46,7 @@ from mpreg_consensus_quorum.initial_state import inherits_decisions, records_of
 from mpreg_consensus_quorum.ledger import Ledger
 from mpreg_consensus_quorum.messages import (
     FETCH_MAX,
+    NO_BALLOT,
     VOTERS_KEY,
     Accept,
     Batch,
@@ -461,7 +462,7 @@ class Quorum:
         elif not is_plausible_decision(decision, state.number_max):
             state.drop("malformed")
         elif instance > state.ledger.known(key):
-            self._fetcher.on_gap(key, instance, sender, message.size)
+            self._fetcher.on_gap(key, instance, sender, message.size, is_urgent=message.ballot == NO_BALLOT)
 
     def _on_reject(self, now_ns: int, sender: NodeId, message: Reject) -> None:
         tracked = self._state.tracker.get(message.proposal)

@@ -7,7 +7,7 @@ differs from the receiver's, the receiver only helps the lagging side to catch u
 from typing import Annotated, TypeAlias
 
 import msgspec
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, structs
 
 from mpreg_core import DECODE_ERRORS, ITEM_BYTES_MAX, KEY_BYTES_MAX, Horizon, NodeId, Proposal
 from mpreg_core.toolbox import COMPACTION_KEY
@@ -92,6 +92,11 @@ VOTERS_KEY = "\0voters"
 
 END_KEY = "\0end"
 """Prefix of the numbered internal keys that hold the closing record (`closure`)."""
+
+
+def is_sent_once(key: str, size: int) -> bool:
+    """True if decisions with `size` bytes of values are announced by `Chosen`, and not sent in a `Commit`."""
+    return size > BATCHED_BYTES_MAX and not is_internal(key)
 
 
 def is_internal(key: str) -> bool:
@@ -370,12 +375,22 @@ class Pong(Struct, frozen=True, array_like=True, tag=18):
 
 
 class Chosen(Struct, frozen=True, array_like=True, tag=19):
-    """A decision without its value of `size` bytes, for an acceptor that was sent the `Accept` of `ballot`."""
+    """A decision without its value of `size` bytes, for an acceptor that was sent the `Accept` of `ballot`.
+
+    With `NO_BALLOT`, it is the response to a proposer whose instance is decided already.
+    """
 
     cluster: ClusterId
     decision: Decision
     ballot: Ballot
     size: int
+
+    @classmethod
+    def of(cls, commit: Commit, ballot: Ballot) -> "Chosen":
+        """Return the message that replaces a commit."""
+        proposal = commit.decision.proposal
+        brief = structs.replace(commit.decision, proposal=structs.replace(proposal, value=b""))
+        return cls(commit.cluster, brief, ballot, len(proposal.value))
 
 
 QuorumMessage: TypeAlias = (

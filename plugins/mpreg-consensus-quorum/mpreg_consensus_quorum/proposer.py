@@ -33,6 +33,7 @@ from mpreg_consensus_quorum.messages import (
     Vote,
     first_round,
     is_internal,
+    is_sent_once,
     is_well_formed,
     noop,
     voter_config_of,
@@ -435,12 +436,11 @@ class Proposer:
             voter_config = voter_config_of(value)
             added = voter_config.ids if voter_config else ()
             receivers = {*state.voter_set.others, *state.learners, value.proposer, *added}
-            if len(value.value) > BATCHED_BYTES_MAX and not is_internal(campaign.key):
+            if is_sent_once(campaign.key, len(value.value)):
                 asked = (
                     {*(campaign.asked or state.voter_set.others)} - state.pings.older - campaign.nacked - campaign.no
                 )
-                brief = structs.replace(decision, proposal=structs.replace(value, value=b""))
-                state.out.send(sorted(asked), Chosen(commit.cluster, brief, campaign.ballot, len(value.value)))
+                state.out.send(sorted(asked), Chosen.of(commit, campaign.ballot))
                 receivers -= asked
             state.out.send(sorted(receivers), commit)
         self._learn(now_ns, decision)

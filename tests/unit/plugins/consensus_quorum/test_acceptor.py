@@ -117,6 +117,17 @@ def test_who_asks_about_a_decided_instance_is_told_the_decision(make_solo: Any) 
     assert solo.hear("b", Accept(solo.config_id, "k", 1, ballot(9, "b"), Y)) == [expected]
 
 
+def test_a_proposer_that_lags_fetches_a_large_decision_from_one_acceptor(make_solo: Any) -> None:
+    acceptor, proposer = make_solo(), make_solo()
+    acceptor.hear("a", commit := committed(acceptor, structs.replace(X, value=bytes(5_000))))
+    (announced,) = acceptor.hear("b", Prepare(acceptor.config_id, "k", 1, ballot(9, "b")))
+    assert (announced.size, announced.decision.proposal.value) == (5_000, b"")
+    assert proposer.hear("a", announced)[0].wants == (("k", 0),)
+    assert proposer.hear("b", announced) == []
+    proposer.hear("a", commit)
+    assert [len(each.value) for each in proposer.engine.decided()] == [5_000]
+
+
 def test_a_voter_that_lags_asks_before_it_votes(make_solo: Any) -> None:
     solo = make_solo()
     assert solo.hear("a", Prepare(solo.config_id, "k", 2, ballot(1)))[0].wants == (("k", 0),)
