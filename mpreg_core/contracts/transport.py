@@ -84,15 +84,17 @@ class Flow(NamedTuple):
     """The place of a frame among the others for the same peer. Frames with equal `key` must keep their order.
 
     - `owner`: the flows of one owner share its part of the bandwidth.
-    - `kind`: a `part` belongs to a stream or a body. A `reply` should arrive even if its sender stops. A `barrier`
-      follows all earlier frames but parts.
+    - `kind`: a `part` belongs to a stream or a body. A `request` is of no use once its sender has stopped, and a
+      `message` should still arrive. A `barrier` is a message that follows all earlier frames but parts.
     - `call`: if set, the frame follows the earlier frames with the same `call`, and joins their flow for that.
+    - `after`: the keys of other flows whose earlier bulk it must not overtake.
     """
 
     key: Hashable = None
     owner: Hashable = None
-    kind: Literal["message", "part", "reply", "barrier"] = "message"
+    kind: Literal["message", "part", "request", "barrier"] = "message"
     call: Hashable = None
+    after: tuple[Hashable, ...] = ()
 
 
 @runtime_checkable
@@ -101,7 +103,7 @@ class FlowSink(Protocol):
 
     Such a transport queues the frames of the routing plane itself. Its `stats` has the bytes that wait as
     `waiting_bytes`, and those for the peer with the most as `fullest_bytes`. Before the node stops, it awaits the
-    transport's `settle_flows()`, which gives queued replies a few seconds to arrive.
+    transport's `settle_flows()`, which gives queued messages a few seconds to arrive.
     """
 
     def flow_of(self, frame: bytes) -> Flow:

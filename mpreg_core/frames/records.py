@@ -13,10 +13,12 @@ ACCEPT, ACK, WHOLE, CHUNK, LAST_CHUNK = range(5)
 """The first byte of a record. The chunks of one frame take one connection, and only `WHOLE` frames come between."""
 
 DATA_HEAD = Struct(">BQI")
-"""Before the bytes of a frame: the kind, the frame's number, and the distance to the frame that it must follow."""
+"""Before the bytes of a frame: the kind, the frame's number, and the distance to the frame that it must follow.
+With a distance of 0, it follows all earlier frames."""
 
-ACK_FIELDS = Struct(">BQBB")
-"""The kind, the number up to which all frames are delivered, and the subflows wanted for bulk and for small parts."""
+ACK_FIELDS = Struct(">BQ?BB")
+"""The kind, the number up to which all frames are delivered, whether the sender's TCP sees a long link, and the
+subflows that it wants for bulk and for small parts."""
 
 TOKEN_BYTES = 16
 

@@ -14,6 +14,7 @@ class Resequencer:
         self.floor = self._waiting_bytes = 0
         self._is_delivered: dict[int, bool] = {}  # for each frame above the floor that has come
         self._waiting: dict[int, list[tuple[int, bytes]]] = {}  # by the number that they follow
+        self._barriers: dict[int, bytes] = {}  # by their own number
 
     @property
     def held_bytes(self) -> int:
@@ -21,15 +22,21 @@ class Resequencer:
         return self._waiting_bytes + OVERHEAD_BYTES * len(self._is_delivered)
 
     def add(self, number: int, follows: int, frame: bytes) -> list[bytes]:
-        """Return the frames that are now due, without empty ones. Raises `FrameError` beyond the sender's window."""
+        """Return the frames that are now due, without empty ones. Raises `FrameError` beyond the sender's window.
+
+        A frame that `follows` its own number follows all lower ones.
+        """
         known = self._is_delivered
         if number <= self.floor or number in known:
             return []
         if self.held_bytes > HELD_BYTES_MAX:
             raise FrameError("oversized", f"expected at most {HELD_BYTES_MAX} bytes out of order, got more")
-        if follows > self.floor and not known.get(follows):
+        if number > self.floor + 1 and follows > self.floor and not known.get(follows):
             known[number] = False
-            self._waiting.setdefault(follows, []).append((number, frame))
+            if follows == number:
+                self._barriers[number] = frame
+            else:
+                self._waiting.setdefault(follows, []).append((number, frame))
             self._waiting_bytes += len(frame)
             return []
         due = [(number, frame)]
@@ -38,7 +45,10 @@ class Resequencer:
             for follower in self._waiting.pop(each, ()):
                 self._waiting_bytes -= len(follower[1])
                 due.append(follower)
-        while known.get(self.floor + 1):
-            self.floor += 1
-            del known[self.floor]
+            while known.get(self.floor + 1):
+                self.floor += 1
+                del known[self.floor]
+            if (barrier := self._barriers.pop(self.floor + 1, None)) is not None:
+                self._waiting_bytes -= len(barrier)
+                due.append((self.floor + 1, barrier))
         return [it for _, it in sorted(due) if it]

@@ -8,7 +8,8 @@ Each connection serves its own bands of a queue, and a flow stays in one band. A
 connections would wait for the slowest of them.
 
 A frame gets its number when it leaves, and names the frame of its flow that it follows. So any connection may carry
-it, and another one may repeat it. `resequencer.py` restores the order.
+it, and another one may repeat it. `resequencer.py` restores the order. A frame that must also follow those of other
+flows leaves after them, and names its own number. It then follows all frames with lower numbers.
 """
 
 from collections import deque
@@ -41,13 +42,15 @@ ALL_BANDS, MESSAGE_BAND = slice(None), slice(PART_BANDS, None)
 
 MESSAGES_WEIGHT = 16
 _MESSAGES = object()
+_OWED = ("message", "barrier")
 
 
 @dataclass(slots=True, eq=False)
 class FlowQueue:
     """The unsent frames of a flow, the `last` one that was added, and the number of the last one that has left.
 
-    It `may_lag` behind later frames of other flows once it has had bulk or parts. `recent_bytes` are of this interval.
+    While it has a `laggard`, an unacknowledged part or bulk frame, later frames of other flows may overtake it.
+    `recent_bytes` are of this interval.
     """
 
     key: Hashable
@@ -56,13 +59,16 @@ class FlowQueue:
     unsent: "deque[Outgoing]" = field(default_factory=deque)
     number: int = 0
     recent_bytes: int = 0
-    may_lag: bool = False
+    laggard: "Outgoing | None" = None
     band: int | None = None
 
 
 @dataclass(slots=True, eq=False)
 class Outgoing:
-    """A frame until it is acknowledged. `tag` is its virtual finish time. The caller sets its `carrier`."""
+    """A frame until it is acknowledged. `tag` is its virtual finish time. The caller sets its `carrier`.
+
+    It leaves after the frames of other flows that it `awaits`. Its `waiters` await it.
+    """
 
     frame: bytes
     flow: Flow
@@ -72,7 +78,8 @@ class Outgoing:
     number: int = 0
     follows: int = 0
     carrier: object = None
-    awaits: "tuple[Outgoing, ...]" = ()
+    awaits: "list[Outgoing] | None" = None
+    waiters: "list[Outgoing]" = field(default_factory=list)
 
 
 class _FairQueue:
@@ -108,11 +115,10 @@ class Scheduler:
 
     def __init__(self) -> None:
         self.number = self.acknowledged = self.part_bytes = 0
-        self._message_bytes = self._window_bytes = self._fence = 0
+        self._message_bytes = self._window_bytes = self._fence = self._owed = 0
         self._small, self._bulk = _FairQueue(PART_BANDS + 1), _FairQueue(BULK_BANDS)
         self._flows: dict[Hashable, FlowQueue] = {}
         self._calls: dict[Hashable, Outgoing] = {}  # the last frame of each
-        self._barriers: list[Outgoing] = []
         self._sent: deque[Outgoing] = deque()
         self._indexes = count()
 
@@ -137,9 +143,9 @@ class Scheduler:
         return [band for band, it in enumerate(self._small.bands[:PART_BANDS]) if it]
 
     @property
-    def owes_replies(self) -> bool:
-        """True if a reply is not yet acknowledged."""
-        return any(it.last.flow.kind == "reply" for it in self._flows.values())
+    def owes_messages(self) -> bool:
+        """True if a frame that should outlast its sender is not yet acknowledged."""
+        return self._owed > 0
 
     def has_room(self, frame: bytes, flow: Flow) -> bool:
         """True if a frame is within the limit of its kind."""
@@ -162,16 +168,16 @@ class Scheduler:
         if flow.kind == "part":
             self.part_bytes += len(frame)
             queue.recent_bytes += len(frame)
-            it.is_bulk, queue.may_lag = queue.recent_bytes > LARGE_BYTES, True
+            it.is_bulk = queue.recent_bytes > LARGE_BYTES
         else:
             self._message_bytes += len(frame)
-            if flow.kind == "barrier":
-                lagging = (each.last for each in self._flows.values() if each.may_lag and each is not queue)
-                it.awaits = tuple(each for each in lagging if each.flow.kind != "part")
-            if it.is_bulk:
-                queue.may_lag = True
-            else:
+            self._owed += flow.kind in _OWED
+            if not it.is_bulk:
                 it.tag = self._small.tag(_MESSAGES, len(frame) / MESSAGES_WEIGHT)
+        if flow.after or flow.kind == "barrier":
+            it.awaits = self._overtaken_by(it) or None
+        if it.is_bulk or it.awaits or flow.kind == "part":
+            queue.laggard = it
         if flow.call is not None:
             self._calls[flow.call] = it
         queue.last = it
@@ -179,11 +185,17 @@ class Scheduler:
         if len(queue.unsent) == 1:
             self._make_ready(it)
 
+    def _overtaken_by(self, it: Outgoing) -> list[Outgoing]:
+        """Return the last frame of each other flow that a frame must follow, and could overtake."""
+        keys = self._flows if it.flow.kind == "barrier" else it.flow.after
+        others = (queue for key in keys if (queue := self._flows.get(key)) and queue is not it.queue)
+        return [queue.last for queue in others if queue.laggard and queue.last.flow.kind != "part"]
+
     def _make_ready(self, it: Outgoing) -> None:
+        while it.awaits and it.awaits[-1].number:
+            it.awaits.pop()
         if it.awaits:
-            it.awaits = tuple(each for each in it.awaits if not 0 < each.number <= self.acknowledged)
-        if it.awaits:
-            self._barriers.append(it)
+            it.awaits[-1].waiters.append(it)
         elif it.is_bulk:
             if it.queue.band is None:  # the first of the shortest, whose connection has most likely left slow start
                 it.queue.band = min(range(BULK_BANDS), key=lambda band: len(self._bulk.bands[band]))
@@ -201,10 +213,14 @@ class Scheduler:
         queue, size = it.queue, len(it.frame)
         self.number += 1
         it.number, it.follows = self.number, max(queue.number, self._fence, self.acknowledged)
+        if it.awaits is not None:
+            it.follows = it.number
         queue.number = it.number
         queue.unsent.popleft()
         if queue.unsent:
             self._make_ready(queue.unsent[0])
+        while it.waiters:
+            self._make_ready(it.waiters.pop())
         if it.flow.kind == "part":
             self.part_bytes -= size
         else:
@@ -219,13 +235,13 @@ class Scheduler:
         while self._sent and self._sent[0].number <= number:
             it = self._sent.popleft()
             self._window_bytes -= len(it.frame) + OVERHEAD_BYTES
+            self._owed -= it.flow.kind in _OWED
+            if it.queue.laggard is it:
+                it.queue.laggard = None
             if it.queue.last is it:
                 del self._flows[it.queue.key], it.queue.last  # a cycle would keep the frame until a collection
             if self._calls.get(it.flow.call) is it:
                 del self._calls[it.flow.call]
-        barriers, self._barriers = self._barriers, []
-        for it in barriers:
-            self._make_ready(it)
 
     def repeat(self, carrier: object) -> None:
         """Send the unacknowledged frames of a lost carrier again."""
@@ -246,7 +262,10 @@ class Scheduler:
     def discard(self) -> None:
         """Break the reference cycles, so that the frames are freed with this. It must not be used again."""
         for queue in self._flows.values():
+            for it in queue.unsent:
+                it.waiters.clear()
             queue.unsent.clear()
+            queue.laggard = None
             del queue.last
 
     def unsent(self) -> list[bytes]:

@@ -4,6 +4,8 @@ A connection is plain until it is congested: a large frame would have to wait, o
 frames go through a `Scheduler`. On a long link, the dialer also adds connections, as in Multipath TCP (RFC 8684): some
 for bulk, and under loss one for each stream of small parts. They carry both directions, so a NAT is no obstacle.
 
+Both ends must see the link as long. If only one does, a proxy is between them, and subflows would take its slots.
+
 These subflows are optional. If one fails or falls silent, the others repeat its frames. They all end with the primary
 connection, so its owner sees one connection that loses nothing while it lives.
 """
@@ -99,6 +101,7 @@ class Multiplexer:
         self._small: list[Subflow] = []
         self._demands = {True: _Demand(BULK_BANDS), False: _Demand(PART_BANDS)}  # by `is_bulk`
         self._is_fenced = self._is_ticking = self._is_pumping = self._is_closed = False
+        self._is_long = self._is_long_at_peer = False
         self._tick = self._on_until = self._lossy_until = self._dial_at = self._failures = 0
         self._retransmitted = self._small_bytes = self._unacked_bytes = self._reads = 0
         self._last_elsewhere = 0  # the highest number that has taken a subflow
@@ -122,7 +125,8 @@ class Multiplexer:
     def accept(self, token: bytes) -> None:
         """Accept the peer's offer. Whoever knows the token may add subflows."""
         self.token = token
-        self.primary.write(record(bytes((ACCEPT,)), token))
+        self._is_long = tcp_state(self.primary.writer.socket).rtt_min_s >= LONG_RTT_S
+        self.primary.write(record(bytes((ACCEPT,)), token) + self._ack_record())
 
     def close(self) -> None:
         """End the subflows, and drop all frames."""
@@ -230,13 +234,13 @@ class Multiplexer:
             self._last_elsewhere = max(self._last_elsewhere, it.number)
 
     async def settle(self, poll: Callable[[], object] = lambda: None) -> None:
-        """Before a close, wait while replies are on their way and the peer is heard. It calls `poll` meanwhile.
+        """Before a close, wait while messages are on their way and the peer is heard. It calls `poll` meanwhile.
 
         The kernel cannot finish that work: an acknowledgement to a closed socket resets the connection.
         """
         give_up_s, reads = anyio.current_time() + SETTLE_S_MAX, -1
         with anyio.CancelScope() as scope:
-            while self.scheduler.owes_replies and self.primary.writer.error is None:
+            while self.scheduler.owes_messages and self.primary.writer.error is None:
                 if reads != self._reads:
                     reads, rtt_s = self._reads, tcp_state(self.primary.writer.socket).rtt_s
                     scope.deadline = min(give_up_s, anyio.current_time() + SETTLE_SILENT_S + SILENT_RTTS * rtt_s)
@@ -269,7 +273,7 @@ class Multiplexer:
             frame = bytes(rest) if kind == WHOLE else subflow.on_chunk(rest, is_last=kind == LAST_CHUNK)
             return [] if frame is None else self._resequencer.add(number, number - distance, frame)
         if data[0] == ACK:
-            _, number, bulk, small = ACK_FIELDS.unpack_from(data)
+            _, number, self._is_long_at_peer, bulk, small = ACK_FIELDS.unpack_from(data)
             self.scheduler.on_ack(number)
             self.pump()
             if subflow is self.primary and self._dial is not None:
@@ -282,8 +286,12 @@ class Multiplexer:
     def _acknowledge(self, subflow: Subflow) -> None:
         subflow.owes_ack = subflow.writer.buffered_bytes > 2 * ACK_BYTES  # for a peer that sends and never reads
         if not subflow.owes_ack:
-            self._unacked_bytes, demands = 0, (it.own for it in self._demands.values())
-            subflow.write(record(ACK_FIELDS.pack(ACK, self._resequencer.floor, *demands)))
+            self._unacked_bytes = 0
+            subflow.write(self._ack_record())
+
+    def _ack_record(self) -> bytes:
+        demands = (it.own for it in self._demands.values())
+        return record(ACK_FIELDS.pack(ACK, self._resequencer.floor, self._is_long, *demands))
 
     # ticks
 
@@ -306,7 +314,8 @@ class Multiplexer:
         self._lag_s = max(took_s - TICK_S, self._lag_s * 0.9)
         primary, state = self.primary, tcp_state(self.primary.writer.socket)
         self.look(state)
-        self._update_demands(is_long=state.rtt_min_s >= LONG_RTT_S)
+        self._is_long = state.rtt_min_s >= LONG_RTT_S
+        self._update_demands()
         for it in self.subflows:
             it.silent_ticks += 1
             primary.owes_ack |= it.owes_ack  # it is the one connection that cannot be lost
@@ -322,14 +331,14 @@ class Multiplexer:
         self._meet_demands()
         self._turn_off_if_idle()
 
-    def _update_demands(self, *, is_long: bool) -> None:
+    def _update_demands(self) -> None:
         streams = self.scheduler.end_interval()
         has_bulk = any(it.sending for it in (self.primary, *self._bulk))
         has_bulk = has_bulk or any(it.written_bytes > LARGE_BYTES for it in self._bulk)
         needed = self.scheduler.busy_bands or int(has_bulk), streams if self._tick < self._lossy_until else 0
         for demand, count in zip(self._demands.values(), needed, strict=True):
             before = demand.own
-            demand.update(count if is_long else 0, self._tick)
+            demand.update(count if self._is_long and self._is_long_at_peer else 0, self._tick)
             self.primary.owes_ack |= demand.own != before
 
     # subflows

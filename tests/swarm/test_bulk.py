@@ -93,3 +93,39 @@ def test_a_server_that_stops_has_delivered_its_large_replies(programs):
     server.stop()
     assert federation.wait(lambda: all(task.done() for task in tasks), 10)
     assert all(task.result().payload == BLOCK for task in tasks)
+
+
+@pytest.mark.parametrize("programs", ["at the server"], indirect=True)
+@pytest.mark.parametrize("then", ["calls", "replies", "stops the hub"])
+def test_a_subscriber_gets_large_messages_before_what_follows_them(programs, then):
+    (subscriber, publisher, _), got = programs, []
+    federation = subscriber.federation
+
+    async def count(request):
+        await anyio.sleep(0.01)
+        return len(got)
+
+    async def subscribe():
+        await subscriber.api.serve("count", count)
+        async with subscriber.api.subscribe("blocks") as messages:
+            async for message in messages:
+                got.append(message)
+
+    async def publish(request):
+        for _ in range(8):
+            await publisher.api.publish("blocks", BLOCK[:100_000])
+
+    subscriber.process.spawn(subscribe)
+    federation.call(publisher, lambda api: api.serve("publish", publish))
+    federation.world.run(3)
+    if then == "replies":
+        federation.call(subscriber, lambda api: api.request("publish", None))
+        federation.world.run(0.01)
+    else:
+        federation.call(publisher, publish)
+    if then == "calls":
+        assert federation.call(publisher, lambda api: api.request("count", None)).payload == 8
+    elif then == "stops the hub":
+        federation.hubs[0].stop()
+        federation.world.run(10)
+    assert len(got) == 8

@@ -23,18 +23,22 @@ def taken(scheduler, *, is_bulk):
 def test_each_frame_arrives_once_and_in_the_order_of_its_flow(seed):
     rng, sender, receiver = Random(seed), Scheduler(), Resequencer()
     carriers, sent, got = [deque() for _ in range(3)], defaultdict(list), defaultdict(list)
+    before = {}
     left = deque(bytes((rng.randrange(5), number)) + rng.choice((b"", LARGE)) for number in range(80))
     for _ in range(100_000):
         carrier, step = rng.choice(carriers), rng.choices(("put", "send", "receive", "ack", "fail"), (9, 20, 9, 3, 1))
         if step == ["put"] and left:
             key = (frame := left.popleft())[0]
-            sender.put(frame, Flow(key, key % 2, rng.choice(("message", "part", "reply") if key else ("barrier",))))
+            kind = rng.choice(("message", "part", "request") if key else ("barrier",))
+            sender.put(frame, Flow(key, key % 2, kind, after=(0,) * (key == 1)))
+            before[frame] = [it for it in sent[0] if len(it) > LARGE_BYTES] if key == 1 else []
             sent[key].append(frame)
         elif step == ["send"] and (it := sender.take(is_bulk=rng.random() < 0.5)):
             it.carrier = carrier
             carrier.append((it.number, it.follows, it.frame))
         elif step == ["receive"] and carrier:
             for frame in receiver.add(*carrier.popleft()):
+                assert all(it in got[0] for it in before[frame])
                 got[frame[0]].append(frame)
         elif step == ["ack"]:
             sender.on_ack(receiver.floor)
@@ -43,8 +47,8 @@ def test_each_frame_arrives_once_and_in_the_order_of_its_flow(seed):
             sender.repeat(carrier)
         if sender.acknowledged == 80:
             break
-    assert got == sent
-    assert (receiver.held_bytes, sender.owes_replies, sender._flows) == (0, False, {})
+    assert {key: it for key, it in got.items() if it} == {key: it for key, it in sent.items() if it}
+    assert (receiver.held_bytes, sender.owes_messages, sender._flows) == (0, False, {})
 
 
 def test_owners_get_equal_bytes_whatever_their_flows_and_sizes():
@@ -68,18 +72,19 @@ def test_small_messages_keep_their_order_and_overtake_only_the_bulk_of_other_flo
     assert cancel.follows == request.number
 
 
-def test_a_barrier_waits_until_earlier_replies_are_delivered_but_not_for_parts():
-    scheduler = Scheduler()
-    scheduler.put(LARGE, Flow(1, kind="reply"))
+@pytest.mark.parametrize("flow", [Flow(kind="barrier"), Flow(3, after=(1,))])
+def test_a_frame_follows_the_large_messages_that_it_must_but_no_unsent_parts(flow):
+    scheduler, receiver = Scheduler(), Resequencer()
+    scheduler.put(LARGE, Flow(1))
     scheduler.put(LARGE, Flow(2, kind="part"))
-    scheduler.put(b"done", Flow(kind="barrier"))
-    reply = scheduler.take(is_bulk=True)
+    scheduler.put(b"done", flow)
     assert not taken(scheduler, is_bulk=False)
-    scheduler.on_ack(reply.number)
-    assert [it.frame for it in taken(scheduler, is_bulk=False)] == [b"done"]
+    message, (done,) = scheduler.take(is_bulk=True), taken(scheduler, is_bulk=False)
+    assert receiver.add(done.number, done.follows, done.frame) == []
+    assert receiver.add(message.number, message.follows, message.frame) == [LARGE, b"done"]
 
 
-@pytest.mark.parametrize("kind", ["part", "reply"])
+@pytest.mark.parametrize("kind", ["part", "message"])
 def test_a_queue_that_bulk_has_filled_has_room_for_small_frames(kind):
     scheduler, frame, flow = Scheduler(), bytes(FRAME_BYTES_MAX), Flow(kind=kind)
     for _ in range(100):

@@ -13,7 +13,6 @@ from mpreg_client.wire.frames import (
     ClientWelcome,
     Done,
     Handled,
-    MoveOn,
     Part,
     Ping,
     Pong,
@@ -31,8 +30,8 @@ def request_flow(call: Hashable, service: str, caller: Hashable) -> Flow:
     A renewal depends on nothing in flight, and a tunnel has one call in flight in each direction.
     """
     if service == GATEWAY_STREAM:
-        return Flow((call, service), caller, call=call)
-    return Flow(caller if service in OPERATIONS else (caller, service), caller, call=call)
+        return Flow((call, service), caller, "request", call)
+    return Flow(caller if service in OPERATIONS else (caller, service), caller, "request", call)
 
 
 def flow_of(message: Struct, caller: Hashable = None) -> Flow:
@@ -41,15 +40,15 @@ def flow_of(message: Struct, caller: Hashable = None) -> Flow:
         case Part(call=call):
             return Flow(call, caller or call, "part")
         case Answer(number=call) | Handled(call=call):
-            return Flow(call, call, "reply")
+            return Flow(call, call)
         case ClientRequest():
             return request_flow(message.number, message.service, None)
         case Call():
             return request_flow(message.call, message.service, (message.path[:1], message.client))
         case CancelRequest(number=call) | CancelCall(call=call):
-            return Flow(call=call)
+            return Flow(kind="request", call=call)
         case Done(id="") | ClientWelcome() | Pong(known=False):  # a client concludes that no call or answer follows
             return Flow(kind="barrier")
-        case Ping() | Pong() | MoveOn():
-            return Flow(Ping)
+        case Ping() | Pong():
+            return Flow(Ping, kind="request")
     return IN_ORDER

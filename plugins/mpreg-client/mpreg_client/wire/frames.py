@@ -237,7 +237,7 @@ class ClientWelcome(Struct, frozen=True, array_like=True, tag=8):
 
 
 class Answer(Struct, frozen=True, array_like=True, tag=9, gc=False):
-    """The outcome of a `ClientRequest`, as `ReplyFrame` has it."""
+    """The outcome of a `ClientRequest`, as `ReplyFrame` has it. That of a lease's renewal may overtake messages."""
 
     number: int
     code: Name
@@ -250,6 +250,7 @@ class Answer(Struct, frozen=True, array_like=True, tag=9, gc=False):
     instance: Name = ""
     was_retried: bool = False
     headers: HeaderBlock = b""
+    is_renewal: bool = False
 
 
 class Call(Struct, frozen=True, array_like=True, tag=10, gc=False):

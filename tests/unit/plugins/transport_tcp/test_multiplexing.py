@@ -43,7 +43,7 @@ def node(serve, files):
     def serving(name, *, has_tls=True, has_flows=True):
         tls = Certificates(*files.node(name), files.ca, "mpreg", None) if has_tls else None
         create = partial(SPEC.create, TransportContext(tls=tls), TcpOptions())
-        flow_of = (lambda frame: Flow(frame[0], kind="part" if frame[0] else "reply")) if has_flows else None
+        flow_of = (lambda frame: Flow(frame[0], kind="part" if frame[0] else "message")) if has_flows else None
         return serve({"routing": Endpoint("127.0.0.1", 0)}, create, flow_of)
 
     return serving
@@ -112,7 +112,7 @@ async def test_the_frames_of_a_silent_subflow_take_another_connection(node):
         assert await one.has_delivered(two)
 
 
-async def test_a_small_frame_overtakes_bulk_and_replies_arrive_although_their_sender_stops(node):
+async def test_a_small_frame_overtakes_bulk_and_messages_arrive_although_their_sender_stops(node):
     async with pair(node("one"), node("two")) as (one, two):
         one.sent = [b"\0%d" % number + LARGE for number in range(40)] + [b"\1"]
         await one.transport.send(one.peer, "routing", one.sent)
@@ -131,6 +131,20 @@ async def test_frames_that_find_no_room_or_never_leave_are_reported(node):
         socket.socket.shutdown(one.mux.primary.writer.socket, socket.SHUT_RDWR)
         await until(lambda: len(one.sink.unsent) > refused)
         assert one.sink.unsent[-1] == "the connection broke"
+
+
+@pytest.mark.parametrize("beside_proxy", [0, 1])
+async def test_a_connection_through_a_proxy_gets_no_subflows(node, monkeypatch, beside_proxy):
+    async with pair(node("one"), node("two")) as ends:
+        far, near = multiplexer.tcp_state, ends[beside_proxy].mux.primary.writer.socket
+        monkeypatch.setattr(multiplexer, "tcp_state", lambda it: far(it)._replace(rtt_min_s=0.1 * (it is not near)))
+        ends[beside_proxy].mux._is_long = ends[1 - beside_proxy].mux._is_long_at_peer = False  # as from the start
+        while min(end.mux._tick for end in ends) < 20:
+            for end in ends:
+                await end.send(1, LARGE)
+            await anyio.sleep(0.005)
+            assert not any(end.mux.subflows for end in ends)
+        assert await ends[0].has_delivered(ends[1])
 
 
 async def test_a_peer_without_flows_gets_all_frames_in_order(node):

@@ -2,8 +2,10 @@
 
 from collections.abc import Hashable, Mapping
 
+from msgspec import Struct
+
 from mpreg_client.wire.flows import IN_ORDER, flow_of, request_flow
-from mpreg_client.wire.frames import TO_CLIENT, Part
+from mpreg_client.wire.frames import TO_CLIENT, Answer, Call, Part
 from mpreg_core.contracts.transport import Flow
 from mpreg_core.frames.codec import CLIENT_CHANNEL, DECODE_ERRORS, channel_decoder, channel_head
 from mpreg_node.features.requests.frames import CancelFrame, PartFrame, ReplyFrame, RequestFrame
@@ -18,20 +20,30 @@ _MESSAGES = {
 
 
 def flow_of_frame(frame: bytes, requests: Mapping[str, PendingRequest]) -> Flow:
-    """Return the flow of a frame that this node sends. `requests` are those in flight here."""
+    """Return the flow of a frame that this node sends. `requests` are those in flight here.
+
+    A program may publish, and then call a subscriber or reply to it. So a client gets its earlier messages first.
+    """
     try:
         message = channel_decoder(_MESSAGES[frame[:HEAD_BYTES]])(frame).body
     except (KeyError, *DECODE_ERRORS):
         return IN_ORDER
+    flow = _flow_of(message, requests)
+    if isinstance(message, Call | Part) or (isinstance(message, Answer) and not message.is_renewal):
+        return flow._replace(after=(IN_ORDER.key,))
+    return flow
+
+
+def _flow_of(message: Struct, requests: Mapping[str, PendingRequest]) -> Flow:
     match message:
         case PartFrame(id=call) | Part(call=str(call)):
             return Flow(call, _caller_of(requests.get(call)) or call, "part")
         case ReplyFrame(id=call):
-            return Flow(call, call, "reply")
+            return Flow(call, call)
         case RequestFrame():
             return request_flow(message.id, message.service, (message.path[:1], message.client))
         case CancelFrame(id=call):
-            return Flow(call=call)
+            return Flow(kind="request", call=call)
     return flow_of(message)
 
 

@@ -5,7 +5,7 @@ from msgspec import structs
 from mpreg_client.wire.error_details import details_of
 from mpreg_client.wire.outcomes import ERRORS, FULL, HANDLER_FAILED, REPLY_DROPPED
 from mpreg_client.wire.parts import INTERRUPTED, service_of
-from mpreg_client.wire.services import UNCOUNTED
+from mpreg_client.wire.services import RENEW, UNCOUNTED
 from mpreg_core.contracts.events import RequestDone
 from mpreg_core.frames.codec import CLIENT_CHANNEL
 from mpreg_core.ids import NodeId
@@ -44,7 +44,8 @@ def deliver_reply(state: NodeState, pending: PendingRequest, reply: ReplyFrame) 
         pending.answer(Outcome(reply, duration_ns))
     elif client is not None and not client.is_closed:
         client.requests.pop(pending.number, None)
-        state.send_to((client.source,), CLIENT_CHANNEL, "routing", reply.answer(pending.number))
+        answer = reply.answer(pending.number, is_renewal=pending.flow.service == RENEW)
+        state.send_to((client.source,), CLIENT_CHANNEL, "routing", answer)
 
 
 def _count_error_or_stream(state: NodeState, pending: PendingRequest, reply: ReplyFrame, caller: Caller) -> None:
