@@ -11,6 +11,7 @@ from mpreg_core.toolbox.compaction import (
     overtaken_at,
     read_horizon,
 )
+from mpreg_core.toolbox.founder import FounderChoice
 from mpreg_core.toolbox.handover import Ending, begun_ms, committed, ending, next_number, proposal_of, read_ending
 from mpreg_core.toolbox.item_fetcher import ItemFetcher
 from mpreg_core.toolbox.item_offers import OFFER_ABOVE, OFFERED_MAX, Fetch, Fetched, ItemOffers, Offer
@@ -45,6 +46,7 @@ __all__ = [
     "Ending",
     "Fetch",
     "Fetched",
+    "FounderChoice",
     "ItemFetcher",
     "ItemOffers",
     "Offer",

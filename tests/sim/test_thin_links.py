@@ -10,6 +10,7 @@ from mpreg_core import NS_PER_S, Proposal
 from mpreg_core.toolbox import compaction
 from mpreg_testkit.sim.bandwidth import Bottleneck
 from mpreg_testkit.sim.fleet import region_name
+from mpreg_testkit.sim.network import Closed
 from mpreg_testkit.sim.world import PORTS
 
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("engine", ENGINES)]
@@ -161,3 +162,17 @@ def test_a_hub_behind_a_firewall_votes_only_after_that_is_opened(engine, name, t
     assert pool.voters("m") == "m"
     pool.world.network.replies_only.clear()
     assert pool.settles(sorted((name, "m")), 30)
+
+
+@pytest.mark.parametrize(("closed", "others"), [("a", "m"), ("z", "m"), ("a", "mn"), ("m", "z")])
+def test_a_new_pool_decides_without_a_hub_whose_consensus_port_is_closed(engine, closed, others):
+    pool, names = VotingPool(engine, ""), sorted({closed, *others, "m"})
+    pool.world.network.closed |= {Closed(lane, target=closed, plane="consensus") for lane in ("stream", "datagram")}
+    pool.add("m")
+    for number, name in enumerate(sorted({*names} - {"m"}), 1):
+        pool.fleet.add(name, "regional", region_name(number), "m")
+    pool.world.run(15)
+    assert pool.writes(others[0], "k", 1)
+    assert pool.voters(others[0]) == others
+    pool.world.network.closed.clear()
+    assert pool.settles(names, 30)

@@ -1,4 +1,4 @@
-"""Cluster bootstrap: the member with the lowest id creates the first configuration if no other member knows one.
+"""Cluster bootstrap: the founder (`FounderChoice`) creates the first configuration if no other member knows one.
 
 A member adopts a configuration if two members report it, or if one does and all others know nothing (`config_reports`).
 So only the first `WITNESSES` members query everybody. They confirm the founder's report to the others, who query only
@@ -12,6 +12,7 @@ from mpreg_consensus_quorum.desired_voters import DesiredVoters
 from mpreg_consensus_quorum.messages import NO_CONFIG_ID, VoterStatus
 from mpreg_consensus_quorum.state import PaxosState
 from mpreg_core import NS_PER_MS, NS_PER_S, NodeId
+from mpreg_core.toolbox import FounderChoice
 
 QUERY_INTERVAL_NS = 500 * NS_PER_MS
 """Time between two queries of a node without a configuration, and before the first."""
@@ -36,15 +37,20 @@ class Bootstrap:
         self._is_first = is_first
         self._begun_ns: int | None = None
         self._has_hurried = False
-        self._reached = {state.me}  # only a member that has responded to the founder is among the first voters
+        self._choice = FounderChoice()
 
-    def on_status(self, sender: NodeId, status: VoterStatus) -> None:
-        """Note a response while this node has no configuration. The founder returns a query, to get one soon."""
+    def on_status(self, now_ns: int, sender: NodeId, status: VoterStatus) -> None:
+        """Note a status while this node has no configuration.
+
+        Only a member that has responded to the founder is among the first voters. So the founder returns a query.
+        """
+        me, choice = self._state.me, self._choice
         if not status.asks:
-            self._reached.add(sender)
-        elif (
-            sender not in self._reached and self._state.me < sender and self._desired.present()[:1] == [self._state.me]
-        ):
+            choice.reached.add(sender)
+            return
+        if status.config_id == NO_CONFIG_ID and sender in self._desired.ids:
+            choice.on_query(now_ns, sender)
+        if sender not in choice.reached and me < sender and self._desired.present()[:1] == [me]:
             self.send_status((sender,), VoterStatus(NO_CONFIG_ID, self._state.boot, asks=True))
 
     def begin(self, now_ns: int) -> None:
@@ -70,8 +76,10 @@ class Bootstrap:
         missing = [node for node in present if node != state.me and not reports.knows_nothing(node)]
         reports.is_late = now_ns - self._begun_ns >= QUERY_ALL_NS
         is_majority = 2 * (len(present) - len(missing)) > len(self._desired.ids)  # the failed may have a configuration
-        is_enough = is_majority and ((not missing and {*present} <= self._reached) or reports.is_late)
-        if self._is_first and present[:1] == [state.me] and is_enough and state.voter_set.config_id == NO_CONFIG_ID:
+        has_all = not missing and {*present} <= {state.me, *self._choice.reached}
+        is_enough = is_majority and (has_all or reports.is_late)
+        is_founder = self._is_first and self._choice.founder(now_ns, present) == state.me
+        if is_founder and is_enough and state.voter_set.config_id == NO_CONFIG_ID:
             return True
         state.timers.set(("bootstrap", ""), now_ns + QUERY_INTERVAL_NS)
         self.send_status(self.to_query(now_ns), VoterStatus(state.voter_set.config_id, state.boot, asks=True))

@@ -249,7 +249,7 @@ class Reconfiguration:
         state, ours = self._state, self._state.voter_set.config_id
         is_new = self._desired.on_status(now_ns, sender, message)
         if ours == NO_CONFIG_ID:
-            self.bootstrap.on_status(sender, message)
+            self.bootstrap.on_status(now_ns, sender, message)
         if message.promotes:
             self.learner.on_request(now_ns, sender)
         if message.asks or (message.config_id == NO_CONFIG_ID and ours != NO_CONFIG_ID):

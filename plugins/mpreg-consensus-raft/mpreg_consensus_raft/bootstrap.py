@@ -1,4 +1,4 @@
-"""Cluster bootstrap: the voter with the lowest id creates the log after asking whether another member has one.
+"""Cluster bootstrap: the founder (`FounderChoice`) creates the log after asking whether another member has one.
 
 All other members adopt the log that they are sent. Members that cannot reach each other may bootstrap two logs. These
 never merge: the younger is discarded with all its decisions (docs/consensus.md).
@@ -10,7 +10,7 @@ from mpreg_consensus_raft.messages import ClusterId, ClusterQuery, ClusterQueryR
 from mpreg_consensus_raft.state import LONG_AGO_NS, RaftState
 from mpreg_consensus_raft.state_machine import KeyDecision, SnapshotData
 from mpreg_core import NS_PER_MS, NS_PER_S, Closed, Decided, NodeId
-from mpreg_core.toolbox import proposal_of
+from mpreg_core.toolbox import FounderChoice, proposal_of
 
 BOOTSTRAP_TERM = 1
 """The term of the first entry. It has no leader."""
@@ -31,6 +31,7 @@ class Bootstrap:
         self._created_ns = created_ns
         self._begun_ns: int | None = None
         self._without_log: set[NodeId] = set()
+        self._choice = FounderChoice()
 
     def on_voters(self, now_ns: int) -> None:
         """Arm the bootstrap timer if this node has no log."""
@@ -38,8 +39,14 @@ class Bootstrap:
             self._begun_ns = now_ns if self._begun_ns is None else self._begun_ns
             self._state.timers.setdefault("bootstrap", now_ns + QUERY_INTERVAL_NS)
 
+    def on_cluster_query(self, now_ns: int, sender: NodeId) -> None:
+        """Record that another member has no log, although this node may not reach it."""
+        if sender in self._state.desired:
+            self._choice.on_query(now_ns, sender)
+
     def on_cluster_query_response(self, sender: NodeId, response: ClusterQueryResponse) -> None:
         """Record whether another member has a log."""
+        self._choice.reached.add(sender)
         if response.cluster is None:
             self._without_log.add(sender)
         else:
@@ -53,12 +60,15 @@ class Bootstrap:
         state.set_timer("bootstrap", now_ns + QUERY_INTERVAL_NS)
         wall_ms = self.wall_ms(now_ns)
         voters = [node for node in state.desired if node not in state.gone]
-        if not voters or min(voters) != state.me:
+        is_late = now_ns - self._begun_ns >= QUERY_ALL_NS
+        if (founder := self._choice.founder(now_ns, voters)) != state.me:
+            if founder is not None and is_late:  # one of the two may be unreachable
+                state.send(founder, ClusterQuery(wall_ms))
             return False
         others = [node for node in voters if node != state.me]
         missing = [node for node in others if node not in self._without_log]
-        is_late = now_ns - self._begun_ns >= QUERY_ALL_NS
-        is_majority = 2 * (len(voters) - len(missing)) > len(state.desired)  # the failed may have a log
+        unknown = [node for node in missing if not self._choice.is_querying(now_ns, node)]
+        is_majority = 2 * (len(voters) - len(unknown)) > len(state.desired)  # the failed may have a log
         if not is_majority or (missing and not is_late):
             for node in others:
                 state.send(node, ClusterQuery(wall_ms))

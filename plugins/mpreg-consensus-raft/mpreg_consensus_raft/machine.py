@@ -361,7 +361,13 @@ class Raft:
         return False
 
     def _on_cluster_query(self, now_ns: int, sender: NodeId, request: ClusterQuery) -> None:
-        self._state.last_cluster_query = ClusterId(request.wall_ms, sender)
+        queries = self._state.cluster_queries
+        queries.pop(sender, None)
+        queries[sender] = ClusterId(request.wall_ms, sender)
+        if len(queries) > MEMBERS_PER_POOL_MAX:
+            del queries[next(iter(queries))]
+        if self._state.cluster is None:
+            self._bootstrap.on_cluster_query(now_ns, sender)
         self._state.send_after_persist(sender, ClusterQueryResponse(self._state.cluster))
 
     def _on_cluster_query_response(self, now_ns: int, sender: NodeId, response: ClusterQueryResponse) -> None:
@@ -376,10 +382,10 @@ class Raft:
 
         The times alone prove nothing: the founder may have restarted with an empty disk and an earlier clock.
         """
-        query = self._state.last_cluster_query
+        query = self._state.cluster_queries.get(sender)
         if query is None or not isinstance(message, RequestVote) or message.last_term != BOOTSTRAP_TERM:
             return False
-        return sender == query.founder == message.cluster.founder and query <= message.cluster
+        return sender == message.cluster.founder and query <= message.cluster
 
     def _adopt_cluster(self, now_ns: int, theirs: ClusterId, *, is_new: bool) -> None:
         """Discard the local log and state, and join another cluster. This node cannot have voted in a new one."""

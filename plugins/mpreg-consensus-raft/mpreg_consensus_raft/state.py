@@ -86,8 +86,8 @@ class RaftState:
         self.election_ns, self.heartbeat_ns = map(ns, options.times_s(tier))
         self.cluster: ClusterId | None = None
         """Identity of the log. None until this node bootstraps or joins one. Persistent."""
-        self.last_cluster_query: ClusterId | None = None
-        """The id that the sender of the last `ClusterQuery` would have bootstrapped at that time."""
+        self.cluster_queries: dict[NodeId, ClusterId] = {}
+        """Member -> the id that it would have bootstrapped at the time of its last `ClusterQuery`."""
         self.is_amnesiac = False
         """True if this node joined, with an empty journal, a log whose bootstrap it did not see, or if its journal has
         lost records. Persistent.

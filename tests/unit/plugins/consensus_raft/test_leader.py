@@ -583,7 +583,7 @@ def test_nobody_founds_a_log_beside_one_that_exists_or_before_the_first_of_the_p
     tell(lone, "a", *VOTERS)
     for node in ("a", "n1", "n2"):
         lone.hear(node, ClusterQueryResponse(None))
-    assert lone.wait(60_000) == []
+    assert set(map(type, lone.wait(60_000))) == {ClusterQuery}
 
 
 # snapshots
