@@ -52,7 +52,7 @@ class NodeStatus(Struct, frozen=True):
 class PoolStatus(Struct, frozen=True, omit_defaults=True):
     """One pool of the node: how many members have each status, and which strategy runs for each family.
 
-    `catch_up` is set while the node fetches decisions of the pool that it lacks.
+    `catch_up` is set while the node fetches decisions or keys of the pool that it lacks.
     """
 
     id: PoolId

@@ -89,7 +89,7 @@ class ProposalView(Struct, frozen=True):
 
 
 class CatchUp(Struct, frozen=True):
-    """The progress of a member that lacks decisions: it has `done` of `total`, in a `unit` such as `bytes`.
+    """The progress of a member that lacks state: it has `done` of `total`, in a `unit` such as `bytes`.
 
     The total is what the member knows of so far, so it may grow.
     """

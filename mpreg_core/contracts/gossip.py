@@ -76,7 +76,8 @@ class GossipStrategy(Machine[MessageT], Protocol[MessageT]):
     """Emits `Delivered` once for each item that arrives and is new here. The order does not matter.
 
     A strategy may have `repair_bytes() -> int`: the size of the missing items that it is fetching. A watch or a backup
-    that needs most of them then waits, and does not read them from other members as well.
+    that needs most of them then waits, and does not read them from other members as well. For `mpreg status`, it may
+    have `catch_up() -> CatchUp | None`.
     """
 
     def on_members(self, now_ns: int, members: Sequence[Member]) -> Effects:

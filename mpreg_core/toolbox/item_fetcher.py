@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 
 from msgspec import Struct
 
+from mpreg_core.contracts.consensus import CatchUp
 from mpreg_core.contracts.effects import Send
 from mpreg_core.contracts.gossip import Item
 from mpreg_core.contracts.members import Member
@@ -92,7 +93,7 @@ class ItemFetcher:
         self._wanted: dict[tuple[str, int], _Wanted] = {}
         self._sources: dict[NodeId, _Source] = {}
         self._timers: Timers[NodeId] = Timers()
-        self._number = self._compared_ns = 0
+        self._number = self._compared_ns = self._repaired = 0
         self._delay_ns = 0  # of repairs. It grows while they turn out to be on their way already.
 
     def __len__(self) -> int:
@@ -101,6 +102,11 @@ class ItemFetcher:
     def repair_bytes(self) -> int:
         """Return the size of the versions that comparisons have found missing, and that are still to come."""
         return sum(it.version.size for it in self._wanted.values() if it.repair)
+
+    def catch_up(self) -> CatchUp | None:
+        """Return the progress of the repairs since nothing was missing. None if none is left."""
+        missing = sum(it.repair for it in self._wanted.values())
+        return CatchUp(self._repaired, self._repaired + missing, "keys") if missing else None
 
     def may_compare(self, now_ns: int) -> bool:
         """True if the strategy may search the differences between two replicas now. It must then do so."""
@@ -250,6 +256,7 @@ class ItemFetcher:
     def _release(self, ended: Iterable[_Wanted]) -> None:
         for wanted in ended:
             del self._wanted[wanted.version.key, wanted.version.stamp]
+            self._repaired = self._repaired + wanted.repair if self._wanted else 0
 
     def _forget(self, peer: NodeId) -> None:
         source = self._sources.pop(peer)

@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Callable
 
 import pytest
+from diagnosis import doctor
 from voting_pools import ENGINES, VotingPool
 
 from mpreg_core import NS_PER_S, Proposal
@@ -176,3 +177,15 @@ def test_a_new_pool_decides_without_a_hub_whose_consensus_port_is_closed(engine,
     assert pool.voters(others[0]) == others
     pool.world.network.closed.clear()
     assert pool.settles(names, 30)
+
+
+def test_doctor_names_a_long_catch_up_as_the_reason_of_failed_reads(engine, monkeypatch):
+    pool = ThinPool(engine, "a", 1, monkeypatch)
+    pool.fill(60, 100_000)
+    pool.add("b")
+    found = set()
+    for number in range(8):
+        pool.world.command("b", lambda _, read=f"read-{number}": pool.stack("b").consensus.call("on_read", read, 1))
+        pool.world.run(5)
+        found |= {(kind, "it is catching up" in what) for kind, _, what in doctor(pool.world, "b")}
+    assert found == {("undecided", True)}

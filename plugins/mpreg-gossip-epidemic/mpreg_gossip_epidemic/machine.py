@@ -24,6 +24,7 @@ from mpreg_core import (
     NS_PER_S,
     URGENT,
     Backoff,
+    CatchUp,
     Delivered,
     Effect,
     Effects,
@@ -237,6 +238,10 @@ class EpidemicMachine:
     def repair_bytes(self) -> int:
         """Return the size of what anti-entropy is fetching."""
         return self._fetcher.repair_bytes()
+
+    def catch_up(self) -> CatchUp | None:
+        """Return the progress of anti-entropy's fetches."""
+        return self._fetcher.catch_up()
 
     def snapshot(self) -> EpidemicSnapshot:
         """Counts and lengths."""

@@ -13,6 +13,7 @@ from mpreg_core import (
     NS_PER_S,
     URGENT,
     Backoff,
+    CatchUp,
     Delivered,
     Effect,
     Effects,
@@ -182,6 +183,10 @@ class Plumtree:
     def repair_bytes(self) -> int:
         """Return the size of what anti-entropy is fetching."""
         return self._fetcher.repair_bytes()
+
+    def catch_up(self) -> CatchUp | None:
+        """Return the progress of anti-entropy's fetches."""
+        return self._fetcher.catch_up()
 
     def snapshot(self) -> PlumtreeSnapshot:
         """Counts and lengths."""

@@ -564,8 +564,9 @@ class PoolStack:
         return [] if self.consensus.stopped else list(getattr(self.consensus.machine, "forgetful", list)())
 
     def catch_up(self) -> CatchUp | None:
-        """Return the engine's progress while it lacks decisions, if it reports that."""
-        return None if self.consensus.stopped else getattr(self.consensus.machine, "catch_up", lambda: None)()
+        """Return the progress of the engine while it lacks decisions, and else of gossip, if they report it."""
+        machines = (it.machine for it in (self.consensus, self.gossip) if not it.stopped)
+        return next(filter(None, (getattr(it, "catch_up", lambda: None)() for it in machines)), None)
 
     def trouble(self) -> str | None:
         """Return the health error of the external system that decides for the pool. None if its voters decide."""

@@ -47,6 +47,13 @@ def test_a_version_is_fetched_from_one_member_and_silence_repeats_nothing(it):
     assert [it.wait(at_s) for at_s in (0.5, 1, 2)] == [[], ["probe"], ["probe"]]
 
 
+def test_the_progress_counts_the_versions_of_a_repair(it):
+    assert it.fetcher.catch_up() is None
+    it.offer(0, "a")
+    it.respond(0.1, 1, ITEMS[0])
+    assert (it.fetcher.catch_up().done, it.fetcher.catch_up().total) == (1, len(ITEMS))
+
+
 def test_the_response_to_a_probe_shows_which_requests_were_lost(it):
     it.offer(0, "a")
     it.wait(1)

@@ -246,8 +246,9 @@ KINDS: dict[str, Kind] = {
         "pool {where} cannot commit at {at}: {why}",
         "Linearizable writes, locks and leader elections block or fail there. If it is critical, most members are "
         "affected.",
-        "If the pool uses etcd, fix etcd or the network path to it. Otherwise, see `mpreg network-test`. If all "
-        "voters restarted without a disk, stop them all, and start them together.",
+        "If the node is catching up, wait: `mpreg status` shows the progress. If the pool uses etcd, fix etcd or the "
+        "network path to it. Otherwise, see `mpreg network-test`. If all voters restarted without a disk, stop them "
+        "all, and start them together.",
         about="pool",
         follows=OUTAGE,
         unseen="on this side, {what}",

@@ -7,6 +7,7 @@ to the log. That the voters' disks take records is proved by `disk.py` at each o
 from mpreg_core.contracts.events import Decided, ReadDone
 from mpreg_core.units import NEVER_NS, NS_PER_S, seconds
 from mpreg_node.features.state.decisions import Decisions
+from mpreg_node.features.state.engine_progress import EngineProgress
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 
@@ -29,6 +30,7 @@ class EngineProbe:
         self._state = state
         self._stack = stack
         self._decisions = decisions
+        self._progress = EngineProgress(stack)
         self._turn = state.stream("engine probe", stack.pool).uniform(0.5, 1.5)
         self._read, self._read_ns = "", state.now_ns  # the open read, and when the last one began
         self._is_suspect = False
@@ -77,7 +79,7 @@ class EngineProbe:
 
     def _suspect(self) -> None:
         self._is_suspect = True
-        if self._stack.trouble() is None:
+        if self._stack.trouble() is None and not self._progress.is_catching_up():  # else decisions arrive
             for voter in self._stack.counted():
                 self._state.paths.doubt(voter, "consensus", "datagram")
                 self._state.paths.doubt(voter, "consensus")
@@ -118,6 +120,8 @@ class EngineProbe:
         elif self._stalled is not None and self._stalled[1] - self._stalled[0] >= FAILING_NS:
             failure = f"no proposal of this node was committed for {seconds(now_ns - self._stalled[0]):.0f} s"
         state, stack = self._state, self._stack
+        if failure and self._progress.is_catching_up():
+            failure = f"it is catching up, and {failure}"
         if failure and state.id not in stack.voters.ids and state.home_hub not in (None, state.parent):
             failure += f"; the node is only a guest there, until its hub {state.home_hub} is back"
         stack.engine_failure = failure
