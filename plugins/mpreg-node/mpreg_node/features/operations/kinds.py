@@ -74,8 +74,8 @@ KINDS: dict[str, Kind] = {
         "{hubs}",
         "Each pool has its own keys, locks, queues and services. Both can grant the same lock.",
         "To join them, list the global hubs in each other's `federation.seeds`, and reload: `federation.peers` only "
-        "gives addresses. Run `mpreg backup` on both sides first, because the younger pool's decisions are discarded. "
-        "If they run apart on purpose, add the other hub's id to `federation.separate_from`.",
+        "gives addresses. Run `mpreg backup` on both sides first: if both have written a key or granted a lock, the "
+        "later one wins. If they run apart on purpose, add the other hub's id to `federation.separate_from`.",
     ),
     "link_down": Kind(
         "the link {between} is down: both ends run, but cannot reach each other",
