@@ -5,14 +5,15 @@ bulk. In both, owners get equal shares of bytes (Golestani 1994, self-clocked fa
 parts have one owner with a large share, so they stay in the order in which they came.
 
 Each connection serves its own bands of a queue, and a flow stays in one band. A flow that was striped over several
-connections would wait for the slowest of them.
+connections would wait for the slowest of them. TCP shares a link by connections, so while several owners have bulk,
+each has one band.
 
 A frame gets its number when it leaves, and names the frame of its flow that it follows. So any connection may carry
 it, and another one may repeat it. `resequencer.py` restores the order. A frame that must also follow those of other
 flows leaves after them, and names its own number. It then follows all frames with lower numbers.
 """
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Hashable
 from dataclasses import dataclass, field
 from heapq import heappop, heappush
@@ -119,6 +120,7 @@ class Scheduler:
         self._small, self._bulk = _FairQueue(PART_BANDS + 1), _FairQueue(BULK_BANDS)
         self._flows: dict[Hashable, FlowQueue] = {}
         self._calls: dict[Hashable, Outgoing] = {}  # the last frame of each
+        self._bands: dict[Hashable, int] = {}  # of the owners with bulk
         self._sent: deque[Outgoing] = deque()
         self._indexes = count()
 
@@ -197,11 +199,21 @@ class Scheduler:
         if it.awaits:
             it.awaits[-1].waiters.append(it)
         elif it.is_bulk:
-            if it.queue.band is None:  # the first of the shortest, whose connection has most likely left slow start
-                it.queue.band = min(range(BULK_BANDS), key=lambda band: len(self._bulk.bands[band]))
-            self._bulk.add(it, it.queue.band)
+            self._bulk.add(it, self._bulk_band(it))
         else:
             self._small.add(it, it.queue.index % PART_BANDS if it.flow.kind == "part" else PART_BANDS)
+
+    def _bulk_band(self, it: Outgoing) -> int:
+        """Choose the first of the least used bands, whose connection has most likely left slow start."""
+        bands, queue = self._bands, it.queue
+        if it.flow.owner not in bands:
+            owners = Counter(bands.values())
+            bands[it.flow.owner] = min(range(BULK_BANDS), key=owners.__getitem__)
+        if len(bands) > 1:
+            return bands[it.flow.owner]
+        if queue.band is None:
+            queue.band = min(range(BULK_BANDS), key=lambda band: len(self._bulk.bands[band]))
+        return queue.band
 
     def take(self, bands: slice = ALL_BANDS, *, is_bulk: bool) -> Outgoing | None:
         """Return the next frame of a class, with its number. None if there is none, or the window is full."""
@@ -255,6 +267,8 @@ class Scheduler:
         sparse = sum(0 < it.recent_bytes <= LARGE_BYTES for it in self._flows.values())
         for it in self._flows.values():
             it.recent_bytes = 0
+        owners = {it.laggard.flow.owner for it in self._flows.values() if it.laggard and it.laggard.is_bulk}
+        self._bands = {owner: band for owner, band in self._bands.items() if owner in owners}
         self._small.forget_idle_owners()
         self._bulk.forget_idle_owners()
         return sparse

@@ -1,6 +1,7 @@
 """The two ends of a multiplexed connection, joined by carriers that overtake each other and fail."""
 
 from collections import Counter, defaultdict, deque
+from functools import partial
 from random import Random
 
 import pytest
@@ -10,7 +11,7 @@ from mpreg_core.frames.codec import decode_frame, encode_frame
 from mpreg_core.frames.framing import framed
 from mpreg_core.frames.records import record, with_offer, without_offer
 from mpreg_core.frames.resequencer import Resequencer
-from mpreg_core.frames.scheduler import Scheduler
+from mpreg_core.frames.scheduler import BULK_BANDS, Scheduler
 
 LARGE = bytes(LARGE_BYTES + 1)
 
@@ -59,6 +60,23 @@ def test_owners_get_equal_bytes_whatever_their_flows_and_sizes():
     for it in taken(scheduler, is_bulk=True)[:100]:
         shares[it.flow.owner] += len(it.frame)
     assert shares["modest"] == pytest.approx(shares["greedy"], rel=0.1)
+
+
+def test_a_lone_owner_uses_many_connections_and_each_of_two_owners_one():
+    def owners_by_band():
+        bands = [iter(partial(scheduler.take, slice(band, band + 1), is_bulk=True), None) for band in range(BULK_BANDS)]
+        return [owners for band in bands if (owners := {it.flow.owner for it in band})]
+
+    scheduler = Scheduler()
+    for expected in ([{"greedy"}] * BULK_BANDS, [{"greedy"}, {"modest"}], [{"greedy"}] * BULK_BANDS):
+        if len(expected) == 2:
+            scheduler.put(LARGE, Flow("first", "greedy", "part"))
+            scheduler.put(LARGE, Flow("only", "modest", "part"))
+        for number in range(12):
+            scheduler.put(LARGE, Flow(number, "greedy", "part"))
+        assert owners_by_band() == expected
+        scheduler.on_ack(scheduler.number)
+        scheduler.end_interval()
 
 
 def test_small_messages_keep_their_order_and_overtake_only_the_bulk_of_other_flows():
