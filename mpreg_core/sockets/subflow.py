@@ -9,7 +9,7 @@ from mpreg_core.frames.framing import BATCH_BYTES, LARGE_BYTES
 from mpreg_core.frames.records import CHUNK, DATA_HEAD, LAST_CHUNK, record
 from mpreg_core.frames.scheduler import Outgoing
 from mpreg_core.limits import FRAME_BYTES_MAX
-from mpreg_core.sockets.keepalive import TcpState, tcp_state
+from mpreg_core.sockets.keepalive import IS_LINUX, TcpState, tcp_state
 from mpreg_core.sockets.writer import Writer
 
 QUANTUM_S = 0.01
@@ -17,6 +17,9 @@ QUANTUM_S = 0.01
 
 NO_LOWAT = 0
 """The system's default."""
+
+SO_MAX_PACING_RATE, ANY_RATE = 47, 2**31 - 1
+"""With any maximum, Linux spreads a congestion window over its round trip. A burst would overflow a short queue."""
 
 
 class Subflow:
@@ -32,6 +35,9 @@ class Subflow:
         self.quantum = self.silent_ticks = self.written_bytes = 0
         self.owes_ack = False
         self._offset = 0
+        if is_bulk and IS_LINUX:
+            with suppress(OSError):
+                writer.socket.setsockopt(socket.SOL_SOCKET, SO_MAX_PACING_RATE, ANY_RATE)
 
     def close(self) -> None:
         """End the connection, and drop all references. Idempotent."""

@@ -1,5 +1,7 @@
 """A client across a thin, lossy link, with the real kernel: only its `TCP_INFO` and its backlog start the subflows."""
 
+import socket
+
 import anyio
 import pytest
 from gameday.deployment import LAYOUTS, REGIONS, Deployment
@@ -8,6 +10,7 @@ from network_hosts import regions_of
 from slow_switch import Way
 
 from mpreg_client import Client, request_body, serving_body, tls_context
+from mpreg_core.sockets.subflow import ANY_RATE, SO_MAX_PACING_RATE
 
 pytestmark = [pytest.mark.integration, pytest.mark.namespaces, pytest.mark.slow, pytest.mark.timeout(180)]
 
@@ -41,6 +44,8 @@ async def use(client):
             reply = await request_body(client, "size", bytes(500_000))
             sizes += [reply.payload] * is_last
     assert sizes == [500_000]
+    for it in multiplexer.subflows:
+        assert (it.writer.socket.getsockopt(socket.SOL_SOCKET, SO_MAX_PACING_RATE) == ANY_RATE) == it.is_bulk
     while multiplexer.subflows:
         await anyio.sleep(0.2)
     assert client._entered.link._multiplexer is multiplexer
