@@ -83,6 +83,7 @@ class ItemFetcher:
     """Fetches offered items. `was_seen` is true for a key and a stamp that the strategy has delivered or published.
 
     `on_repaired` gets the time and a member whose repair has ended with news. It may have more, so compare again.
+    `on_deadline` is due at `due_ns`, unless that is None.
     """
 
     def __init__(
@@ -93,6 +94,7 @@ class ItemFetcher:
         self._wanted: dict[tuple[str, int], _Wanted] = {}
         self._sources: dict[NodeId, _Source] = {}
         self._timers: Timers[NodeId] = Timers()
+        self.due_ns: int | None = None
         self._number = self._compared_ns = self._repaired = 0
         self._delay_ns = 0  # of repairs. It grows while they turn out to be on their way already.
 
@@ -180,10 +182,6 @@ class ItemFetcher:
                 self._release(source.found)
                 source.found.clear()
 
-    def next_deadline(self) -> int | None:
-        """Return when `on_deadline` is due."""
-        return self._timers.next()
-
     def on_deadline(self, now_ns: int) -> list[Send]:
         """Probe or give up silent members, and request what has waited long enough."""
         sends: list[Send] = []
@@ -212,6 +210,7 @@ class ItemFetcher:
             self._forget(peer)
         elif peer not in self._timers:
             self._timers.set(peer, now_ns + LOOK_NS)
+            self.due_ns = self._timers.next()
         return sends
 
     def _next_chunk(self, now_ns: int, source: _Source) -> list[_Wanted]:
@@ -261,5 +260,6 @@ class ItemFetcher:
     def _forget(self, peer: NodeId) -> None:
         source = self._sources.pop(peer)
         self._timers.cancel(peer)
+        self.due_ns = self._timers.next()
         self._release((*source.messages, *source.pushed, *source.found, *source.expected))
         self._release(wanted for _, asked in source.requests.values() for wanted in asked)

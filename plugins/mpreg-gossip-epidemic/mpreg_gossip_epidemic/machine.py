@@ -213,7 +213,9 @@ class EpidemicMachine:
 
     def on_deadline(self, now_ns: int) -> Effects:
         """Run whichever is due of fetching, the push, the initial sync and the periodic exchange."""
-        effects: list[Effect] = [*self._fetcher.on_deadline(now_ns)]
+        effects: list[Effect] = []
+        if self._fetcher.due_ns is not None:
+            effects += self._fetcher.on_deadline(now_ns)
         if self._pusher.due_ns is not None and self._pusher.due_ns <= now_ns:
             effects += self._pusher.flush(now_ns)
         if self._fill is not None and self._fill[0] <= now_ns:
@@ -226,7 +228,7 @@ class EpidemicMachine:
     def next_deadline(self) -> int | None:
         """The earliest of the four."""
         due_ns = self._exchange_ns
-        for other_ns in (self._pusher.due_ns, self._fill and self._fill[0], self._fetcher.next_deadline()):
+        for other_ns in (self._pusher.due_ns, self._fill and self._fill[0], self._fetcher.due_ns):
             if other_ns is not None and (due_ns is None or other_ns < due_ns):
                 due_ns = other_ns
         return due_ns

@@ -153,7 +153,9 @@ class Plumtree:
 
     def on_deadline(self, now_ns: int) -> Effects:
         """Run whichever is due of fetching, the push, grafts, neighbour requests and anti-entropy."""
-        effects: list[Effect] = [*self._fetcher.on_deadline(now_ns)]
+        effects: list[Effect] = []
+        if self._fetcher.due_ns is not None:
+            effects += self._fetcher.on_deadline(now_ns)
         if self._flush_ns is not None and self._flush_ns <= now_ns:
             effects += self._flush(now_ns)
         fetch_ns = self._tree.due_ns()
@@ -168,7 +170,7 @@ class Plumtree:
     def next_deadline(self) -> int | None:
         """The earliest of the five."""
         best = min(self._seek_ns, self._anti_entropy_ns)
-        for due_ns in (self._flush_ns, self._tree.due_ns(), self._fetcher.next_deadline()):
+        for due_ns in (self._flush_ns, self._tree.due_ns(), self._fetcher.due_ns):
             if due_ns is not None and due_ns < best:
                 best = due_ns
         return best

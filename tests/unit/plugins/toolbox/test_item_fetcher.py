@@ -67,7 +67,7 @@ def test_another_member_takes_over_from_one_that_fails_or_stays_silent(it, has_f
         it.fetcher.on_members([make_member("a", status="failed")])
     else:
         it.wait(6)
-    assert (len(it.fetcher), it.fetcher.next_deadline()) == (0, None)
+    assert (len(it.fetcher), it.fetcher.due_ns) == (0, None)
     assert it.offer(6, "b") == ["k0", "k1"]
 
 
