@@ -56,7 +56,7 @@ def test_small_requests_take_a_round_trip_beside_bulk_and_no_caller_starves(prog
         if kind == "bodies":
             await request_body(host.api, "sink", [BLOCK] * 300)
         while kind == "requests":
-            await host.api.request("take", BLOCK, timeout=30)
+            await host.api.request("take", BLOCK, timeout=30, priority=-1)
         async for item in host.api.stream("blocks", None):
             moved[host.name] += len(item)
 
@@ -76,6 +76,25 @@ def test_small_requests_take_a_round_trip_beside_bulk_and_no_caller_starves(prog
     assert moved.total() > 0.8 * BYTES_S * (federation.now_s - began_s)
     assert moved["modest"] > moved.total() / len(tasks)
     assert not any(task.done() for task in tasks)
+
+
+def test_the_requests_of_one_caller_begin_in_their_order_whatever_their_sizes_and_services(programs):
+    (server, caller, _), begun = programs, []
+    federation, calls = server.federation, [("write", BLOCK), ("write", BLOCK), ("commit", b"")] * 3
+
+    async def note(request):
+        begun.append(request.service)
+
+    async def send(api):
+        async with anyio.create_task_group() as tasks:
+            for call in calls:
+                tasks.start_soon(api.request, *call)
+
+    for service in ("write", "commit"):
+        federation.call(server, lambda api, it=service: api.serve(it, note))
+    federation.world.run(3)
+    federation.call(caller, send)
+    assert begun == [service for service, _ in calls]
 
 
 def test_a_server_that_stops_has_delivered_its_large_replies(programs):

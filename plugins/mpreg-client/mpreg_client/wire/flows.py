@@ -19,19 +19,21 @@ from mpreg_client.wire.frames import (
 )
 from mpreg_client.wire.services import BY_GRANTS, ECHO, GATEWAY_STREAM, RENEW
 from mpreg_core.contracts.transport import Flow
+from mpreg_core.names import INTERNAL
 
 IN_ORDER = Flow()
 OPERATIONS = BY_GRANTS - {ECHO, RENEW}
 
 
-def request_flow(call: Hashable, service: str, caller: Hashable) -> Flow:
-    """One caller's requests to one service keep their order. So do all its operations on keys, locks and queues.
+def request_flow(call: Hashable, service: str, priority: int, caller: Hashable) -> Flow:
+    """One caller's requests of one priority keep their order, as do its operations on keys, locks and queues.
 
-    A renewal depends on nothing in flight, and a tunnel has one call in flight in each direction.
+    Other internal calls, such as renewals, depend on none of those. A tunnel has one in flight in each direction.
     """
-    if service == GATEWAY_STREAM:
-        return Flow((call, service), caller, "request", call)
-    return Flow(caller if service in OPERATIONS else (caller, service), caller, "request", call)
+    key: Hashable = (caller, priority) if priority else caller
+    if service.startswith(INTERNAL) and service not in OPERATIONS:
+        key = (call if service == GATEWAY_STREAM else caller, service)
+    return Flow(key, caller, "request", call)
 
 
 def flow_of(message: Struct, caller: Hashable = None) -> Flow:
@@ -42,9 +44,9 @@ def flow_of(message: Struct, caller: Hashable = None) -> Flow:
         case Answer(number=call) | Handled(call=call):
             return Flow(call, call)
         case ClientRequest():
-            return request_flow(message.number, message.service, None)
+            return request_flow(message.number, message.service, message.priority, None)
         case Call():
-            return request_flow(message.call, message.service, (message.path[:1], message.client))
+            return request_flow(message.call, message.service, message.priority, (message.path[:1], message.client))
         case CancelRequest(number=call) | CancelCall(call=call):
             return Flow(kind="request", call=call)
         case Done(id="") | ClientWelcome() | Pong(known=False):  # a client concludes that no call or answer follows

@@ -41,7 +41,7 @@ def _flow_of(message: Struct, requests: Mapping[str, PendingRequest]) -> Flow:
         case ReplyFrame(id=call):
             return Flow(call, call)
         case RequestFrame():
-            return request_flow(message.id, message.service, (message.path[:1], message.client))
+            return request_flow(message.id, message.service, message.priority, (message.path[:1], message.client))
         case CancelFrame(id=call):
             return Flow(kind="request", call=call)
     return flow_of(message)
