@@ -11,6 +11,7 @@ from mpreg_core.toolbox.compaction import (
     overtaken_at,
     read_horizon,
 )
+from mpreg_core.toolbox.compression import compress, decompress
 from mpreg_core.toolbox.founder import FounderChoice
 from mpreg_core.toolbox.handover import Ending, begun_ms, committed, ending, next_number, proposal_of, read_ending
 from mpreg_core.toolbox.item_fetcher import ItemFetcher
@@ -59,6 +60,8 @@ __all__ = [
     "begun_at",
     "begun_ms",
     "committed",
+    "compress",
+    "decompress",
     "distance_km",
     "encode_horizon",
     "ending",

@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Callable
+from random import Random
 
 import pytest
 from diagnosis import doctor
@@ -40,7 +41,8 @@ class ThinPool(VotingPool):
     def propose(self, at: str, key: str, size: int) -> None:
         """Propose a key of the engine alone. An empty value removes it."""
         self._proposals += 1
-        proposal = Proposal(f"p-{self._proposals}", key, bytes(size), at, 0, 30 * NS_PER_S, gone=not size)
+        value = Random(self._proposals).randbytes(size)
+        proposal = Proposal(f"p-{self._proposals}", key, value, at, 0, 30 * NS_PER_S, gone=not size)
         self.world.command(at, lambda _: self.stack(at).consensus.call("on_proposal", proposal))
 
     def fill(self, keys: int, size: int, versions: int = 1) -> None:
@@ -73,6 +75,7 @@ class ThinPool(VotingPool):
         ("a", 2, 30, 100_000, 3, True),
         ("ab", 5, 60, 100_000, 1, True),
         ("a", 2, 4_500, 500, 1, False),
+        ("a", 0.5, 4_500, 100, 1, False),
     ],
 )
 def test_a_join_takes_about_the_time_of_its_bytes_and_stops_no_write(

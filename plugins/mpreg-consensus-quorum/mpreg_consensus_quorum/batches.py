@@ -1,5 +1,7 @@
 """Batching: consecutive messages of one step to the same members become one `Batch`."""
 
+import msgspec
+
 from mpreg_consensus_quorum.messages import (
     BATCH_MAX,
     BATCHED_BYTES_MAX,
@@ -7,11 +9,16 @@ from mpreg_consensus_quorum.messages import (
     Batch,
     Batched,
     Commit,
+    Packed,
     Prepare,
     Promise,
+    QuorumMessage,
     Vote,
 )
 from mpreg_core import NodeId, Send
+from mpreg_core.toolbox import compress, decompress
+
+_decode_batch = msgspec.msgpack.Decoder(Batch).decode
 
 
 def batched(sends: list[Send], able: set[NodeId]) -> list[Send]:
@@ -29,6 +36,17 @@ def batched(sends: list[Send], able: set[NodeId]) -> list[Send]:
             to, run = send.to, [message] if message is not None and able.issuperset(send.to) else []
             runs.append((send, run))
     return [Send(first.to, Batch(tuple(run)), "stream") if len(run) > 1 else first for first, run in runs]
+
+
+def packed(to: NodeId, commits: list[Commit]) -> list[QuorumMessage]:
+    """Return the messages that carry commits to a member that lacks them. Batches are compressed."""
+    messages = [send.message for send in batched([Send((to,), commit, "stream") for commit in commits], {to})]
+    return [Packed(data) if isinstance(it, Batch) and (data := compress(it)) else it for it in messages]
+
+
+def unpacked(message: Packed) -> Batch | None:
+    """Decompress a batch. None if it is invalid."""
+    return decompress(message.data, _decode_batch)
 
 
 def _if_small(message: object) -> Batched | None:

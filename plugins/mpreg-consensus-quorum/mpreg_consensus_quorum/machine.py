@@ -39,6 +39,7 @@ from typing import Any
 from msgspec import Struct, structs
 
 from mpreg_consensus_quorum.acceptor import Acceptor, Validator, commits_for, is_plausible_decision
+from mpreg_consensus_quorum.batches import packed, unpacked
 from mpreg_consensus_quorum.closure import Closure
 from mpreg_consensus_quorum.compaction import Compaction
 from mpreg_consensus_quorum.fetcher import Fetcher
@@ -58,6 +59,7 @@ from mpreg_consensus_quorum.messages import (
     Inventory,
     InventoryRequest,
     Nack,
+    Packed,
     Ping,
     Pong,
     Prepare,
@@ -156,6 +158,7 @@ class Quorum:
             Nack: self._proposer.on_nack,
             Commit: self._on_commit,
             Chosen: self._on_chosen,
+            Packed: self._on_packed,
             Reject: self._on_reject,
             Fetch: self._on_fetch,
             InventoryRequest: lambda now_ns, sender, message: self._reader.on_inventory_request(sender, message),
@@ -473,11 +476,18 @@ class Quorum:
         self._state.end(now_ns, tracked.proposal, "rejected", dict.fromkeys(refusals, False))
 
     def _on_fetch(self, now_ns: int, sender: NodeId, message: Fetch) -> None:
-        for commit in commits_for(self._state, message):
-            self._state.out.send_to(sender, commit)
+        commits, is_older = commits_for(self._state, message), sender in self._state.pings.older
+        for response in commits if is_older else packed(sender, commits):
+            self._state.out.send_to(sender, response)
         if not message.history_bytes:  # an older acceptor has dropped the request that made it fetch
             for key, _ in message.wants[:FETCH_MAX]:
                 self._proposer.resend(sender, key)
+
+    def _on_packed(self, now_ns: int, sender: NodeId, message: Packed) -> None:
+        if (batch := unpacked(message)) is None:
+            self._state.drop("malformed")
+        else:
+            self._dispatch(now_ns, sender, batch.messages)
 
     def _on_pong(self, now_ns: int, sender: NodeId, message: Pong) -> None:
         self._fetcher.on_pong(now_ns, sender, message.number)

@@ -16,7 +16,7 @@ WIRE = 8
 """Version 1 refuses ballots of round 0. Up to version 2, the refusal of a configuration is final. Up to version 3,
 members do not compact. Up to version 4, they refuse to remove a dead voter. Up to version 5, they know no `Batch`.
 Up to version 6, they do not look for the commits that a failed proposer held (`series`). Up to version 7, they know no
-`Ping` or `Chosen`, report no sizes, and catch up only as voters.
+`Ping`, `Chosen` or `Packed`, report no sizes, and catch up only as voters.
 """
 
 NUMBER_MAX = 1 << 53
@@ -393,9 +393,15 @@ class Chosen(Struct, frozen=True, array_like=True, tag=19):
         return cls(commit.cluster, brief, ballot, len(proposal.value))
 
 
+class Packed(Struct, frozen=True, array_like=True, tag=20):
+    """A compressed `Batch`, in response to a `Fetch`."""
+
+    data: bytes
+
+
 QuorumMessage: TypeAlias = (
     Prepare | Promise | Accept | Vote | Nack | Commit | Reject | Fetch | InventoryRequest | Inventory | VoterStatus
-    | StateTransferRequest | StateTransferPage | Scan | ScanPage | Batch | Ping | Pong | Chosen
+    | StateTransferRequest | StateTransferPage | Scan | ScanPage | Batch | Ping | Pong | Chosen | Packed
 )  # fmt: skip
 
 

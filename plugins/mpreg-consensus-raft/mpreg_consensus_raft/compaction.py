@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from mpreg_consensus_raft.leader import Leader
-from mpreg_consensus_raft.messages import WIRE
+from mpreg_consensus_raft.messages import wire_of
 from mpreg_consensus_raft.state import RaftState
 from mpreg_core import Compacted, Horizon, Member, NodeId, Proposal
 from mpreg_core.toolbox import COMPACTION_KEY, begun_at, encode_horizon, is_compaction_due, next_horizon
@@ -28,10 +28,8 @@ class Compaction:
     def on_members(self, members: Sequence[Member]) -> None:
         """Track members whose wire version cannot compact. Any such member blocks compaction."""
         for member in members:
-            is_older = any(
-                (each.family, each.strategy) == ("consensus", "raft") and each.wire_max < WIRE for each in member.speaks
-            )
-            (self._outdated.add if is_older and member.status != "left" else self._outdated.discard)(member.id)
+            is_older = wire_of(member) < 2 and member.status != "left"
+            (self._outdated.add if is_older else self._outdated.discard)(member.id)
 
     def on_gone(self, node: NodeId) -> None:
         """Stop a failed member that is no longer a desired voter from blocking compaction."""

@@ -13,16 +13,21 @@ from mpreg_consensus_raft.messages import (
     Entry,
     InstallSnapshot,
     InstallSnapshotResponse,
+    Packed,
+    RaftMessage,
     TimeoutNow,
 )
 from mpreg_consensus_raft.progress import Progress
 from mpreg_consensus_raft.state import LONG_AGO_NS, RaftState
 from mpreg_consensus_raft.state_machine import encode
 from mpreg_core import NS_PER_MS, NS_PER_S, NodeId, Proposal
-from mpreg_core.toolbox import Placement
+from mpreg_core.toolbox import Placement, compress
 
 APPEND_BYTES = 512 * 1024
 UNCOMMITTED_BYTES_MAX = 64 * 1024 * 1024
+
+PACKED_ENTRY_BYTES_MAX = 4_096
+"""A catch-up is compressed up to this mean size of its entries or keys. Larger ones have little overhead to save."""
 
 COMMIT_NOTICE_DELAY_NS = 4 * NS_PER_MS
 """Maximum time that a new commit index waits to be piggybacked on the next `AppendEntries`.
@@ -215,27 +220,30 @@ class Leader:
 
     def _send(self, now_ns: int, node: NodeId, progress: Progress, *, empty: bool) -> None:
         """Fill a member's window. With `empty`, it gets a message even if there is no room or nothing new."""
-        log, window = self._state.log, progress.window
+        state, log, window = self._state, self._state.log, progress.window
         if progress.snapshot is not None:
             self._send_chunks(now_ns, node, progress, empty=empty)
             return
         while log.base < progress.next <= log.last_index and progress.takes_entries:
             entries = log.between(progress.next, ENTRIES_MAX, min(window.chunk_bytes, APPEND_BYTES))
             previous, last = progress.next - 1, progress.next - 1 + len(entries)
-            self._send_entries(node, previous, entries)
-            window.on_sent(now_ns, (last, self._round), log.bytes_after(previous, last))
+            message, size = self._append_entries(node, previous, entries), log.bytes_after(previous, last)
+            state.send(node, message if last > state.commit else self._packed(node, message, size, len(entries)))
+            window.on_sent(now_ns, (last, self._round), size)
             progress.next, empty = last + 1, False
         if empty:  # a member that lacks compacted entries rejects this, and gets a snapshot
-            self._send_entries(node, max(progress.next - 1, log.base), ())
+            state.send(node, self._append_entries(node, max(progress.next - 1, log.base), ()))
 
-    def _send_entries(self, node: NodeId, previous: int, entries: tuple[Entry, ...]) -> None:
+    def _append_entries(self, node: NodeId, previous: int, entries: tuple[Entry, ...]) -> AppendEntries:
         state, term = self._state, self._state.log.term_at(previous)
         assert state.cluster is not None
         assert term is not None
         stay = self._depends_on(node) if node in state.gone else node in state.draining
-        state.send(
-            node, AppendEntries(state.cluster, state.term, previous, term, state.commit, self._round, entries, stay)
-        )
+        return AppendEntries(state.cluster, state.term, previous, term, state.commit, self._round, entries, stay)
+
+    def _packed(self, node: NodeId, message: RaftMessage, size: int, entries: int) -> RaftMessage:
+        is_worthwhile = node in self._state.takes_packed and size <= entries * PACKED_ENTRY_BYTES_MAX
+        return Packed(data) if is_worthwhile and (data := compress(message)) else message
 
     def _rewind(self, progress: Progress) -> None:
         """Give up the messages in flight. A new round tells the responses to them from later ones."""
@@ -274,7 +282,7 @@ class Leader:
             chunk = InstallSnapshot(
                 state.cluster, state.term, index, term, progress.offset, len(data), part, self._round
             )
-            state.send(node, chunk)
+            state.send(node, self._packed(node, chunk, len(data), len(state.applied.keys)))
             progress.offset, empty = progress.offset + len(part), False
             if part:
                 window.on_sent(now_ns, (progress.offset, self._round), len(part))

@@ -20,7 +20,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from msgspec import Struct
+from msgspec import Struct, msgpack
 
 from mpreg_consensus_raft.bootstrap import BOOTSTRAP_TERM, Bootstrap
 from mpreg_consensus_raft.closure import LogClosure
@@ -38,12 +38,14 @@ from mpreg_consensus_raft.messages import (
     ForwardProposal,
     InstallSnapshot,
     InstallSnapshotResponse,
+    Packed,
     RaftMessage,
     ReadIndex,
     ReadIndexResponse,
     RequestVote,
     RequestVoteResponse,
     TimeoutNow,
+    wire_of,
 )
 from mpreg_consensus_raft.options import RaftOptions
 from mpreg_consensus_raft.requests import LocalRequests
@@ -63,10 +65,12 @@ from mpreg_core import (
     ProposalView,
     Voters,
 )
-from mpreg_core.toolbox import first_position
+from mpreg_core.toolbox import decompress, first_position
 
 REPLAY_MAX = 1_000
 """Decisions from the journal that one step reports after a restart."""
+
+_decode_packed = msgpack.Decoder(AppendEntries | InstallSnapshot).decode
 
 
 class RaftSnapshot(Struct, frozen=True):
@@ -122,6 +126,7 @@ class Raft:
             RequestVoteResponse: self._election.on_request_vote_response,
             InstallSnapshot: self._follower.on_install_snapshot,
             InstallSnapshotResponse: self._on_install_snapshot_response,
+            Packed: self._on_packed,
             ForwardProposal: lambda now_ns, sender, message: self._requests.on_forward(now_ns, message),
             ReadIndex: self._requests.on_read_index,
             ReadIndexResponse: lambda now_ns, sender, message: self._requests.on_read_index_response(now_ns, message),
@@ -152,6 +157,8 @@ class Raft:
             else:
                 state.gone.pop(member.id, None)
             state.note_draining(member)
+            takes_packed = wire_of(member) >= 3 and member.id not in state.gone
+            (state.takes_packed.add if takes_packed else state.takes_packed.discard)(member.id)
             if member.status == "left":
                 state.members.discard(member.id)
             elif len(state.members) < MEMBERS_PER_POOL_MAX:
@@ -412,6 +419,13 @@ class Raft:
         state.set_leader(leader)
         state.leader_contact_ns = now_ns
         state.reset_election_timer(now_ns)
+
+    def _on_packed(self, now_ns: int, sender: NodeId, packed: Packed) -> None:
+        message = decompress(packed.data, _decode_packed)
+        if message is None or self._state.is_too_high(now_ns, message):
+            self._state.drop("malformed")
+        elif self._check_cluster(now_ns, sender, message):
+            self._handlers[type(message)](now_ns, sender, message)
 
     def _on_append_entries_response(self, now_ns: int, sender: NodeId, response: AppendEntriesResponse) -> None:
         if response.term > self._state.term:

@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, Annotated, TypeAlias
 from msgspec import Meta, Struct
 
 from mpreg_consensus_raft.aliases import ALIASES
-from mpreg_core import NodeId, Proposal
+from mpreg_core import Member, NodeId, Proposal
 
-WIRE = 2
-"""Members with version 1 do not compact: they would apply the log differently."""
+WIRE = 3
+"""Members with version 1 do not compact: they would apply the log differently. Up to 2, they know no `Packed`."""
 
 NUMBER_MAX = 1 << 53
 AHEAD_MS_MAX = 100 * 365 * 24 * 3600 * 1000
@@ -172,6 +172,12 @@ class ClusterQueryResponse(Struct, frozen=True, array_like=True, tag=12):
     cluster: ClusterId | None
 
 
+class Packed(Struct, frozen=True, array_like=True, tag=13):
+    """A compressed `AppendEntries` or `InstallSnapshot`, for a member that is catching up."""
+
+    data: bytes
+
+
 RaftMessage: TypeAlias = (
     AppendEntries
     | AppendEntriesResponse
@@ -185,6 +191,7 @@ RaftMessage: TypeAlias = (
     | TimeoutNow
     | ClusterQuery
     | ClusterQueryResponse
+    | Packed
 )
 MESSAGES = (
     AppendEntries,
@@ -199,7 +206,14 @@ MESSAGES = (
     TimeoutNow,
     ClusterQuery,
     ClusterQueryResponse,
+    Packed,
 )
+
+
+def wire_of(member: Member) -> int:
+    """Return the highest wire version that a member speaks."""
+    ours = (each for each in member.speaks if (each.family, each.strategy) == ("consensus", "raft"))
+    return min((each.wire_max for each in ours), default=WIRE)
 
 
 def highest(message: RaftMessage) -> int:

@@ -1,12 +1,12 @@
 """Packs items into messages: datagrams for small batches, else a stream, compressed if that saves space."""
 
-import zlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TypeVar
 
 import msgspec
 
-from mpreg_core import DATAGRAM_BYTES_MAX, DECODE_ERRORS, FRAME_BYTES_MAX, Lane
+from mpreg_core import DATAGRAM_BYTES_MAX, Lane
+from mpreg_core.toolbox import compress, decompress
 from mpreg_gossip_epidemic.messages import PARTS_MAX, Carried, News, Packed
 
 DATAGRAM_BUDGET = DATAGRAM_BYTES_MAX - 80
@@ -15,18 +15,10 @@ DATAGRAM_BUDGET = DATAGRAM_BYTES_MAX - 80
 DATAGRAMS_MAX = 4
 """A batch that needs more datagrams goes by stream, because a burst overruns the socket buffer."""
 
-COMPRESS_ABOVE = 2048
-"""Smaller messages are not worth compressing. A datagram is never compressed."""
-
-COMPRESS_LEVEL = 1
-UNPACKED_BYTES_MAX = FRAME_BYTES_MAX
-"""Limit on a decompressed message, against decompression bombs."""
-
 Part = TypeVar("Part")
 
 _ITEM_OVERHEAD = 40  # msgpack heads, three numbers of 9 bytes
 
-_encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(News)
 
 
@@ -62,30 +54,16 @@ def split(parts: Iterable[Part], size_of: Callable[[Part], int], bytes_max: int)
 
 
 def pack(
-    items: Sequence[Carried], bytes_max: int, compress: bool, *, repair: bool = False, more: bool = False
+    items: Sequence[Carried], bytes_max: int, may_compress: bool, *, repair: bool = False, more: bool = False
 ) -> Iterator[tuple[News | Packed, Lane]]:
     """Pack items into messages, in order, each with its lane. Only the last one carries `more`."""
     runs = split(items, carried_bytes, bytes_max)
     for index, (run, lane) in enumerate(runs):
         news = News(tuple(run), repair, more and index == len(runs) - 1)
-        yield (_packed(news) if compress and lane == "stream" else news), lane
-
-
-def _packed(news: News) -> News | Packed:
-    data = _encoder.encode(news)
-    if len(data) < COMPRESS_ABOVE:
-        return news
-    squeezed = zlib.compress(data, COMPRESS_LEVEL)
-    return Packed(squeezed) if len(squeezed) * 8 < len(data) * 7 else news
+        packed = compress(news) if may_compress and lane == "stream" else None
+        yield (news if packed is None else Packed(packed)), lane
 
 
 def unpack(packed: Packed) -> News | None:
-    """Decompress a message. None if it is invalid or larger than `UNPACKED_BYTES_MAX`."""
-    inflate = zlib.decompressobj()
-    try:
-        data = inflate.decompress(packed.data, UNPACKED_BYTES_MAX)
-        if not inflate.eof or inflate.unused_data:
-            return None
-        return _decoder.decode(data)
-    except (*DECODE_ERRORS, zlib.error):
-        return None
+    """Decompress a message. None if it is invalid or larger than a frame."""
+    return decompress(packed.data, _decoder.decode)

@@ -5,6 +5,7 @@ from typing import Any
 
 import msgspec
 
+from mpreg_consensus_quorum.batches import unpacked
 from mpreg_consensus_quorum.messages import (
     VOTERS_KEY,
     Accepted,
@@ -12,6 +13,7 @@ from mpreg_consensus_quorum.messages import (
     Batch,
     ClusterId,
     Decision,
+    Packed,
     Promise,
     Vote,
     VoterConfig,
@@ -112,6 +114,7 @@ class Story:
 
 
 def parts_of(message: Any) -> tuple[Any, ...]:
+    message = unpacked(message) if isinstance(message, Packed) else message
     return message.messages if isinstance(message, Batch) else (message,)
 
 

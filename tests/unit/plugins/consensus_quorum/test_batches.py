@@ -14,6 +14,7 @@ from mpreg_consensus_quorum.messages import (
     Commit,
     Decision,
     Fetch,
+    Packed,
     Vote,
 )
 from mpreg_core import FRAME_BYTES_MAX, KEY_BYTES_MAX, Proposal, Send, Speaks
@@ -41,6 +42,21 @@ def test_a_member_of_an_older_release_gets_no_batch(make_pool):
     pool.send = lambda process, it: (sent.append(it), send(process, it))
     cost_of(pool, 5)
     assert [it for it in sent if "n2" in it.to and isinstance(it.message, Batch)] == []
+
+
+@pytest.mark.parametrize(("wire", "kind"), [(7, Batch), (8, Packed)])
+def test_fetched_decisions_are_compressed_for_a_member_that_knows_it(make_pool, wire, kind):
+    pool = make_pool(3)
+    cost_of(pool, BATCH_MAX)
+    asker = structs.replace(member("n2"), speaks=(Speaks("consensus", "quorum", 1, wire),))
+    machine = pool.nodes["n0"].machine
+    machine.on_members(pool.now_ns, [asker])
+    fetch = Fetch(machine._state.voter_set.config_id.cluster, tuple((f"k{it}", 0) for it in range(BATCH_MAX)))
+    sent = [it.message for it in machine.on_message(pool.now_ns, "n2", fetch) if isinstance(it, Send)]
+    assert kind in map(type, sent)
+    assert (Packed in map(type, sent)) == (kind is Packed)
+    machine.on_message(pool.now_ns, "n2", Packed(b"junk"))
+    assert machine.snapshot().drops["malformed"] == 1
 
 
 def test_batches_keep_the_order_of_each_members_messages():

@@ -1,10 +1,12 @@
 """Snapshots: how a leader sends one, what a follower takes of it, and that a restart brings back what was there."""
 
+from random import Random
 from typing import Any
 from unittest.mock import patch
 
 import msgspec
-from raft_lone import LOG, VOTERS, Lone, entry, leader_of
+import pytest
+from raft_lone import LOG, VOTERS, Lone, entry, leader_of, member
 
 from mpreg_consensus_raft import follower
 from mpreg_consensus_raft import machine as module
@@ -16,10 +18,11 @@ from mpreg_consensus_raft.messages import (
     Config,
     InstallSnapshot,
     InstallSnapshotResponse,
+    Packed,
     RequestVote,
 )
 from mpreg_consensus_raft.state_machine import Checkpoint, KeyDecision, SnapshotData, encode, records
-from mpreg_core import CatchUp, Decided, Proposal
+from mpreg_core import CatchUp, Decided, Proposal, Speaks
 
 
 def snapshot_of(index: int, term: int, *keys: str) -> bytes:
@@ -37,9 +40,8 @@ def decided(lone: Lone) -> list[str]:
 
 def write(lone: Lone, numbers: range, size: int) -> None:
     for number in numbers:
-        lone.do(
-            lone.machine.on_proposal(lone.now_ns, Proposal(f"p{number}", f"k{number}", bytes(size), "n0", 0, 10**9))
-        )
+        value = Random(number).randbytes(size)
+        lone.do(lone.machine.on_proposal(lone.now_ns, Proposal(f"p{number}", f"k{number}", value, "n0", 0, 10**9)))
         lone.wait(1)
         lone.hear("n2", AppendEntriesResponse(LOG, 2, True, lone.machine.snapshot().last_index, 0, 1))
 
@@ -65,6 +67,23 @@ def test_a_snapshot_goes_within_a_window_resumes_after_a_loss_and_is_followed_by
         received += sum(len(each.data) for each in messages if isinstance(each, InstallSnapshot))
         messages = deliver(messages)
     assert (received, far.machine.snapshot().keys, far.machine.catch_up()) == (window[0].total, 150, None)
+
+
+@pytest.mark.parametrize("snapshot_after", [16, 4_096])
+@pytest.mark.parametrize(("wire", "is_packed"), [(2, False), (3, True)])
+def test_small_keys_are_compressed_for_a_member_that_knows_it(snapshot_after, wire, is_packed) -> None:
+    lone, far = leader_of(1, snapshot_after=snapshot_after), Lone()
+    speaker = msgspec.structs.replace(member("n1"), speaks=(Speaks("consensus", "raft", 1, wire),))
+    lone.do(lone.machine.on_members(lone.now_ns, [speaker]))
+    write(lone, range(300), 10)
+    far.see_bootstrap()
+    messages = lone.hear("n1", AppendEntriesResponse(LOG, 2, False, 0, 0, 1))
+    assert any(isinstance(it, Packed) for it in messages) == is_packed
+    while messages:
+        messages = [it for each in messages for response in far.hear("n1", each) for it in lone.hear("n1", response)]
+    assert far.machine.snapshot().keys == 300
+    far.hear("n1", Packed(b"junk"))
+    assert far.machine.snapshot().drops["malformed"] == 1
 
 
 def test_a_snapshot_tells_only_what_is_new() -> None:

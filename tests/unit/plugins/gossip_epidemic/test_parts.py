@@ -10,9 +10,9 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from mpreg_core import BULK, NORMAL, URGENT, Item
-from mpreg_core.limits import DATAGRAM_BYTES_MAX, SEEN_ITEMS_MAX
+from mpreg_core.limits import DATAGRAM_BYTES_MAX, FRAME_BYTES_MAX, SEEN_ITEMS_MAX
 from mpreg_gossip_epidemic import push_queue as module
-from mpreg_gossip_epidemic.codec import UNPACKED_BYTES_MAX, carried_bytes, pack, split, unpack
+from mpreg_gossip_epidemic.codec import carried_bytes, pack, split, unpack
 from mpreg_gossip_epidemic.messages import PARTS_MAX, SLICES_MAX, Carried, News, Packed, Slice
 from mpreg_gossip_epidemic.options import EpidemicOptions
 from mpreg_gossip_epidemic.plugin import SPECS, mpreg_gossip_strategies
@@ -76,7 +76,7 @@ def test_compressed_news_come_out_as_they_went_in(item):
 
 @pytest.mark.slow
 def test_a_bomb_is_not_unpacked(item):
-    huge = News((Carried(item("k", size=20 * UNPACKED_BYTES_MAX), 1),))
+    huge = News((Carried(item("k", size=20 * FRAME_BYTES_MAX), 1),))
     bomb = zlib.compress(msgspec.msgpack.encode(huge))
     assert len(bomb) < 50_000
     assert unpack(Packed(bomb)) is None
