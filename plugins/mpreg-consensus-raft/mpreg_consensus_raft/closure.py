@@ -17,8 +17,8 @@ from mpreg_core.toolbox import begun_ms, ending, next_number, read_ending
 class LogClosure:
     """Proposes the closing entry, and emits `Closed` once it is applied.
 
-    `unreplayed` holds the decisions from the journal that have not been reported to the node yet. `Closed` waits for
-    them.
+    `unreplayed` holds the decisions of a journal or snapshot that have not been reported to the node yet.
+    `Closed` waits for them.
     """
 
     def __init__(self, state: RaftState, requests: LocalRequests, unreplayed: Sized, context: ConsensusContext) -> None:

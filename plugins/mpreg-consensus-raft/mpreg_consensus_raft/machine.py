@@ -68,7 +68,7 @@ from mpreg_core import (
 from mpreg_core.toolbox import decompress, first_position
 
 REPLAY_MAX = 1_000
-"""Decisions from the journal that one step reports after a restart."""
+"""Decisions from the journal or from a snapshot that one step reports."""
 
 _decode_packed = msgpack.Decoder(AppendEntries | InstallSnapshot).decode
 
@@ -106,9 +106,9 @@ class Raft:
         self._leader = Leader(state, self._commit_to, lambda now_ns: self._election.become_follower(now_ns, state.term))
         self._election: Election = Election(state, self._leader.become_leader, self._leader.reset)
         self._follower = Follower(state, self._on_leader_contact, self._commit_to, self._install)
-        self._requests = LocalRequests(state, self._leader, context.me.started_ms)
-        self._bootstrap = Bootstrap(state, context.now_ns, is_first=context.follows is None)
         self._replay: deque[KeyDecision] = deque()
+        self._requests = LocalRequests(state, self._leader, self._replay, context.me.started_ms)
+        self._bootstrap = Bootstrap(state, context.now_ns, is_first=context.follows is None)
         self._closure = LogClosure(state, self._requests, self._replay, context)
         self._compaction = Compaction(state, self._leader)
         self._leader_seen: NodeId = ""
@@ -310,7 +310,8 @@ class Raft:
 
     def catch_up(self) -> CatchUp | None:
         """Return the progress of this member towards the leader's commits; None if it is not known to lag."""
-        return self._follower.catch_up()
+        keys = max(len(self._state.applied.keys), len(self._replay))
+        return CatchUp(keys - len(self._replay), keys, "keys") if self._replay else self._follower.catch_up()
 
     def decided(self) -> Sequence[Decided]:
         """The last decision of each key, for the engine that follows."""
@@ -472,15 +473,13 @@ class Raft:
         if state.log.term_at(snapshot.index) != snapshot.term:
             state.log.reset(snapshot.index, snapshot.term, snapshot.config)
             state.durable_index = snapshot.index
-        newer = state.applied.restore(snapshot)
+        self._replay.extend(state.applied.restore(snapshot))
         state.commit = snapshot.index
         state.checkpoint()
-        for kept in newer:
-            self._requests.on_decided(now_ns, kept.proposal, kept.instance)
-        self._on_applied(now_ns)
+        self._replay_decisions(now_ns)
 
     def _replay_decisions(self, now_ns: int) -> None:
-        """Report the journal's decisions to the node after a restart, `REPLAY_MAX` a step."""
+        """Report the decisions of the journal or of a snapshot to the node, `REPLAY_MAX` a step."""
         for _ in range(min(REPLAY_MAX, len(self._replay))):
             kept = self._replay.popleft()
             self._requests.on_decided(now_ns, kept.proposal, kept.instance)
@@ -490,8 +489,9 @@ class Raft:
             self._on_applied(now_ns)
 
     def _on_applied(self, now_ns: int) -> None:
-        self._compaction.on_applied(now_ns)  # before reads are answered: the node drops what was removed meanwhile
-        self._closure.on_applied(now_ns)
+        if not self._replay:
+            self._compaction.on_applied(now_ns)  # before reads are answered: the node drops what was removed meanwhile
+            self._closure.on_applied(now_ns)
 
     def _finish(self, now_ns: int) -> Effects:
         state = self._state

@@ -8,7 +8,7 @@ response has come and its index is applied, but the proposal is not in the log. 
 """
 
 from collections import OrderedDict
-from collections.abc import Sequence
+from collections.abc import Sequence, Sized
 from typing import Literal
 
 from mpreg_consensus_raft.leader import Leader
@@ -32,10 +32,11 @@ Status = Literal["committed", "rejected", "timeout"]
 
 
 class LocalRequests:
-    """This node's pending proposals and reads."""
+    """This node's pending proposals and reads. Reads wait until no decision is `unreplayed`: the node lacks those."""
 
-    def __init__(self, state: RaftState, leader: Leader, boot: int) -> None:
+    def __init__(self, state: RaftState, leader: Leader, unreplayed: Sized, boot: int) -> None:
         self._state = state
+        self._unreplayed = unreplayed
         self._leader = leader
         leader.respond_to_read = self._respond_to_read
         self._pending: OrderedDict[str, tuple[Proposal, int]] = OrderedDict()
@@ -211,7 +212,7 @@ class LocalRequests:
         """Complete the batch of reads once the state machine has reached its read index."""
         if self._read_index is None or self._read_batch is None or self._state.applied.index < self._read_index:
             return
-        if self._state.applied.is_closed:  # the next engine may have decided more already
+        if self._unreplayed or self._state.applied.is_closed:  # the next engine may have decided more already
             return
         for read in self._read_batch:
             if self._reads.pop(read, None) is not None:

@@ -112,15 +112,17 @@ def test_a_message_that_comes_twice_at_once_is_published_once(fed):
     assert len([each for each in node.events if isinstance(each.event, Published)]) == 1
 
 
-def test_a_flood_of_facts_in_one_step_is_cut_off_and_counted(fed, monkeypatch):
+@pytest.mark.parametrize(("emitted", "handled", "cut_off"), [(0, 25, 0), (2, 10 + 16 * 25, 435)])
+def test_only_events_that_multiply_are_cut_off_and_counted(fed, monkeypatch, emitted, handled, cut_off):
     monkeypatch.setattr(module, "EVENTS_PER_STEP_MAX", 10)
     core = fed.world.nodes["g"].core
+    monkeypatch.setitem(core._events, LeaderChanged, [*core._events[LeaderChanged], *[core.state.emit] * emitted])
     core.step(fed.world.now_ns)
     for _ in range(25):
         core.state.emit(core.state.own_pool(), LeaderChanged("g", 1))
     core.finish()
-    assert core.state.counters["mpreg_leader_changes_total", (("pool", "global"),)] == 10
-    assert core.state.counters["mpreg_events_cut_off_total", ()] == 15
+    assert core.state.counters["mpreg_leader_changes_total", (("pool", "global"),)] == handled
+    assert core.state.counters.get(("mpreg_events_cut_off_total", ()), 0) == cut_off
 
 
 @pytest.mark.slow

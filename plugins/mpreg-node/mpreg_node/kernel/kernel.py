@@ -338,20 +338,22 @@ class Kernel:
         return actions
 
     def _drain_events(self) -> None:
-        """Dispatch the queued events in rounds. A bound cuts off handlers that trigger each other for ever."""
-        events, handled = self.state.events, 0
+        """Dispatch the queued events in rounds. A bound cuts off handlers that trigger each other for ever.
+
+        The bound grows with the events that are queued now: an engine may report a whole snapshot at once.
+        """
+        events = self.state.events
+        left = EVENTS_PER_STEP_MAX + WIRING_ROUNDS_MAX * len(events)
         for _ in range(WIRING_ROUNDS_MAX):
-            for _ in range(min(len(events), EVENTS_PER_STEP_MAX - handled)):
+            for _ in range(min(len(events), left)):
                 if not events:  # a handler left a pool, which drained the queue
                     break
                 self._on_event(*events.popleft())
-                handled += 1
+                left -= 1
             if not events:
                 return
         self.state.count("mpreg_events_cut_off_total", len(events))
-        self.state.exceeded(
-            "EVENTS_PER_STEP_MAX" if handled >= EVENTS_PER_STEP_MAX else "WIRING_ROUNDS_MAX", len(events)
-        )
+        self.state.exceeded("WIRING_ROUNDS_MAX" if left else "EVENTS_PER_STEP_MAX", len(events))
         events.clear()
 
     def _on_event(self, stack: PoolStack | None, event: Event) -> None:

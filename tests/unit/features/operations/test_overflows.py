@@ -66,7 +66,9 @@ def large_item(fed, monkeypatch):
 def many_events(fed, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr("mpreg_node.kernel.kernel.EVENTS_PER_STEP_MAX", 2)
-        fed.world.command(HUB, lambda core: [core.state.emit(None, NodeStateChanged("ready", "")) for _ in range(3)])
+        hub = fed.world.nodes[HUB].core
+        patch.setitem(hub._events, NodeStateChanged, [hub.state.emit] * 2)
+        fed.world.command(HUB, lambda core: core.state.emit(None, NodeStateChanged("ready", "")))
 
 
 def many_rounds(fed, monkeypatch):

@@ -19,10 +19,11 @@ from mpreg_consensus_raft.messages import (
     InstallSnapshot,
     InstallSnapshotResponse,
     Packed,
+    ReadIndexResponse,
     RequestVote,
 )
 from mpreg_consensus_raft.state_machine import Checkpoint, KeyDecision, SnapshotData, encode, records
-from mpreg_core import CatchUp, Decided, Proposal, Speaks
+from mpreg_core import CatchUp, Decided, Proposal, ReadDone, Speaks
 
 
 def snapshot_of(index: int, term: int, *keys: str) -> bytes:
@@ -95,6 +96,19 @@ def test_a_snapshot_tells_only_what_is_new() -> None:
     data = snapshot_of(5, 1, "a", "b")
     lone.hear("n1", whole(data, 5, 1))
     assert decided(lone) == ["b"]
+
+
+def test_a_snapshot_is_reported_in_bounded_steps_and_a_read_waits_for_the_last(monkeypatch) -> None:
+    monkeypatch.setattr(module, "REPLAY_MAX", 10)
+    lone = Lone()
+    lone.follow(1)
+    (asked,) = lone.do(lone.machine.on_read(lone.now_ns, "read", 10**9))
+    lone.hear("n1", whole(snapshot_of(30, 1, *map(str, range(25))), 30, 1))
+    assert (len(decided(lone)), lone.machine.catch_up()) == (10, CatchUp(10, 25, "keys"))
+    lone.hear("n1", ReadIndexResponse(asked.nonce, 30))
+    assert not lone.events
+    lone.wait(1)
+    assert (len(decided(lone)), lone.events[-1], lone.machine.catch_up()) == (15, ReadDone("read", True), None)
 
 
 def test_a_snapshot_of_an_old_term_or_of_an_absurd_size_is_not_taken() -> None:
