@@ -38,9 +38,19 @@ from mpreg_core.contracts.outside import AskingEngine, CompanionContext, Outside
 from mpreg_core.contracts.router import Forward, Local, Refuse, Router, Target, View
 from mpreg_core.contracts.service import ServiceContext, ServicePlan, ServiceSpec
 from mpreg_core.contracts.strategy import BalancerSpec, ConsensusContext, GossipContext, StrategyContext, StrategySpec
-from mpreg_core.contracts.transport import FlowSink, Transport
+from mpreg_core.contracts.transport import Flow, FlowSink, Transport
 from mpreg_core.names import TIERS, tier_name
-from mpreg_core.toolbox import item_fetcher, item_offers, outliers, pause_guard, routing, send_window, timers
+from mpreg_core.toolbox import (
+    compression,
+    founder,
+    item_fetcher,
+    item_offers,
+    outliers,
+    pause_guard,
+    routing,
+    send_window,
+    timers,
+)
 from mpreg_node.config.model import SECTION_OF, NodeConfig, Section
 from mpreg_node.features.spec import FeatureAccess, FeatureContext, FeatureSpec
 from mpreg_node.kernel.feature import Feature
@@ -77,6 +87,7 @@ CONTRACTS = (
     Local,
     Transport,
     FlowSink,
+    Flow,
     Balancer,
     BalancerSpec,
     BalancerContext,
@@ -92,6 +103,8 @@ TOOLS = (
     timers.Timers,
     pause_guard.PauseGuard,
     send_window.SendWindow,
+    item_offers.ItemOffers,
+    item_fetcher.ItemFetcher,
     routing.Destinations,
     routing.Ways,
     routing.Announcements,
@@ -307,14 +320,8 @@ def python() -> str:
     )
     text += "toolbox](toolbox.md) has their methods.\n\n"
     tools = mpreg_core.toolbox.__all__
-    return text + _names(
-        {
-            name: module.__name__
-            for module in (item_fetcher, item_offers, outliers, pause_guard, routing, send_window, timers)
-            for name in tools
-            if name in vars(module)
-        }
-    )
+    modules = compression, founder, item_fetcher, item_offers, outliers, pause_guard, routing, send_window, timers
+    return text + _names({name: module.__name__ for module in modules for name in tools if name in vars(module)})
 
 
 def _names(home: Mapping[str, str]) -> str:

@@ -87,7 +87,7 @@ class Flow(NamedTuple):
     - `kind`: a `part` belongs to a stream or a body. A `request` is of no use once its sender has stopped, and a
       `message` should still arrive. A `barrier` is a message that follows all earlier frames but parts.
     - `call`: if set, the frame follows the earlier frames with the same `call`, and joins their flow for that.
-    - `after`: the keys of other flows whose earlier bulk it must not overtake.
+    - `after`: the keys of other flows whose earlier frames it must not overtake. A part may overtake small ones.
     """
 
     key: Hashable = None

@@ -188,10 +188,14 @@ class Scheduler:
             self._make_ready(it)
 
     def _overtaken_by(self, it: Outgoing) -> list[Outgoing]:
-        """Return the last frame of each other flow that a frame must follow, and could overtake."""
+        """Return the last frame of each other flow that a frame must follow, and could overtake.
+
+        A large frame takes another connection than a small one. Parts do too, but one loss must not stall all streams.
+        """
         keys = self._flows if it.flow.kind == "barrier" else it.flow.after
         others = (queue for key in keys if (queue := self._flows.get(key)) and queue is not it.queue)
-        return [queue.last for queue in others if queue.laggard and queue.last.flow.kind != "part"]
+        is_large = it.is_bulk and it.flow.kind != "part"
+        return [queue.last for queue in others if (is_large or queue.laggard) and queue.last.flow.kind != "part"]
 
     def _make_ready(self, it: Outgoing) -> None:
         while it.awaits and it.awaits[-1].number:

@@ -15,7 +15,10 @@ from mpreg_core.sockets.writer import StartSoon, Writer
 
 
 class DialedSubflow:
-    """A `subflow`, whose frames are read while `readiness` runs. It `has_joined` once the peer has sent a record."""
+    """A `subflow`, whose frames are read while `readiness` runs. It `has_joined` once the peer has sent a record.
+
+    `fault` says which invalid record has ended it. Valid frames of the same read are then lost.
+    """
 
     def __init__(
         self,
@@ -33,6 +36,7 @@ class DialedSubflow:
         self.subflow = Subflow(writer, self._close, is_bulk=is_bulk)
         self.readiness: Readiness = Readiness(connected, self._receive)
         self.has_joined = False
+        self.fault = ""
 
     async def join(self, token: bytes) -> None:
         """Wait until the peer has accepted the token, or has hung up."""
@@ -51,7 +55,10 @@ class DialedSubflow:
             due = self._unwrap(self.subflow, frames, framer.records)
         except WOULD_BLOCK:
             return False
-        except (OSError, FrameError):
+        except OSError:
+            return True
+        except FrameError as error:
+            self.fault = error.detail
             return True
         self.has_joined |= bool(frames)
         if chunk:

@@ -35,10 +35,20 @@ from mpreg_core.sockets.writer import StartSoon, Writer
 TICK_S = 0.1
 """Times are counted in ticks, so a pause of this process is no silence of the peer."""
 
-HEARTBEAT_TICKS, SILENT_TICKS, LINGER_TICKS, LOSSY_TICKS = 5, 20, 100, 300
-"""A subflow ends after this silence plus `SILENT_RTTS`, or `LINGER_TICKS` after it was last needed."""
+HEARTBEAT_TICKS = 5
 
-SILENT_RTTS = 8
+ON_TICKS_MIN = 5
+"""Multiplexing stays on for at least this long after the last sign of congestion."""
+
+SILENT_TICKS, SILENT_RTTS = 20, 8
+"""A subflow ends after a silence of so many ticks plus so many round trips."""
+
+LINGER_TICKS = 100
+"""Subflows end this long after they were last needed."""
+
+LOSSY_TICKS = 300
+"""A link counts as lossy for this long after a retransmission."""
+
 REDIAL_TICKS = Backoff(10, 600)
 JOIN_S = 10.0
 
@@ -161,7 +171,7 @@ class Multiplexer:
                 self._turn_on(state)
 
     def _turn_on(self, state: TcpState) -> None:
-        self._on_until = self._tick + HEARTBEAT_TICKS
+        self._on_until = self._tick + ON_TICKS_MIN
         if not self.is_on:
             self.is_on, self._is_fenced = True, False
             self.primary.pace(min(rate_of(state), BATCH_BYTES / QUANTUM_S), self._lag_s)
@@ -290,8 +300,8 @@ class Multiplexer:
             subflow.write(self._ack_record())
 
     def _ack_record(self) -> bytes:
-        demands = (it.own for it in self._demands.values())
-        return record(ACK_FIELDS.pack(ACK, self._resequencer.floor, self._is_long, *demands))
+        bulk, small = self._demands[True].own, self._demands[False].own
+        return record(ACK_FIELDS.pack(ACK, self._resequencer.floor, self._is_long, bulk, small))
 
     # ticks
 
@@ -335,8 +345,8 @@ class Multiplexer:
         streams = self.scheduler.end_interval()
         has_bulk = any(it.sending for it in (self.primary, *self._bulk))
         has_bulk = has_bulk or any(it.written_bytes > LARGE_BYTES for it in self._bulk)
-        needed = self.scheduler.busy_bands or int(has_bulk), streams if self._tick < self._lossy_until else 0
-        for demand, count in zip(self._demands.values(), needed, strict=True):
+        bulk, small = self.scheduler.busy_bands or int(has_bulk), streams if self._tick < self._lossy_until else 0
+        for demand, count in ((self._demands[True], bulk), (self._demands[False], small)):
             before = demand.own
             demand.update(count if self._is_long and self._is_long_at_peer else 0, self._tick)
             self.primary.owes_ack |= demand.own != before
@@ -386,6 +396,8 @@ class Multiplexer:
             demand.dialing -= 1
             if dialed is not None and dialed.has_joined and self.add(dialed.subflow):
                 await dialed.readiness.run()
+                if dialed.fault:
+                    self.primary.writer.fail(ConnectionAbortedError(dialed.fault))
         finally:
             if dialed is not None:
                 self.remove(dialed.subflow)

@@ -47,7 +47,7 @@ class Writer:
                 if may_refuse and isinstance(error, BlockingIOError):  # OpenSSL requires a retry with the same bytes
                     return False
             except OSError as error:
-                self._fail(error)
+                self.fail(error)
         if self.error is not None:
             return False
         if self.buffered_bytes:
@@ -97,7 +97,7 @@ class Writer:
             except WOULD_BLOCK:
                 return False
             except OSError as error:
-                self._fail(error)
+                self.fail(error)
                 return False
             self.buffered_bytes -= sent
             self._head = self._head[sent:] or b""
@@ -115,7 +115,8 @@ class Writer:
             self._drained.set()
             self._drained = None
 
-    def _fail(self, error: OSError) -> None:
+    def fail(self, error: OSError) -> None:
+        """Stop writing, and tell the owner why."""
         self.error, on_error = error.with_traceback(None), self._on_error
         self.close()
         on_error(error)

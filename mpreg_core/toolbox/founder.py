@@ -1,7 +1,8 @@
 """Which member bootstraps a pool: the one with the lowest id, unless nobody can reach it.
 
 A member behind a firewall sends queries, but gets no response, and so never bootstraps. If only the engine's port is
-closed, the failure detector sees nothing. The other engines do: its queries go on, and it never responds to theirs.
+closed, the failure detector sees nothing. The other members' engines notice it: that member keeps querying, and never
+responds to their queries.
 """
 
 from collections.abc import Iterable

@@ -1,7 +1,7 @@
 """Cluster bootstrap: the founder (`FounderChoice`) creates the log after asking whether another member has one.
 
 All other members adopt the log that they are sent. Members that cannot reach each other may bootstrap two logs. These
-never merge: the younger is discarded with all its decisions (docs/consensus.md).
+never merge: the younger log is discarded (docs/guarantees.md, "Split brain").
 """
 
 from collections.abc import Sequence

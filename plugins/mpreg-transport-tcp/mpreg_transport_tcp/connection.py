@@ -322,7 +322,8 @@ class Connection:
             largest.evict()
 
     def _end_multiplexing(self) -> None:
-        joined, self._joined, self._on_joined = self._joined, None, bool  # both refer back to this
+        joined, self._joined = self._joined, None
+        self._on_joined = lambda: None  # break the reference cycle
         if joined is not None and joined[0].multiplexer is not None:
             joined[0].multiplexer.remove(joined[1])
         elif self.multiplexer is not None and self._multiplexing is not None:

@@ -8,13 +8,13 @@ from mpreg_core import Endpoint, FlowSink, Identity, Tls
 from mpreg_core.sockets import TOKEN_BYTES, to_node
 from mpreg_transport_tcp.admission import PartialFrames
 
-HELD_BYTES_MAX = 64 * 1024 * 1024  # of all frames that wait for an earlier one, or for their last chunk
+HELD_TOTAL_BYTES_MAX = 64 * 1024 * 1024  # of all frames that wait for an earlier one, or for their last chunk
 
 ConnectionT = TypeVar("ConnectionT")
 
 
 class Multiplexing(Generic[ConnectionT]):
-    """`by_token` has the inbound connections that subflows may join, and `queueing` those that have queued frames.
+    """`by_token` has the inbound connections that subflows may join. `queueing` has all that ever queued a frame.
 
     Subflows have their own `slots`, so they never cost a client or a node its connection.
     """
@@ -23,7 +23,7 @@ class Multiplexing(Generic[ConnectionT]):
         self.sink = sink
         self.by_token: dict[bytes, ConnectionT] = {}
         self.queueing: set[ConnectionT] = set()
-        self.held: PartialFrames[ConnectionT] = PartialFrames(HELD_BYTES_MAX)
+        self.held: PartialFrames[ConnectionT] = PartialFrames(HELD_TOTAL_BYTES_MAX)
         self._tls, self._slots = tls, slots
         self._subflows: list[socket.socket] = []
 

@@ -32,7 +32,8 @@ def test_each_frame_arrives_once_and_in_the_order_of_its_flow(seed):
             key = (frame := left.popleft())[0]
             kind = rng.choice(("message", "part", "request") if key else ("barrier",))
             sender.put(frame, Flow(key, key % 2, kind, after=(0,) * (key == 1)))
-            before[frame] = [it for it in sent[0] if len(it) > LARGE_BYTES] if key == 1 else []
+            is_large = len(frame) > LARGE_BYTES and kind != "part"
+            before[frame] = [it for it in sent[0] if is_large or len(it) > LARGE_BYTES] if key == 1 else []
             sent[key].append(frame)
         elif step == ["send"] and (it := sender.take(is_bulk=rng.random() < 0.5)):
             it.carrier = carrier

@@ -179,12 +179,12 @@ class Link:
         while not self._early:
             try:
                 await wait_for_reply(self._socket)
-                is_on = self._take(receive(self._socket, self._framer.read_bytes))
+                is_open = self._take(receive(self._socket, self._framer.read_bytes))
             except WOULD_BLOCK:
                 continue
             except OSError as error:
                 raise BrokenLinkError(explain(error) + ("" if remedy_of(error) else hint)) from error
-            if not is_on:
+            if not is_open:
                 raise BrokenLinkError(self._broken + hint if self._broken == CLOSED else self._broken)
         self.rtt_ns = time.monotonic_ns() - sent_ns
         return self._early.pop(0)
@@ -281,12 +281,12 @@ class Link:
             self._broken = reason_of(error)
             return True
         self.heard_at = time.monotonic()
-        is_on = self._take(chunk)
+        is_open = self._take(chunk)
         if self._early:
             messages, self._early = self._early, []
             self._is_reacting = len(messages) == 1
             self._on_messages(messages)
-        return not is_on
+        return not is_open
 
     def _take(self, chunk: bytes) -> bool:
         """Decode received bytes, and skip frames that do not decode. Return False at the end of the stream."""
@@ -443,7 +443,7 @@ class Link:
             self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
     async def close(self) -> None:
-        """Close the connection. Buffered frames are written first, if that does not block."""
+        """Close the connection. If it is multiplexed, first wait up to 5 s until the hub has all messages."""
         self._on_messages = lambda messages: None
         try:
             if not self._broken:

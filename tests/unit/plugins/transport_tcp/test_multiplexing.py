@@ -172,6 +172,13 @@ async def test_an_invalid_record_ends_the_connection(node, fault):
         assert two.sink.reasons[0] == fault
 
 
+async def test_an_invalid_record_on_a_dialed_subflow_ends_the_connection(node):
+    async with pair(node("one"), node("two")) as (one, two):
+        await one.get_subflows()
+        two.mux.subflows[0].write(record(bytes((ACK,))))
+        await until(lambda: not one.mux.token)
+
+
 @pytest.mark.usefixtures("no_collector")
 async def test_subflows_end_with_their_connection_and_leave_no_memory(node):
     async with pair(node("one"), node("two")) as (one, two):

@@ -4,8 +4,8 @@
 own, and both grant the same lock. The same happens to two global hubs that only a regional hub knows of.
 
 So a member of the global pool sends `WhoIsThere` to each configured address at which it knows no node. Every release
-responds, and the query joins nothing: a merge would discard the decisions of one pool. If a hub responds from another
-global pool, it gets this hub's `NodeHere` in return, so that both sides report it.
+responds, and the query joins nothing: in a merge, the later decision of each key would replace the other pool's. If a
+hub responds from another global pool, it gets this hub's `NodeHere` in return, so that both sides report it.
 """
 
 from collections.abc import Iterator
