@@ -31,7 +31,9 @@ def found(fleet: Fleet, nodes: list[str]) -> set[tuple[str, str, str, bool]]:
     journal, outbox = SimpleNamespace(failure="", disk_space=None), SimpleNamespace(fullest_bytes=0)
 
     def look(core: Any) -> None:
-        driver: Any = SimpleNamespace(core=core, journal=journal, outbox=outbox, opened_ns=0, refused_ns=0)
+        driver: Any = SimpleNamespace(
+            core=core, journal=journal, outbox=outbox, transport=SimpleNamespace(stats=dict), opened_ns=0, refused_ns=0
+        )
         core.state.emit(None, Examined(health(driver, None, NodeViews(core, "tcp").status(), {})))
 
     for _ in range(2):
