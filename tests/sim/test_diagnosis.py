@@ -1,5 +1,7 @@
 """If an operation of a client fails or is wrong for 10 s, `doctor` at the nodes concerned names the cause."""
 
+from itertools import count
+
 import pytest
 from diagnosis import CAUSES, Trial, doctor, names
 from seeds import seeds
@@ -34,12 +36,19 @@ def test_a_lasting_failure_has_a_finding_that_names_the_fault(parts, kind, seed)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [13, 21, 28])
-def test_a_path_that_answers_one_probe_of_several_does_not_pass(parts, seed):
-    trial = Trial(parts["quorum"], seed)
-    trial.work(2)
-    trial.suffer(*parse_faults("loss*0.5@0+18", trial.fleet.regions, seed, 18))
-    assert trial.violations == []
+def test_a_path_that_answers_one_probe_of_several_does_not_pass(parts, monkeypatch):
+    trial = Trial(parts["quorum"], 1, shape=(1, 1, 1, 2))
+    at, to = trial.nodes[-2:]
+    probes, path, numbers = trial.world.nodes[at].core.probes.reachability, Path(to, "gossip", "datagram"), count()
+    send = probes._send
+
+    def lose_all_but_the_second(port, plane, lane, message):
+        if (plane, lane) != path[1:] or next(numbers) == 1:
+            send(port, plane, lane, message)
+
+    monkeypatch.setattr(probes, "_send", lose_all_but_the_second)
+    probes._waiting[path] = False
+    assert trial.world.run_until(lambda: path in probes._broken, 10) < 10
 
 
 @pytest.mark.slow
