@@ -328,7 +328,8 @@ class Kernel:
             journal, token = state.persisted.popleft()
             for act in state.journal(journal).persisted(token):
                 state.core_errors.attempt("records that are on the disk", act)
-            self._drain_events()
+            if state.events:
+                self._drain_events()
         for act in self._at_end:
             try:
                 act()
