@@ -1,5 +1,7 @@
 """Batching: consecutive messages of one step to the same members become one `Batch`."""
 
+from typing import cast
+
 import msgspec
 
 from mpreg_consensus_quorum.messages import (
@@ -40,7 +42,8 @@ def batched(sends: list[Send], able: set[NodeId]) -> list[Send]:
 
 def packed(to: NodeId, commits: list[Commit]) -> list[QuorumMessage]:
     """Return the messages that carry commits to a member that lacks them. Batches are compressed."""
-    messages = [send.message for send in batched([Send((to,), commit, "stream") for commit in commits], {to})]
+    sends = batched([Send((to,), commit, "stream") for commit in commits], {to})
+    messages = [cast("QuorumMessage", send.message) for send in sends]
     return [Packed(data) if isinstance(it, Batch) and (data := compress(it)) else it for it in messages]
 
 
