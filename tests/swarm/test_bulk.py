@@ -80,21 +80,22 @@ def test_small_requests_take_a_round_trip_beside_bulk_and_no_caller_starves(prog
 
 def test_the_requests_of_one_caller_begin_in_their_order_whatever_their_sizes_and_services(programs):
     (server, caller, _), begun = programs, []
-    federation, calls = server.federation, [("write", BLOCK), ("write", BLOCK), ("commit", b"")] * 3
+    federation, calls = server.federation, [("write", BLOCK, 0), ("write", BLOCK, 1), ("commit", b"", 0)] * 3
+    calls.append(("commit", b"", -1))
 
     async def note(request):
         begun.append(request.service)
 
     async def send(api):
         async with anyio.create_task_group() as tasks:
-            for call in calls:
-                tasks.start_soon(api.request, *call)
+            for service, payload, priority in calls:
+                tasks.start_soon(partial(api.request, service, payload, priority=priority))
 
     for service in ("write", "commit"):
         federation.call(server, lambda api, it=service: api.serve(it, note))
     federation.world.run(3)
     federation.call(caller, send)
-    assert begun == [service for service, _ in calls]
+    assert begun == [service for service, *_ in calls]
 
 
 def test_a_server_that_stops_has_delivered_its_large_replies(programs):
@@ -148,3 +149,27 @@ def test_a_subscriber_gets_large_messages_before_what_follows_them(programs, the
         federation.hubs[0].stop()
         federation.world.run(10)
     assert len(got) == 8
+
+
+@pytest.mark.parametrize("programs", ["at the server"], indirect=True)
+def test_a_watcher_gets_a_large_change_before_the_call_that_follows_it(programs):
+    (watcher, writer, _), seen = programs, []
+    federation = watcher.federation
+
+    async def last(request):
+        await anyio.sleep(0.01)
+        return seen[-1]
+
+    async def watch():
+        await watcher.api.serve("last", last)
+        async for change in watcher.api.state.watch_prefix("config/"):
+            seen.append(change.entry.value[0])
+
+    async def write_and_ask(api, name):
+        await api.state.put("config/main", name * 200_000, consistency="linearizable")
+        return (await api.request("last", None)).payload
+
+    watcher.process.spawn(watch)
+    for name in "abc":
+        federation.world.run(3)
+        assert federation.call(writer, partial(write_and_ask, name=name)) == name

@@ -36,7 +36,7 @@ def test_a_client_is_told_all_that_its_hub_was_told():
     assert answer.number == 7
     common = set(Answer.__struct_fields__) & set(ReplyFrame.__struct_fields__)
     assert {name: getattr(answer, name) for name in common} == {name: getattr(told, name) for name in common}
-    assert set(Answer.__struct_fields__) - common == {"number", "is_renewal"}
+    assert set(Answer.__struct_fields__) - common == {"number", "kind"}
 
 
 @pytest.mark.parametrize(("ending", "definite"), [(NOT_SENT, True), (FULL, True), (HUB_LOST, False)])

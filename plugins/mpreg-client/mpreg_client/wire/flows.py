@@ -26,14 +26,16 @@ OPERATIONS = BY_GRANTS - {ECHO, RENEW}
 
 
 def request_flow(call: Hashable, service: str, priority: int, caller: Hashable) -> Flow:
-    """One caller's requests of one priority keep their order, as do its operations on keys, locks and queues.
+    """One caller's requests keep their order, as do its operations on keys, locks and queues.
 
-    Other internal calls, such as renewals, depend on none of those. A tunnel has one in flight in each direction.
+    They overtake only its requests with a negative priority. Other internal calls, such as renewals, depend on none of
+    those. A tunnel has one in flight in each direction.
     """
-    key: Hashable = (caller, priority) if priority else caller
     if service.startswith(INTERNAL) and service not in OPERATIONS:
-        key = (call if service == GATEWAY_STREAM else caller, service)
-    return Flow(key, caller, "request", call)
+        return Flow((call if service == GATEWAY_STREAM else caller, service), caller, "request", call)
+    if priority < 0:
+        return Flow((caller,), caller, "request", call, after=(caller,))
+    return Flow(caller, caller, "request", call)
 
 
 def flow_of(message: Struct, caller: Hashable = None) -> Flow:
@@ -41,6 +43,8 @@ def flow_of(message: Struct, caller: Hashable = None) -> Flow:
     match message:
         case Part(call=call):
             return Flow(call, caller or call, "part")
+        case Answer(kind="change"):
+            return IN_ORDER
         case Answer(number=call) | Handled(call=call):
             return Flow(call, call)
         case ClientRequest():

@@ -237,7 +237,11 @@ class ClientWelcome(Struct, frozen=True, array_like=True, tag=8):
 
 
 class Answer(Struct, frozen=True, array_like=True, tag=9, gc=False):
-    """The outcome of a `ClientRequest`, as `ReplyFrame` has it. That of a lease's renewal may overtake messages."""
+    """The outcome of a `ClientRequest`, as `ReplyFrame` has it.
+
+    The `kind` is `renewal` for a lease's, which waits for no message. It is `change` for a watch's, which keeps its
+    place among the messages.
+    """
 
     number: int
     code: Name
@@ -250,7 +254,7 @@ class Answer(Struct, frozen=True, array_like=True, tag=9, gc=False):
     instance: Name = ""
     was_retried: bool = False
     headers: HeaderBlock = b""
-    is_renewal: bool = False
+    kind: Name = ""
 
 
 class Call(Struct, frozen=True, array_like=True, tag=10, gc=False):

@@ -22,15 +22,16 @@ _MESSAGES = {
 def flow_of_frame(frame: bytes, requests: Mapping[str, PendingRequest]) -> Flow:
     """Return the flow of a frame that this node sends. `requests` are those in flight here.
 
-    A program may publish, and then call a subscriber or reply to it. So a client gets its earlier messages first.
+    A program may publish or write a key, and then call a subscriber or a watcher, or reply to it. So a client gets its
+    earlier messages and changes first.
     """
     try:
         message = channel_decoder(_MESSAGES[frame[:HEAD_BYTES]])(frame).body
     except (KeyError, *DECODE_ERRORS):
         return IN_ORDER
     flow = _flow_of(message, requests)
-    if isinstance(message, Call | Part) or (isinstance(message, Answer) and not message.is_renewal):
-        return flow._replace(after=(IN_ORDER.key,))
+    if isinstance(message, Call | Part) or (isinstance(message, Answer) and not message.kind):
+        return flow._replace(after=(*flow.after, IN_ORDER.key))
     return flow
 
 

@@ -244,11 +244,11 @@ class ReplyFrame(Struct, frozen=True, array_like=True, tag=2, gc=False):
         details = details_of(self.payload)
         return effective_code(self.code, details.status, is_declared=bool(details.classes))
 
-    def answer(self, number: int, *, is_renewal: bool = False) -> Answer:
+    def answer(self, number: int, kind: str = "") -> Answer:
         """Return the reply as the response to a client's request `number`."""
         return Answer(
             number, self.code, self.payload, self.where, self.path, self.message, self.delivered, self.retry_after_ms,
-            self.instance, self.was_retried, self.headers, is_renewal,
+            self.instance, self.was_retried, self.headers, kind,
         )  # fmt: skip
 
 

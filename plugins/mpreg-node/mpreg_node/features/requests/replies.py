@@ -5,7 +5,7 @@ from msgspec import structs
 from mpreg_client.wire.error_details import details_of
 from mpreg_client.wire.outcomes import ERRORS, FULL, HANDLER_FAILED, REPLY_DROPPED
 from mpreg_client.wire.parts import INTERRUPTED, service_of
-from mpreg_client.wire.services import RENEW, UNCOUNTED
+from mpreg_client.wire.services import EVENTS, RENEW, UNCOUNTED, WATCH
 from mpreg_core.contracts.events import RequestDone
 from mpreg_core.frames.codec import CLIENT_CHANNEL
 from mpreg_core.ids import NodeId
@@ -22,6 +22,8 @@ from mpreg_node.wire.channels import REQUEST_CHANNEL
 OVERHEAD_BYTES = 600
 """Approximate size of a reply without its payload and strings."""
 
+ANSWER_KINDS = {RENEW: "renewal", WATCH: "change", EVENTS: "change"}
+
 _OUTCOMES = {code: (code or "ok", ("mpreg_requests_total", (("outcome", code or "ok"),))) for code in ("", *ERRORS)}
 """The label and the counter of each known code. A handler may invent others, and metrics would keep each for ever."""
 
@@ -35,16 +37,17 @@ def deliver_reply(state: NodeState, pending: PendingRequest, reply: ReplyFrame) 
         return
     client, envelope, duration_ns = pending.client, pending.envelope, state.now_ns - pending.started_ns
     caller = ("", envelope.client) if client is None else client.caller
+    service = pending.flow.service
     if reply.code or envelope.credit:
         _count_error_or_stream(state, pending, reply, caller)
-    elif (service := pending.flow.service) not in UNCOUNTED:
+    elif service not in UNCOUNTED:
         key = service, caller, reply.where, reply.instance, ""
         count_call(state, key, len(reply.path) - 1, duration_ns, envelope.trace)
     if pending.answer is not None:
         pending.answer(Outcome(reply, duration_ns))
     elif client is not None and not client.is_closed:
         client.requests.pop(pending.number, None)
-        answer = reply.answer(pending.number, is_renewal=pending.flow.service == RENEW)
+        answer = reply.answer(pending.number, ANSWER_KINDS.get(service, ""))
         state.send_to((client.source,), CLIENT_CHANNEL, "routing", answer)
 
 
