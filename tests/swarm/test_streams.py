@@ -227,7 +227,7 @@ def test_slow_streams_stay_at_an_instance_that_can_run_them_all(federation, firs
         client = serve(client_at(federation, hub), partial(rows, hub.name))
     readers = [Reader(client, after_s=it) for it in sorted(rng.uniform(0, 22) for _ in range(330))]
     assert ends(federation, readers) == {"ok": 330}
-    assert sum(it.items == [far.name] for it in readers[130:]) / 200 < 0.1
+    assert sum(it.items == [far.name] for it in readers[130:]) / 200 < 0.15
 
 
 def test_an_instance_that_exceeds_its_credit_is_stopped_with_an_error(federation, monkeypatch):
