@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from mpreg_core import HealthCheck
+from mpreg_core.toolbox import ItemOffers
 from mpreg_recorder import allowlist, serialization
 from mpreg_recorder.serialization import freeze, thaw
 from mpreg_testkit import Fleet, installed_parts
@@ -39,13 +40,31 @@ def test_a_frozen_function_is_found_again_in_changed_code(tmp_path, monkeypatch)
     assert serialization.thaw(frozen)() == "good day you"
 
 
-@pytest.mark.slow
-def test_a_node_can_be_frozen_while_it_gives_a_newcomer_all_its_values():
+def fleet_with_a_newcomer():
     fleet = Fleet.of_shape(installed_parts(), 1, 0, 0)
     fleet.world.run(5)
     for number in range(2_000):  # it gives them for more than the 10 ms after which `run_until` asks again
         fleet.put("global-1", f"k{number}", Random(number).randbytes(500).hex(), "pool")
     fleet.add("new", "regional", "us-east", "global-1")
+    return fleet
+
+
+@pytest.mark.slow
+def test_a_newcomer_can_be_frozen_while_it_fetches_all_values():
+    fleet = fleet_with_a_newcomer()
+    core = fleet.world.nodes["new"].core
+
+    def progress(of=core):
+        return of.state.stacks["global"].catch_up() if "global" in of.state.stacks else None
+
+    assert fleet.world.run_until(progress, 20) < 20
+    assert progress(serialization.thaw(serialization.freeze(core))) == progress()
+
+
+@pytest.mark.slow
+def test_a_node_can_be_frozen_while_it_gives_an_older_newcomer_all_its_values(monkeypatch):
+    monkeypatch.setattr(ItemOffers, "on_members", lambda self, members: None)
+    fleet = fleet_with_a_newcomer()
     core = fleet.world.nodes["global-1"].core
 
     def rests():
