@@ -10,6 +10,7 @@ from voting_pools import ENGINES, VotingPool
 
 from mpreg_core import NS_PER_S, Proposal
 from mpreg_core.toolbox import compaction
+from mpreg_recorder.serialization import freeze, thaw
 from mpreg_testkit.sim.bandwidth import Bottleneck
 from mpreg_testkit.sim.fleet import region_name
 from mpreg_testkit.sim.network import Closed
@@ -95,6 +96,15 @@ def test_a_join_takes_about_the_time_of_its_bytes_and_stops_no_write(
     pool.world.run(5)
     assert pool.sent[PORTS["consensus"]] < 1.5 * keys * size
     assert pool.stack(pool.far).catch_up() is None
+
+
+def test_both_ends_of_a_join_can_be_recorded(engine, monkeypatch):
+    pool = ThinPool(engine, "a", 1, monkeypatch)
+    pool.fill(30, 30_000)
+    pool.add("b")
+    pool.world.run(4)
+    thawed = {at: thaw(freeze(pool.world.nodes[at].core)) for at in "ab"}
+    assert thawed["b"].state.stacks["global"].catch_up() == pool.stack("b").catch_up() is not None
 
 
 def test_a_join_ends_while_keys_are_written_removed_and_compacted(engine, monkeypatch):

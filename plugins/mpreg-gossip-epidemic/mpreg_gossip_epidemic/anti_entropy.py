@@ -8,7 +8,7 @@ the newer one. If the versions that differ are so large that they are offered, b
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
-from operator import itemgetter, lt, ne
+from operator import itemgetter
 
 from mpreg_core import DIGEST_FANOUT, Item, NodeId, Replica, Send
 from mpreg_gossip_epidemic.codec import split, text_bytes
@@ -83,7 +83,7 @@ class AntiEntropy:
         """Send what the sender lacks in these leaves, and request what this node lacks."""
         theirs = dict(message.entries)
         differing = (it for it in map(self._replica.get, theirs) if it is not None and it.stamp != theirs[it.key])
-        yields = ne if self._repair_sender.offers.are_offered(sender, differing) else lt
+        yields = partial(_yields, self._repair_sender.offers.are_offered(sender, differing))
         lacking = filter(partial(_goes_first, yields, theirs), LeafCursor(self._replica, message.leaves))
         sends = self._repair_sender.send(now_ns, sender, self._items(map(_KEY, lacking)))
         wanted: list[str] = []
@@ -159,6 +159,11 @@ class LeafCursor(Iterator[tuple[str, int]]):
             self._left -= len(stamps)
             self._leaf = iter(stamps)
         return pair
+
+
+def _yields(is_offered: bool, stamp: int, other: int) -> bool:
+    """True if a version is to get the other one. Offers are cheap, so they go both ways."""
+    return stamp != other if is_offered else stamp < other
 
 
 def _goes_first(yields: Callable[[int, int], bool], theirs: Mapping[str, int], ours: tuple[str, int]) -> bool:

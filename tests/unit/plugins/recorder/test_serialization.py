@@ -52,6 +52,7 @@ def fleet_with_a_newcomer():
 @pytest.mark.slow
 def test_a_newcomer_can_be_frozen_while_it_fetches_all_values():
     fleet = fleet_with_a_newcomer()
+    fleet.world.bandwidth.limit(fleet.regions["global-1"], "us-east", 125_000)
     core = fleet.world.nodes["new"].core
 
     def progress(of=core):
