@@ -16,6 +16,7 @@ from mpreg_node.crdt import tombstones
 from mpreg_node.crdt.clock import COUNTER_BITS
 from mpreg_node.crdt.keys import full_key
 from mpreg_node.crdt.registers import Decision
+from mpreg_node.crdt.version import Version, encode
 from mpreg_node.features.state.decisions import DecisionMade, Decree, ReadReady
 from mpreg_node.features.state.origins import marked
 from mpreg_node.features.state.replication import item_key
@@ -163,6 +164,27 @@ def test_nodes_that_return_after_a_long_time_bring_no_decided_key_back(engine, h
     shop.until(is_gone, 300)
     shop.until(shop.agree, 300)
     assert (shop.everywhere("removed"), shop.everywhere("kept")) == ({None}, {1})
+
+
+@pytest.mark.parametrize("engine", ["quorum", "raft"])
+@pytest.mark.parametrize("is_overwritten", [False, True])
+@pytest.mark.parametrize("first", ["eventual", "of another engine"])
+def test_a_restart_brings_back_no_removed_value_that_the_engine_did_not_decide(engine, first, is_overwritten):
+    shop, full = Shop(engine), full_key("federation", "", "removed")
+    if first == "eventual":
+        shop.put("removed", 1)
+    else:
+        version = encode(Version(0, Decision(1, "earlier-1", b"1")))
+        shop.world.command("global-1", lambda core: core.replication.merge(LEAF, [(full, version)]))
+    shop.until(lambda: shop.everywhere("removed") == {1})
+    assert not is_overwritten or shop.decide("removed", 2).applied
+    assert shop.decide("removed").applied
+    shop.churn(40)
+    shop.world.crash("global-1")
+    shop.world.start("global-1")
+    shop.until(lambda: "global" in shop.core("global-1").state.stacks)
+    assert shop.fleet.values("removed")["global-1"] is None
+    assert shop.read("removed", "global-1") is None
 
 
 @pytest.mark.parametrize("engine", ENGINES)

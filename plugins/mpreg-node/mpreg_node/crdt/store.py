@@ -54,13 +54,15 @@ members of a pool have to take them. Removals, and versions no larger than what 
 class Slot(Struct, gc=False):
     """A stored key: its encoded version, the revision of its last change, and whether it is live.
 
-    `born` is the value of `Tombstones.absences` when the store first held the key.
+    `born` is the value of `Tombstones.absences` when the store first held the key. `is_saved` is true if this run
+    has left a live version of the key in the store's journal.
     """
 
     payload: bytes
     revision: int
     alive: bool
     born: int = 0
+    is_saved: bool = False
 
 
 class StateStore:
@@ -183,7 +185,11 @@ class StateStore:
         return max(version.epoch if isinstance(version.state, Decision) else 0, self._epochs.since(full))
 
     def decide(self, full: FullKey, decision: Decision, epoch: Stamp = 0, *, wall_ms: int) -> Change | None:
-        """Apply a committed decision: the highest index holds. Raises `PayloadTooLargeError`, `UnavailableError`."""
+        """Apply a committed decision: the highest index holds. Raises `PayloadTooLargeError`, `UnavailableError`.
+
+        The engine's journal has the decision, but forgets a removal in time. So the store saves the removal of each key
+        that its own journal would bring back.
+        """
         version = Version(epoch, decision)
         payload = encode(version)
         if epoch or self._epochs.are_used or decision.newest <= self.newest(full):
@@ -192,7 +198,8 @@ class StateStore:
             if decision.alive():
                 self.check_bytes(full, len(payload), spare=2)
             change = self._keep(full, version, payload)
-        if full not in self.tombstones.dormant:
+        ends_saved = full not in self.decided and full in self._slots and self._slots[full].is_saved
+        if not ends_saved and full not in self.tombstones.dormant:
             self.unsaved.pop(full, None)
         return change
 
@@ -340,8 +347,15 @@ class StateStore:
         return [*dormant, *(full for full in self._slots if full not in dormant)]
 
     def excerpt(self, keys: Iterable[FullKey]) -> bytes:
+        """Return the `snapshot` of some keys as the next record of the store's journal."""
+        keys = list(keys)
+        for slot in filter(None, map(self._slots.get, keys)):
+            slot.is_saved = slot.alive
+        return self.snapshot(keys)
+
+    def snapshot(self, keys: Sequence[FullKey]) -> bytes:
         """Return a snapshot of some keys for `restore`. Unknown keys are skipped."""
-        keys, asleep = list(keys), self.tombstones.dormant
+        asleep = self.tombstones.dormant
         entries = [(full.scope, full.path, slot.payload) for full in keys if (slot := self._slots.get(full))]
         dormant = [(full.scope, full.path, asleep[full]) for full in keys if full in asleep] if asleep else []
         return msgspec.msgpack.encode(Snapshot(self.revision, self.clock.highest, entries, dormant))

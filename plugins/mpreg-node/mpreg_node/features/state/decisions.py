@@ -536,7 +536,7 @@ class Decisions(Feature):
 
         def capture() -> bytes:
             mine = [full for full in store.held_keys() if full.pool == stack.pool]
-            return store.excerpt(full for full in mine if isinstance(store.state(full), Decision))
+            return store.snapshot([full for full in mine if isinstance(store.state(full), Decision)])
 
         stack.capture = capture
 
