@@ -72,7 +72,7 @@ class Slot:
     A decision resets all fields of the open instance.
     """
 
-    __slots__ = ("accepted", "base", "decided", "digest", "held", "known", "promised", "refusals", "round")
+    __slots__ = ("accepted", "base", "decided", "digest", "held", "known", "losses", "promised", "refusals", "round")
 
     def __init__(self, base: int = 0) -> None:
         self.base = base
@@ -92,6 +92,8 @@ class Slot:
         """An `Accept` whose vote is deferred, for the operator or until this node knows more. Volatile."""
         self.round = 0
         """The highest round used here or seen in a `Nack`. The next local ballot is higher. Volatile."""
+        self.losses = 0
+        """The instances that this node's proposals have lost since one of them won. Volatile."""
 
     def rebase(self, base: int) -> None:
         """Set `base`."""

@@ -2,7 +2,8 @@
 
 A proposal competes for the next undecided instance of its key. If another wins, it moves on to the following instance
 until it times out. So competing proposals are decided in one order, and none is lost. Only a proposal with a
-compare-and-swap condition (`Proposal.after`) is rejected instead.
+compare-and-swap condition (`Proposal.after`) is rejected instead. Each lost instance lets a node begin one round
+higher, until it wins. Otherwise the ids would break each tie, and the node with the lowest id would starve.
 
 Phase 1 finds the values accepted in lower ballots, and prevents further ones. Round 0 of an instance belongs to the
 node whose proposal was decided last, for one proposal. No ballot is lower, so that node skips phase 1. If it fails, it
@@ -313,10 +314,13 @@ class Proposer:
         campaign = self._campaigns.get(key)
         if campaign is not None and campaign.instance <= decision.instance:
             self._remove(campaign)
-            own = campaign.proposal
+            own, slot = campaign.proposal, self._state.ledger.slots[key]
+            if is_own:
+                slot.losses = 0
             if campaign.refusers:
                 self._reject(now_ns, campaign)
             elif own is not None and own.id in self.open:
+                slot.losses += 1
                 if decision.instance == known_before + 1 or own.id not in campaign.proposed:
                     self._queues.setdefault(key, deque()).appendleft(own)
                 else:  # it may have won one of the skipped instances, so it must not be retried
@@ -376,7 +380,7 @@ class Proposer:
         self._parked.pop(key, None)
         slot = state.ledger.slot(key)
         first = 1 if key == VOTERS_KEY else first_round(state.voter_set.epoch)
-        slot.round = max(slot.round + 1, slot.promised.round + 1, first)
+        slot.round = max(slot.round + 1, slot.promised.round + 1, first + slot.losses)
         campaign.begin_prepare(Ballot(slot.round, state.me, state.ledger.boot), state.voter_set.epoch)
         self._begin_phase(now_ns, campaign)
 

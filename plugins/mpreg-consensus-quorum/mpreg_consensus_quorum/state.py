@@ -109,8 +109,8 @@ class PaxosState:
         self.phase_ns, self._last_phase_ns = min(took_ns, self._last_phase_ns, self.recovery_ns), took_ns
 
     def patience_ns(self, base_ns: int, attempts: int) -> int:
-        """Return a backoff. In a slow pool it lasts two phases, or proposers would preempt each other forever."""
-        if 2 * self.phase_ns <= self.retry_ns:
+        """Return a backoff. It lasts at least two phases, or proposers would preempt each other forever."""
+        if 2 * self.phase_ns <= base_ns:
             return self.backoff_ns(base_ns, attempts)
         return max(self.backoff_ns(base_ns, attempts), round(2 * self.phase_ns * self.rng.uniform(1, 1.5)))
 
