@@ -11,6 +11,7 @@ from mpreg_consensus_quorum.messages import (
     Batch,
     Batched,
     Commit,
+    Inventory,
     Packed,
     Prepare,
     Promise,
@@ -20,7 +21,7 @@ from mpreg_consensus_quorum.messages import (
 from mpreg_core import NodeId, Send
 from mpreg_core.toolbox import compress, decompress
 
-_decode_batch = msgspec.msgpack.Decoder(Batch).decode
+_decode_packed = msgspec.msgpack.Decoder(Batch | Inventory).decode
 
 
 def batched(sends: list[Send], able: set[NodeId]) -> list[Send]:
@@ -44,12 +45,17 @@ def packed(to: NodeId, commits: list[Commit]) -> list[QuorumMessage]:
     """Return the messages that carry commits to a member that lacks them. Batches are compressed."""
     sends = batched([Send((to,), commit, "stream") for commit in commits], {to})
     messages = [cast("QuorumMessage", send.message) for send in sends]
-    return [Packed(data) if isinstance(it, Batch) and (data := compress(it)) else it for it in messages]
+    return [compressed(it) if isinstance(it, Batch) else it for it in messages]
 
 
-def unpacked(message: Packed) -> Batch | None:
-    """Decompress a batch. None if it is invalid."""
-    return decompress(message.data, _decode_batch)
+def compressed(message: Batch | Inventory) -> QuorumMessage:
+    """Return a message as `Packed`, if that saves enough."""
+    return Packed(data) if (data := compress(message)) else message
+
+
+def unpacked(message: Packed) -> Batch | Inventory | None:
+    """Undo `compressed`. None if the message is invalid."""
+    return decompress(message.data, _decode_packed)
 
 
 def _if_small(message: object) -> Batched | None:

@@ -484,10 +484,10 @@ class Quorum:
                 self._proposer.resend(sender, key)
 
     def _on_packed(self, now_ns: int, sender: NodeId, message: Packed) -> None:
-        if (batch := unpacked(message)) is None:
+        if (inner := unpacked(message)) is None:
             self._state.drop("malformed")
         else:
-            self._dispatch(now_ns, sender, batch.messages)
+            self._dispatch(now_ns, sender, inner.messages if isinstance(inner, Batch) else (inner,))
 
     def _on_pong(self, now_ns: int, sender: NodeId, message: Pong) -> None:
         self._fetcher.on_pong(now_ns, sender, message.number)

@@ -394,7 +394,7 @@ class Chosen(Struct, frozen=True, array_like=True, tag=19):
 
 
 class Packed(Struct, frozen=True, array_like=True, tag=20):
-    """A compressed `Batch`, in response to a `Fetch`."""
+    """A compressed `Batch`, in response to a `Fetch`, or a compressed page of a long `Inventory`."""
 
     data: bytes
 

@@ -15,6 +15,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from itertools import islice
 
+from mpreg_consensus_quorum.batches import compressed
 from mpreg_consensus_quorum.fetcher import MISSING_MAX, Fetcher
 from mpreg_consensus_quorum.messages import (
     VOTERS_KEY,
@@ -184,8 +185,9 @@ class Reader:
             boot = state.ledger.boot
             since = message.since if message.boot == boot else 0
             entries, upto, more = state.ledger.inventory(since, message.page_bytes)
-            lane = _lane(message.nonce)
-            state.out.send_to(sender, Inventory(message.nonce, boot, since, upto, more, entries), lane)
+            page = Inventory(message.nonce, boot, since, upto, more, entries)
+            is_packed = (more or message.page_bytes) and sender not in state.pings.older  # a read's list is short
+            state.out.send_to(sender, compressed(page) if is_packed else page, _lane(message.nonce))
 
     def on_inventory(self, now_ns: int, sender: NodeId, message: Inventory) -> None:
         """Merge a voter's report, if it continues the cursor. The last page counts for the read round."""

@@ -4,7 +4,7 @@ import pytest
 from msgspec import structs
 from quorum_story import member
 
-from mpreg_consensus_quorum.batches import batched
+from mpreg_consensus_quorum.batches import batched, unpacked
 from mpreg_consensus_quorum.messages import (
     BATCH_MAX,
     BATCHED_BYTES_MAX,
@@ -14,6 +14,8 @@ from mpreg_consensus_quorum.messages import (
     Commit,
     Decision,
     Fetch,
+    Inventory,
+    InventoryRequest,
     Packed,
     Vote,
 )
@@ -57,6 +59,22 @@ def test_fetched_decisions_are_compressed_for_a_member_that_knows_it(make_pool, 
     assert (Packed in map(type, sent)) == (kind is Packed)
     machine.on_message(pool.now_ns, "n2", Packed(b"junk"))
     assert machine.snapshot().drops["malformed"] == 1
+
+
+def test_a_page_of_keys_is_compressed_for_a_member_that_knows_it(make_pool, monkeypatch):
+    monkeypatch.setattr("mpreg_core.toolbox.compression.MESSAGE_BYTES_MIN", 0)
+    pool = make_pool(3)
+    cost_of(pool, 100)
+    machine = pool.nodes["n0"].machine
+
+    def page(wire):
+        asker = structs.replace(member("n2"), speaks=(Speaks("consensus", "quorum", 1, wire),))
+        machine.on_members(pool.now_ns, [asker])
+        request = InventoryRequest(machine._state.voter_set.config_id, 1, 0, 0, 32_768)
+        return [it.message for it in machine.on_message(pool.now_ns, "n2", request) if isinstance(it, Send)][-1]
+
+    assert isinstance(page(7), Inventory)
+    assert unpacked(page(8)) == page(7)
 
 
 def test_batches_keep_the_order_of_each_members_messages():
