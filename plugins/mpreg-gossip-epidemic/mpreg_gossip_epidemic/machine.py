@@ -73,7 +73,7 @@ HOPS_MAX = 64
 """An item with this many hops is not forwarded: no path through a pool is that long."""
 
 PUSH_REPAIRED_MAX = 64
-"""A final repair message with at most this many items has them pushed on."""
+"""A final repair message with at most this many items has them pushed on, up to so many kept items in a round."""
 
 BUSY_ROUNDS = 3
 IDLE_INTERVAL_NS = 8 * NS_PER_S
@@ -145,6 +145,7 @@ class EpidemicMachine:
         self._exchange_ns: int | None = None
         self._fill: tuple[int, NodeId | None] | None = None  # when to make an extra exchange, and with whom
         self._quiet_rounds = 0
+        self._repaired = 0  # kept items in this round. A long repair may come in many small messages.
 
     # the contract
 
@@ -290,6 +291,9 @@ class EpidemicMachine:
                 effects.append(Emit(_delivered(carried)))
                 onward = Carried(item, min(carried.hops + 1, CARRIED_HOPS_MAX))
                 self._remember(now_ns, id_, onward)
+                if news.repair and item.kept:
+                    self._repaired += 1
+                    is_bulk |= self._repaired > PUSH_REPAIRED_MAX
                 if push and not seen and not is_bulk and carried.hops < HOPS_MAX:
                     self._pusher.add(id_, onward, sender, self._must_cross(sender, news, carried))
         if stale:
@@ -338,6 +342,7 @@ class EpidemicMachine:
     def _exchange(self, now_ns: int) -> list[Effect]:
         peers, rng = self._peers, self._rng
         self._recent.expire(now_ns)
+        self._repaired = 0
         backoff = Backoff(1, max(1, IDLE_INTERVAL_NS // self._interval_ns)).delay(self._quiet_rounds - BUSY_ROUNDS)
         self._quiet_rounds = min(self._quiet_rounds + 1, QUIET_ROUNDS_MAX)
         if backoff > 1:

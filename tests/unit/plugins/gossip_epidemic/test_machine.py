@@ -141,6 +141,18 @@ def test_repaired_items_are_pushed_on_unless_there_are_so_many_that_this_node_is
             assert (first_s < 60.02) == (not onward), "and then more may be missing"
 
 
+def test_a_long_repair_in_small_messages_is_not_pushed_on_either(knowing):
+    m = knowing("a", "b", "c")
+
+    def is_pushed(at_s):
+        return bool(pushed(m.on_message(ns(at_s), "a", news(make_item(f"k{at_s}"), repair=True))))
+
+    with patch.object(module, "PUSH_REPAIRED_MAX", 2):
+        assert [is_pushed(at_s) for at_s in (0.1, 0.2, 0.3)] == [True, True, False]
+        run_alone(m, 1, 5)
+        assert is_pushed(5)
+
+
 def test_an_item_does_not_go_back_to_the_one_that_sent_it(knowing):
     m = knowing("a", "b", fanout=5)
     assert m.on_message(0, "a", news(make_item("k")))[1].to == ("b",)
