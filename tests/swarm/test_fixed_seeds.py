@@ -168,4 +168,4 @@ def test_a_seed_that_failed_once(plan):
 @pytest.mark.slow
 @pytest.mark.parametrize("plan", [draw(*each) for each in FAILED_AT_A_DISTANCE], ids=name_of)
 def test_a_seed_that_failed_at_a_distance(plan):
-    check(plan.keeping([*plan.distance, *plan.settings, *plan.limits]))
+    check(plan.keeping(["large_state", "firewalled_hub", "late_hub", *plan.settings, *plan.limits]))

@@ -6,6 +6,7 @@ import subprocess
 import sys
 from contextlib import nullcontext
 from dataclasses import replace
+from math import inf
 from pathlib import Path
 
 import anyio
@@ -14,14 +15,21 @@ import swarm
 from msgspec import structs
 from swarm import command
 from swarm.federation import Violation
-from swarm.plan import LIMITS, SETTINGS, Step, draw
+from swarm.plan import LIMITS, SETTINGS, Step, calm, draw
 from swarm.run import Run
 from swarm.trouble import Trouble
 from swarm.workloads.versions import POLICY, Versions
 
 from mpreg_client.locks import barriers, leases
+from mpreg_client.wire import flows
+from mpreg_client.wire.frames import Answer
 from mpreg_client.wire.jobs import Kept
-from mpreg_core import limits
+from mpreg_consensus_quorum.ledger import Slot
+from mpreg_consensus_quorum.state import PaxosState
+from mpreg_consensus_raft.machine import Raft
+from mpreg_core import Flow, limits
+from mpreg_core.frames.scheduler import Scheduler
+from mpreg_core.toolbox import compression
 from mpreg_dns.responder import Responder
 from mpreg_gateway import attempt
 from mpreg_node import Access
@@ -31,6 +39,7 @@ from mpreg_node.api.security.anti_entropy import AntiEntropy
 from mpreg_node.api.service_access import ServiceAccess
 from mpreg_node.features.messages.bound_queues import BoundQueues
 from mpreg_node.features.operations.findings import Findings
+from mpreg_node.features.requests import flows as hub_flows
 from mpreg_node.features.requests.parking import ParkedRequests
 from mpreg_node.features.requests.service_queue import ServiceQueue
 from mpreg_node.kernel.pool_stack import PoolStack
@@ -140,6 +149,46 @@ def test_a_planted_bug_is_found(monkeypatch, bug):
     owner, name, wrong, check, parts = PLANTED[bug]
     monkeypatch.setattr(owner, name, wrong)
     assert check in (getattr(Run(plan_with(*parts, seed=seed)).play(), "check", "") for seed in range(20))
+
+
+def unordered(call, service, priority, caller):
+    return Flow(call, caller, "request", call)
+
+
+def takes_a_change_for_a_reply(message, flow_of=flows.flow_of):
+    return Flow(message.number, message.number) if isinstance(message, Answer) else flow_of(message)
+
+
+def reports_one_step(self, now_ns, replay=Raft._replay_decisions):
+    replay(self, now_ns)
+    self._replay.clear()
+
+
+SMALL_KEYS = "late_hub", "small_keys"
+
+PLANTED_AT_A_DISTANCE = {
+    "unordered at the client": (flows, "request_flow", unordered, "raft", ("order",), "began in the order"),
+    "unordered at the hub": (hub_flows, "flow_of", takes_a_change_for_a_reply, "raft", ("order",), "watched key"),
+    "late message": (Scheduler, "_overtaken_by", lambda *_: [], "raft", ("order",), "overtook a message"),
+    "part of a snapshot": (Raft, "_replay_decisions", reports_one_step, "raft", SMALL_KEYS, "read missed"),
+    "no compression": (compression, "MESSAGE_BYTES_MIN", inf, "quorum", SMALL_KEYS, "crossed its link"),
+    "duel": (PaxosState, "patience_ns", PaxosState.backoff_ns, "quorum", ("contention",), "contention"),
+    "no aging": (Slot, "losses", property(lambda _: 0, lambda *_: None), "quorum", ("contention",), "contention"),
+}
+
+
+@pytest.mark.planted
+@pytest.mark.slow
+@pytest.mark.parametrize("bug", PLANTED_AT_A_DISTANCE)
+def test_a_planted_bug_is_found_at_a_distance(monkeypatch, bug):
+    owner, name, wrong, engine, distance, text = PLANTED_AT_A_DISTANCE[bug]
+    layout = "hubs:5" if "contention" in distance else "hubs:1"
+    plans = (replace(calm(seed, engine, layout, {}), distance=distance) for seed in range(20))
+    with monkeypatch.context() as planted:
+        planted.setattr(owner, name, wrong)
+        failed = next((plan for plan in plans if text in str(Run(plan).play())), None)
+    assert failed is not None
+    assert Run(failed).play() is None
 
 
 @pytest.mark.planted

@@ -26,8 +26,15 @@ TIMES_TCP, JOIN_S = 2, 10.0
 TIMES_BYTES, USUAL_BYTES_S = 1.5, 20_000
 """Its link carries at most so many times the state, beside the usual traffic of a pool."""
 
+DECIDED_KEY_BYTES, EVENTUAL_KEY_BYTES = 50, 250
+"""With `small_keys`, each may add so much, because anti-entropy lists it several times in both directions."""
+
 FIREWALLED_S = 40
 LARGE = "bulk/"
+TOGETHER_MAX, TOGETHER_BYTES = 100, 20_000
+
+SMALL_KEYS = 1_000, 14_000
+"""Within this range, `raft` begins to send a snapshot, and its keys exceed the kernel's events of one step."""
 
 
 def noise(rng: Random, size: int) -> str:
@@ -36,8 +43,14 @@ def noise(rng: Random, size: int) -> str:
 
 
 def fill(federation: Federation, rng: Random, size: float, prefix: str = LARGE) -> None:
-    """Write about so many bytes. All keys are linearizable, or only some."""
-    value_bytes, eventual = rng.choice((20_000, 100_000, 200_000)), rng.choice((0, 0, 0.5))
+    """Write about so many bytes in large values."""
+    value_bytes = rng.choice((20_000, 100_000, 200_000))
+    _write(federation, rng, prefix, round(size / value_bytes), value_bytes)
+
+
+def _write(federation: Federation, rng: Random, prefix: str, count: int, value_bytes: int) -> None:
+    """All keys are linearizable, or only some."""
+    eventual, together = rng.choice((0, 0, 0.5)), max(1, min(TOGETHER_MAX, TOGETHER_BYTES // value_bytes))
 
     async def put(key: str, value: str, consistency: str, node: Any) -> None:
         while True:
@@ -45,9 +58,14 @@ def fill(federation: Federation, rng: Random, size: float, prefix: str = LARGE) 
                 return await node.state.put(key, value, scope=federation.scope, consistency=consistency)
             await anyio.sleep(0.5)
 
-    for number in range(round(size / value_bytes)):
-        consistency = "eventual" if rng.random() < eventual else "linearizable"
-        federation.call(federation.deciders[0], partial(put, f"{prefix}{number}", noise(rng, value_bytes), consistency))
+    async def put_all(numbers: range, node: Any) -> None:
+        async with anyio.create_task_group() as tasks:
+            for number in numbers:
+                consistency = "eventual" if rng.random() < eventual else "linearizable"
+                tasks.start_soon(put, f"{prefix}{number}", noise(rng, value_bytes), consistency, node)
+
+    for first in range(0, count, together):
+        federation.call(federation.deciders[0], partial(put_all, range(count)[first : first + together]))
 
 
 def newcomer(federation: Federation, name: str) -> NodeHost:
@@ -106,20 +124,27 @@ def check_firewalled(federation: Federation, hub: NodeHost, rng: Random) -> None
 def check_late_hub(federation: Federation, rng: Random, note: Callable[[str], None]) -> None:
     """A hub joins a large state over a thin link. Its firewall may be closed at first, and connections may break."""
     world, hub, bytes_s = federation.world, newcomer(federation, "late"), log_uniform(rng, 1, 10) * MBIT_S
-    fill(federation, rng, rng.uniform(2e6, 6e6), f"{LARGE}late/")
-    wanted = _large_keys(federation.deciders[0])
-    size = federation.deciders[0].api._driver.core.itself.replication.store.bytes
+    if "small_keys" in federation.plan.distance:
+        _write(federation, rng, f"{LARGE}late/", rng.randint(*SMALL_KEYS), round(log_uniform(rng, 20, 400)))
+    else:
+        fill(federation, rng, rng.uniform(2e6, 6e6), f"{LARGE}late/")
+    wanted = _filled_keys(federation.deciders[0])
+    store = federation.deciders[0].api._driver.core.itself.replication.store
+    size, decided = store.bytes, {full.key for full in store.decided} & wanted.keys()
     world.bandwidth.regions.clear()  # all others share the link, also those that have had a thin one
     federation.limit(hub, bytes_s)
     world.network.slow[hub.machine.name] = Link(delay_s=rng.choice((0.005, 0.05)))
-    situation = f"{hub.name} joined {size / 1e6:.1f} MB at {bytes_s / MBIT_S:.1f} Mbit/s"
+    situation = f"{hub.name} joined {len(wanted)} keys of {size / 1e6:.1f} MB at {bytes_s / MBIT_S:.1f} Mbit/s"
 
     async def catch_up() -> None:
         while True:
             with suppress(MpregError):
                 if hub.api is not None:
-                    return await hub.api.state.get("formed", scope=federation.scope, consistency="linearizable")
+                    await hub.api.state.get("formed", scope=federation.scope, consistency="linearizable")
+                    break
             await anyio.sleep(0.5)
+        if missing := decided - _filled_keys(hub).keys():
+            federation.fail(Violation("newcomer", f"{situation}, and a linearizable read missed {len(missing)} keys"))
 
     def break_connections() -> None:
         note(f"{hub.name} has its connections reset")
@@ -140,17 +165,20 @@ def check_late_hub(federation: Federation, rng: Random, note: Callable[[str], No
         if rng.random() < 0.3:
             world.later(rng.uniform(0.2, 0.8) * size / bytes_s, break_connections)
         reader = hub.process.spawn(catch_up)
-        has_caught_up = federation.wait(lambda: reader.done() and _large_keys(hub) == wanted, within_s, 1)
-        note(f"{hub.name} has {len(_large_keys(hub))} of {len(wanted)} large keys")
+        has_caught_up = federation.wait(lambda: reader.done() and _filled_keys(hub) == wanted, within_s, 1)
+        note(f"{hub.name} has {len(_filled_keys(hub))} of {len(wanted)} keys")
         world.run(10)
     if not has_caught_up:
         raise Violation("newcomer", f"{situation}, and has not caught up after {within_s:.0f} s")
     sent = sum(link.sent_bytes for sites, link in world.bandwidth.links.items() if hub.machine.name in sites)
-    if sent > TIMES_BYTES * size + USUAL_BYTES_S * (federation.now_s - began_s):
+    allowed = TIMES_BYTES * size + USUAL_BYTES_S * (federation.now_s - began_s)
+    if "small_keys" in federation.plan.distance:
+        allowed += DECIDED_KEY_BYTES * len(decided) + EVENTUAL_KEY_BYTES * (len(wanted) - len(decided))
+    if sent > allowed:
         raise Violation("newcomer", f"{situation}, and {sent / 1e6:.1f} MB have crossed its link")
 
 
-def _large_keys(hub: NodeHost) -> dict[str, str]:
+def _filled_keys(hub: NodeHost) -> dict[str, str]:
     if hub.api is None:
         return {}
     entries = hub.look(lambda node: list(node.state.iterate(LARGE, scope=hub.federation.scope)[0]))

@@ -76,9 +76,15 @@ LIMITS: dict[str, tuple[int, ...]] = {
 }
 """Small values for names of `mpreg_core.limits`."""
 
-DISTANCE = {"large_state": 0.2, "firewalled_hub": 0.2, "late_hub": 0.4}
-"""The share of runs that begin with megabytes of keys, that begin beside a hub which nobody can connect to, and that
-end with a hub that joins over a thin link."""
+DISTANCE = {
+    "large_state": 0.2,  # the run begins with megabytes of keys
+    "firewalled_hub": 0.2,  # it begins beside a hub which nobody can connect to
+    "late_hub": 0.4,  # it ends with a hub that joins over a thin link
+    "small_keys": 0.4,  # that hub gets thousands of small keys, and not a few large ones
+    "order": 0.4,  # the check of `order.py`
+    "contention": 0.4,  # the check of `contention.py`
+}
+"""The share of runs with each of these."""
 
 
 @dataclass(frozen=True)

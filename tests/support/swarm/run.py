@@ -17,7 +17,7 @@ import anyio
 
 from mpreg_core import MpregError, ns
 from mpreg_node.features.operations.kinds import KINDS
-from swarm import goodput, liveness, newcomers, slow_pool, system, tables, traffic
+from swarm import contention, goodput, liveness, newcomers, order, slow_pool, system, tables, traffic
 from swarm.faults import FAULTS, shorten
 from swarm.federation import CLEANUP_S, Federation, Host, NodeHost, Violation
 from swarm.operations import OPERATIONS, POD
@@ -202,6 +202,11 @@ class Run:
         if len(federation.hubs) > 1 and "requests" in self.plan.workloads:
             self._note("the calls are counted")
             traffic.check(federation, Random(f"{self.plan.seed}/traffic"))
+        if "order" in self.plan.distance:
+            self._check_order()
+        if "contention" in self.plan.distance and len(federation.deciders) > 1:
+            self._note("the hubs compete for a key")
+            contention.check(federation, Random(f"{self.plan.seed}/contention"))
         if "late_hub" in self.plan.distance:
             newcomers.check_late_hub(federation, Random(f"{self.plan.seed}/late hub"), self._note)
         elif len(federation.hubs) == 1:
@@ -286,6 +291,14 @@ class Run:
         self._await_running(clients)
         self._note("the pool becomes slow")
         slow_pool.check(federation, clients, rng)
+
+    def _check_order(self) -> None:
+        federation, rng = self.federation, Random(f"{self.plan.seed}/order")
+        hubs = [rng.choice(federation.deciders)]
+        caller, server = federation.client("caller", hubs), federation.client("server", hubs)
+        self._await_running([caller, server])
+        self._note("small frames follow large ones")
+        order.check(federation, caller, server, rng)
 
     def _check_doctor(self, hubs: Sequence[NodeHost], dead: Any, decides: bool) -> None:
         federation = self.federation
