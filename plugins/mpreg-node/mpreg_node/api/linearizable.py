@@ -34,7 +34,9 @@ from mpreg_core.frames.numbers import Seconds
 from mpreg_core.ids import NodeId
 from mpreg_core.units import ns, seconds
 from mpreg_node.api.commands import Commands
+from mpreg_node.api.restored_keys import RestoredKeys
 from mpreg_node.compat.versions import legacy_version_of
+from mpreg_node.crdt.keys import FullKey
 from mpreg_node.crdt.registers import Decision, FWWRegister, Lease, LWWRegister, holder_of
 from mpreg_node.crdt.store import ABSENT
 from mpreg_node.crdt.value import decode_value, encode_value
@@ -92,7 +94,10 @@ async def forward(call: StateCall, ask: Callable[[StateCall], Awaitable[Any]]) -
 class LinearizableAccess:
     """Executes or forwards linearizable operations. `feature` returns a plugin's feature, such as `locks`."""
 
-    def __init__(self, driver: Driver, commands: Commands, feature: Callable[[str], Any]) -> None:
+    def __init__(
+        self, driver: Driver, commands: Commands, feature: Callable[[str], Any], restored: RestoredKeys
+    ) -> None:
+        self._restored = restored
         self._driver = driver
         self._feature = feature
         self._commands = commands
@@ -141,7 +146,7 @@ class LinearizableAccess:
             else:
                 await self._decide(call, caller)
             return self._core.replication.store.revision
-        await self._confirm(call.scope, call.timeout)
+        await self._confirm(self._core.replication.scopes.full(call.scope, call.key), call.timeout)
         return self._core.replication.get(call.key, call.scope)
 
     async def _forward(self, call: StateCall, ask: Callable[[StateCall], Awaitable[Any]]) -> Any:
@@ -157,14 +162,19 @@ class LinearizableAccess:
                 self._echoes_until_ns = clock.now_ns() + OLDER_HUB_NS
         return await forward(call, ask)
 
-    async def _confirm(self, scope: Scope, timeout_s: float) -> None:
-        """Read barrier: wait until all earlier commits are applied here. Raises `NoQuorumError`."""
-        await self._driver.perform(lambda core, answer: core.decisions.read(answer, scope, ns(timeout_s)))
+    async def _confirm(self, full: FullKey, timeout_s: float) -> None:
+        """Read barrier: wait until all earlier writes of a key are applied here. Raises `NoQuorumError`."""
+        end_ns = clock.now_ns() + ns(timeout_s)
+        await self._driver.perform(lambda core, answer: core.decisions.read(answer, full.scope, ns(timeout_s)))
+        if self._restored.may_lack(full):
+            await self._restored.fetch(full, seconds(end_ns - clock.now_ns()))
 
     async def _decide(self, call: StateCall, caller: NodeId) -> DecisionMade:
         end_ns, is_sure, newest = clock.now_ns() + ns(call.timeout), False, 0
         full, until = self._core.replication.scopes.full(call.scope, call.key), call.window.until if call.window else 0
         missing: NotFoundError | None = None
+        if call.if_version == ABSENT and self._restored.may_lack(full):  # the engine would not refuse the write
+            await self._confirm(full, call.timeout)
         while True:
             left_s = seconds(end_ns - clock.now_ns())
             if left_s <= 0:
@@ -178,7 +188,7 @@ class LinearizableAccess:
                 missing = None
             except MpregError as error:
                 if not is_sure:
-                    await self._confirm(call.scope, left_s)  # this node may have missed a decision
+                    await self._confirm(full, left_s)  # this node may have missed a decision
                     is_sure = True
                     continue
                 if not (isinstance(error, NotFoundError) and call.window and call.window.after):

@@ -43,6 +43,7 @@ from mpreg_core.ids import PoolId
 from mpreg_core.units import NS_PER_S
 from mpreg_node.api.commands import Commands
 from mpreg_node.api.linearizable import LinearizableAccess, StateCall
+from mpreg_node.api.restored_keys import RestoredKeys
 from mpreg_node.api.watch_catchup import CatchUp, Span
 from mpreg_node.api.watches import Watchers
 from mpreg_node.crdt.clock import Stamp
@@ -74,7 +75,7 @@ class Keys(KeyValueBase, StateApi):
         self._core = driver.core.itself
         self.catch_ups = CatchUp(driver, commands)
         self.watchers = Watchers(driver.core.itself, self.catch_ups)
-        self.decided = LinearizableAccess(driver, commands, feature)
+        self.decided = LinearizableAccess(driver, commands, feature, RestoredKeys(driver, self.catch_ups))
         self._feature = feature
         self._order = WriteOrder(lambda: self._core.state.wall_ms)
         self._waking = anyio.Lock()

@@ -164,7 +164,7 @@ class CatchUp:
         """Catch up with a watch that has `seen` so much at the process run `life`. Raises `UnavailableError`."""
         if seen is not None and (not seen.key or (not span.is_prefix and self._holds(span, seen))):
             return
-        proof = await self._shared_round(span, life.rpartition("/")[0])
+        proof = await self.shared_round(span, life.rpartition("/")[0])
         if life in proof.runs or (seen is not None and seen.kinds == 1 << STAMPED and self._holds(span, seen)):
             return
         if proof.has_majority and (proof.has_decisions or not self._concerns_decisions(span, seen)):
@@ -177,7 +177,7 @@ class CatchUp:
 
     async def gather(self, span: Span) -> bool:
         """Merge a span from other members. True if all responded: a majority may lack an eventual key."""
-        return (await self._shared_round(span)).has_all
+        return (await self.shared_round(span)).has_all
 
     def _holds(self, span: Span, seen: Seen) -> bool:
         rank = rank_of(self._core.replication.store.payload(full_key(span.scope, span.domain, seen.key)))
@@ -188,7 +188,7 @@ class CatchUp:
             return bool(seen.kinds & 1 << DECIDED)
         return any(rank_of(payload)[0] == DECIDED for _, payload in self.versions(span))
 
-    async def _shared_round(self, span: Span, previous: NodeId = "") -> Proof:
+    async def shared_round(self, span: Span, previous: NodeId = "") -> Proof:
         """The proof of a round that began after this call."""
         came = next(self._numbers)
         self._users[span] += 1
@@ -313,7 +313,7 @@ class CatchUp:
             answer.versions = _encoded(self._merge(self._core.state.id, call.span, call.offered))
             return answer
         if call.catches_up:
-            proof = await self._shared_round(call.span)
+            proof = await self.shared_round(call.span)
             answer.has_majority, answer.has_decisions = proof.has_majority, proof.has_decisions
         asked = takewhile(lambda it: not call.last or it[0].key <= call.last, self.versions(call.span, call.after))
         held = list(islice(asked, COMPARED_MAX + 1))

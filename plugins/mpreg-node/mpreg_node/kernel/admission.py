@@ -19,7 +19,7 @@ from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.uplink import Uplink
 
 PAGE_BYTES_MAX = FRAME_BYTES_MAX * 7 // 8
-"""Limit of the member records in a `Welcome`. The rest of the frame is for its other fields."""
+"""Limit of the member records and items in a `Welcome`. The rest of the frame is for its other fields."""
 
 ASK_OTHERS = ("tier", "full", "draining", "bootstrap")
 """Refusal codes that come with a list of other hubs. For any other code, those hubs would refuse the node as well."""
@@ -63,10 +63,14 @@ class Admission:
             reason = f"pool {stack.pool} is full: it has {MEMBERS_PER_POOL_MAX} members, which is the limit"
             self._refuse(hello, "full", reason, "join another hub")
             return
-        hubs, page = self._book.named_to(member), _fitting(_page(stack, held))
+        items = tuple(filter(None, map(stack.items.get, stack.welcome_items)))
+        room = PAGE_BYTES_MAX - sum(len(item.payload) for item in items)
+        hubs, page = self._book.named_to(member), _fitting(_page(stack, held), room)
         gone_s = tuple(stack.table.gone_ns(state.now_ns, each.id) // NS_PER_S for each in page)
         scope = state.chosen_scope()
-        welcome = Welcome(stack.pool, page, hubs, stack.keys, token=hello.token, gone_s=gone_s, default_scope=scope)
+        welcome = Welcome(
+            stack.pool, page, hubs, stack.keys, token=hello.token, gone_s=gone_s, default_scope=scope, items=items
+        )
         self._pacer.send(member, "membership", stack.pool, welcome, len(msgpack.encode(page)))
 
     def take_back(self, stack: PoolStack, here: NodeHere) -> None:
@@ -136,10 +140,10 @@ def _page(stack: PoolStack, held: Member | None) -> list[Member]:
     return first + sorted(others, key=lambda each: (each.status != "alive", not each.leads(stack.tier), each.id))
 
 
-def _fitting(members: list[Member]) -> tuple[Member, ...]:
+def _fitting(members: list[Member], bytes_max: int) -> tuple[Member, ...]:
     """Return the first records that fit into a `Welcome`. Tags can make them large."""
     page = members[:WELCOME_MEMBERS_MAX]
-    while len(msgpack.encode(page)) > PAGE_BYTES_MAX:
+    while len(msgpack.encode(page)) > bytes_max:
         page = page[: len(page) * 3 // 4]
     return tuple(page)
 

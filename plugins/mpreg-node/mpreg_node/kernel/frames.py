@@ -9,6 +9,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from mpreg_core.api.state import Scope
+from mpreg_core.contracts.gossip import Item
 from mpreg_core.contracts.members import Member
 from mpreg_core.frames.codec import FrameEncoder, FrameError, MessageDecoder, decode_frame
 from mpreg_core.frames.numbers import Natural
@@ -45,6 +46,7 @@ class Welcome(Struct, frozen=True, array_like=True, tag=2):
     - `token`: that of the `Hello`. A node enters a pool only on the right token.
     - `gone_s`: for each member, how long ago it failed or left, so that all nodes reap it at the same time.
     - `default_scope`: the sender's, if its configuration, its journal or its own hub names one.
+    - `items`: kept items that a member needs before it acts, and so cannot wait for anti-entropy.
     """
 
     pool: PoolId
@@ -55,6 +57,7 @@ class Welcome(Struct, frozen=True, array_like=True, tag=2):
     token: int = 0
     gone_s: tuple[Annotated[int, Meta(ge=0, le=1 << 31)], ...] = ()
     default_scope: Scope | None = None
+    items: tuple[Item, ...] = ()
 
 
 class Refused(Struct, frozen=True, array_like=True, tag=3):

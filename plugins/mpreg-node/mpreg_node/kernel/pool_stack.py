@@ -11,7 +11,7 @@ from typing import Any
 from msgspec import msgpack, structs
 
 from mpreg_core.contracts.consensus import CatchUp, Voters
-from mpreg_core.contracts.events import ChannelRefused, LeaderChanged, MemberChanged, RoundTrip, Verdict
+from mpreg_core.contracts.events import ChannelRefused, Delivered, LeaderChanged, MemberChanged, RoundTrip, Verdict
 from mpreg_core.contracts.gossip import URGENT, Item
 from mpreg_core.contracts.members import Address, Member
 from mpreg_core.deprecation import renamed
@@ -95,6 +95,7 @@ class PoolStack:
     - `told`: topic -> member -> a feature's decoded form of the item `<topic>/<member>`.
     - `unverified`: bounds the items of nodes that never sent this node a frame.
     - `capture`: returns the state that a checkpoint of the engine covers. `is_expected`: see `GossipContext`.
+    - `welcome_items`: the keys of the items that a `Welcome` carries.
     - `view_dirty`: the router needs a new view.
     - `is_left`: this node has left the pool. While it `is_leaving`, it only completes what it has begun there.
     - `entered_ns`, `changed_ns`, `led_ns`: when this node entered, when a member last changed its status, and when the
@@ -126,6 +127,7 @@ class PoolStack:
         self.refused: dict[tuple[NodeId, Family], tuple[str, str]] = {}
         self.capture: Callable[[], bytes] = bytes
         self.is_expected: Callable[[str], bool] = lambda key: False
+        self.welcome_items: tuple[str, ...] = ()
         self.view_dirty = True
         self.is_left = self.is_leaving = False
         self.voters = Voters(0, ())
@@ -268,10 +270,13 @@ class PoolStack:
             self.take(structs.replace(member, status="left", draining=False, incarnation=incarnation), "force-leave")
 
     def take_page(self, welcome: Welcome) -> None:
-        """Merge the records of a `Welcome`. The pool knows them already."""
+        """Merge the records and items of a `Welcome`. The pool knows them already."""
         for member, gone_s in zip(welcome.members, chain(welcome.gone_s, repeat(0)), strict=False):
             if self.take(member, "welcome", spread=False, age_ns=gone_s * NS_PER_S):
                 self.items.put(self._item_of(member))
+        for it in welcome.items:
+            if it.key in self.welcome_items:
+                self.state.emit(self, Delivered(it.key, it.stamp, it.payload, it.origin, it.born_ms, 1))
 
     def _item_of(self, member: Member) -> Item:
         """Build the item of a record. That of a failed or left member is dated at that change."""

@@ -26,6 +26,7 @@ from mpreg_node.crdt.keys import SCOPES, FullKey, check_key, full_key, read_path
 from mpreg_node.crdt.order import FIRST, Cursor
 from mpreg_node.crdt.policies import entry_of
 from mpreg_node.crdt.registers import Decision, Lease
+from mpreg_node.crdt.restore import RESTORED
 from mpreg_node.crdt.store import StateStore
 from mpreg_node.crdt.version import encode
 from mpreg_node.features.registry.policies import (
@@ -278,7 +279,11 @@ class Replication(Feature):
         return [(full, encode(self.store.refuted[full])) for full, _ in versions if full in self.store.refuted]
 
     def on_pool(self, stack: PoolStack) -> None:
-        """Offer the keys that belong in a newly joined pool to its anti-entropy."""
+        """Offer the keys that belong in a newly joined pool to its anti-entropy.
+
+        A member must know of a restore before it writes, because all others refuse versions of an earlier epoch.
+        """
+        stack.welcome_items = tuple(item_key(it) for it in self.scopes.everywhere(RESTORED) if it.pool == stack.pool)
         stack.is_expected = partial(_is_expected, stack.pool, EngineProgress(stack))
         for full in self.store.held_keys():
             if self.scopes.belongs(stack, full):

@@ -1,0 +1,70 @@
+"""A hub joins a restored pool over a thin link. Its engine does not bring the restored keys."""
+
+from functools import partial
+from random import Random
+
+import pytest
+from swarm.newcomers import MBIT_S, newcomer, noise
+from swarm.restore import back_up, restore
+
+from mpreg_core import ExistsError, NotFoundError
+from mpreg_node.api.restored_keys import RestoredKeys
+from mpreg_testkit.sim.network import Link
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.parametrize("engine", ["quorum", "raft"]),
+    pytest.mark.parametrize("layout", ["hubs:1", "hubs:3"]),
+]
+
+VALUES = {f"kept/{number}": noise(Random(number), 10_000 + number) for number in range(200)}
+"""Gossip brings the largest ones last."""
+
+
+def ask(hub, verb, *arguments, **how):
+    how |= {"scope": "federation", "consistency": "linearizable"}
+    return hub.federation.call(hub, lambda node: getattr(node.state, verb)(*arguments, **how))
+
+
+@pytest.fixture
+def late(federation, tmp_path):
+    """Since the backup, the engine has decided a small value for each key, and one more key."""
+    first, late = federation.hubs[0], newcomer(federation, "late")
+    for key, value in VALUES.items():
+        ask(first, "put", key, value)
+    back_up(first, tmp_path / "backup")
+    for hub in federation.hubs:
+        hub.kill()
+        hub.wipe()
+        hub.start()
+    federation.world.run(15)
+    for key in (*VALUES, "stray"):
+        ask(first, "put", key, "overwritten")
+    assert not restore(first, tmp_path / "backup")
+    federation.limit(late, MBIT_S)
+    federation.world.network.slow[late.machine.name] = Link(delay_s=0.05)
+    late.start()
+    assert federation.wait(lambda: late.stack() is not None, 10, 0.01)
+    return late
+
+
+def test_its_first_write_is_not_lost(late):
+    ask(late, "put", "new", 1)
+    assert ask(late.federation.hubs[0], "get", "new").value == 1
+
+
+def test_its_linearizable_operations_see_the_backup(late):
+    assert ask(late, "get", "kept/199", timeout=10).value == VALUES["kept/199"]
+    with pytest.raises(ExistsError):
+        ask(late, "put", "kept/198", "again", if_absent=True)
+    ask(late, "delete", "kept/197")
+    with pytest.raises(NotFoundError):
+        ask(late, "get", "stray")
+
+
+def test_it_asks_nobody_once_it_has_all_keys(late, monkeypatch):
+    create = partial(ask, late, "put", if_absent=True, timeout=10)
+    create("first", 1)
+    late.federation.world.run(40)
+    monkeypatch.delattr(RestoredKeys, "fetch")
+    assert create("second", 2).value == 2
