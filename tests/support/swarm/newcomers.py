@@ -10,7 +10,7 @@ from typing import Any
 
 import anyio
 
-from mpreg_core import MpregError
+from mpreg_core import MpregError, NotFoundError
 from mpreg_testkit.sim.network import Link
 from mpreg_transport_tcp.options import TcpOptions
 from swarm.chance import log_uniform
@@ -30,6 +30,7 @@ DECIDED_KEY_BYTES, EVENTUAL_KEY_BYTES = 50, 250
 """With `small_keys`, each may add so much, because anti-entropy lists it several times in both directions."""
 
 FIREWALLED_S = 40
+READS_MAX = 3
 LARGE = "bulk/"
 TOGETHER_MAX, TOGETHER_BYTES = 100, 20_000
 
@@ -136,15 +137,21 @@ def check_late_hub(federation: Federation, rng: Random, note: Callable[[str], No
     world.network.slow[hub.machine.name] = Link(delay_s=rng.choice((0.005, 0.05)))
     situation = f"{hub.name} joined {len(wanted)} keys of {size / 1e6:.1f} MB at {bytes_s / MBIT_S:.1f} Mbit/s"
 
-    async def catch_up() -> None:
+    async def read(key: str) -> None:
         while True:
-            with suppress(MpregError):
+            try:
                 if hub.api is not None:
-                    await hub.api.state.get("formed", scope=federation.scope, consistency="linearizable")
-                    break
+                    return await hub.api.state.get(key, scope=federation.scope, consistency="linearizable")
+            except NotFoundError:
+                federation.fail(Violation("newcomer", f"{situation}, and a linearizable read missed {key}"))
+            except MpregError:
+                pass
             await anyio.sleep(0.5)
-        if missing := decided - _filled_keys(hub).keys():
-            federation.fail(Violation("newcomer", f"{situation}, and a linearizable read missed {len(missing)} keys"))
+
+    async def catch_up() -> None:
+        await read("formed")
+        for key in sorted(decided - _filled_keys(hub).keys())[:READS_MAX]:  # the engine does not bring restored ones
+            await read(key)
 
     def break_connections() -> None:
         note(f"{hub.name} has its connections reset")
