@@ -63,3 +63,16 @@ def test_local_hubs_decide_for_their_region_while_its_only_regional_hub_is_down(
     assert federation.wait(lambda: second.api._state.parent == HOME, 15)
     federation.world.run(5)
     assert longest_gap(steady) < 3  # the engines restart, so Raft needs an election
+
+
+@pytest.mark.parametrize("layout", ["hubs:3"])
+@pytest.mark.parametrize("engine", ["quorum", "raft"])
+def test_a_hub_that_has_missed_its_removal_votes_again_beside_the_last_voter(federation):
+    returning, last, away = federation.hubs
+    for hub in (returning, away):
+        hub.stop()
+        assert federation.wait(lambda it=hub: not it.is_alive, 10)
+    assert last.voters() == {last.name}
+    returning.start()
+    assert federation.wait(lambda: returning.voters() == last.voters() == {returning.name, last.name}, 5)
+    assert federation.call(returning, lambda node: node.state.get("key", consistency="linearizable")).value == 1

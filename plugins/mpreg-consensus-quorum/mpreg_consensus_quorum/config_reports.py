@@ -3,7 +3,8 @@
 A configuration is adopted if two members report it; this node counts as one if it accepted it. An older cluster is
 joined if two of its members are seen. One report is enough if no other member can know: all others reported that they
 know nothing, this node's fellow voters lost their state, it has none, or its own cluster has lost its quorum. Failed
-voters are not awaited for a configuration that keeps all live voters, and in which known members have a quorum.
+voters are not awaited for a configuration that keeps all other live voters, and in which known members have a quorum.
+It may lack this node, which must adopt it to catch up, and so to get its vote back.
 """
 
 from collections.abc import Mapping, Sequence
@@ -147,7 +148,7 @@ class ConfigReports:
         voter_config, voter_set = voter_config_of(decision.proposal), self._state.voter_set
         ids = set(voter_config.ids if voter_config is not None else ())
         has_quorum = len(ids.intersection(self._desired.ids)) >= voter_set.needed_of(len(ids))
-        return has_quorum and voter_set.ids.intersection(self._desired.present()) <= ids
+        return has_quorum and set(voter_set.others).intersection(self._desired.present()) <= ids
 
     @property
     def is_new(self) -> bool:
