@@ -94,8 +94,13 @@ def stalls(federation: Federation, hosts: Sequence[Host]) -> list[str]:
 
 
 def have_joined(core: Sequence[NodeHost]) -> bool:
-    """True if each hub is in the pool. One that has restarted is not connected to the others before that."""
-    return all(hub.stack() is not None for hub in core)
+    """True if each hub is in the pool. One that has restarted is not connected to the others before that.
+
+    If it has missed a change of the voters, it may also wait for an absent voter to confirm that.
+    """
+    if any(hub.stack() is None for hub in core):
+        return False
+    return not any(hub.stack().absent and hub.voters() != other.voters() for hub in core for other in core)
 
 
 def is_led_from_outside(federation: Federation, core: Sequence[NodeHost]) -> bool:
