@@ -108,7 +108,14 @@ FAILED_AT_A_DISTANCE = (
     (31878340, "quorum"),  # the same
     (77123034, "quorum"),  # after a broken connection, each voter sent a newcomer the lost values again and again
 )
-"""These run without workloads and steps. All other seeds here leave out `DISTANCE` and thin links."""
+"""These run without workloads and steps."""
+
+FAILED_WITH_DISTANCE = (
+    (203398075, "raft"),  # a newcomer's linearizable read missed restored keys
+    (203398107, "raft"),  # the same
+    (203398118, "quorum"),  # the swarm took the disk of a hub that had restarted, and become the only voter
+)
+"""These run as they are drawn. The seeds of the other lists leave out `DISTANCE` and thin links, or all else."""
 
 NEWER_THAN_SEEDS = {"bulk", "handlers", "hubs.cancels_lost_streams", "hubs.queues_streams", "hubs.detects_congestion"}
 
@@ -169,3 +176,9 @@ def test_a_seed_that_failed_once(plan):
 @pytest.mark.parametrize("plan", [draw(*each) for each in FAILED_AT_A_DISTANCE], ids=name_of)
 def test_a_seed_that_failed_at_a_distance(plan):
     check(plan.keeping(["large_state", "firewalled_hub", "late_hub", *plan.settings, *plan.limits]))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("plan", [draw(*each) for each in FAILED_WITH_DISTANCE], ids=name_of)
+def test_a_whole_seed_that_failed_with_distance(plan):
+    check(plan)

@@ -171,6 +171,8 @@ class NodeHost(Host):
     parent: "NodeHost | None"
     primary: "NodeHost | None" = None
     zone = refusal = ""
+    last_stack: Any = None
+    """Its `stack` when it was last stopped or killed."""
 
     role: Mapping[str, Any] = MappingProxyType({})
     tenant: Mapping[str, Any] = EVERYTHING
@@ -180,8 +182,13 @@ class NodeHost(Host):
     def folder(self) -> Path:
         return self.federation.folder / self.name
 
+    def stop(self) -> None:
+        self.last_stack = self.stack() or self.last_stack
+        super().stop()
+
     def kill(self) -> None:
         """What it writes while its tasks unwind does not reach the disk."""
+        self.last_stack = self.stack() or self.last_stack
         if not self.is_alive or not self.folder.exists():
             return super().kill()
         kept = shutil.copytree(self.folder, self.federation.folder / "kept")

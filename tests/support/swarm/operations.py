@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 from random import Random
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import anyio
 
@@ -64,16 +64,15 @@ def _replaced(trouble: Trouble, step: "Step", rng: Random, hub: NodeHost, name: 
     """The hub is stopped or killed. Another one takes its address, with an empty disk."""
     if not hub.is_running or not trouble.take_disk(hub):
         return
-    stack = hub.stack()
 
-    def is_needed() -> bool:
+    def is_needed(stack: Any) -> bool:
         """The others may have left meanwhile. The guarantees then ask for this hub, or for `mpreg recover`."""
         is_last = all(it.member.status == "left" for it in stack.table)
         return [*stack.consensus.machine.voters()] == [hub.name] or (is_last and name != hub.name)
 
     def start() -> None:
         hub.kill()
-        if stack is None or not is_needed():
+        if hub.last_stack is None or not is_needed(hub.last_stack):
             hub.wipe()
             hub.name = name
         hub.start()
