@@ -113,6 +113,17 @@ def test_a_false_decision_of_the_far_future_does_not_outlive_a_restore(store):
     assert content(store) == {"k": "old"}
 
 
+def test_a_key_that_a_restore_has_dropped_is_listed_once_when_it_returns(store):
+    def listed():
+        return [entry.key for entry in store.entries("a", {"federation": "/a"})]
+
+    put(store, "a", 1)
+    assert listed() == ["a"]
+    restore(store, [])
+    put(store, "a", 2)
+    assert listed() == ["a"]
+
+
 def test_a_restart_remembers_the_restore(store):
     put(store, "k", 1)
     old = store.payload(full("k"))

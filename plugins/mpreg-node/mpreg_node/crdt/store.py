@@ -470,15 +470,18 @@ class StateStore:
 
     def _drop_older(self, mark: FullKey) -> None:
         """Drop the versions of earlier epochs after a domain was restored."""
+        older = []
         for full in [full for full in self._slots if (full.scope, full.domain) == (mark.scope, mark.domain)]:
             slot = self._slots[full]
             if decode(slot.payload).epoch < self._epochs.since(full):
+                older.append(full)
                 del self._slots[full]
                 self.bytes -= _size(full, slot.payload) * slot.alive
                 self.tombstones.discard(full)
                 for by_key in (self._removed, self.unsaved, self.leased, self.decided):
                     by_key.pop(full, None)
                 self.dropped.append(self.history.record(full, True, b""))
+        self._order.remove(older)
 
     def _keep(self, full: FullKey, version: Version, payload: bytes = b"", rounds: int = ROUNDS_MIN) -> Change | None:
         """Store a version. A tombstone stays active for at least `rounds`. Raises if the version is too large."""
