@@ -320,7 +320,7 @@ class Proposer:
             if campaign.refusers:
                 self._reject(now_ns, campaign)
             elif own is not None and own.id in self.open:
-                slot.losses += 1
+                slot.losses += not self._state.pings.older  # an older member would lose each tie
                 if decision.instance == known_before + 1 or own.id not in campaign.proposed:
                     self._queues.setdefault(key, deque()).appendleft(own)
                 else:  # it may have won one of the skipped instances, so it must not be retried
