@@ -1,7 +1,12 @@
 """Three regions, each with a global hub, a regional hub, a standby and a local hub, lose one of them under load."""
 
+from random import Random
+
 import pytest
+from swarm.newcomers import noise
 from swarm.steady import Steady
+
+from mpreg_testkit.sim.network import Link
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -76,3 +81,19 @@ def test_a_hub_that_has_missed_its_removal_votes_again_beside_the_last_voter(fed
     returning.start()
     assert federation.wait(lambda: returning.voters() == last.voters() == {returning.name, last.name}, 5)
     assert federation.call(returning, lambda node: node.state.get("key", consistency="linearizable")).value == 1
+
+
+@pytest.mark.parametrize("layout", ["hubs:1"])
+@pytest.mark.parametrize("engine", ["quorum", "raft"])
+@pytest.mark.parametrize("rtt_s", [0.25, 0.3])
+def test_the_only_voter_hands_its_pool_over_to_a_distant_hub_that_is_catching_up(federation, rtt_s):
+    old, value = federation.hubs[0], noise(Random(0), 50_000)
+    for number in range(120):
+        federation.call(old, lambda node, it=number: node.state.put(f"k{it}", value, consistency="linearizable"))
+    federation.newcomers.append(new := federation.node("global-2", "global", HOME))
+    federation.world.network.slow[new.machine.name] = Link(delay_s=rtt_s / 2)
+    new.start()
+    assert federation.wait(lambda: new.is_running and new.look(lambda node: node.ready()), 10, 0.05)
+    old.stop()
+    assert federation.wait(lambda: not old.is_alive, 5)
+    assert federation.call(new, lambda node: node.state.get("k119", consistency="linearizable")).value == value

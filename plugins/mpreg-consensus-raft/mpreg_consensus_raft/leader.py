@@ -530,6 +530,8 @@ class Leader:
         assert state.cluster is not None
         if state.role != "leader" or progress is None or progress.is_probing or progress.next <= state.log.last_index:
             return
+        if now_ns >= self._transfer_until_ns and state.log.config_index > state.commit:
+            return  # a configuration change has its turn, and its next entry would pass the transferee's log
         self._lease_until_ns, self._no_lease_until_ns = -1, now_ns + 3 * state.election_ns
         state.send_after_persist(self._transferee, TimeoutNow(state.cluster, state.term))
         self._transferee, self._append_from_ns = "", now_ns + state.heartbeat_ns // 2

@@ -337,6 +337,16 @@ def test_a_leader_that_leaves_has_the_follower_that_is_furthest_take_over() -> N
     assert lone.machine.may_leave(), "the others are no majority, however long it waits"
 
 
+def test_a_leader_stays_until_its_own_removal_is_committed() -> None:
+    lone = settled()
+    lone.do(lone.machine.on_voters(lone.now_ns, Voters(9, ("n1", "n2"))))
+    lone.wait(100)
+    agree(lone, "n1", "n2")
+    assert (lone.machine.voters(), lone.machine.may_leave()) == (("n1", "n2"), False)
+    agree(lone, "n1", "n2")
+    assert lone.machine.may_leave()
+
+
 def test_a_leader_that_drains_hands_over_to_a_voter_that_does_not_until_it_is_replaced() -> None:
     lone = settled()
     propose(lone, 1)
