@@ -1,13 +1,12 @@
 """A hub joins a restored pool over a thin link. Its engine does not bring the restored keys."""
 
-from functools import partial
 from random import Random
 
 import pytest
 from swarm.newcomers import MBIT_S, newcomer, noise
 from swarm.restore import back_up, restore
 
-from mpreg_core import ExistsError, NotFoundError
+from mpreg_core import ConflictError, ExistsError, NotFoundError
 from mpreg_node.api.restored_keys import RestoredKeys
 from mpreg_testkit.sim.network import Link
 
@@ -57,14 +56,37 @@ def test_its_linearizable_operations_see_the_backup(late):
     assert ask(late, "get", "kept/199", timeout=10).value == VALUES["kept/199"]
     with pytest.raises(ExistsError):
         ask(late, "put", "kept/198", "again", if_absent=True)
+    with pytest.raises(ConflictError):
+        late.federation.call(late, lambda node: node.state.take("kept/196", 1, ttl=10, wait=0, scope="federation"))
     ask(late, "delete", "kept/197")
     with pytest.raises(NotFoundError):
         ask(late, "get", "stray")
 
 
+def test_doctor_names_it_until_it_has_all_keys(late):
+    def is_named():
+        findings = late.federation.hubs[0].look(lambda node: node.findings())
+        return ("incomplete_replica", late.name) in {(it.kind, it.where) for it in findings}
+
+    assert late.federation.wait(is_named, 10)
+    assert late.federation.wait(lambda: not is_named(), 60)
+    assert late.look(lambda node: len(list(node.state.iterate("kept/", scope="federation")[0]))) == len(VALUES)
+
+
+def test_its_silence_fails_nothing_at_a_hub_that_has_all_keys(late):
+    late.process.pause()
+    assert ask(late.federation.hubs[0], "put", "new", 1, if_absent=True, timeout=0.5).value == 1
+
+
 def test_it_asks_nobody_once_it_has_all_keys(late, monkeypatch):
-    create = partial(ask, late, "put", if_absent=True, timeout=10)
-    create("first", 1)
     late.federation.world.run(40)
     monkeypatch.delattr(RestoredKeys, "fetch")
-    assert create("second", 2).value == 2
+    assert ask(late, "put", "new", 2, if_absent=True).value == 2
+
+
+def test_it_still_asks_after_a_restart_during_the_transfer(late):
+    late.federation.world.run(3)
+    late.kill()
+    late.start()
+    assert late.federation.wait(lambda: late.stack() is not None and late.stack().repair_bytes(), 20, 0.01)
+    assert ask(late, "get", "kept/199", timeout=10).value == VALUES["kept/199"]

@@ -47,6 +47,9 @@ from mpreg_node.features.state.scopes import STATE_SERVICE
 from mpreg_node.runtime import clock
 from mpreg_node.runtime.driver import Driver
 
+TAKE_CONFIRM_S = 3.0
+"""Time for the read before a `take`, whose own timeout is only that of its wait for the holder."""
+
 OLDER_HUB_NS = ns(60)
 """After a hub of an older release has refused `no_echo`, calls do without it for this long."""
 
@@ -131,8 +134,10 @@ class LinearizableAccess:
             if call.verb not in ("put", "delete"):
                 return await send(call.timeout)
             return await self._commands.forwarded.send(above, str(call.key), call.value, call.timeout, send)
-        if call.verb == "take":  # its caller may have given up long ago
-            place_in(call.window, 0, self._core.state.wall_ms)
+        if call.verb == "take":
+            if self._restored.may_lack(full := self._core.replication.scopes.full(call.scope, call.key)):
+                await self._confirm(full, call.timeout + TAKE_CONFIRM_S)
+            place_in(call.window, 0, self._core.state.wall_ms)  # its caller may have given up long ago
         if call.verb in ("take", "renew"):
             return await self._feature(LOCKS).act(call)
         if call.verb == "put":

@@ -109,6 +109,7 @@ from mpreg_node.api.state import Keys
 from mpreg_node.api.topology import registry_status, topology
 from mpreg_node.api.views import NodeViews, all_members, read_decree
 from mpreg_node.api.vitals import counters, health
+from mpreg_node.crdt.restore import RESTORED
 from mpreg_node.features.messages.unclaimed import Taken
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.operations.feature import Operations
@@ -517,6 +518,8 @@ class RunningNode(Federation, NodeApi):
         self.recent.add(occurrence, time.time())
         if type(event) is StateChanged:
             self.keys.watchers.on_changed(event)
+            if event.key == RESTORED:
+                self.keys.restored.on_restore()
         elif type(event) is Published:
             self._on_published(event)
         elif type(event) is NodeStateChanged and event.state == "draining":

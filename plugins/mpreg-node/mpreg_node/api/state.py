@@ -75,7 +75,8 @@ class Keys(KeyValueBase, StateApi):
         self._core = driver.core.itself
         self.catch_ups = CatchUp(driver, commands)
         self.watchers = Watchers(driver.core.itself, self.catch_ups)
-        self.decided = LinearizableAccess(driver, commands, feature, RestoredKeys(driver, self.catch_ups))
+        self.restored = RestoredKeys(driver, self.catch_ups)
+        self.decided = LinearizableAccess(driver, commands, feature, self.restored)
         self._feature = feature
         self._order = WriteOrder(lambda: self._core.state.wall_ms)
         self._waking = anyio.Lock()

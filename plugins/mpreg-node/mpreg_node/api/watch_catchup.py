@@ -330,7 +330,7 @@ class CatchUp:
 
 def _repair_bytes(stack: PoolStack) -> int:
     """Return the size of what a pool's gossip is fetching, or 0 if that is too little to wait for."""
-    size: int = 0 if stack.is_left or stack.gossip.stopped else getattr(stack.gossip.machine, "repair_bytes", int)()
+    size = stack.repair_bytes()
     return size if size > BRIEF_BYTES else 0
 
 

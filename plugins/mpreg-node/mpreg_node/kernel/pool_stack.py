@@ -573,6 +573,10 @@ class PoolStack:
         machines = (it.machine for it in (self.consensus, self.gossip) if not it.stopped)
         return next(filter(None, (getattr(it, "catch_up", lambda: None)() for it in machines)), None)
 
+    def repair_bytes(self) -> int:
+        """Return the size of what gossip's anti-entropy is fetching, if it reports that."""
+        return 0 if self.is_left or self.gossip.stopped else int(getattr(self.gossip.machine, "repair_bytes", int)())
+
     def trouble(self) -> str | None:
         """Return the health error of the external system that decides for the pool. None if its voters decide."""
         if self.consensus.part.companion is None or self.consensus.stopped:

@@ -23,6 +23,7 @@ from mpreg_node.features.operations.refusals import Refusals
 from mpreg_node.features.operations.region_scope import lost_region_scope
 from mpreg_node.features.operations.regions import Regions
 from mpreg_node.features.operations.remote_diagnosis import RemoteDiagnosis
+from mpreg_node.features.operations.restore_progress import incomplete_replicas
 from mpreg_node.features.operations.scheduling_lag import SchedulingLag
 from mpreg_node.features.operations.separate_pools import SeparatePools
 from mpreg_node.features.operations.service_findings import ServiceFindings
@@ -86,6 +87,7 @@ class Operations(Feature):
         found += capacity_findings(self.state)
         found += lost_region_scope(self.state, self.findings)
         found += truncated_groups(self.context)
+        found += incomplete_replicas(self.context)
         found += self.separate.found()
         found += self.overflows.found()
         found += self._unenforced_roles()

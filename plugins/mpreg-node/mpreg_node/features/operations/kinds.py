@@ -77,6 +77,11 @@ KINDS: dict[str, Kind] = {
         "gives addresses. Run `mpreg backup` on both sides first: if both have written a key or granted a lock, the "
         "later one wins. If they run apart on purpose, add the other hub's id to `federation.separate_from`.",
     ),
+    "incomplete_replica": Kind(
+        "{where} is still fetching keys of {pool}, which was restored from a backup",
+        "Restored keys are missing while the members that have them are down, even if the pool has a quorum.",
+        "Stop no other member of the pool until this ends. `mpreg status` at the node shows the progress.",
+    ),
     "link_down": Kind(
         "the link {between} is down: both ends run, but cannot reach each other",
         "Traffic between the two takes a detour, or fails if there is none.",
