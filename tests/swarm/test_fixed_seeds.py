@@ -114,6 +114,7 @@ FAILED_WITH_DISTANCE = (
     (203398075, "raft"),  # a newcomer's linearizable read missed restored keys
     (203398107, "raft"),  # the same
     (203398118, "quorum"),  # the swarm took the disk of a hub that had restarted, and become the only voter
+    (744442567, "raft"),  # a leader began a configuration whose majority needed a voter that had never responded
 )
 """These run as they are drawn. The seeds of the other lists leave out `DISTANCE` and thin links, or all else."""
 

@@ -443,10 +443,14 @@ class Leader:
         wanted = self._next_voters(now_ns, config)
         if wanted == tuple(sorted(config.ids)):
             return False
-        if 2 * sum(node not in state.gone for node in wanted) <= len(wanted):
+        if 2 * sum(node == state.me or self._is_following(now_ns, node) for node in wanted) <= len(wanted):
             return False  # the joint configuration would need a majority of these, so the pool would stop
         state.append((Entry(state.term, config=Config(wanted, config.ids)),))
         return True
+
+    def _is_following(self, now_ns: int, node: NodeId) -> bool:
+        """True if a member acknowledges this leader's entries. One that is down may not be known as `gone` yet."""
+        return node not in self._state.gone and self._is_active(now_ns, node) and self._progress[node].match > 0
 
     def _next_voters(self, now_ns: int, config: Config) -> tuple[NodeId, ...]:
         """Return the voters that stay, plus the oldest caught-up learners for which their domains have room."""

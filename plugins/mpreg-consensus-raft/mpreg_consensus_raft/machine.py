@@ -272,7 +272,7 @@ class Raft:
         if state.config is None or not state.desired:
             return True
         if self._me not in voters:  # it may have to lead until its removal is committed (thesis, 4.2.2)
-            return state.leader in voters or state.log.config_index <= state.commit
+            return state.leader in voters or not state.is_voter
         others = {*voters} - state.gone.keys() - {self._me}
         is_led = state.leader in others and state.log.term_at(state.commit) == state.term
         is_released = is_led and not self._follower.is_asked_to_stay

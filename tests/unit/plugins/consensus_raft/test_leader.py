@@ -337,6 +337,17 @@ def test_a_leader_that_leaves_has_the_follower_that_is_furthest_take_over() -> N
     assert lone.machine.may_leave(), "the others are no majority, however long it waits"
 
 
+def test_no_configuration_depends_on_a_voter_that_has_not_responded() -> None:
+    lone = leader_of(1)
+    agree(lone, "n1")
+    lone.do(lone.machine.on_voters(lone.now_ns, Voters(9, ("n0", "n2"))))
+    lone.wait(100)
+    assert lone.machine._state.config == Config(VOTERS)
+    agree(lone, "n1", "n2")
+    lone.wait(100)
+    assert lone.machine._state.config == Config(("n0", "n2"), VOTERS)
+
+
 def test_a_leader_stays_until_its_own_removal_is_committed() -> None:
     lone = settled()
     lone.do(lone.machine.on_voters(lone.now_ns, Voters(9, ("n1", "n2"))))
