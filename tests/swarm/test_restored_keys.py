@@ -1,23 +1,25 @@
 """A hub joins a restored pool over a thin link. Its engine does not bring the restored keys."""
 
+from itertools import product
 from random import Random
 
 import pytest
 from swarm.newcomers import MBIT_S, newcomer, noise
 from swarm.restore import back_up, restore
 
-from mpreg_core import ConflictError, ExistsError, NotFoundError
+from mpreg_core import ConflictError, ExistsError, NoQuorumError, NotFoundError
 from mpreg_node.api.restored_keys import RestoredKeys
 from mpreg_testkit.sim.network import Link
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.parametrize("engine", ["quorum", "raft"]),
-    pytest.mark.parametrize("layout", ["hubs:1", "hubs:3"]),
-]
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("engine", ["quorum", "raft"])]
 
 VALUES = {f"kept/{number}": noise(Random(number), 10_000 + number) for number in range(200)}
 """Gossip brings the largest ones last."""
+
+
+@pytest.fixture(params=["hubs:1", "hubs:3"])
+def layout(request):
+    return request.param
 
 
 def ask(hub, verb, *arguments, **how):
@@ -90,3 +92,47 @@ def test_it_still_asks_after_a_restart_during_the_transfer(late):
     late.start()
     assert late.federation.wait(lambda: late.stack() is not None and late.stack().repair_bytes(), 20, 0.01)
     assert ask(late, "get", "kept/199", timeout=10).value == VALUES["kept/199"]
+
+
+def cut_off(federation, hubs, change):
+    for one, other in product(hubs, {*federation.hubs, *federation.newcomers} - {*hubs}):
+        change(one.machine.name, other.machine.name)
+        change(other.machine.name, one.machine.name)
+
+
+def is_incomplete(hub):
+    return "incomplete_replica" in {it.kind for it in hub.look(lambda node: node.findings()) if it.where == hub.name}
+
+
+def test_it_still_asks_after_a_long_partition_during_the_transfer(late):
+    federation, network = late.federation, late.federation.world.network
+    federation.world.run(3)
+    cut_off(federation, [late], network.block)
+    federation.world.run(45)
+    assert is_incomplete(late)
+    cut_off(federation, [late], network.unblock)
+    assert ask(late, "get", "kept/199", timeout=30).value == VALUES["kept/199"]
+
+
+@pytest.mark.parametrize("layout", ["hubs:1"])
+@pytest.mark.parametrize("end", ["stop", "kill"])
+def test_two_newcomers_call_no_key_absent_while_the_hub_that_has_it_is_down(late, end):
+    federation, first = late.federation, late.federation.hubs[0]
+    other = federation.node("other", "regional", "eu-west", first)
+    federation.newcomers.append(other)
+    federation.limit(other, MBIT_S)
+    other.start()
+    assert federation.wait(lambda: late.voters() == other.voters() == {first.name, late.name, other.name}, 10)
+    getattr(first, end)()
+    federation.world.run(40)
+    ask(late, "put", "decided", 1)
+    with pytest.raises(NoQuorumError, match="may lack restored keys"):
+        ask(late, "put", "kept/199", "again", if_absent=True)
+    assert is_incomplete(late)
+    if end == "stop":
+        first.start()
+        assert ask(late, "get", "kept/199", timeout=30).value == VALUES["kept/199"]
+    else:
+        federation.call(late, lambda node: node.feature("operations").force_leave(first.name))
+        assert ask(late, "put", "kept/199", "again", if_absent=True, timeout=30).value == "again"
+    assert federation.wait(lambda: not is_incomplete(late), 120)

@@ -136,7 +136,9 @@ class LinearizableAccess:
             return await self._commands.forwarded.send(above, str(call.key), call.value, call.timeout, send)
         if call.verb == "take":
             if self._restored.may_lack(full := self._core.replication.scopes.full(call.scope, call.key)):
+                end_ns = clock.now_ns() + ns(call.timeout)
                 await self._confirm(full, call.timeout + TAKE_CONFIRM_S)
+                call.timeout = max(0.0, seconds(end_ns - clock.now_ns()))
             place_in(call.window, 0, self._core.state.wall_ms)  # its caller may have given up long ago
         if call.verb in ("take", "renew"):
             return await self._feature(LOCKS).act(call)

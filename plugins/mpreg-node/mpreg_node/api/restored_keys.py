@@ -1,16 +1,17 @@
 """Read repair of restored keys, for linearizable operations.
 
 A restore bypasses the engine, so a read barrier does not bring its keys. A member that was not there gets them by
-gossip, which takes long on a thin link. A member that learns of a restore therefore compares its domain with the other
-members once. Until then, it asks them for a key before it calls that key absent.
-
-After a restart, the restore is no news. The member then begins that comparison only if gossip finds keys missing.
+gossip, which takes long on a thin link. A member that may lack some (`features/state/restores.py`) therefore compares
+its domain with other members, until a comparison proves that it has them all. Until then, it asks for a key before it
+calls that key absent.
 """
 
 from contextlib import suppress
+from itertools import count
 
 import anyio
 
+from mpreg_core.backoff import Backoff
 from mpreg_core.errors import MpregError, NoQuorumError
 from mpreg_node.api.watch_catchup import CatchUp, Span
 from mpreg_node.crdt.clock import Stamp
@@ -18,74 +19,63 @@ from mpreg_node.crdt.keys import FullKey
 from mpreg_node.crdt.restore import RESTORED
 from mpreg_node.runtime.driver import Driver
 
-RETRY_S = 0.2
-
-SILENT_S = 10.0
-"""A comparison does without a member that does not respond, once gossip has found nothing missing for so long."""
+RETRY_S = Backoff(0.2, 5.0)
 
 
 class RestoredKeys:
-    """Tracks the restored domains of which this node may lack keys."""
+    """Compares the restored domains of which this node may lack keys."""
 
     def __init__(self, driver: Driver, catch_ups: CatchUp) -> None:
         self._driver = driver
         self._catch_ups = catch_ups
-        self._core = driver.core.itself
-        self._store = self._core.replication.store
-        self._is_comparing: dict[tuple[Span, Stamp], bool] = {}  # by domain and epoch, from the comparison's start
+        self._replication = driver.core.itself.replication
+        self._restores = self._replication.restores
+        self._comparing: set[Span] = set()
 
     def on_restore(self) -> None:
-        """Begin to compare the domains whose restore this process run has learned of."""
-        replication = self._core.replication
-        for mark in replication.scopes.everywhere(RESTORED):
-            is_news = self._store.payload(mark) and self._store.revision_of(mark) > replication.first_revision
-            if is_news and mark.pool in self._core.state.deciding:
-                self._begin(_domain_of(mark), self._store.epoch(mark))
+        """Begin to compare the domains whose restore this node has just learned of."""
+        for mark in self._replication.scopes.everywhere(RESTORED):
+            self._begin(mark)
 
     def may_lack(self, full: FullKey) -> bool:
         """True if nothing is known here of a key that a restore may have written."""
-        if not (epoch := self._store.epoch(full)) or self._store.payload(full):
-            return False
-        is_comparing = self._is_comparing.get((_domain_of(full), epoch))
-        return self._is_fetching(full) if is_comparing is None else is_comparing
+        store = self._replication.store
+        return bool(store.epoch(full)) and not store.payload(full) and self._restores.is_incomplete(full)
 
     async def fetch(self, full: FullKey, timeout_s: float) -> None:
-        """Merge other members' versions of a key. Raises `NoQuorumError`.
-
-        Beyond a majority, a member that does not respond is awaited only while gossip finds keys missing.
-        """
-        self._begin(_domain_of(full), self._store.epoch(full))
+        """Merge other members' versions of a key. Raises `NoQuorumError`."""
+        self._begin(full)
         span = Span(full.scope, full.domain, full.key, is_prefix=False)
         with anyio.move_on_after(timeout_s):
             while self.may_lack(full):
-                proof = await self._catch_ups.shared_round(span)
-                if proof.has_majority and (proof.has_all or not self._is_fetching(full)):
+                if (await self._catch_ups.shared_round(span)).has_restored:
                     return
-                await anyio.sleep(RETRY_S)
+                await anyio.sleep(RETRY_S.first)
         if self.may_lack(full):
-            message = "this node may lack restored keys, and the other members did not respond in time; retry"
+            message = (
+                "this node may lack restored keys, and no member that has them all responded in time; "
+                "retry, or see `mpreg doctor`"
+            )
             raise NoQuorumError(message, where=full.key, definite=True)
 
-    def _is_fetching(self, full: FullKey) -> bool:
-        stack = self._core.state.stacks.get(full.pool)
-        return stack is not None and stack.repair_bytes() > 0
+    def _begin(self, full: FullKey) -> None:
+        domain = Span(full.scope, full.domain, "", is_prefix=True)
+        if domain not in self._comparing and self._restores.is_incomplete(full):
+            self._comparing.add(domain)
+            self._driver.tasks.start_soon(self._compare, domain)
 
-    def _begin(self, domain: Span, epoch: Stamp) -> None:
-        if (domain, epoch) not in self._is_comparing:
-            self._is_comparing[domain, epoch] = True
-            self._driver.tasks.start_soon(self._compare, domain, epoch)
-
-    async def _compare(self, domain: Span, epoch: Stamp) -> None:
-        lacked_s = anyio.current_time()
+    async def _compare(self, domain: Span) -> None:
+        attempts = count()
         with suppress(MpregError):  # the node stops
-            while not ((proof := await self._catch_ups.shared_round(domain)).has_majority and proof.has_all):
-                if self._is_fetching(domain.full):
-                    lacked_s = anyio.current_time()
-                elif anyio.current_time() - lacked_s >= SILENT_S:
-                    break
-                await anyio.sleep(RETRY_S)
-        self._is_comparing[domain, epoch] = False
+            while self._restores.is_incomplete(domain.full):
+                epoch = self._restores.epoch(domain.full)
+                self._note(domain, epoch, is_complete=False)
+                if (await self._catch_ups.shared_round(domain)).has_restored:
+                    self._note(domain, epoch, is_complete=True)
+                else:
+                    await anyio.sleep(RETRY_S.delay(next(attempts)))
+        self._comparing.remove(domain)
 
-
-def _domain_of(full: FullKey) -> Span:
-    return Span(full.scope, full.domain, "", is_prefix=True)
+    def _note(self, domain: Span, epoch: Stamp, *, is_complete: bool) -> None:
+        with self._driver.step() as core:
+            core.replication.restores.note(domain.full, epoch, is_complete=is_complete)

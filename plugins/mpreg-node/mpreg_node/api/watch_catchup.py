@@ -33,7 +33,7 @@ from mpreg_core.toolbox import OFFERED_MAX
 from mpreg_core.units import ns
 from mpreg_node.api.commands import Commands
 from mpreg_node.api.rpc import fitting
-from mpreg_node.crdt.clock import COUNTER_BITS
+from mpreg_node.crdt.clock import COUNTER_BITS, Stamp
 from mpreg_node.crdt.counter import PNCounter
 from mpreg_node.crdt.keys import FullKey, full_key, read_path
 from mpreg_node.crdt.registers import Decision, FWWRegister, LWWRegister
@@ -99,7 +99,10 @@ class VersionsCall(Struct, omit_defaults=True):
 
 
 class VersionsAnswer(Struct, omit_defaults=True):
-    """The first of those versions by key, in Base64; none unless the digest `differs`. See `Proof` for the rest."""
+    """The first of those versions by key, in Base64; none unless the digest `differs`. See `Proof` for the rest.
+
+    `restored` is the epoch of the last restore if the sender has all its keys, or else 0. Older releases send none.
+    """
 
     life: str
     versions: list[tuple[str, str]] = []
@@ -107,6 +110,7 @@ class VersionsAnswer(Struct, omit_defaults=True):
     has_decisions: bool = False
     differs: bool = False
     is_deferred: bool = False
+    restored: Stamp | None = None
 
 
 class Proof(NamedTuple):
@@ -114,12 +118,14 @@ class Proof(NamedTuple):
 
     `runs` are the process runs that responded. `has_majority`: the node now has all that a majority has.
     `has_decisions`: it has all committed decisions. `has_all`: every member that it asked has responded.
+    `has_restored`: it has all that the last restore wrote, or all of it that any member has.
     """
 
     runs: frozenset[str]
     has_majority: bool
     has_decisions: bool
     has_all: bool = False
+    has_restored: bool = False
 
 
 def rank_of(payload: bytes) -> Rank:
@@ -214,6 +220,10 @@ class CatchUp:
         voters = stack.counted() or stack.voters.ids or ((state.id,) if state.is_standalone() else ())
         alive = [it.id for it in stack.table.present() if it.id != state.id]
         peers = sorted(alive, key=lambda node: (node not in voters, node < state.id))[:PEERS_MAX]
+        restores = self._core.replication.restores
+        epoch, restorer = restores.epoch(span.full), restores.restorer(span.full)
+        if restorer in alive and restores.is_incomplete(span.full):
+            peers.append(restorer)
         answers: dict[NodeId, VersionsAnswer] = {}
         turn = anyio.Lock()
 
@@ -242,7 +252,9 @@ class CatchUp:
         is_survivor = 0 < 2 * reached == len(voters) and any(entry.heard_ns > 0 for entry in stack.table)
         has_majority = 2 * reached > len(voters) or reached >= PEERS_MAX or is_survivor
         is_sure = stack.pool != span.full.pool or (has_majority and await self._confirm(span.scope))
-        return Proof(runs, has_majority, is_sure, answers.keys() >= {*peers})
+        has_all, is_hub_away = answers.keys() >= {*peers}, any(it.gone_s for it in stack.roster.hubs.values())
+        has_source = any(it.restored is None or it.restored >= epoch for it in answers.values())
+        return Proof(runs, has_majority, is_sure, has_all, has_source or (has_majority and has_all and not is_hub_away))
 
     async def _confirm(self, scope: Scope) -> bool:
         with suppress(MpregError):
@@ -308,7 +320,8 @@ class CatchUp:
 
     async def answer(self, call: VersionsCall) -> VersionsAnswer:
         """Serve `VERSIONS_SERVICE`."""
-        answer = VersionsAnswer(self.life)
+        restores, full = self._core.replication.restores, call.span.full
+        answer = VersionsAnswer(self.life, restored=0 if restores.is_incomplete(full) else restores.epoch(full))
         if call.offered:
             answer.versions = _encoded(self._merge(self._core.state.id, call.span, call.offered))
             return answer

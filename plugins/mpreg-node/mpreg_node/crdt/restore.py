@@ -83,8 +83,8 @@ def moved(payload: bytes, epoch: Stamp) -> bytes:
     return encode(version)
 
 
-def mark(scope: Scope, domain: str, epoch: Stamp, value: Json) -> tuple[FullKey, bytes]:
-    """The key that ends a restore, and its version."""
+def mark(scope: Scope, domain: str, epoch: Stamp, value: Json, node: str) -> tuple[FullKey, bytes]:
+    """The key with which a node ends a restore, and its version."""
     return full_key(scope, domain, RESTORED), encode(
-        Version(epoch, LWWRegister(Register(epoch, "", encode_value(value))))
+        Version(epoch, LWWRegister(Register(epoch, node, encode_value(value))))
     )

@@ -146,7 +146,8 @@ class Backup(Feature):
 
     def end(self, pool: PoolId, epoch: int, source: Json, answer: Answer) -> None:
         """From now on, nothing older than the restore counts. Answers when this is durable here."""
-        for full, change in self.copies(pool).end(pool, epoch, source, self._state.wall_ms):
+        for full, change in self.copies(pool).end(pool, epoch, source, self._state.id, self._state.wall_ms):
+            self._replication.restores.note(full, epoch, is_complete=True)
             self._replication.tell(full, change, None)
         self._replication.journaled.when_durable(partial(answer, 0))
 

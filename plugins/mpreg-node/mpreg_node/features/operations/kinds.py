@@ -78,9 +78,10 @@ KINDS: dict[str, Kind] = {
         "later one wins. If they run apart on purpose, add the other hub's id to `federation.separate_from`.",
     ),
     "incomplete_replica": Kind(
-        "{where} is still fetching keys of {pool}, which was restored from a backup",
-        "Restored keys are missing while the members that have them are down, even if the pool has a quorum.",
-        "Stop no other member of the pool until this ends. `mpreg status` at the node shows the progress.",
+        "{where} may still lack keys of {pool}, which was restored from a backup",
+        "While no member with all keys responds, linearizable operations on keys that the node lacks fail there.",
+        "Stop no other member of the pool until this ends. `mpreg status` at the node shows the progress. If a hub is "
+        "down, start it. If it is lost, run `mpreg restore` again, or give up its keys with `mpreg force-leave`.",
     ),
     "link_down": Kind(
         "the link {between} is down: both ends run, but cannot reach each other",

@@ -37,6 +37,7 @@ from mpreg_node.features.registry.policies import (
 )
 from mpreg_node.features.shared.journaled_store import STATE_JOURNAL, JournaledStore
 from mpreg_node.features.state.engine_progress import EngineProgress
+from mpreg_node.features.state.restores import Restores
 from mpreg_node.features.state.scopes import Scopes
 from mpreg_node.kernel.feature import Feature, Usage
 from mpreg_node.kernel.item_store import make_item, topic_of
@@ -98,6 +99,7 @@ class Replication(Feature):
         # A revision of another node that started at the same time must not pass for one of this node.
         self.store.history.skip_to(self.store.revision + crc32(state.id.encode()) * 64)
         self.first_revision = self.store.revision
+        self.restores = Restores(state, self.store, self._has_changed)
         self.refusals = 0  # of other nodes' versions
         without_it = "this node then gets its keys only from its pools"
         self.journaled = JournaledStore(state, self.store, STATE_JOURNAL, without_it, self.store.known_keys)
@@ -113,6 +115,9 @@ class Replication(Feature):
         if self.store.revision > self.first_revision:  # the disk may be an old copy, and the clock may have gone back
             self.store.history.skip_to(self.store.revision + REVISIONS_APART + self._state.settings.started_ms % 2**24)
             self.first_revision = self.store.revision
+
+    def _has_changed(self, full: FullKey) -> bool:
+        return self.store.revision_of(full) > self.first_revision
 
     def _counted(self, name: str, merge: MergeFunction) -> MergeFunction:
         """Wrap a plugin's merge function to count its errors. A reader only sees conflicting values."""
