@@ -53,9 +53,11 @@ class AntiEntropy:
         lacking = tuple(id_ for id_ in theirs.ids if id_ not in self._recent)
         if lacking:
             effects.append(Send((sender,), Graft(lacking), "stream"))
-        branches = enumerate(zip(self._replica.branches(), theirs.branches, strict=False))
-        wrong = [at for at, (our, their) in branches if our != their]
-        if wrong and self._fetcher.may_compare(now_ns):
+        branches = tuple(self._replica.branches())
+        wrong = [at for at, (our, their) in enumerate(zip(branches, theirs.branches, strict=False)) if our != their]
+        if wrong and theirs.branches.count(0) > branches.count(0):  # the peer's list of stamps is the shorter one
+            effects.append(Send((sender,), DigestMismatch(branches, (*theirs.ids, *ours)[:PARTS_MAX]), "stream"))
+        elif wrong and self._fetcher.may_compare(now_ns):
             # One message may not hold them all. So each comparison begins elsewhere.
             self._turns += 1
             rounds, turn = divmod(self._turns, len(wrong))
@@ -66,13 +68,16 @@ class AntiEntropy:
         return effects
 
     def on_stamps(self, now_ns: int, sender: NodeId, theirs: Stamps) -> list[Effect]:
-        """Send the items that differ, and respond once with this node's stamps."""
+        """Send the items that differ, and respond once with the stamps that let the peer do the same."""
         ours = self._stamps(theirs.branches, theirs.first_leaf)
         keys = [key for key, stamp in ours.items() if theirs.stamps.get(key) != stamp]
-        items = (item for key in keys if (item := self._replica.get(key)) is not None)
+        items = (item for key in (keys if theirs.branches else theirs.stamps) if (item := self._replica.get(key)))
         effects = self.send_repair(now_ns, sender, (Carried(item, 1) for item in items))
-        if not theirs.answer and any(ours.get(key) != stamp for key, stamp in theirs.stamps.items()):
-            effects.append(Send((sender,), Stamps(theirs.branches, ours, True, theirs.first_leaf), "stream"))
+        wanted = {key: ours.get(key, 0) for key, stamp in theirs.stamps.items() if ours.get(key) != stamp}
+        if wanted and not theirs.answer:
+            is_shorter = sender in self._offers.peers and len(wanted) < len(ours)
+            answer = Stamps((), wanted, True) if is_shorter else Stamps(theirs.branches, ours, True, theirs.first_leaf)
+            effects.append(Send((sender,), answer, "stream"))
         return effects
 
     def send_repair(self, now_ns: int, to: NodeId, items: Iterable[Carried]) -> list[Effect]:

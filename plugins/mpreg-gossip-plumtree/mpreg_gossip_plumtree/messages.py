@@ -95,7 +95,8 @@ class DigestMismatch(Struct, frozen=True, array_like=True, tag=9):
 class Stamps(Struct, frozen=True, array_like=True, tag=10):
     """The versions held below some branches, counted from `first_leaf` on in each: one message may not hold all.
 
-    If `answer`, the receiver does not answer with stamps again.
+    If `answer`, the receiver does not answer with stamps again. Since wire version 2, an answer without branches has
+    only the keys that differ, and requests them.
     """
 
     branches: BranchNumbers

@@ -9,7 +9,7 @@ from gossip_items import BORN_MS, MemoryReplica, make_item, make_member, version
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mpreg_core import Emit, GossipContext, Item
+from mpreg_core import DIGEST_FANOUT, Emit, GossipContext, Item
 from mpreg_core.limits import FRAME_BYTES_MAX
 from mpreg_gossip_plumtree import anti_entropy, recent
 from mpreg_gossip_plumtree.anti_entropy import REPAIR_BYTES_MAX, runs
@@ -22,6 +22,7 @@ from mpreg_gossip_plumtree.messages import (
     Disconnect,
     Gossip,
     PlumtreeMessage,
+    Stamps,
 )
 from mpreg_gossip_plumtree.options import PlumtreeOptions
 from mpreg_gossip_plumtree.recent import HOLD_NS, Recent
@@ -117,6 +118,29 @@ def test_much_that_an_older_member_misses_comes_in_bounded_parts():
         assert 0 < sum(len(item.payload) for item in got) <= REPAIR_BYTES_MAX
         parts += 1
     assert parts == 4
+
+
+def listed_in(said):
+    return sum(len(message.stamps) for message in said if isinstance(message, Stamps))
+
+
+@pytest.mark.parametrize("begins", [0, 1])
+def test_nobody_lists_its_many_keys_to_a_joiner(begins):
+    sides = pair([make_item("joiner")], [make_item(f"key/{number}") for number in range(500)])
+    said = compare(sides[begins], sides[1 - begins])
+    assert sides[0].replica.root() == sides[1].replica.root()
+    assert listed_in(said) == 2
+
+
+@pytest.mark.parametrize(("wire", "listed"), [(2, 501 + 1), (1, 501 + 500)])
+def test_an_answer_lists_only_the_keys_that_differ_unless_the_member_is_older(wire, listed):
+    common = [make_item(f"key/{number}") for number in range(500)]
+    one, other = pair([*common, make_item("new")], common)
+    other.machine.on_members(0, [make_member("one", wire=wire)])
+    stamps = Stamps(tuple(range(DIGEST_FANOUT)), {key: it.stamp for key, it in one.replica.items.items()})
+    answers = other.hear("one", stamps)
+    assert listed_in([stamps, *answers]) == listed
+    assert [it.key for answer in answers for it in given_in(one.hear("other", answer))] == ["new"]
 
 
 @pytest.mark.slow
