@@ -32,3 +32,17 @@ def test_voters_that_have_restarted_find_it_before_it_bootstraps(federation, dow
     first.start()
     assert not federation.wait(lambda: first.voters() == {first.name}, 5, 0.25)
     assert federation.call(first, lambda node: node.state.get("key", consistency="linearizable")).value == 1
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+@pytest.mark.parametrize("swaps", [1, 2])
+def test_it_soon_runs_the_engine_to_which_the_pool_has_swapped(federation, engine, swaps):
+    first, second, _ = federation.hubs
+    for strategy in (*set(ENGINES) - {engine}, engine)[:swaps]:
+        federation.call(second, lambda node, to=strategy: node.feature("swap").swap(federation.pool, "consensus", to))
+        federation.world.run(15)
+    first.kill()
+    first.wipe()
+    first.start()
+    assert federation.wait(lambda: first.stack() is not None and first.stack().consensus.follows is not None, 4)
+    assert federation.call(first, lambda node: node.state.get("key", consistency="linearizable")).value == 1

@@ -100,7 +100,12 @@ class EngineSwap:
                 self._beside.end(stack, "consensus")
 
     def _close_timeout_ns(self, stack: PoolStack, following: Engine) -> int:
-        """One attempt is enough if most voters, or all other members, have ended the old engine."""
+        """One attempt is enough if most voters, or all other members, have ended the old engine.
+
+        A member that has never been part of it has nothing to hand over.
+        """
+        if not stack.counted():
+            return 0
         if 2 * sum(not self._runs_ours(stack, each) for each in following.voters) > len(following.voters):
             return AGAIN_NS
         others = (member.id for member in stack.table.present() if member.id != self._state.id)
