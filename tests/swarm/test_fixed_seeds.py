@@ -115,6 +115,9 @@ FAILED_WITH_DISTANCE = (
     (203398107, "raft"),  # the same
     (203398118, "quorum"),  # the swarm took the disk of a hub that had restarted, and become the only voter
     (744442567, "raft"),  # a leader began a configuration whose majority needed a voter that had never responded
+    (907503254, "quorum"),  # a voter was back, but the backoffs of connections and reads went on
+    (907503271, "raft"),  # a hub with an empty disk tried to close an engine that it had never run
+    (907503252, "quorum"),  # each member listed all its keys to a newcomer, with `plumtree`
 )
 """These run as they are drawn. The seeds of the other lists leave out `DISTANCE` and thin links, or all else."""
 

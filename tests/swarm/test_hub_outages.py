@@ -1,11 +1,13 @@
 """Three regions, each with a global hub, a regional hub, a standby and a local hub, lose one of them under load."""
 
+from contextlib import suppress
 from random import Random
 
 import pytest
 from swarm.newcomers import noise
 from swarm.steady import Steady
 
+from mpreg_core import MpregError
 from mpreg_testkit.sim.network import Link
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -97,3 +99,25 @@ def test_the_only_voter_hands_its_pool_over_to_a_distant_hub_that_is_catching_up
     old.stop()
     assert federation.wait(lambda: not old.is_alive, 5)
     assert federation.call(new, lambda node: node.state.get("k119", consistency="linearizable")).value == value
+
+
+@pytest.mark.parametrize("layout", ["hubs:3"])
+@pytest.mark.parametrize("engine", ["quorum", "raft"])
+@pytest.mark.parametrize("down_s", [20, 21.3, 22.6])
+def test_a_busy_pool_reads_again_soon_after_its_quorum_is_back(federation, down_s):
+    survivor, returning, lost = federation.hubs
+    read_s = []
+
+    async def read():
+        while True:
+            with suppress(MpregError):
+                await survivor.api.state.get("key", consistency="linearizable", timeout=2)
+                return read_s.append(federation.now_s)
+
+    for hub in (returning, lost):
+        hub.kill()
+    for _ in range(4):  # so one always waits
+        survivor.process.spawn(read)
+        federation.world.run(down_s / 4)
+    returning.start()
+    assert federation.wait(lambda: read_s, 3.5), "the restarted voter waits 2.5 s for its second witness"

@@ -188,6 +188,8 @@ class Quorum:
             if member.status in ("failed", "left"):
                 self._reader.pages.end(member.id)
                 self._fetcher.give_up(member.id)
+            elif member.status == "alive" and member.id in self._state.voter_set.others:
+                self._reader.retry_soon(now_ns)
             if member.status == "left":
                 self._members.pop(member.id, None)
                 self._state.early.discard(member.id)

@@ -171,6 +171,12 @@ class Reader:
             self._idle_syncs = 0
             self._set_sync(now_ns)
 
+    def retry_soon(self, now_ns: int) -> None:
+        """End the backoff of the read round, because another voter is back, or has reported at last."""
+        if self._round is not None and self._round.attempts:
+            self._round.attempts = 0
+            self._state.timers.set(("round", ""), now_ns + self._state.patience_ns(self._state.retry_ns, 0))
+
     def on_inventory_request(self, sender: NodeId, message: InventoryRequest) -> None:
         """Respond, as a voter, with the keys that changed."""
         state = self._state
@@ -214,6 +220,8 @@ class Reader:
                 self._request_inventory(sender, nonce, is_next_page=True)
         else:
             if self._round is not None and message.nonce == self._round.nonce:
+                if sender not in self._round.reported:
+                    self.retry_soon(now_ns)
                 self._round.reported.add(sender)
             if nonce > message.nonce:
                 self._request_inventory(sender, nonce)

@@ -4,6 +4,8 @@ Time is in seconds of any monotonic clock; randomness comes from a generator.
 """
 
 from collections.abc import Callable
+from ipaddress import ip_address
+from math import inf
 from random import Random
 from typing import Literal, NamedTuple
 
@@ -19,6 +21,7 @@ FLOOD_SAMPLE = 128  # datagrams between two looks at the clock
 class _Failures(NamedTuple):
     attempts: int
     retry_at: float
+    is_name: bool
 
 
 class ReconnectDelays:
@@ -43,11 +46,25 @@ class ReconnectDelays:
         if len(self._failures) >= ENDPOINTS_MAX:
             del self._failures[next(iter(self._failures))]
         wait = RECONNECT_S.delay(attempts) * self._rng.uniform(0.5, 1.0)
-        self._failures[to] = _Failures(attempts + 1, now + wait)
+        self._failures[to] = _Failures(attempts + 1, now + wait, _is_name(to.host))
 
     def succeeded(self, to: Endpoint) -> None:
         """An attempt succeeded: the next failure begins anew."""
         self._failures.pop(to, None)
+
+    def heard_from(self, host: str) -> None:
+        """A node at this address has connected. End the waits for it, and for each name, which may stand for it."""
+        for to, failures in self._failures.items():
+            if to.host == host or failures.is_name:
+                self._failures[to] = failures._replace(retry_at=-inf)
+
+
+def _is_name(host: str) -> bool:
+    try:
+        ip_address(host)
+    except ValueError:
+        return True
+    return False
 
 
 class EvidenceLimiter:

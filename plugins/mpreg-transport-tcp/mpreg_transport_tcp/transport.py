@@ -269,6 +269,8 @@ class TcpTransport:
         self._by_remote[plane, remote] = connection
         if to is not None:
             self._outbound[plane, to] = connection
+        elif plane != "routing":  # clients connect only there
+            self._backoff.heard_from(remote.host)
         self._counts["connections_in" if inbound else "connections_out"] += 1
         self._group.start_soon(self._read, connection, incoming)
         return connection

@@ -38,6 +38,16 @@ def test_a_success_makes_the_next_wait_short_again() -> None:
     assert backoff.wait_s(PEER, 0.0) <= 0.05
 
 
+def test_a_host_that_connects_may_be_tried_at_once_and_so_may_each_name() -> None:
+    backoff, named, other = ReconnectDelays(Random(1)), Endpoint("hub.example", 8081), Endpoint("10.0.0.2", 8081)
+    for to in (PEER, named, other) * 8:
+        backoff.failed(to, 0.0)
+    backoff.heard_from(PEER.host)
+    assert [backoff.wait_s(to, 0.0) <= 0 for to in (PEER, named, other)] == [True, True, False]
+    backoff.failed(PEER, 0.0)
+    assert backoff.wait_s(PEER, 0.0) >= 2.5, "a host that can only call out still costs few attempts"
+
+
 @pytest.mark.parametrize(("share", "is_there"), [(0.9, False), (1.1, True)])
 def test_datagrams_are_a_crowd_by_their_rate_until_fewer_come(share: float, is_there: bool) -> None:
     now = 10.0
