@@ -57,3 +57,17 @@ def test_a_hub_does_not_wait_longer_for_a_voter_that_is_down(federation):
     federation.hubs[2].kill()
     federation.world.run(20)
     assert time_to_stop(federation, federation.hubs[1]) < STAY_S + 2
+
+
+def test_two_hubs_that_leave_do_not_hand_their_pool_to_one_that_has_just_lost_power(federation):
+    lost, *others = federation.hubs
+    lost.machine.is_up = False
+    lost.kill()
+    for hub in others:
+        hub.stop()
+        federation.world.run(0.5)
+    assert federation.wait(lambda: not any(hub.is_alive for hub in others), 120)
+    for hub in others:
+        hub.start()
+    federation.world.run(20)
+    assert federation.call(others[0], lambda node: node.state.get("key", consistency="linearizable")).value == 1

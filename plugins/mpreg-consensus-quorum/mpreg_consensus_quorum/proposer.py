@@ -203,6 +203,8 @@ class Proposer:
         refusers = campaign.refusals.get(value.id, set()) if is_config and value is not None else set()
         if refusers - campaign.promises.keys() - voter_set.forgot:
             return  # only a promise shows that a refuser has not accepted the configuration since
+        if is_config and value is None and not campaign.refusers and self._needs_silent_voter(campaign):
+            return
         value = value or (noop(campaign.key, state.me) if campaign.refusers else campaign.proposal)
         if value is None:
             self._remove(campaign)
@@ -210,6 +212,17 @@ class Proposer:
             return
         campaign.begin_accept(value)
         self._begin_phase(now_ns, campaign)
+
+    def _needs_silent_voter(self, campaign: Campaign) -> bool:
+        """True if the voters that a campaign proposes have no quorum without one that has not promised.
+
+        That voter may be down, and not yet declared failed. New voters have just reported that they have caught up.
+        """
+        voter_set, config = self._state.voter_set, voter_config_of(campaign.proposal) if campaign.proposal else None
+        if config is None or (ids := set(config.ids)) == voter_set.ids:
+            return False
+        silent = voter_set.ids - campaign.promises.keys() - voter_set.forgot
+        return len(ids - silent) < voter_set.needed_of(len(ids))
 
     def on_vote(self, now_ns: int, sender: NodeId, message: Vote) -> None:
         """Count a phase 2b response. A quorum chooses the value; enough refusals block it."""
