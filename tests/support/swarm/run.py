@@ -43,7 +43,7 @@ GROWING = 3
 """A table with so many pods grows with them. Fewer may be a last value, such as the founder of a pool."""
 
 SETTLE_S = 20
-BUGS = ("CoreFailed", "StrategyFailed")
+BUGS = ("CoreFailed", "StrategyFailed", "HttpFailed")
 
 
 class Run:

@@ -145,9 +145,10 @@ def replaced(
         put(random.Random, "seed", lambda rng, a=None, version=2: seed(rng, chance.random() if a is None else a))
         stack.callback(random.setstate, random.getstate())
         random.seed(chance.random())
+        for logger in map(logging.getLogger, ("mpreg", "mpreg_admin_http", "mpreg_consul", "mpreg_gateway")):
+            put(logger, "handlers", [Forwarder(on_log)])
+            put(logger, "propagate", False)
         logger = logging.getLogger("mpreg")
-        put(logger, "handlers", [Forwarder(on_log)])
-        put(logger, "propagate", False)
         stack.callback(logger.setLevel, logger.level)
         logger.setLevel(logging.INFO)
         yield

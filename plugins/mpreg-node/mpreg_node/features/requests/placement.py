@@ -49,7 +49,9 @@ class Placement:
         """Return where a request starts. If it is queued, `resume` gets that later."""
         found = self._known_wait(pending) or self.chooser.search(pending, within)
         if found is None and pending.search.spillover is not None and not pending.attempts:
-            return self._on_exhausted(pending, pending.search.spillover.refusal) or self.place(pending, within, resume)
+            if (refused := self._on_exhausted(pending, pending.search.spillover.refusal)) is not None:
+                return refused
+            found = self._known_wait(pending) or self.chooser.search(pending, within)
         if not isinstance(found, Wait):
             return found
         if pending.attempts:  # a hedged request would only add to the load
