@@ -110,9 +110,19 @@ class Queues(Workload):
                         left.append(job.payload)
                         await job.ack()
                         idle.deadline = anyio.current_time() + 20
+        if self.trouble.wrong_clocks:  # a delay counts by the clock that was wrong, and so may last for days
+            left += await self._delayed()
         lost = [n for n, put in self.puts.items() if put.is_done and n not in left and n not in self.acks]
         expire = "plugins.options.queues.max_age" in self.federation.plan.settings  # dead letters, too
         self.require(not lost or expire, f"the jobs {lost} are lost")
+
+    async def _delayed(self) -> list[int]:
+        """A hub lists them, because the auditor is no operator."""
+        hub = self.federation.deciders[0]
+        shown = hub.process.spawn(partial(hub.api._queue_channel.ask, Show(self.queue, self.scope, 100)))
+        while not shown.done():
+            await anyio.sleep(0.1)
+        return [int(job.payload) for job in shown.result().jobs if job.state == "delayed"]
 
 
 class OperatedQueues(Queues):
