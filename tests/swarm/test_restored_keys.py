@@ -1,6 +1,6 @@
 """A hub joins a restored pool over a thin link. Its engine does not bring the restored keys."""
 
-from itertools import product
+from itertools import cycle, product
 from random import Random
 
 import pytest
@@ -90,8 +90,51 @@ def test_it_still_asks_after_a_restart_during_the_transfer(late):
     late.federation.world.run(3)
     late.kill()
     late.start()
-    assert late.federation.wait(lambda: late.stack() is not None and late.stack().repair_bytes(), 20, 0.01)
+    assert late.federation.wait(lambda: late.stack() is not None, 20, 0.01)
     assert ask(late, "get", "kept/199", timeout=10).value == VALUES["kept/199"]
+
+
+def test_it_ends_its_comparison_after_a_restart_and_then_forgets_it(late):
+    late.federation.world.run(3)
+    late.kill()
+    late.start()
+    assert list(late.folder.glob("restores/*.log"))
+    assert late.federation.wait(lambda: not list(late.folder.glob("restores/*.log")), 60)
+    assert late.look(lambda node: len(list(node.state.iterate("kept/", scope="federation")[0]))) == len(VALUES)
+
+
+@pytest.mark.parametrize("layout", ["hubs:3"])
+def test_a_later_repair_of_gossip_puts_no_restore_in_doubt(federation, tmp_path):
+    lost, *others = federation.hubs
+    back_up(lost, tmp_path / "backup")
+    assert not restore(lost, tmp_path / "backup")
+    federation.world.run(5)
+    for hub in federation.hubs:
+        hub.kill()
+    for hub in others:
+        hub.start()
+    federation.world.run(20)
+    cut_off(federation, others[:1], federation.world.network.block)
+    for (key, value), hub in zip(VALUES.items(), cycle(others)):
+        federation.call(hub, lambda node, key=key, value=value: node.state.put(key, value))
+    federation.world.run(30)
+    federation.limit(others[0], MBIT_S)
+    cut_off(federation, others[:1], federation.world.network.unblock)
+    assert federation.wait(lambda: all(hub.stack().repair_bytes() for hub in others), 30)
+    for hub in others:
+        assert not is_incomplete(hub)
+        assert ask(hub, "put", hub.name, 1, if_absent=True, timeout=10).value == 1
+
+
+@pytest.mark.parametrize("layout", ["hubs:3"])
+def test_the_hub_that_restores_may_stop_as_soon_as_all_hold_the_same(federation, tmp_path, monkeypatch):
+    monkeypatch.setattr(RestoredKeys, "compare", lambda _: None)  # as if the members' own comparisons took longer
+    first, *others = federation.hubs
+    back_up(first, tmp_path / "backup")
+    assert not restore(first, tmp_path / "backup")
+    first.kill()
+    federation.world.run(10)
+    assert ask(others[0], "put", "new", 1, if_absent=True).value == 1
 
 
 def cut_off(federation, hubs, change):
@@ -101,7 +144,9 @@ def cut_off(federation, hubs, change):
 
 
 def is_incomplete(hub):
-    return "incomplete_replica" in {it.kind for it in hub.look(lambda node: node.findings()) if it.where == hub.name}
+    """Return the severity of the finding, if there is one."""
+    findings = hub.look(lambda node: node.findings())
+    return next((it.severity for it in findings if (it.kind, it.where) == ("incomplete_replica", hub.name)), None)
 
 
 def test_it_still_asks_after_a_long_partition_during_the_transfer(late):
@@ -128,7 +173,7 @@ def test_two_newcomers_call_no_key_absent_while_the_hub_that_has_it_is_down(late
     ask(late, "put", "decided", 1)
     with pytest.raises(NoQuorumError, match="may lack restored keys"):
         ask(late, "put", "kept/199", "again", if_absent=True)
-    assert is_incomplete(late)
+    assert is_incomplete(late) == "critical"
     if end == "stop":
         first.start()
         assert ask(late, "get", "kept/199", timeout=30).value == VALUES["kept/199"]

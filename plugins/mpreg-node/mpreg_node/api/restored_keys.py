@@ -17,6 +17,7 @@ from mpreg_node.api.watch_catchup import CatchUp, Span
 from mpreg_node.crdt.clock import Stamp
 from mpreg_node.crdt.keys import FullKey
 from mpreg_node.crdt.restore import RESTORED
+from mpreg_node.features.state.restores import Progress
 from mpreg_node.runtime.driver import Driver
 
 RETRY_S = Backoff(0.2, 5.0)
@@ -32,8 +33,8 @@ class RestoredKeys:
         self._restores = self._replication.restores
         self._comparing: set[Span] = set()
 
-    def on_restore(self) -> None:
-        """Begin to compare the domains whose restore this node has just learned of."""
+    def compare(self) -> None:
+        """Begin the comparisons that are needed, because this node has learned of a restore, or has a new pool."""
         for mark in self._replication.scopes.everywhere(RESTORED):
             self._begin(mark)
 
@@ -44,7 +45,6 @@ class RestoredKeys:
 
     async def fetch(self, full: FullKey, timeout_s: float) -> None:
         """Merge other members' versions of a key. Raises `NoQuorumError`."""
-        self._begin(full)
         span = Span(full.scope, full.domain, full.key, is_prefix=False)
         with anyio.move_on_after(timeout_s):
             while self.may_lack(full):
@@ -69,13 +69,13 @@ class RestoredKeys:
         with suppress(MpregError):  # the node stops
             while self._restores.is_incomplete(domain.full):
                 epoch = self._restores.epoch(domain.full)
-                self._note(domain, epoch, is_complete=False)
-                if (await self._catch_ups.shared_round(domain)).has_restored:
-                    self._note(domain, epoch, is_complete=True)
-                else:
+                self._note(domain, epoch, self._restores.progress(domain.full))  # so that a restart keeps it
+                proof = await self._catch_ups.shared_round(domain)
+                self._note(domain, epoch, "complete" if proof.has_restored else "no_source")
+                if not proof.has_restored:
                     await anyio.sleep(RETRY_S.delay(next(attempts)))
         self._comparing.remove(domain)
 
-    def _note(self, domain: Span, epoch: Stamp, *, is_complete: bool) -> None:
+    def _note(self, domain: Span, epoch: Stamp, progress: Progress) -> None:
         with self._driver.step() as core:
-            core.replication.restores.note(domain.full, epoch, is_complete=is_complete)
+            core.replication.restores.note(domain.full, epoch, progress)

@@ -81,6 +81,7 @@ from mpreg_core.contracts.events import (
     Event,
     NodeStateChanged,
     Occurrence,
+    PoolJoined,
     Published,
     RequestPassed,
     ServingChanged,
@@ -519,11 +520,13 @@ class RunningNode(Federation, NodeApi):
         if type(event) is StateChanged:
             self.keys.watchers.on_changed(event)
             if event.key == RESTORED:
-                self.keys.restored.on_restore()
+                self.keys.restored.compare()
         elif type(event) is Published:
             self._on_published(event)
         elif type(event) is NodeStateChanged and event.state == "draining":
             self.keys.watchers.dismiss()
+        elif type(event) is PoolJoined:
+            self.keys.restored.compare()
 
     def _on_published(self, event: Published) -> None:
         if self.subscriptions:

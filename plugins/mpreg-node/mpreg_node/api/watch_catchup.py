@@ -252,7 +252,7 @@ class CatchUp:
         is_survivor = 0 < 2 * reached == len(voters) and any(entry.heard_ns > 0 for entry in stack.table)
         has_majority = 2 * reached > len(voters) or reached >= PEERS_MAX or is_survivor
         is_sure = stack.pool != span.full.pool or (has_majority and await self._confirm(span.scope))
-        has_all, is_hub_away = answers.keys() >= {*peers}, any(it.gone_s for it in stack.roster.hubs.values())
+        has_all, is_hub_away = answers.keys() >= {*peers}, stack.roster.is_any_away()
         has_source = any(it.restored is None or it.restored >= epoch for it in answers.values())
         return Proof(runs, has_majority, is_sure, has_all, has_source or (has_majority and has_all and not is_hub_away))
 

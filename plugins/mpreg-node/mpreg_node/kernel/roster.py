@@ -32,6 +32,10 @@ class Roster:
         """Take the roster of this node's last run."""
         self.hubs = {hub.id: hub for hub in hubs}
 
+    def is_any_away(self) -> bool:
+        """True if a hub has failed or was shut down."""
+        return any(hub.gone_s for hub in self.hubs.values())
+
     def on_member(self, entry: MemberEntry) -> None:
         """Note a changed record. A hub that is shut down drains first, unlike one that moves or is removed."""
         member, held = entry.member, self.hubs.get(entry.member.id)

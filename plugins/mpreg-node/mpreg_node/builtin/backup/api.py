@@ -29,6 +29,9 @@ FORMAT = 1
 CONTENT = "mpreg.backup.content"
 """Internal service that returns the digest of this node's replica of a pool."""
 
+COMPLETE = "mpreg.backup.complete"
+"""Internal service that takes a pool, and the digest of a member that has all its restored keys."""
+
 UNABLE = "unable"
 """Instead of a reason, if a member has no part in restores, because it runs an older version or lacks this plugin."""
 
@@ -58,6 +61,7 @@ class BackupApi:
         self._access = access
         self._digests: dict[PoolId, ContentDigest] = {}
         access.serve(CONTENT, self._on_digest_request)
+        access.serve(COMPLETE, self._on_complete)
 
     # backup
 
@@ -163,8 +167,11 @@ class BackupApi:
         """The other members that do not hold the same as this node.
 
         The reason is `differs`, `failed`, `unable` or an error. A voter that is away counts as failed, also if this
-        node has not seen it since it started.
+        node has not seen it since it started. One that holds the same learns that it has all restored keys, so this
+        node may stop afterwards.
         """
+        with self._access.step():
+            is_source = self._backup.has_restored_keys(pool)
         ours, me = await self._digest(pool), self._access.node.status().node.id
         with self._access.step():
             stack = self._backup.stack(pool)
@@ -176,6 +183,11 @@ class BackupApi:
                 reply = await self._access.node.request(CONTENT, pool, target=member, timeout=ASK_S, idempotent=True)
                 if reply.payload != ours:
                     found[member] = "differs"
+                elif is_source:
+                    with suppress(NotFoundError):  # it is of an older release
+                        await self._access.node.request(
+                            COMPLETE, [pool, ours], target=member, timeout=ASK_S, idempotent=True
+                        )
             except MpregError as error:
                 found[member] = UNABLE if isinstance(error, NotFoundError) else error.message
 
@@ -192,6 +204,15 @@ class BackupApi:
 
     async def _on_digest_request(self, request: Request) -> Json:
         return await self._digest(str(request.payload))
+
+    async def _on_complete(self, request: Request) -> None:
+        pool, theirs = msgspec.convert(request.payload, tuple[PoolId, str])
+        with self._access.step():
+            restores = self._backup.restores(pool)
+        if await self._digest(pool) == theirs:
+            with self._access.step():
+                for mark, epoch in restores.items():
+                    self._backup.on_complete(mark, epoch)
 
     async def _digest(self, pool: PoolId) -> Json:
         """Return a digest of this node's replica of a pool, cached while the revision is unchanged."""
@@ -224,10 +245,10 @@ class BackupApi:
             stack, newest_ms = self._backup.stack(pool), self._backup.copies(pool).newest_ms(pool)
             if not stack.consensus.stopped:  # an engine may hold more than it has applied
                 newest_ms = max(newest_ms, getattr(stack.consensus.machine.snapshot(), "newest_ms", 0))
-            forgetful = stack.forgetful()
+            forgetful, catch_up = stack.forgetful(), stack.catch_up()
             status = {node: getattr(stack.table.member(node), "status", "unknown") for node in stack.counted()}
         voters = {node: "lost its disk" if node in forgetful else word for node, word in status.items()}
-        return {"pool": pool, "decides": decides, "voters": voters, "newest_ms": newest_ms}
+        return {"pool": pool, "decides": decides, "voters": voters, "newest_ms": newest_ms, "catch_up": catch_up}
 
     async def recover(self, pool: PoolId) -> dict[str, Any]:
         """Force a new quorum in a pool that has lost its own for good. Raises `ConflictError` if it has a quorum."""

@@ -23,8 +23,8 @@ from mpreg_core import (
 from mpreg_core.names import Name
 from mpreg_node.crdt.clock import COUNTER_BITS
 from mpreg_node.crdt.copies import Copies, CopyEntry
-from mpreg_node.crdt.keys import read_path
-from mpreg_node.crdt.restore import moved
+from mpreg_node.crdt.keys import FullKey, read_path
+from mpreg_node.crdt.restore import RESTORED, moved
 from mpreg_node.crdt.version import arrived
 from mpreg_node.features.shared.notices import is_present
 from mpreg_node.features.spec import Answer, FeatureContext
@@ -147,9 +147,23 @@ class Backup(Feature):
     def end(self, pool: PoolId, epoch: int, source: Json, answer: Answer) -> None:
         """From now on, nothing older than the restore counts. Answers when this is durable here."""
         for full, change in self.copies(pool).end(pool, epoch, source, self._state.id, self._state.wall_ms):
-            self._replication.restores.note(full, epoch, is_complete=True)
+            self._replication.restores.note(full, epoch, "complete")
             self._replication.tell(full, change, None)
         self._replication.journaled.when_durable(partial(answer, 0))
+
+    def restores(self, pool: PoolId) -> dict[FullKey, int]:
+        """Return the marker keys of a pool's domains, with the epochs of their last restores."""
+        marks = (it for it in self._replication.scopes.everywhere(RESTORED) if it.pool == pool)
+        return {mark: epoch for mark in marks if (epoch := self._replication.restores.epoch(mark))}
+
+    def has_restored_keys(self, pool: PoolId) -> bool:
+        """True if a pool was restored, and this node has all keys of that."""
+        marks = self.restores(pool)
+        return bool(marks) and not any(map(self._replication.restores.is_incomplete, marks))
+
+    def on_complete(self, mark: FullKey, epoch: int) -> None:
+        """Note that this node has all keys of a restore."""
+        self._replication.restores.note(mark, epoch, "complete")
 
     def recover(self, pool: PoolId) -> None:
         """Make this node the only voter of a pool. The others then rejoin it.

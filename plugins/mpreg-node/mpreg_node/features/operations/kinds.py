@@ -80,8 +80,8 @@ KINDS: dict[str, Kind] = {
     "incomplete_replica": Kind(
         "{where} may still lack keys of {pool}, which was restored from a backup",
         "While no member with all keys responds, linearizable operations on keys that the node lacks fail there.",
-        "Stop no other member of the pool until this ends. `mpreg status` at the node shows the progress. If a hub is "
-        "down, start it. If it is lost, run `mpreg restore` again, or give up its keys with `mpreg force-leave`.",
+        "Stop no other member of the pool until this ends. If it is critical, start the hubs that are down. If one is "
+        "lost, `mpreg force-leave` gives up the keys that only it had.",
     ),
     "link_down": Kind(
         "the link {between} is down: both ends run, but cannot reach each other",

@@ -9,8 +9,11 @@ from mpreg_node.features.spec import FeatureContext
 
 
 def incomplete_replicas(context: FeatureContext) -> Iterator[Finding]:
-    """Yield a finding for each such pool of this node."""
+    """Yield a finding for each such pool of this node. It is critical if it waits for a hub that is away."""
     state, replication = context.state, context.replication
-    marks = filter(replication.restores.is_incomplete, replication.scopes.everywhere(RESTORED))
-    for pool in dict.fromkeys(mark.pool for mark in marks):
-        yield finding_of("incomplete_replica", state.id, state.wall_ms, pool=pool)
+    marks = replication.scopes.everywhere(RESTORED)
+    for pool, stack in state.deciding.items():
+        progress = {replication.restores.progress(mark) for mark in marks if mark.pool == pool}
+        if progress - {"complete"}:
+            is_critical = "no_source" in progress and stack.roster.is_any_away()
+            yield finding_of("incomplete_replica", state.id, state.wall_ms, is_critical=is_critical, pool=pool)

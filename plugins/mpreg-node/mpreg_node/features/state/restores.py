@@ -1,13 +1,20 @@
 """Tracks the restored domains of which this node may lack keys.
 
 A restore bypasses the engine, so a member can vote before it has the restored keys. It has them all if it made the
-restore, or once it has compared the domain with a member that has them all (`api/restored_keys.py`).
+restore, or once a comparison with a member that has them all has ended (`api/restored_keys.py`, `mpreg restore`).
 
-After a restart, the restore is no news. The node then counts as complete, unless gossip finds keys missing.
+`JOURNAL` lists the domains for which that is still to come, and exists only meanwhile. So a restore that is on the disk
+at the start, and is not listed, is complete.
 """
 
 from collections.abc import Callable
+from contextlib import suppress
+from typing import Literal, TypeAlias
 
+from msgspec import msgpack
+
+from mpreg_core.api.state import Scope
+from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.ids import NodeId
 from mpreg_node.crdt.clock import Stamp
 from mpreg_node.crdt.keys import FullKey, full_key
@@ -15,6 +22,13 @@ from mpreg_node.crdt.registers import LWWRegister
 from mpreg_node.crdt.restore import RESTORED
 from mpreg_node.crdt.store import StateStore
 from mpreg_node.kernel.state import NodeState
+
+JOURNAL = "restores"
+
+Progress: TypeAlias = Literal["comparing", "no_source", "complete"]
+"""With `no_source`, the last comparison has reached no member that has all keys."""
+
+_incomplete = msgpack.Decoder(list[tuple[Scope, str, Stamp]])
 
 
 class Restores:
@@ -24,17 +38,24 @@ class Restores:
         self._state = state
         self._store = store
         self._is_news = is_news
-        self._known: dict[FullKey, tuple[Stamp, bool]] = {}  # marker key -> an epoch, and if all its keys are here
+        self._journal = state.journal(JOURNAL)
+        self._known: dict[FullKey, tuple[Stamp, Progress]] = {}  # by marker key
+        with suppress(*DECODE_ERRORS):
+            for record in self._journal.take()[-1:]:
+                for scope, domain, epoch in _incomplete.decode(record):
+                    self._known[full_key(scope, domain, RESTORED)] = epoch, "comparing"
+
+    def progress(self, full: FullKey) -> Progress:
+        """A domain is also `complete` if it was never restored, or if this node is not in the pool that decides."""
+        mark = _mark_of(full)
+        if full.pool not in self._state.deciding or not self._store.payload(mark):
+            return "complete"
+        epoch, progress = self._known.get(mark, (0, "complete"))
+        return progress if epoch == self._store.epoch(mark) else "comparing" if self._is_news(mark) else "complete"
 
     def is_incomplete(self, full: FullKey) -> bool:
-        """True if this node decides for a restored domain, and may lack some of the restored keys."""
-        mark, stack = _mark_of(full), self._state.deciding.get(full.pool)
-        if stack is None or not self._store.payload(mark):
-            return False
-        epoch, is_complete = self._known.get(mark, (0, False))
-        if epoch == self._store.epoch(mark):
-            return not is_complete
-        return self._is_news(mark) or stack.repair_bytes() > 0
+        """True if this node may lack restored keys of a domain."""
+        return self.progress(full) != "complete"
 
     def epoch(self, full: FullKey) -> Stamp:
         """Return the epoch of the last restore that is known here; 0 if there is none."""
@@ -45,10 +66,19 @@ class Restores:
         state = self._store.state(_mark_of(full))
         return state.register.node if isinstance(state, LWWRegister) else ""
 
-    def note(self, full: FullKey, epoch: Stamp, *, is_complete: bool) -> None:
-        """Record whether this node has all keys of a restore. That has no effect once a later one is known."""
-        if epoch == self.epoch(full):
-            self._known[_mark_of(full)] = epoch, is_complete
+    def note(self, full: FullKey, epoch: Stamp, progress: Progress) -> None:
+        """Record the progress with a restore, unless that is complete, or a later one is known."""
+        if epoch != self.epoch(full) or not self.is_incomplete(full):
+            return
+        before = self._listed()
+        self._known[_mark_of(full)] = epoch, progress
+        if (listed := self._listed()) and listed != before:
+            self._journal.append(msgpack.encode(listed), checkpoint=True)
+        elif before and not listed:
+            self._journal.end()
+
+    def _listed(self) -> list[tuple[Scope, str, Stamp]]:
+        return [(it.scope, it.domain, epoch) for it, (epoch, progress) in self._known.items() if progress != "complete"]
 
 
 def _mark_of(full: FullKey) -> FullKey:
