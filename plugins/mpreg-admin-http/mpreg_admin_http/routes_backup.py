@@ -11,7 +11,7 @@ from mpreg_admin_http.rules import BUILT_IN_ONLY, AnyCall, Rule
 from mpreg_admin_http.sse import EventStream, Sink, frame
 from mpreg_client.federation import LOCKS
 from mpreg_client.wire.jobs import CopiedJob
-from mpreg_core import Json, Scope
+from mpreg_core import CatchUp, Json, Scope
 from mpreg_core.limits import NAME_CHARACTERS_MAX
 
 Natural = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
@@ -73,12 +73,14 @@ class QuorumAnswer(Struct, frozen=True):
     """Whether a pool decides, and its voters with their status.
 
     `newest_ms` is about when the newest decision or restore was made that this node knows, in wall-clock milliseconds.
+    `catch_up` is how far this node has come, if it is known to lack a part of the pool's state.
     """
 
     pool: str
     decides: bool
     voters: dict[str, str]
     newest_ms: int
+    catch_up: CatchUp | None = None
 
 
 def _backup(call: Call[Any, Any]) -> Any:

@@ -53,7 +53,13 @@ def _losses(found: Answer) -> str:
     known = f"the latest commit or restore that this node knows is from {newest}"
     if not found["newest_ms"]:
         known = "this node knows no commit"
-    return clean(f"mpreg: {found['pool']} has no quorum. Its voters: {voters or 'unknown'}.") + (
+    state = f"mpreg: {found['pool']} has no quorum. Its voters: {voters or 'unknown'}."
+    if lag := found.get("catch_up"):
+        state += (
+            f" This node has not caught up: it has {lag['done']:,} of {lag['total']:,} {lag['unit']}, and the rest "
+            "would be lost. Start a voter again, or recover at another hub."
+        )
+    return clean(state) + (
         "\nA running voter may still have lost its disk: then it may not vote.\nA commit is lost if only lost voters "
         f"had it: {known}.\nA held lock may get a second holder.\nIf a voter still runs where this node cannot reach "
         "it, stop that voter first, or you risk a split brain."

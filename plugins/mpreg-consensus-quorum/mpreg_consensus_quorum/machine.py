@@ -347,6 +347,7 @@ class Quorum:
     def on_recover(self, now_ns: int) -> Effects:
         """Recover from the loss of a quorum: become the only voter of a cluster that the others will join."""
         self._compaction.force(now_ns, self._wall_ms + now_ns // NS_PER_MS)
+        self._reader.reset()  # or reads would wait for the decisions that only the lost voters had
         self._reconfiguration.recover(now_ns)
         return self._finish(now_ns)
 

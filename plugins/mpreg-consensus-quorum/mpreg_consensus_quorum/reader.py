@@ -142,7 +142,7 @@ class Reader:
         return reads
 
     def reset(self) -> None:
-        """Discard all reports, because this node joined another cluster."""
+        """Discard all reports, because this node is now in another cluster."""
         self._cursors.clear()
         self._votes.clear()
         self._unheld.clear()

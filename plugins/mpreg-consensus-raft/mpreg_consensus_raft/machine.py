@@ -112,6 +112,7 @@ class Raft:
         self._closure = LogClosure(state, self._requests, self._replay, context)
         self._compaction = Compaction(state, self._leader)
         self._leader_seen: NodeId = ""
+        self._followed: NodeId = ""  # the last leader; it may leave before a newcomer has a configuration that names it
         state.rebuild(context.records)
         state.skip_to(state.position or first_position(context.me.started_ms))
         self._replay.extend(state.applied.keys.values())
@@ -220,7 +221,7 @@ class Raft:
     def on_message(self, now_ns: int, sender: NodeId, message: RaftMessage) -> Effects:
         """Validate and dispatch a message of another member."""
         state = self._state
-        if not (sender in state.members or sender in state.desired or sender in self.voters()):
+        if not (sender in state.members or sender in state.desired or sender in (self._followed, *self.voters())):
             state.drop("stranger")
         elif sender == self._me:
             state.drop("own_name")
@@ -420,7 +421,7 @@ class Raft:
         if term > state.term or state.role != "follower":
             self._election.become_follower(now_ns, term, leader)
         state.set_leader(leader)
-        state.leader_contact_ns = now_ns
+        state.leader_contact_ns, self._followed = now_ns, leader
         state.reset_election_timer(now_ns)
 
     def _on_packed(self, now_ns: int, sender: NodeId, packed: Packed) -> None:

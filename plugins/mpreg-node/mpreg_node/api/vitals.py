@@ -41,6 +41,7 @@ def observed_in(core: NodeCore, status: Status, now_ns: int) -> Observed:
         gossip_age_s={stack.pool: _age_s(now_ns, stack.gossip.heard_ns, stack) for stack in stacks},
         heard_age_s={stack.pool: _age_s(now_ns, max(it.heard_ns for it in stack.hosted), stack) for stack in stacks},
         quorums={stack.pool: _quorum(core, stack) for stack in stacks},
+        being_updated={stack.pool for stack in stacks if stack.is_being_updated()},
         undecided={
             stack.pool: why
             for stack in stacks

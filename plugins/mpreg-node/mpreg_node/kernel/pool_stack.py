@@ -18,6 +18,7 @@ from mpreg_core.deprecation import renamed
 from mpreg_core.ids import Family, NodeId, PoolId, PoolTier
 from mpreg_core.limits import ITEM_BYTES_MAX, POOL_KEYS_MAX, REAP_AFTER_NS
 from mpreg_core.names import Endpoint
+from mpreg_core.toolbox.silence import SILENCE_NS
 from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.kernel.context import NodeContext
 from mpreg_node.kernel.events import HubRecovered, IdConflictSeen, MoveSeen, VotersDue
@@ -572,6 +573,13 @@ class PoolStack:
         """Return the progress of the engine while it lacks decisions, and else of gossip, if they report it."""
         machines = (it.machine for it in (self.consensus, self.gossip) if not it.stopped)
         return next(filter(None, (getattr(it, "catch_up", lambda: None)() for it in machines)), None)
+
+    def is_being_updated(self) -> bool:
+        """True while a member sends the engine what it lacks. Its voters may then be those of long ago."""
+        engine = self.consensus
+        if engine.stopped or self.state.now_ns - engine.heard_ns >= SILENCE_NS:
+            return False
+        return getattr(engine.machine, "catch_up", lambda: None)() is not None
 
     def repair_bytes(self) -> int:
         """Return the size of what gossip's anti-entropy is fetching, if it reports that."""

@@ -461,7 +461,7 @@ def _votes(state: NodeState, stack: PoolStack, full: Mapping[NodeId, int]) -> It
     A voter that runs may have lost its memory. If most have, `mpreg recover` helps at one that has not.
     If a node does not know who votes, it cannot tell that as few are left as are needed.
     """
-    if not stack.needs_voters():
+    if not stack.needs_voters() or stack.is_being_updated():
         return
     voters, forgetful = stack.counted() or sorted(stack.voters.ids), stack.forgetful()
     silent = {node: since_ns for node in voters if (since_ns := _silent_ns(state, stack, node, forgetful)) is not None}

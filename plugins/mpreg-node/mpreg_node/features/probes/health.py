@@ -4,7 +4,7 @@ A `degraded` node still serves what its consistency allows, because partitions a
 get no traffic, and `/health` answers 503. Draining overrides both.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import NamedTuple, TypeAlias
@@ -79,6 +79,8 @@ class Observed:
     heard_age_s: Mapping[PoolId, float] = field(default_factory=dict)
     """Seconds since any frame of a pool arrived."""
     quorums: Mapping[PoolId, Quorum] = field(default_factory=dict)
+    being_updated: Collection[PoolId] = ()
+    """Pools whose quorum this node cannot judge, because it is catching up."""
     undecided: Mapping[PoolId, str] = field(default_factory=dict)
     """Why a pool commits nothing, according to its engine."""
     storage_error: str = ""
@@ -201,7 +203,8 @@ def _membership(observed: Observed) -> CheckResult:
 def _consensus(observed: Observed) -> CheckResult:
     quorums = sorted(observed.quorums.items())
     why = {pool: f"{pool}: {text}" for pool, text in observed.undecided.items()}
-    why |= {pool: lacking(pool, each.reachable, each.needed) for pool, each in quorums if each.reachable < each.needed}
+    short = ((pool, it) for pool, it in quorums if it.reachable < it.needed and pool not in observed.being_updated)
+    why |= {pool: lacking(pool, each.reachable, each.needed) for pool, each in short}
     return {pool: each._asdict() for pool, each in quorums}, [("degraded", why[pool]) for pool in sorted(why)]
 
 

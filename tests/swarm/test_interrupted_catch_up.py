@@ -1,0 +1,70 @@
+"""Voters go away while a newcomer catches up over a thin link. The hubs are whole nodes, as in the swarm."""
+
+from random import Random
+
+import pytest
+from swarm.newcomers import MBIT_S, newcomer, noise
+from swarm.plan import ENGINES
+
+from mpreg_testkit.sim.network import Link
+
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("engine", ENGINES)]
+
+KEYS = 100
+
+
+def read(hub, key):
+    return hub.federation.call(hub, lambda node: node.state.get(key, consistency="linearizable")).value
+
+
+@pytest.fixture
+def settings(request, engine):
+    return {"raft.snapshot_after": 16} if (engine, getattr(request, "param", "")) == ("raft", "snapshot") else {}
+
+
+@pytest.fixture
+def late(federation):
+    """It has had two seconds of the twenty that it needs."""
+    late, value = newcomer(federation, "late"), noise(Random(1), 50_000)
+    for number in range(KEYS):
+        federation.call(
+            federation.hubs[0], lambda node, key=f"big/{number}": node.state.put(key, value, consistency="linearizable")
+        )
+    federation.limit(late, 2 * MBIT_S)
+    federation.world.network.slow[late.machine.name] = Link(delay_s=0.05)
+    late.start()
+    assert federation.wait(lambda: late.stack() is not None and late.stack().catch_up(), 10)
+    federation.world.run(2)
+    return late
+
+
+@pytest.mark.parametrize("layout", ["hubs:1"])
+@pytest.mark.parametrize("settings", ["log", "snapshot"], indirect=True)
+def test_the_only_voter_hands_over_to_it_before_it_stops(federation, late):
+    federation.hubs[0].stop()
+    assert federation.wait(lambda: not federation.hubs[0].is_alive, 40)
+    assert late.voters() == {late.name}
+    assert read(late, f"big/{KEYS - 1}")
+
+
+@pytest.mark.parametrize("layout", ["hubs:2"])
+def test_it_reports_no_lost_quorum_by_the_voters_of_long_ago(federation, late):
+    first, second = federation.hubs
+    first.stop()
+    assert federation.wait(lambda: not first.is_alive, 10)
+
+    def is_reported():
+        return any(it.kind == "no_quorum" for hub in (second, late) for it in hub.look(lambda node: node.findings()))
+
+    assert not federation.wait(is_reported, 25, 0.5)
+    assert read(second, "key") == 1
+
+
+@pytest.mark.parametrize("layout", ["hubs:1"])
+def test_a_recovery_there_names_what_is_missing_and_decides_at_once(federation, late):
+    federation.hubs[0].kill()
+    federation.world.run(10)
+    lag = federation.call(late, lambda node: node.feature("backup").losses("global"))["catch_up"]
+    assert 0 < lag.done < lag.total
+    assert federation.call(late, lambda node: node.feature("backup").recover("global"))["decides"]
+    assert read(late, "key") == 1
