@@ -47,6 +47,17 @@ def test_the_only_voter_hands_over_to_it_before_it_stops(federation, late):
     assert read(late, f"big/{KEYS - 1}")
 
 
+@pytest.mark.parametrize("layout", ["hubs:1"])
+@pytest.mark.parametrize("settings", ["snapshot"], indirect=True)
+def test_it_misses_the_vote_of_an_only_voter_that_could_not_wait(federation, late):
+    federation.limit(late, MBIT_S / 2)
+    federation.hubs[0].stop()
+    federation.world.run(60)
+    (finding,) = [it for it in late.look(lambda node: node.findings()) if it.kind == "no_quorum"]
+    assert "no longer voting" not in finding.what
+    assert federation.hubs[0].name in finding.what
+
+
 @pytest.mark.parametrize("layout", ["hubs:2"])
 def test_it_reports_no_lost_quorum_by_the_voters_of_long_ago(federation, late):
     first, second = federation.hubs

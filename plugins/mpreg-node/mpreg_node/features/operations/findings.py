@@ -463,7 +463,8 @@ def _votes(state: NodeState, stack: PoolStack, full: Mapping[NodeId, int]) -> It
     """
     if not stack.needs_voters() or stack.is_being_updated():
         return
-    voters, forgetful = stack.counted() or sorted(stack.voters.ids), stack.forgetful()
+    sources = [it.where for it in missing_hubs(stack)] if stack.catch_up() else []  # one of them was sending a snapshot
+    voters, forgetful = stack.counted() or sorted({*stack.voters.ids, *sources}), stack.forgetful()
     silent = {node: since_ns for node in voters if (since_ns := _silent_ns(state, stack, node, forgetful)) is not None}
     full = {node: full[node] for node in voters if node in full and node not in silent}
     silent |= full
