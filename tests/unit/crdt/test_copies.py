@@ -29,7 +29,7 @@ def restore(store, copy, pool="global"):
     copies = Copies(store)
     epoch = copies.begin(pool, WALL_MS)
     missed = [part for part in copy if copies.put_back(pool, epoch, part, WALL_MS)[1]]
-    copies.end(pool, epoch, {}, "hub", WALL_MS)
+    copies.end(pool, epoch, {}, WALL_MS)
     assert [copies.put_back(pool, epoch, part, WALL_MS)[1] for part in missed] == [0] * len(missed)
 
 

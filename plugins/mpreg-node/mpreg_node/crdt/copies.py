@@ -92,7 +92,7 @@ class Copies:
                 missed += 1
         return written, missed
 
-    def end(self, pool: str, epoch: Stamp, source: Json, node: str, wall_ms: int) -> WrittenKeys:
+    def end(self, pool: str, epoch: Stamp, source: Json, wall_ms: int, node: str = "") -> WrittenKeys:
         """Finish a restore: versions of earlier epochs no longer count in the pool. `source` describes the backup."""
         marks = [mark(scope, domain, epoch, source, node) for scope, domain in _domains(pool)]
         return [(full, self._store.merge(full, payload, wall_ms=wall_ms)) for full, payload in marks]

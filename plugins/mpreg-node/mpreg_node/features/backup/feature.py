@@ -146,7 +146,7 @@ class Backup(Feature):
 
     def end(self, pool: PoolId, epoch: int, source: Json, answer: Answer) -> None:
         """From now on, nothing older than the restore counts. Answers when this is durable here."""
-        for full, change in self.copies(pool).end(pool, epoch, source, self._state.id, self._state.wall_ms):
+        for full, change in self.copies(pool).end(pool, epoch, source, self._state.wall_ms, self._state.id):
             self._replication.restores.note(full, epoch, "complete")
             self._replication.tell(full, change, None)
         self._replication.journaled.when_durable(partial(answer, 0))
