@@ -6,6 +6,7 @@ import pytest
 from swarm.newcomers import MBIT_S, newcomer, noise
 from swarm.plan import ENGINES
 
+from mpreg_core import NoQuorumError
 from mpreg_testkit.sim.network import Link
 
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("engine", ENGINES)]
@@ -77,5 +78,15 @@ def test_a_recovery_there_names_what_is_missing_and_decides_at_once(federation, 
     federation.world.run(10)
     lag = federation.call(late, lambda node: node.feature("backup").losses("global"))["catch_up"]
     assert 0 < lag.done < lag.total
+    assert federation.call(late, lambda node: node.feature("backup").recover("global"))["decides"]
+    assert read(late, "key") == 1
+
+
+@pytest.mark.parametrize("layout", ["hubs:1"])
+def test_a_read_that_waited_for_lost_decisions_blocks_none_after_a_recovery(federation, late):
+    with pytest.raises(NoQuorumError):
+        federation.call(late, lambda node: node.state.get("key", consistency="linearizable", timeout=2))
+    federation.hubs[0].kill()
+    federation.world.run(10)
     assert federation.call(late, lambda node: node.feature("backup").recover("global"))["decides"]
     assert read(late, "key") == 1

@@ -222,7 +222,11 @@ class LocalRequests:
     # time
 
     def on_leader(self, now_ns: int) -> None:
-        """Retry all pending requests at once after a change of leader."""
+        """Retry all pending requests at once after a change of leader.
+
+        The old leader's read index is dropped: after a recovery, the log may end before it.
+        """
+        self._read_batch = self._read_index = None
         if self._pending or self._reads:
             self._state.set_timer("retry", now_ns + 1)
 
