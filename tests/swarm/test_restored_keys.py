@@ -181,3 +181,13 @@ def test_two_newcomers_call_no_key_absent_while_the_hub_that_has_it_is_down(late
         federation.call(late, lambda node: node.feature("operations").force_leave(first.name))
         assert ask(late, "put", "kept/199", "again", if_absent=True, timeout=30).value == "again"
     assert federation.wait(lambda: not is_incomplete(late), 120)
+
+
+@pytest.mark.parametrize("layout", ["hubs:1"])
+def test_a_recovery_there_names_the_keys_that_it_lacks_and_gives_them_up(federation, late):
+    federation.world.run(3)
+    federation.hubs[0].kill()
+    federation.world.run(10)
+    assert federation.call(late, lambda node: node.feature("backup").losses("global"))["lacks_restored_keys"]
+    assert not federation.call(late, lambda node: node.feature("backup").recover("global"))["lacks_restored_keys"]
+    assert ask(late, "put", "new", 1, if_absent=True).value == 1

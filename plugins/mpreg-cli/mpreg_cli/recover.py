@@ -54,10 +54,13 @@ def _losses(found: Answer) -> str:
     if not found["newest_ms"]:
         known = "this node knows no commit"
     state = f"mpreg: {found['pool']} has no quorum. Its voters: {voters or 'unknown'}."
+    lacks = ["may lack keys of the last restore"] if found.get("lacks_restored_keys") else []
     if lag := found.get("catch_up"):
+        lacks.insert(0, f"has {lag['done']:,} of {lag['total']:,} {lag['unit']}")
+    if lacks:
         state += (
-            f" This node has not caught up: it has {lag['done']:,} of {lag['total']:,} {lag['unit']}, and the rest "
-            "would be lost. Start a voter again, or recover at another hub."
+            f" This node has not caught up: it {', and '.join(lacks)}. What it lacks would be lost. "
+            "Start a voter again, or recover at another hub."
         )
     return clean(state) + (
         "\nA running voter may still have lost its disk: then it may not vote.\nA commit is lost if only lost voters "

@@ -176,10 +176,16 @@ def test_a_pool_that_decides_is_left_alone(ask):
     assert (told.exit_code, told.stderr) == (0, f"mpreg: {POOL} has a quorum, so there is nothing to recover\n")
 
 
-def test_an_unfinished_catch_up_is_among_the_losses(cli, canned):
-    lag = {"done": 51, "total": 2000, "unit": "keys"}
-    url, _ = canned(200, {"pool": "global", "decides": False, "voters": {}, "newest_ms": 0, "catch_up": lag})
-    assert "it has 51 of 2,000 keys" in " ".join(cli("recover", "--pool", "global", "--api", url).stderr.split())
+@pytest.mark.parametrize(
+    ("lack", "text"),
+    [
+        ({"catch_up": {"done": 51, "total": 2000, "unit": "keys"}}, "it has 51 of 2,000 keys"),
+        ({"lacks_restored_keys": True}, "may lack keys of the last restore"),
+    ],
+)
+def test_an_unfinished_catch_up_is_among_the_losses(cli, canned, lack, text):
+    url, _ = canned(200, {"pool": "global", "decides": False, "voters": {}, "newest_ms": 0, **lack})
+    assert text in " ".join(cli("recover", "--pool", "global", "--api", url).stderr.split())
 
 
 def test_losses_are_told_before_anything_happens(cli, canned):

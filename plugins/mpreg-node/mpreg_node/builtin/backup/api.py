@@ -245,10 +245,11 @@ class BackupApi:
             stack, newest_ms = self._backup.stack(pool), self._backup.copies(pool).newest_ms(pool)
             if not stack.consensus.stopped:  # an engine may hold more than it has applied
                 newest_ms = max(newest_ms, getattr(stack.consensus.machine.snapshot(), "newest_ms", 0))
-            forgetful, catch_up = stack.forgetful(), stack.catch_up()
+            forgetful = stack.forgetful()
+            lacks = {"catch_up": stack.catch_up(), "lacks_restored_keys": self._backup.lacks_restored_keys(pool)}
             status = {node: getattr(stack.table.member(node), "status", "unknown") for node in stack.counted()}
         voters = {node: "lost its disk" if node in forgetful else word for node, word in status.items()}
-        return {"pool": pool, "decides": decides, "voters": voters, "newest_ms": newest_ms, "catch_up": catch_up}
+        return {"pool": pool, "decides": decides, "voters": voters, "newest_ms": newest_ms, **lacks}
 
     async def recover(self, pool: PoolId) -> dict[str, Any]:
         """Force a new quorum in a pool that has lost its own for good. Raises `ConflictError` if it has a quorum."""

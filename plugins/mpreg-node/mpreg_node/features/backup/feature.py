@@ -158,15 +158,18 @@ class Backup(Feature):
 
     def has_restored_keys(self, pool: PoolId) -> bool:
         """True if a pool was restored, and this node has all keys of that."""
-        marks = self.restores(pool)
-        return bool(marks) and not any(map(self._replication.restores.is_incomplete, marks))
+        return bool(self.restores(pool)) and not self.lacks_restored_keys(pool)
+
+    def lacks_restored_keys(self, pool: PoolId) -> bool:
+        """True if a pool was restored, and this node may not have all keys of that."""
+        return any(map(self._replication.restores.is_incomplete, self.restores(pool)))
 
     def on_complete(self, mark: FullKey, epoch: int) -> None:
         """Note that this node has all keys of a restore."""
         self._replication.restores.note(mark, epoch, "complete")
 
     def recover(self, pool: PoolId) -> None:
-        """Make this node the only voter of a pool. The others then rejoin it.
+        """Make this node the only voter of a pool, and give up the restored keys that it lacks. The others rejoin it.
 
         Raises `InvalidInputError`, and `ConflictError` if the engine has lost its memory here.
         """
@@ -179,6 +182,8 @@ class Backup(Feature):
         if me not in stack.forgetful() or not others:
             engine.call("on_recover")
             if me in stack.counted():
+                for mark, epoch in self.restores(pool).items():
+                    self.on_complete(mark, epoch)
                 return
         where = f"run `mpreg recover` at {' or '.join(others[:NAMED])}" if others else "restart all its hubs"
         if not stack.counted() and not stack.has_majority() and (gone := sorted({*stack.voters.ids} - present)):
