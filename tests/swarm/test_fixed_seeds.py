@@ -119,7 +119,7 @@ FAILED_WITH_DISTANCE = (
     (907503271, "raft"),  # a hub with an empty disk tried to close an engine that it had never run
     (907503252, "quorum"),  # each member listed all its keys to a newcomer, with `plumtree`
 )
-"""These run as they are drawn. The seeds of the other lists leave out `DISTANCE` and thin links, or all else."""
+"""These run without `interrupted_join`. The other lists leave out `DISTANCE` and thin links, or all else."""
 
 NEWER_THAN_SEEDS = {"bulk", "handlers", "hubs.cancels_lost_streams", "hubs.queues_streams", "hubs.detects_congestion"}
 
@@ -185,4 +185,4 @@ def test_a_seed_that_failed_at_a_distance(plan):
 @pytest.mark.slow
 @pytest.mark.parametrize("plan", [draw(*each) for each in FAILED_WITH_DISTANCE], ids=name_of)
 def test_a_whole_seed_that_failed_with_distance(plan):
-    check(plan)
+    check(plan.keeping(set(plan.parts) - {"interrupted_join"}))

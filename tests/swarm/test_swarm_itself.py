@@ -35,8 +35,10 @@ from mpreg_gateway import attempt
 from mpreg_node import Access
 from mpreg_node.api.commands import Commands
 from mpreg_node.api.key_access import PrefixView
+from mpreg_node.api.restored_keys import RestoredKeys
 from mpreg_node.api.security.anti_entropy import AntiEntropy
 from mpreg_node.api.service_access import ServiceAccess
+from mpreg_node.features.backup.feature import Backup
 from mpreg_node.features.messages.bound_queues import BoundQueues
 from mpreg_node.features.operations.findings import Findings
 from mpreg_node.features.requests import flows as hub_flows
@@ -164,7 +166,7 @@ def reports_one_step(self, now_ns, replay=Raft._replay_decisions):
     self._replay.clear()
 
 
-SMALL_KEYS = "late_hub", "small_keys"
+SMALL_KEYS, JOIN = ("late_hub", "small_keys"), ("interrupted_join",)
 
 PLANTED_AT_A_DISTANCE = {
     "unordered at the client": (flows, "request_flow", unordered, "raft", ("order",), "began in the order"),
@@ -172,6 +174,8 @@ PLANTED_AT_A_DISTANCE = {
     "late message": (Scheduler, "_overtaken_by", lambda *_: [], "raft", ("order",), "overtook a message"),
     "part of a snapshot": (Raft, "_replay_decisions", reports_one_step, "raft", SMALL_KEYS, "read missed"),
     "no compression": (compression, "MESSAGE_BYTES_MIN", inf, "quorum", SMALL_KEYS, "crossed its link"),
+    "no read repair": (RestoredKeys, "may_lack", lambda *_: False, "quorum", JOIN, "late "),
+    "silent recovery": (Backup, "lacks_restored_keys", lambda *_: False, "quorum", JOIN, "a recovery says only"),
     "duel": (PaxosState, "patience_ns", PaxosState.backoff_ns, "quorum", ("contention",), "contention"),
     "no aging": (Slot, "losses", property(lambda _: 0, lambda *_: None), "quorum", ("contention",), "contention"),
 }

@@ -20,6 +20,7 @@ from mpreg_node.features.operations.kinds import KINDS
 from swarm import contention, goodput, liveness, newcomers, order, slow_pool, system, tables, traffic
 from swarm.faults import FAULTS, shorten
 from swarm.federation import CLEANUP_S, Federation, Host, NodeHost, Violation
+from swarm.interrupted_join import InterruptedJoin
 from swarm.operations import OPERATIONS, POD
 from swarm.plan import TROUBLE_S, Plan
 from swarm.processes import Process
@@ -209,6 +210,8 @@ class Run:
             contention.check(federation, Random(f"{self.plan.seed}/contention"))
         if "late_hub" in self.plan.distance:
             newcomers.check_late_hub(federation, Random(f"{self.plan.seed}/late hub"), self._note)
+        elif "interrupted_join" in self.plan.distance:
+            self._check_interrupted_join()
         elif len(federation.hubs) == 1:
             self._check_lone_disk(federation.hubs[0])
 
@@ -240,7 +243,8 @@ class Run:
         least = min(len(names), settings.get(f"{self.plan.engine}.voters_max", len(names)))
 
         def are_enough(voters: set[str]) -> bool:
-            return federation.survives_each_domain(voters) if self.plan.has_domains else len(voters) >= least
+            has_domains = len({hub.zone or hub.region for hub in federation.deciders}) >= 3
+            return federation.survives_each_domain(voters) if has_domains else len(voters) >= least
 
         def is_ready(hub: NodeHost) -> bool:
             return hub.is_running and hub.look(lambda node: node.ready())
@@ -299,6 +303,15 @@ class Run:
         self._await_running([caller, server])
         self._note("small frames follow large ones")
         order.check(federation, caller, server, rng)
+
+    def _check_interrupted_join(self) -> None:
+        federation, rng = self.federation, Random(f"{self.plan.seed}/interrupted join")
+        join = InterruptedJoin(federation, rng, self._note)
+        if rng.random() < 0.5:
+            self._check_restore()
+        join.play()
+        self._await_whole()
+        self._check_progress(federation.deciders, federation.deciders)
 
     def _check_doctor(self, hubs: Sequence[NodeHost], dead: Any, decides: bool) -> None:
         federation = self.federation
