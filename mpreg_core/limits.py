@@ -149,7 +149,7 @@ POOLS_MAX = 4
 """No bound that a user can reach: a node is in two pools, and in one more while it moves."""
 WIRING_ROUNDS_MAX = 16  # rounds of Emit between sibling machines in one step
 """Finding `limit_exceeded`."""
-EVENTS_PER_STEP_MAX = 10_000  # beyond one in each round for each event that the step began with
+EVENTS_PER_STEP_MAX = 10_000  # that cause others; beyond one in each round for each that the step began with
 """Finding `limit_exceeded`."""
 REPEATS_MAX = 1_000  # kinds of errors and drops that are rate limited separately
 """Harmless: an evicted kind is reported again sooner."""

@@ -125,6 +125,19 @@ def test_only_events_that_multiply_are_cut_off_and_counted(fed, monkeypatch, emi
     assert core.state.counters.get(("mpreg_events_cut_off_total", ()), 0) == cut_off
 
 
+def test_one_event_may_cause_any_number_of_others(fed, monkeypatch):
+    monkeypatch.setattr(module, "EVENTS_PER_STEP_MAX", 10)
+    core = fed.world.nodes["g"].core
+
+    def fan_out(stack, event):
+        for _ in range(100 * (event.term == 1)):
+            core.state.emit(stack, LeaderChanged("g", 2))
+
+    monkeypatch.setitem(core._events, LeaderChanged, [*core._events[LeaderChanged], fan_out])
+    fed.world.command("g", lambda core: core.state.emit(core.state.own_pool(), LeaderChanged("g", 1)))
+    assert core.state.counters["mpreg_leader_changes_total", (("pool", "global"),)] == 101
+
+
 @pytest.mark.slow
 def test_time_never_goes_back_for_a_node(fed):
     core = fed.world.nodes["g"].core

@@ -341,16 +341,17 @@ class Kernel:
     def _drain_events(self) -> None:
         """Dispatch the queued events in rounds. A bound cuts off handlers that trigger each other for ever.
 
-        The bound grows with the events that are queued now: an engine may report a whole snapshot at once.
+        It counts only events that cause others, and grows with those that are queued now: an engine may report a whole
+        snapshot at once, and one restore may remove all keys.
         """
         events = self.state.events
         left = EVENTS_PER_STEP_MAX + WIRING_ROUNDS_MAX * len(events)
         for _ in range(WIRING_ROUNDS_MAX):
-            for _ in range(min(len(events), left)):
-                if not events:  # a handler left a pool, which drained the queue
+            for _ in range(len(events)):
+                if not (queued := len(events)) or not left:  # a handler may leave a pool, which drains the queue
                     break
                 self._on_event(*events.popleft())
-                left -= 1
+                left -= len(events) >= queued
             if not events:
                 return
         self.state.count("mpreg_events_cut_off_total", len(events))
