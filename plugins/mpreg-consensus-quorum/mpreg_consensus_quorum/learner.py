@@ -1,8 +1,9 @@
 """A member catches up before it becomes a voter, as Raft's learners do (Ongaro's thesis, 4.2.1).
 
 The voters ask it to, with `VoterStatus.promotes`. In each round, it lists the changed keys of one of them, and fetches
-those that it lacks. After a round whose decisions fit into one window, it reports that it has `caught_up`. That also
-shows that the voters reach it. Its state transfer is then short, because it leaves out what the rounds have brought.
+those that it lacks. After a round whose decisions fit into one window, it reports that it has `caught_up`, once they
+are on its disk. That also shows that the voters reach it. Its state transfer is then short, because it leaves out what
+the rounds have brought.
 
 Safety does not depend on the report: a voter is still active only after the state transfer.
 """
@@ -27,6 +28,7 @@ class Learner:
         self._source: NodeId = ""
         self._asked_ns = self._fetched_bytes = 0  # by the source, and before this round
         self._goal: tuple[int, int] | None = None  # the source's cursor at the end of this round's list
+        self._token: int | None = None  # of the last record of a round that was short enough
 
     def on_request(self, now_ns: int, voter: NodeId) -> None:
         """Begin a round, or repeat its request."""
@@ -56,12 +58,17 @@ class Learner:
         """End the round if its keys are here. Return the voters to tell that this member has caught up."""
         if self._goal is None or self._state.is_paused or self._reader.held(self._source) < self._goal:
             return []
-        if self._fetcher.fetched_bytes - self._fetched_bytes > self._fetcher.window_bytes(self._source):
-            self._begin_round()
+        if self._token is None:
+            if self._fetcher.fetched_bytes - self._fetched_bytes > self._fetcher.window_bytes(self._source):
+                self._begin_round()
+                return []
+            self._state.out.flush()
+            self._token = self._state.out.last_token()
+        if not self._state.out.is_durable(self._token):
             return []
         askers, self.askers = sorted(self.askers), set()
         return askers
 
     def _begin_round(self) -> None:
-        self._goal, self._fetched_bytes = None, self._fetcher.fetched_bytes
+        self._goal, self._token, self._fetched_bytes = None, None, self._fetcher.fetched_bytes
         self._reader.list_keys(self._source)

@@ -133,6 +133,14 @@ class Outbox:
         """Write the queued decisions in this step."""
         self._is_awaited |= bool(self._records)
 
+    def last_token(self) -> int:
+        """Return the token of the last record, which may be one of this step."""
+        return self._token + self._is_awaited
+
+    def is_durable(self, token: int) -> bool:
+        """True if all records up to a token are on the disk."""
+        return token <= self._token and token < min(self._in_flight, default=token + 1)
+
     def reset(self) -> None:
         """Replace the journal with a checkpoint of the ledger in this step."""
         self._is_awaited = self._is_reset = True
