@@ -6,7 +6,7 @@ import pytest
 from swarm.newcomers import MBIT_S, newcomer, noise
 from swarm.plan import ENGINES
 
-from mpreg_core import NoQuorumError
+from mpreg_core import ConflictError, NoQuorumError
 from mpreg_testkit.sim.network import Link
 
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("engine", ENGINES)]
@@ -90,3 +90,21 @@ def test_a_read_that_waited_for_lost_decisions_blocks_none_after_a_recovery(fede
     federation.world.run(10)
     assert federation.call(late, lambda node: node.feature("backup").recover("global"))["decides"]
     assert read(late, "key") == 1
+
+
+@pytest.mark.parametrize("layout", ["hubs:1", "hubs:3"])
+@pytest.mark.parametrize("voters_tell", [True, False], ids=["voters tell", "older voters"])
+def test_a_recovery_there_is_refused_while_the_pool_decides(federation, late, monkeypatch, voters_tell):
+    if not voters_tell:
+        monkeypatch.setattr("mpreg_node.builtin.backup.api.DECIDES", "mpreg.backup.later")
+    with pytest.raises(ConflictError, match="has a quorum"):
+        federation.call(late, lambda node: node.feature("backup").recover("global"))
+
+
+@pytest.mark.parametrize("layout", ["hubs:1"])
+def test_it_gets_no_vote_until_its_disk_has_the_decisions(federation, late):
+    first = federation.hubs[0]
+    late.machine.sync_s = 60
+    assert not federation.wait(lambda: late.name in first.voters(), 50)
+    late.machine.sync_s = 0.001
+    assert federation.wait(lambda: late.name in first.voters(), 60)

@@ -30,12 +30,16 @@ CONTENT = "mpreg.backup.content"
 """Internal service that returns the digest of this node's replica of a pool."""
 
 COMPLETE = "mpreg.backup.complete"
-"""Internal service that takes a pool, and the digest of a member that has all its restored keys."""
+"""Internal service that returns the same, or None if this node may lack restored keys."""
+
+DECIDES = "mpreg.backup.decides"
+"""Internal service that tells whether a linearizable read of a pool succeeds at this node."""
 
 UNABLE = "unable"
 """Instead of a reason, if a member has no part in restores, because it runs an older version or lacks this plugin."""
 
 ASK_S = 5.0
+ASKED_MAX = 3
 CATCH_UP_TRIES = 3
 TURN_KEYS = 500
 CONTENT_S = 10.0
@@ -61,7 +65,8 @@ class BackupApi:
         self._access = access
         self._digests: dict[PoolId, ContentDigest] = {}
         access.serve(CONTENT, self._on_digest_request)
-        access.serve(COMPLETE, self._on_complete)
+        access.serve(COMPLETE, self._on_complete_digest_request)
+        access.serve(DECIDES, lambda request: self._can_read(str(request.payload)))
 
     # backup
 
@@ -70,12 +75,12 @@ class BackupApi:
 
         Raises `UnavailableError` if the node has no keys and cannot tell whether the pool has any.
         """
-        has_quorum = await self._has_quorum(pool)
-        if not has_quorum and self._is_empty(pool):
+        is_current = await self._can_read(pool)
+        if not is_current and self._is_empty(pool):
             do = "back up at another member, or when the pool has a quorum"
             raise UnavailableError(f"the pool has no quorum, and this node has none of its keys; {do}", where=pool)
         await on_begin()
-        is_complete = await self._catch_up(pool) and has_quorum
+        is_complete = await self._catch_up(pool) and is_current
         memory, jobs = await self._jobs(pool)
         with self._access.step():
             keys = self._backup.copies(pool).parts(pool)
@@ -125,6 +130,29 @@ class BackupApi:
         return found
 
     async def _has_quorum(self, pool: PoolId) -> bool:
+        """True if a pool decides. A node that catches up cannot read yet, so it asks some other members.
+
+        If none of them can tell, a pool with most of its voters present has a quorum.
+        """
+        if await self._can_read(pool):
+            return True
+        with self._access.step():
+            stack, answers = self._backup.stack(pool), []
+            if stack.catch_up() is None:
+                return False
+            voters, others = stack.counted(), {it.id for it in stack.table.present()} - {stack.state.id}
+
+        async def ask(member: NodeId) -> None:
+            with suppress(MpregError):
+                answers.append(await self._ask(member, DECIDES, pool))
+
+        async with anyio.create_task_group() as tasks:
+            for member in sorted(others, key=lambda it: (it not in voters, it))[:ASKED_MAX]:
+                tasks.start_soon(ask, member)
+        with self._access.step():
+            return any(answers) if answers else bool(others) and stack.has_majority()
+
+    async def _can_read(self, pool: PoolId) -> bool:
         """Return True if a linearizable read succeeds. All earlier commits are then applied here."""
         self._backup.stack(pool)
         try:
@@ -167,11 +195,8 @@ class BackupApi:
         """The other members that do not hold the same as this node.
 
         The reason is `differs`, `failed`, `unable` or an error. A voter that is away counts as failed, also if this
-        node has not seen it since it started. One that holds the same learns that it has all restored keys, so this
-        node may stop afterwards.
+        node has not seen it since it started.
         """
-        with self._access.step():
-            is_source = self._backup.has_restored_keys(pool)
         ours, me = await self._digest(pool), self._access.node.status().node.id
         with self._access.step():
             stack = self._backup.stack(pool)
@@ -180,14 +205,8 @@ class BackupApi:
 
         async def ask(member: NodeId) -> None:
             try:
-                reply = await self._access.node.request(CONTENT, pool, target=member, timeout=ASK_S, idempotent=True)
-                if reply.payload != ours:
+                if await self._ask(member, CONTENT, pool) != ours:
                     found[member] = "differs"
-                elif is_source:
-                    with suppress(NotFoundError):  # it is of an older release
-                        await self._access.node.request(
-                            COMPLETE, [pool, ours], target=member, timeout=ASK_S, idempotent=True
-                        )
             except MpregError as error:
                 found[member] = UNABLE if isinstance(error, NotFoundError) else error.message
 
@@ -202,17 +221,32 @@ class BackupApi:
                     tasks.start_soon(ask, member.id)
         return dict(sorted(found.items()))
 
-    async def _on_digest_request(self, request: Request) -> Json:
-        return await self._digest(str(request.payload))
+    async def _ask(self, member: NodeId, service: str, pool: PoolId) -> Any:
+        reply = await self._access.node.request(service, pool, target=member, timeout=ASK_S, idempotent=True)
+        return reply.payload
 
-    async def _on_complete(self, request: Request) -> None:
-        pool, theirs = msgspec.convert(request.payload, tuple[PoolId, str])
+    async def _on_digest_request(self, request: Request) -> Json:
+        """The member that asks may stop once all digests match. So a node that may lack keys compares them first."""
+        pool = str(request.payload)
         with self._access.step():
-            restores = self._backup.restores(pool)
-        if await self._digest(pool) == theirs:
-            with self._access.step():
-                for mark, epoch in restores.items():
-                    self._backup.on_complete(mark, epoch)
+            restores = self._backup.restores(pool) if self._backup.lacks_restored_keys(pool) else {}
+        ours = await self._digest(pool)
+        with suppress(MpregError), anyio.move_on_after(ASK_S / 2):
+            if restores and await self._complete_digest_at(request.caller, pool) == ours:
+                with self._access.step():
+                    self._backup.complete(restores)
+        return ours
+
+    async def _complete_digest_at(self, member: NodeId, pool: PoolId) -> Any:
+        try:
+            return await self._ask(member, COMPLETE, pool)
+        except NotFoundError:  # a member of an older release counts as complete
+            return await self._ask(member, CONTENT, pool)
+
+    async def _on_complete_digest_request(self, request: Request) -> Json:
+        with self._access.step():
+            may_lack = self._backup.lacks_restored_keys(pool := str(request.payload))
+        return None if may_lack else await self._digest(pool)
 
     async def _digest(self, pool: PoolId) -> Json:
         """Return a digest of this node's replica of a pool, cached while the revision is unchanged."""

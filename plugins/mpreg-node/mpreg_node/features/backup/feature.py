@@ -1,6 +1,6 @@
 """State machine of the feature `backup`: restores keys, and recovers a pool without a quorum."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import TypeAlias
 
@@ -156,17 +156,14 @@ class Backup(Feature):
         marks = (it for it in self._replication.scopes.everywhere(RESTORED) if it.pool == pool)
         return {mark: epoch for mark in marks if (epoch := self._replication.restores.epoch(mark))}
 
-    def has_restored_keys(self, pool: PoolId) -> bool:
-        """True if a pool was restored, and this node has all keys of that."""
-        return bool(self.restores(pool)) and not self.lacks_restored_keys(pool)
-
     def lacks_restored_keys(self, pool: PoolId) -> bool:
         """True if a pool was restored, and this node may not have all keys of that."""
         return any(map(self._replication.restores.is_incomplete, self.restores(pool)))
 
-    def on_complete(self, mark: FullKey, epoch: int) -> None:
-        """Note that this node has all keys of a restore."""
-        self._replication.restores.note(mark, epoch, "complete")
+    def complete(self, restores: Mapping[FullKey, int]) -> None:
+        """Note that this node will get no more keys of these `restores`."""
+        for mark, epoch in restores.items():
+            self._replication.restores.note(mark, epoch, "complete")
 
     def recover(self, pool: PoolId) -> None:
         """Make this node the only voter of a pool, and give up the restored keys that it lacks. The others rejoin it.
@@ -182,8 +179,7 @@ class Backup(Feature):
         if me not in stack.forgetful() or not others:
             engine.call("on_recover")
             if me in stack.counted():
-                for mark, epoch in self.restores(pool).items():
-                    self.on_complete(mark, epoch)
+                self.complete(self.restores(pool))
                 return
         where = f"run `mpreg recover` at {' or '.join(others[:NAMED])}" if others else "restart all its hubs"
         if not stack.counted() and not stack.has_majority() and (gone := sorted({*stack.voters.ids} - present)):
