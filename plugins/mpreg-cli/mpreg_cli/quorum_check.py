@@ -28,12 +28,14 @@ class NodeHealth(NamedTuple):
     started_max: float
     ill: str
     pools: Mapping[str, Pool]
+    is_catching_up: bool = False
 
 
 def look(node: NodeHttp) -> NodeHealth:
     """Read a node's health and its pools. Raises `Refused` and `Unreachable`."""
     asked_at = time.time()
-    status = node.get("/api/status")["node"]
+    answer = node.get("/api/status")
+    status, is_catching_up = answer["node"], any(pool.get("catch_up") for pool in answer.get("pools", ()))
     started_min, started_max = asked_at - status["uptime_seconds"], time.time() - status["uptime_seconds"]
     health = node.get("/health", also=(503,))
     checks = {name: check["details"] for name, check in health["checks"].items() if check["status"] != "healthy"}
@@ -47,7 +49,7 @@ def look(node: NodeHttp) -> NodeHealth:
     }
     is_well = health["status"] == "healthy"
     ill = "" if is_well else f"it is {health['status']}: {'; '.join(reasons) or ', '.join(checks) or status['state']}"
-    return NodeHealth(status["id"], status["version"], started_min, started_max, ill, pools)
+    return NodeHealth(status["id"], status["version"], started_min, started_max, ill, pools, is_catching_up)
 
 
 def weak(now: Mapping[str, Pool], before: Mapping[str, Pool]) -> str:

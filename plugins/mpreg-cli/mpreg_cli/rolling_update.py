@@ -19,6 +19,7 @@ from mpreg_cli.progress import Progress
 from mpreg_cli.quorum_check import NodeHealth, Pool, look, weak
 from mpreg_cli.render import age, duration
 
+CATCHING_UP = "it is still catching up"
 LOOK_S = 0.5
 JITTER_S = 1.0
 """Allowance for the rounding of a node's uptime, and for drift between its clock and this machine's."""
@@ -30,11 +31,13 @@ class Update(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     - `nodes`: the id and the API of each node, in the order in which they are updated.
     - `command`: updates and restarts one node. A shell runs it. `NODE` is the id of the node, and `MPREG_API` its API.
     - `timeout`: how long to wait until a node is empty, and until it is healthy again.
+    - `waits_for_catch_up`: also wait until a node has fetched all keys of its pools.
     """
 
     nodes: dict[str, str]
     command: str
     timeout: Annotated[float, Meta(gt=0, le=86_400)] = 300.0
+    waits_for_catch_up: bool = False
 
 
 class ProblemError(Exception):
@@ -140,6 +143,9 @@ class NodeUpdate:
         if code:
             raise ProblemError(f"the command exited with {code}")
         after = self._wait_healthy(before.pools if before else {}, before, must_be_well=True)
+        if after.is_catching_up:
+            risk = "If all hubs return with empty disks, eventual keys can be lost: set `waits_for_catch_up: true`"
+            self._tell(f"{CATCHING_UP}, and the update goes on. {risk}")
         self._progress.note(self._name, "done")
         versions = after.version if before is None else f"{before.version} -> {after.version}"
         print(f"{self._name}  updated in {duration(time.monotonic() - began)}  {versions}", flush=True)
@@ -163,6 +169,8 @@ class NodeUpdate:
                 now = look(self._node)
                 is_old = old is not None and now.started_min < old.started_max + JITTER_S
                 ill = now.ill if must_be_well else ""
+                if now.is_catching_up and self._update.waits_for_catch_up:
+                    ill = ill or CATCHING_UP
                 why = "the command has not restarted it" if is_old else ill or weak(now.pools, usual)
                 if not why:
                     return now

@@ -131,6 +131,22 @@ def test_an_incomplete_drain_is_reported(cli, nodes, monkeypatch, left, code, sa
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("key", "code", "order"), [("", 0, "abc"), ("waits_for_catch_up: true", 1, "a")])
+def test_a_node_that_still_fetches_keys_is_reported_or_awaited(cli, nodes, key, code, order):
+    answer, file = nodes.answer, Path(nodes.file())
+    pools = [{"id": "global", "catch_up": {"done": 56, "total": 100, "unit": "keys"}}]
+
+    def is_behind_after_its_restart(name, path):
+        return answer(name, path) | ({"pools": pools} if path == "api/status" and name in nodes.order() else {})
+
+    nodes.answer = is_behind_after_its_restart
+    file.write_text(file.read_text() + key)
+    done = cli("rolling-update", str(file))
+    assert (done.exit_code, nodes.order()) == (code, [*order])
+    assert "it is still catching up" in done.stderr
+
+
+@pytest.mark.slow
 def test_it_stops_at_the_first_problem_and_the_same_command_goes_on(cli, nodes):
     failing = cli("rolling-update", nodes.file('test "$NODE" != b && echo "$NODE" >> restarts'))
     assert failing.exit_code == 1
