@@ -25,6 +25,7 @@ from mpreg_client.wire import flows
 from mpreg_client.wire.frames import Answer
 from mpreg_client.wire.jobs import Kept
 from mpreg_consensus_quorum.ledger import Slot
+from mpreg_consensus_quorum.outbox import Outbox
 from mpreg_consensus_quorum.state import PaxosState
 from mpreg_consensus_raft.machine import Raft
 from mpreg_core import Flow, limits
@@ -38,6 +39,7 @@ from mpreg_node.api.key_access import PrefixView
 from mpreg_node.api.restored_keys import RestoredKeys
 from mpreg_node.api.security.anti_entropy import AntiEntropy
 from mpreg_node.api.service_access import ServiceAccess
+from mpreg_node.builtin.backup.api import BackupApi
 from mpreg_node.features.backup.feature import Backup
 from mpreg_node.features.messages.bound_queues import BoundQueues
 from mpreg_node.features.operations.findings import Findings
@@ -176,6 +178,8 @@ PLANTED_AT_A_DISTANCE = {
     "no compression": (compression, "MESSAGE_BYTES_MIN", inf, "quorum", SMALL_KEYS, "crossed its link"),
     "no read repair": (RestoredKeys, "may_lack", lambda *_: False, "quorum", JOIN, "late "),
     "silent recovery": (Backup, "lacks_restored_keys", lambda *_: False, "quorum", JOIN, "a recovery says only"),
+    "split by a recovery": (BackupApi, "_has_quorum", BackupApi._can_read, "quorum", JOIN, "has a quorum"),
+    "vote without a disk": (Outbox, "is_durable", lambda *_: True, "quorum", JOIN, "the disk of a newcomer"),
     "duel": (PaxosState, "patience_ns", PaxosState.backoff_ns, "quorum", ("contention",), "contention"),
     "no aging": (Slot, "losses", property(lambda _: 0, lambda *_: None), "quorum", ("contention",), "contention"),
 }

@@ -8,7 +8,7 @@ from typing import Any
 
 import anyio
 
-from mpreg_core import MpregError, NotFoundError
+from mpreg_core import ConflictError, MpregError, NotFoundError
 from mpreg_testkit.sim.network import Link
 from swarm import faults, liveness, newcomers, operations
 from swarm.chance import log_uniform
@@ -21,6 +21,7 @@ SCRIPTS = (
     *(faults.crash, faults.power_cut, faults.blackout, faults.pause, operations.restart),
     *(faults.partition, faults.one_way, faults.reset, faults.silent_drop),
 )
+STALL_S = 40
 LATE_S = 60
 """After the mend, the hub has so long beyond twice the link's time."""
 
@@ -62,6 +63,8 @@ class InterruptedJoin:
             federation.world.run(rng.uniform(0, transfer_s))
             self._recover_without(first)
         else:
+            if rng.random() < 0.5 and federation.wait(self._is_far_behind, liveness.WITHIN_S):
+                self._mistreat()
             self._interrupt(transfer_s)
         late.run(None)
         federation.limit(late, inf)
@@ -100,6 +103,23 @@ class InterruptedJoin:
 
     def _is_incomplete(self) -> bool:
         return any(it.kind == "incomplete_replica" for it in self._late.look(lambda node: node.findings()))
+
+    def _is_far_behind(self) -> bool:
+        lag = (stack := self._late.stack()) and stack.consensus.machine.catch_up()
+        return bool(lag) and lag.total - lag.done > len(self._values) * 0.8
+
+    def _mistreat(self) -> None:
+        """The newcomer's disk may stall, and an operator takes its failing reads for a lost quorum."""
+        federation, late, stall_s = self._federation, self._late, self._rng.choice((0, STALL_S))
+        self._note(f"the disk of {late.name} stalls for {stall_s} s, and an operator tries a recovery there")
+        late.machine.sync_s += stall_s
+        with suppress(ConflictError):
+            federation.call(late, lambda node: node.feature("backup").recover(federation.pool))
+            raise Violation("newcomer", f"{late.name} has recovered a pool that has a quorum")
+        if stall_s:
+            with newcomers.deciding(federation, "the disk of a newcomer stalled"):
+                federation.world.run(stall_s / 2)
+        late.machine.sync_s = federation.plan.sync_s
 
     def _interrupt(self, transfer_s: float) -> None:
         federation, rng, trouble = self._federation, self._rng, _AtTheJoin(self._federation, self._note)
