@@ -194,3 +194,15 @@ def test_a_recovery_there_names_the_keys_that_it_lacks_and_gives_them_up(federat
     assert federation.call(late, lambda node: node.feature("backup").losses("global"))["lacks_restored_keys"]
     assert not federation.call(late, lambda node: node.feature("backup").recover("global"))["lacks_restored_keys"]
     assert ask(late, "put", "new", 1, if_absent=True).value == 1
+
+
+@pytest.mark.parametrize("layout", ["hubs:1"])
+@pytest.mark.parametrize("down_s", range(20, 27, 2))
+def test_a_comparison_without_the_hub_that_has_all_keys_proves_nothing_if_that_returns(federation, late, down_s):
+    first = federation.hubs[0]
+    assert federation.wait(lambda: late.name in first.voters(), 10)
+    first.kill()
+    federation.world.run(down_s)
+    first.start()
+    assert federation.wait(lambda: first.is_running, 10)
+    assert ask(late, "get", "kept/199", timeout=30).value == VALUES["kept/199"]

@@ -220,6 +220,7 @@ class CatchUp:
         voters = stack.counted() or stack.voters.ids or ((state.id,) if state.is_standalone() else ())
         alive = [it.id for it in stack.table.present() if it.id != state.id]
         peers = sorted(alive, key=lambda node: (node not in voters, node < state.id))[:PEERS_MAX]
+        is_hub_away = stack.roster.is_any_away()  # one that returns during the round is not among the peers
         restores = self._core.replication.restores
         epoch, restorer = restores.epoch(span.full), restores.restorer(span.full)
         if restorer in alive and restores.is_incomplete(span.full):
@@ -252,7 +253,7 @@ class CatchUp:
         is_survivor = 0 < 2 * reached == len(voters) and any(entry.heard_ns > 0 for entry in stack.table)
         has_majority = 2 * reached > len(voters) or reached >= PEERS_MAX or is_survivor
         is_sure = stack.pool != span.full.pool or (has_majority and await self._confirm(span.scope))
-        has_all, is_hub_away = answers.keys() >= {*peers}, stack.roster.is_any_away()
+        has_all = answers.keys() >= {*peers}
         has_source = any(it.restored is None or it.restored >= epoch for it in answers.values())
         return Proof(runs, has_majority, is_sure, has_all, has_source or (has_majority and has_all and not is_hub_away))
 
