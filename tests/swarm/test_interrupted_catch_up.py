@@ -108,3 +108,15 @@ def test_it_gets_no_vote_until_its_disk_has_the_decisions(federation, late):
     assert not federation.wait(lambda: late.name in first.voters(), 50)
     late.machine.sync_s = 0.001
     assert federation.wait(lambda: late.name in first.voters(), 60)
+
+
+@pytest.mark.parametrize("layout", ["hubs:1"])
+@pytest.mark.parametrize("settings", ["snapshot"], indirect=True)
+def test_a_recovery_with_a_part_of_a_snapshot_follows_the_removal_of_the_voter(federation, late, engine):
+    federation.hubs[0].kill()
+    federation.world.run(10)
+    if engine == "raft":
+        with pytest.raises(ConflictError, match="force-leave"):
+            federation.call(late, lambda node: node.feature("backup").recover("global"))
+    federation.call(late, lambda node: node.feature("operations").force_leave(federation.hubs[0].name))
+    assert federation.call(late, lambda node: node.feature("backup").recover("global"))["decides"]

@@ -97,9 +97,13 @@ class Bootstrap:
         return self._state.boot + (now_ns - self._created_ns) // NS_PER_MS
 
     def force_new_cluster(self) -> bool:
-        """Make this node the only voter, under an id that outranks the old one. False if there is no log."""
+        """Make this node the only voter, under an id that outranks the old one. Return whether it could.
+
+        With only a part of a snapshot, that gives up all decisions. So no voter may be away then.
+        """
         state = self._state
-        if state.cluster is None or state.config is None:
+        is_any_away = any(node in state.gone or node not in state.members for node in {*state.desired} - {state.me})
+        if state.cluster is None or (state.config is None and is_any_away):
             return False
         state.set_cluster(ClusterId(max(0, state.cluster.founded_ms - 1), state.me))
         state.mark_caught_up()

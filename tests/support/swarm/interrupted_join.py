@@ -144,5 +144,8 @@ class InterruptedJoin:
         losses = federation.call(late, lambda node: node.feature("backup").losses(federation.pool))
         if (missing := self._missing()) and not (losses["catch_up"] or losses["lacks_restored_keys"]):
             raise Violation("newcomer", f"{late.name} lacks {len(missing)} keys, but a recovery says only {losses}")
-        federation.call(late, lambda node: node.feature("backup").recover(federation.pool))
+        if not late.voters():  # it has only a part of a snapshot, and `recover` tells operators to do this
+            federation.call(late, lambda node: node.feature("operations").force_leave(first.name))
+        with suppress(ConflictError):  # if that was enough
+            federation.call(late, lambda node: node.feature("backup").recover(federation.pool))
         federation.call(late, lambda node: self._put(node, "formed", "again"), liveness.WITHIN_S)

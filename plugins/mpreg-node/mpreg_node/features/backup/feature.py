@@ -183,5 +183,6 @@ class Backup(Feature):
                 return
         where = f"run `mpreg recover` at {' or '.join(others[:NAMED])}" if others else "restart all its hubs"
         if not stack.counted() and not stack.has_majority() and (gone := sorted({*stack.voters.ids} - present)):
-            where = f"start {', '.join(gone[:NAMED])} again, or give up their decisions with `mpreg force-leave`"
+            give_up = "give up their decisions with `mpreg force-leave`, and run this again"
+            where = f"start {', '.join(gone[:NAMED])} again, or {give_up}"
         raise ConflictError(f"this node has lost the consensus state of {pool}; {where}", where=me)
