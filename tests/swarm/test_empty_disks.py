@@ -46,3 +46,21 @@ def test_it_soon_runs_the_engine_to_which_the_pool_has_swapped(federation, engin
     first.start()
     assert federation.wait(lambda: first.stack() is not None and first.stack().consensus.follows is not None, 4)
     assert federation.call(first, lambda node: node.state.get("key", consistency="linearizable")).value == 1
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_a_lock_does_not_wait_for_the_engine_that_a_hub_gives_up(federation, engine):
+    first, second, _ = federation.hubs
+    first.kill()
+    federation.world.run(10)
+    (other,) = set(ENGINES) - {engine}
+    federation.call(second, lambda node: node.feature("swap").swap(federation.pool, "consensus", other))
+    federation.world.run(30)
+    first.start()
+    assert federation.wait(lambda: first.stack() is not None, 10, 0.001)
+
+    async def lock(node):
+        async with node.lock("free"):
+            return first.stack().consensus.part.strategy
+
+    assert federation.call(first, lock, within_s=5) == other

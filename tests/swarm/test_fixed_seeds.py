@@ -118,6 +118,7 @@ FAILED_WITH_DISTANCE = (
     (907503254, "quorum"),  # a voter was back, but the backoffs of connections and reads went on
     (907503271, "raft"),  # a hub with an empty disk tried to close an engine that it had never run
     (907503252, "quorum"),  # each member listed all its keys to a newcomer, with `plumtree`
+    (144453432, "quorum"),  # a lock waited for its proposal in an engine that the hub had given up
 )
 """These run without `interrupted_join`. The other lists leave out `DISTANCE` and thin links, or all else."""
 

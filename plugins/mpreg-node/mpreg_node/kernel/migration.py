@@ -58,7 +58,8 @@ class StrategyMigration:
     ) -> None:
         """Activate a consensus engine that begins where the last one closed. The old one runs on to help others close.
 
-        Pending proposals and reads are retried in the new engine. Raises what the new engine raises.
+        Pending proposals and reads are retried in the new engine. Without `decided`, a proposal may have been committed
+        already, so it times out at once. Raises what the new engine raises.
         """
         old, me = stack.consensus, self._state.id
         waiting = [] if old.stopped else [view.proposal for view in old.machine.proposals() if view.status == "pending"]
@@ -74,9 +75,11 @@ class StrategyMigration:
         self._announce_protocols(stack, "consensus")
         new.introduce()
         new.call("on_voters", stack.voters)
-        for proposal in waiting if decided is not None else ():
-            if proposal.proposer == me:
-                new.call("on_proposal", proposal)
+        for it in (proposal for proposal in waiting if proposal.proposer == me):
+            if decided is not None:
+                new.call("on_proposal", it)
+            else:
+                self._state.emit(stack, Decided(it.id, it.key, it.value, me, "timeout", {}))
         for read in closed.reads:
             new.call("on_read", read, READ_NS)
 
