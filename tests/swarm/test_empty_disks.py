@@ -3,6 +3,9 @@
 import pytest
 from swarm.plan import ENGINES
 
+from mpreg_core import CatchUp
+from mpreg_node.kernel.pool_stack import PoolStack
+
 pytestmark = pytest.mark.slow
 
 
@@ -64,3 +67,16 @@ def test_a_lock_does_not_wait_for_the_engine_that_a_hub_gives_up(federation, eng
             return first.stack().consensus.part.strategy
 
     assert federation.call(first, lock, within_s=5) == other
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_a_survivor_that_lags_recovers_beside_older_voters_with_empty_disks(federation, monkeypatch):
+    *others, survivor = federation.hubs
+    for hub in others:
+        hub.kill()
+        hub.wipe()
+        hub.start()
+    federation.world.run(15)
+    monkeypatch.setattr("mpreg_node.builtin.backup.api.DECIDES", "mpreg.backup.later")
+    monkeypatch.setattr(PoolStack, "catch_up", lambda _: CatchUp(1, 2, "keys"))
+    assert federation.call(survivor, lambda node: node.feature("backup").recover("global"))["decides"]

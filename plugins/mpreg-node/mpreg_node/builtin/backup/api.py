@@ -132,7 +132,7 @@ class BackupApi:
     async def _has_quorum(self, pool: PoolId) -> bool:
         """True if a pool decides. A node that catches up cannot read yet, so it asks some other members.
 
-        If none of them can tell, a pool with most of its voters present has a quorum.
+        If none of them can tell, a pool has a quorum if most voters are present, and no other has lost its disk.
         """
         if await self._can_read(pool):
             return True
@@ -150,7 +150,8 @@ class BackupApi:
             for member in sorted(others, key=lambda it: (it not in voters, it))[:ASKED_MAX]:
                 tasks.start_soon(ask, member)
         with self._access.step():
-            return any(answers) if answers else bool(others) and stack.has_majority()
+            is_likely = bool(others) and stack.has_majority() and others.isdisjoint(stack.forgetful())
+        return any(answers) if answers else is_likely
 
     async def _can_read(self, pool: PoolId) -> bool:
         """Return True if a linearizable read succeeds. All earlier commits are then applied here."""
