@@ -117,10 +117,10 @@ def has_quorum(federation: Federation, core: Sequence[NodeHost]) -> bool:
     able = {hub.name for hub in core}.difference(*(stack.forgetful() for stack in stacks))
     if len(core) < len(federation.deciders):  # a readmitted voter may still need the state of a hub outside
         able -= {hub.name for hub in core if not getattr(hub.stack().consensus.machine.snapshot(), "active", True)}
-    return all(len(able & voters) >= federation.quorum_of(len(voters)) for hub in core for voters in _deciding(hub))
+    return all(len(able & voters) >= federation.quorum_of(len(voters)) for hub in core for voters in voter_sets(hub))
 
 
-def _deciding(hub: NodeHost) -> list[set[str]]:
+def voter_sets(hub: NodeHost) -> list[set[str]]:
     """The sets of voters of which each must have a quorum: two in a joint configuration of Raft."""
     engine = hub.stack().consensus.machine
     if isinstance(engine, Raft) and (config := engine._state.config) is not None and config.old:

@@ -159,7 +159,7 @@ class Run:
         def survivors() -> list[NodeHost]:
             hubs = [] if liveness.has_quorum(federation, federation.deciders) else federation.deciders
             hubs = [hub for hub in hubs if hub is not self.trouble.damaged and hub.name in hub.voters()]
-            return [hub for hub in hubs if len(hub.voters()) == 2]
+            return [hub for hub in hubs if any(hub.name in it and len(it) == 2 for it in liveness.voter_sets(hub))]
 
         if self.trouble.damaged is not None and not federation.wait(lambda: not survivors(), liveness.WITHIN_S):
             self._note(f"the pool is recovered at {survivors()[0].name}")
