@@ -119,6 +119,8 @@ FAILED_WITH_DISTANCE = (
     (907503271, "raft"),  # a hub with an empty disk tried to close an engine that it had never run
     (907503252, "quorum"),  # each member listed all its keys to a newcomer, with `plumtree`
     (144453432, "quorum"),  # a lock waited for its proposal in an engine that the hub had given up
+    (65687202, "quorum"),  # the swarm did not recover a joint configuration whose old half had lost a disk
+    (65687212, "quorum"),  # with `plumtree`, a newcomer listed its stamps again while the first list was on its way
 )
 """These run without `interrupted_join`. The other lists leave out `DISTANCE` and thin links, or all else."""
 

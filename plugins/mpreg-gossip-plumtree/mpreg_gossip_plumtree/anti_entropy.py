@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 
-from mpreg_core import DIGEST_FANOUT, Effect, Item, NodeId, Replica, Send
+from mpreg_core import DIGEST_FANOUT, NS_PER_MS, Effect, Item, NodeId, Replica, Send
 from mpreg_core.toolbox import Fetch, ItemFetcher, ItemOffers
 from mpreg_gossip_plumtree.messages import PARTS_MAX, Carried, Digest, DigestMismatch, Gossip, Graft, Stamps
 from mpreg_gossip_plumtree.recent import Recent, digest, version_id
@@ -10,6 +10,9 @@ from mpreg_gossip_plumtree.recent import Recent, digest, version_id
 REPAIR_BYTES_MAX = 256 * 1024
 STAMPS_MAX = 4 * PARTS_MAX
 STAMPS_BYTES_MAX = 512 * 1024
+STAMP_NS = NS_PER_MS // 2
+"""Time for each stamp of a list to cross a thin link. No other list is sent meanwhile, unless a reply comes."""
+
 _ITEM_OVERHEAD = 48
 _STAMP_OVERHEAD = 12
 _LEAF_STEP = 21  # about a third of the leaves, and odd, so that each of them comes first at some time
@@ -26,7 +29,7 @@ class AntiEntropy:
         self._replica = replica
         self._recent = recent
         self._message_bytes_max = message_bytes_max
-        self._turns = 0
+        self._turns = self._listed_until_ns = 0
 
     def digest(self) -> Digest:
         """Return this node's digest."""
@@ -57,18 +60,21 @@ class AntiEntropy:
         wrong = [at for at, (our, their) in enumerate(zip(branches, theirs.branches, strict=False)) if our != their]
         if wrong and theirs.branches.count(0) > branches.count(0):  # the peer's list of stamps is the shorter one
             effects.append(Send((sender,), DigestMismatch(branches, (*theirs.ids, *ours)[:PARTS_MAX]), "stream"))
-        elif wrong and self._fetcher.may_compare(now_ns):
+        elif wrong and now_ns >= self._listed_until_ns and self._fetcher.may_compare(now_ns):
             # One message may not hold them all. So each comparison begins elsewhere.
             self._turns += 1
             rounds, turn = divmod(self._turns, len(wrong))
             wrong = [*wrong[turn:], *wrong[:turn]]
             first_leaf = rounds * _LEAF_STEP % DIGEST_FANOUT
             stamps = self._stamps(wrong, first_leaf)
+            self._listed_until_ns = now_ns + len(stamps) * STAMP_NS
             effects.append(Send((sender,), Stamps(tuple(wrong), stamps, first_leaf=first_leaf), "stream"))
         return effects
 
     def on_stamps(self, now_ns: int, sender: NodeId, theirs: Stamps) -> list[Effect]:
         """Send the items that differ, and respond once with the stamps that let the peer do the same."""
+        if theirs.answer:
+            self._listed_until_ns = 0
         ours = self._stamps(theirs.branches, theirs.first_leaf)
         keys = [key for key, stamp in ours.items() if theirs.stamps.get(key) != stamp]
         items = (item for key in (keys if theirs.branches else theirs.stamps) if (item := self._replica.get(key)))

@@ -19,6 +19,7 @@ from mpreg_gossip_plumtree.messages import (
     PARTS_MAX,
     Carried,
     Digest,
+    DigestMismatch,
     Disconnect,
     Gossip,
     PlumtreeMessage,
@@ -62,6 +63,7 @@ def compare(one, other):
     """`one` shows its digest, and both answer until nothing is left to say. Gives all that was said."""
     said = [effect.message for effect in one.machine.on_deadline(S) if isinstance(effect.message, Digest)]
     one.machine._anti_entropy_ns = 0  # it may compare again at once
+    one.machine._anti_entropy._listed_until_ns = other.machine._anti_entropy._listed_until_ns = 0
     answers = [(other, one, message) for message in said]
     while answers:
         side, sender, message = answers.pop(0)
@@ -141,6 +143,16 @@ def test_an_answer_lists_only_the_keys_that_differ_unless_the_member_is_older(wi
     answers = other.hear("one", stamps)
     assert listed_in([stamps, *answers]) == listed
     assert [it.key for answer in answers for it in given_in(one.hear("other", answer))] == ["new"]
+
+
+def test_no_list_is_sent_while_the_last_one_may_be_on_its_way():
+    one, _ = pair([make_item(f"key/{number}") for number in range(2000)], [])
+    mismatch = DigestMismatch((1,) * DIGEST_FANOUT, ())
+
+    def listed_at(now_ns):
+        return listed_in(it.message for it in one.machine.on_message(now_ns, "other", mismatch))
+
+    assert [listed_at(now_ns) for now_ns in (S, S + S // 2, 2 * S)] == [2000, 0, 2000]
 
 
 @pytest.mark.slow
