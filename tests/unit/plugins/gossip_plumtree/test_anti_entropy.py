@@ -108,6 +108,9 @@ def test_after_one_comparison_both_hold_the_newest_of_everything(ours, theirs, o
         assert compared <= {key for key, _ in side.replica.heard}
     same = {make_item(key, version) for key, version in ours.items() if theirs.get(key) == version}
     assert not same & set(given_in(said))
+    again = compare(one, other)  # a newer message may have come, and made an older one due
+    assert not listed_in(again)
+    assert not any(item.kept for item in given_in(again))
     assert len(compare(one, other)) == 1, "a digest that is equal needs no answer"
 
 
