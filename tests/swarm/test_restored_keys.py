@@ -9,6 +9,7 @@ from swarm.restore import back_up, restore
 
 from mpreg_core import ConflictError, ExistsError, NoQuorumError, NotFoundError
 from mpreg_node.api.restored_keys import RestoredKeys
+from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_testkit.sim.network import Link
 
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("engine", ["quorum", "raft"])]
@@ -28,9 +29,9 @@ def ask(hub, verb, *arguments, **how):
 
 
 @pytest.fixture
-def late(federation, tmp_path):
+def late(request, federation, tmp_path):
     """Since the backup, the engine has decided a small value for each key, and one more key."""
-    first, late = federation.hubs[0], newcomer(federation, "late")
+    first, late = federation.hubs[0], newcomer(federation, "late", is_global=getattr(request, "param", "") == "global")
     for key, value in VALUES.items():
         ask(first, "put", key, value)
     back_up(first, tmp_path / "backup")
@@ -45,7 +46,7 @@ def late(federation, tmp_path):
     federation.limit(late, MBIT_S)
     federation.world.network.slow[late.machine.name] = Link(delay_s=0.05)
     late.start()
-    assert federation.wait(lambda: late.stack() is not None, 10, 0.01)
+    assert federation.wait(lambda: late.stack() is not None and len(late.stack().table) > 1, 10, 0.01)
     return late
 
 
@@ -94,6 +95,7 @@ def test_it_still_asks_after_a_restart_during_the_transfer(late):
     assert ask(late, "get", "kept/199", timeout=10).value == VALUES["kept/199"]
 
 
+@pytest.mark.parametrize("late", ["regional", "global"], indirect=True)
 def test_it_ends_its_comparison_after_a_restart_and_then_forgets_it(late):
     late.federation.world.run(3)
     late.kill()
@@ -101,6 +103,19 @@ def test_it_ends_its_comparison_after_a_restart_and_then_forgets_it(late):
     assert list(late.folder.glob("restores/*.log"))
     assert late.federation.wait(lambda: not list(late.folder.glob("restores/*.log")), 60)
     assert late.look(lambda node: len(list(node.state.iterate("kept/", scope="federation")[0]))) == len(VALUES)
+
+
+@pytest.mark.parametrize("layout", ["hubs:1"])
+@pytest.mark.parametrize("late", ["global"], indirect=True)
+def test_it_ends_no_comparison_if_it_restarts_alone(federation, late, monkeypatch):
+    first = federation.hubs[0]
+    assert federation.wait(lambda: list(late.folder.glob("restores/*.log")), 10, 0.01)
+    first.kill()
+    late.kill()
+    monkeypatch.setattr(PoolStack, "awaited", lambda _: 0)  # without `bootstrap_expect`
+    monkeypatch.setattr(PoolStack, "counted", lambda _: [])  # as with a part of a snapshot
+    late.start()
+    assert not federation.wait(lambda: not list(late.folder.glob("restores/*.log")), 20)
 
 
 @pytest.mark.parametrize("layout", ["hubs:3"])

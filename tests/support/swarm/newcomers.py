@@ -69,11 +69,12 @@ def _write(federation: Federation, rng: Random, prefix: str, count: int, value_b
         federation.call(federation.deciders[0], partial(put_all, range(count)[first : first + together]))
 
 
-def newcomer(federation: Federation, name: str) -> NodeHost:
-    """A further hub of the pool that decides. It is not started."""
+def newcomer(federation: Federation, name: str, *, is_global: bool = False) -> NodeHost:
+    """A further hub of the pool that decides. It is not started. Only a global one is in that pool without a parent."""
     parent = federation.deciders[0]
     tier, region = ("local", parent.region) if federation.scope == "region" else ("regional", "us-west")
-    federation.newcomers.append(hub := federation.node(name, tier, region, parent))
+    hub = federation.node(name, "global", region) if is_global else federation.node(name, tier, region, parent)
+    federation.newcomers.append(hub)
     return hub
 
 

@@ -220,7 +220,7 @@ class CatchUp:
         voters = stack.counted() or stack.voters.ids or ((state.id,) if state.is_standalone() else ())
         alive = [it.id for it in stack.table.present() if it.id != state.id]
         peers = sorted(alive, key=lambda node: (node not in voters, node < state.id))[:PEERS_MAX]
-        is_hub_away = stack.roster.is_any_away()  # one that returns during the round is not among the peers
+        is_hub_away = stack.roster.is_any_away(stack.table.present())  # one that returns meanwhile is not asked
         restores = self._core.replication.restores
         epoch, restorer = restores.epoch(span.full), restores.restorer(span.full)
         if restorer in alive and restores.is_incomplete(span.full):

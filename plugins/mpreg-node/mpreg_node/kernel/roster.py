@@ -32,9 +32,9 @@ class Roster:
         """Take the roster of this node's last run."""
         self.hubs = {hub.id: hub for hub in hubs}
 
-    def is_any_away(self) -> bool:
-        """True if a hub has failed or was shut down."""
-        return any(hub.gone_s for hub in self.hubs.values())
+    def is_any_away(self, present: Iterable[Member]) -> bool:
+        """True if a hub has failed, was shut down, or has not been seen since this node started."""
+        return not self.hubs.keys() <= {member.id for member in present}
 
     def on_member(self, entry: MemberEntry) -> None:
         """Note a changed record. A hub that is shut down drains first, unlike one that moves or is removed."""

@@ -15,5 +15,5 @@ def incomplete_replicas(context: FeatureContext) -> Iterator[Finding]:
     for pool, stack in state.deciding.items():
         progress = {replication.restores.progress(mark) for mark in marks if mark.pool == pool}
         if progress - {"complete"}:
-            is_critical = "no_source" in progress and stack.roster.is_any_away()
+            is_critical = "no_source" in progress and stack.roster.is_any_away(stack.table.present())
             yield finding_of("incomplete_replica", state.id, state.wall_ms, is_critical=is_critical, pool=pool)
