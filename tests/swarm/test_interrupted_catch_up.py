@@ -24,9 +24,10 @@ def settings(request, engine):
 
 
 @pytest.fixture
-def late(federation):
+def late(request, federation):
     """It has had two seconds of the twenty that it needs."""
-    late, value = newcomer(federation, "late"), noise(Random(1), 50_000)
+    late = newcomer(federation, "late", is_global=getattr(request, "param", "") == "global")
+    value = noise(Random(1), 50_000)
     for number in range(KEYS):
         federation.call(
             federation.hubs[0], lambda node, key=f"big/{number}": node.state.put(key, value, consistency="linearizable")
@@ -97,7 +98,7 @@ def test_a_read_that_waited_for_lost_decisions_blocks_none_after_a_recovery(fede
 def test_a_recovery_there_is_refused_while_the_pool_decides(federation, late, monkeypatch, voters_tell):
     if not voters_tell:
         monkeypatch.setattr("mpreg_node.builtin.backup.api.DECIDES", "mpreg.backup.later")
-    with pytest.raises(ConflictError, match="has a quorum"):
+    with pytest.raises(ConflictError, match="nothing to recover" if voters_tell else "cannot tell"):
         federation.call(late, lambda node: node.feature("backup").recover("global"))
 
 
@@ -120,3 +121,45 @@ def test_a_recovery_with_a_part_of_a_snapshot_follows_the_removal_of_the_voter(f
             federation.call(late, lambda node: node.feature("backup").recover("global"))
     federation.call(late, lambda node: node.feature("operations").force_leave(federation.hubs[0].name))
     assert federation.call(late, lambda node: node.feature("backup").recover("global"))["decides"]
+
+
+@pytest.mark.parametrize("layout", ["hubs:1", "hubs:3"])
+@pytest.mark.parametrize("settings", ["log", "snapshot"], indirect=True)
+@pytest.mark.parametrize("late", ["global"], indirect=True)
+def test_a_recovery_after_its_restart_is_refused_or_warns(federation, late, settings):
+    for hub in (*federation.hubs, late):
+        hub.kill()
+    late.start()
+    federation.world.run(10)
+    assert not federation.call(late, lambda node: node.feature("backup").losses("global"))["has_vote"]
+    if settings:  # it has no decision at all, and cannot know who else has
+        with pytest.raises(ConflictError, match="restart all its hubs"):
+            federation.call(late, lambda node: node.feature("backup").recover("global"))
+
+
+@pytest.mark.parametrize("layout", ["hubs:3"])
+@pytest.mark.parametrize("settings", ["log", "snapshot"], indirect=True)
+def test_it_takes_no_older_voters_with_empty_disks_for_a_quorum(federation, late, monkeypatch):
+    federation.limit(late, MBIT_S / 2)
+    for hub in federation.hubs[1:]:
+        hub.kill()
+        hub.wipe()
+    federation.world.run(4)
+    for hub in federation.hubs[1:]:
+        hub.start()
+    federation.world.run(6)
+    monkeypatch.setattr("mpreg_node.builtin.backup.api.DECIDES", "mpreg.backup.later")
+    assert not federation.call(late, lambda node: node.feature("backup").losses("global"))["decides"]
+
+
+@pytest.mark.parametrize("layout", ["hubs:1"])
+def test_the_failing_reads_of_another_newcomer_prove_no_lost_quorum(federation, late, monkeypatch):
+    monkeypatch.setattr("mpreg_node.builtin.backup.api.DECIDES", "mpreg.backup.later")  # only the newcomers serve it
+    late.kill()
+    for hub in (late, other := newcomer(federation, "other", is_global=True)):
+        federation.limit(hub, MBIT_S / 2)
+        hub.start()
+    federation.world.run(8)
+    assert other.stack().catch_up()
+    with pytest.raises(ConflictError, match="cannot tell"):
+        federation.call(late, lambda node: node.feature("backup").recover("global"))

@@ -75,6 +75,7 @@ class QuorumAnswer(Struct, frozen=True):
     `newest_ms` is about when the newest decision or restore was made that this node knows, in wall-clock milliseconds.
     `catch_up` is how far this node has come, if it is known to lack a part of the pool's state.
     `lacks_restored_keys` is true while it may not have all keys of the last restore.
+    `has_vote` is false at a learner, which may lack decisions without knowing it, as after a restart.
     """
 
     pool: str
@@ -83,6 +84,7 @@ class QuorumAnswer(Struct, frozen=True):
     newest_ms: int
     catch_up: CatchUp | None = None
     lacks_restored_keys: bool = False
+    has_vote: bool = True
 
 
 def _backup(call: Call[Any, Any]) -> Any:

@@ -62,6 +62,10 @@ def _losses(found: Answer) -> str:
             f" This node has not caught up: it {', and '.join(lacks)}. What it lacks would be lost. "
             "Start a voter again, or recover at another hub."
         )
+    elif not found.get("has_vote", True):
+        state += (
+            " This node has no vote, so it may not have caught up. If a voter has its disk, start it and recover there."
+        )
     return clean(state) + (
         "\nA running voter may still have lost its disk: then it may not vote.\nA commit is lost if only lost voters "
         f"had it: {known}.\nA held lock may get a second holder.\nIf a voter still runs where this node cannot reach "

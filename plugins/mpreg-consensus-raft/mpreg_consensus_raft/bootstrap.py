@@ -96,14 +96,15 @@ class Bootstrap:
         """Return the wall clock, as used in `ClusterId`."""
         return self._state.boot + (now_ns - self._created_ns) // NS_PER_MS
 
-    def force_new_cluster(self) -> bool:
+    def force_new_cluster(self, *, is_receiving: bool) -> bool:
         """Make this node the only voter, under an id that outranks the old one. Return whether it could.
 
-        With only a part of a snapshot, that gives up all decisions. So no voter may be away then.
+        Without a configuration, that gives up all decisions. So no voter may be away then. Only a node that
+        `is_receiving` a snapshot knows that: after a restart, it has not heard of the voters that are down.
         """
         state = self._state
         is_any_away = any(node in state.gone or node not in state.members for node in {*state.desired} - {state.me})
-        if state.cluster is None or (state.config is None and is_any_away):
+        if state.cluster is None or (state.config is None and (is_any_away or not is_receiving)):
             return False
         state.set_cluster(ClusterId(max(0, state.cluster.founded_ms - 1), state.me))
         state.mark_caught_up()

@@ -285,7 +285,7 @@ class Raft:
         The new cluster id outranks the old one, so all other members adopt this log, even if they return later.
         """
         self._election.become_follower(now_ns, self._state.term)
-        if self._bootstrap.force_new_cluster():
+        if self._bootstrap.force_new_cluster(is_receiving=self._follower.catch_up() is not None):
             self._compaction.on_recovered(self._bootstrap.wall_ms(now_ns))
             self._election.campaign(now_ns)
         return self._finish(now_ns)

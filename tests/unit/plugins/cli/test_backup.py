@@ -181,6 +181,7 @@ def test_a_pool_that_decides_is_left_alone(ask):
     [
         ({"catch_up": {"done": 51, "total": 2000, "unit": "keys"}}, "it has 51 of 2,000 keys"),
         ({"lacks_restored_keys": True}, "may lack keys of the last restore"),
+        ({"has_vote": False}, "may not have caught up"),
     ],
 )
 def test_an_unfinished_catch_up_is_among_the_losses(cli, canned, lack, text):

@@ -33,7 +33,7 @@ COMPLETE = "mpreg.backup.complete"
 """Internal service that returns the same, or None if this node may lack restored keys."""
 
 DECIDES = "mpreg.backup.decides"
-"""Internal service that tells whether a linearizable read of a pool succeeds at this node."""
+"""Internal service that tells whether a pool decides; None if this node cannot tell, because it catches up."""
 
 UNABLE = "unable"
 """Instead of a reason, if a member has no part in restores, because it runs an older version or lacks this plugin."""
@@ -66,7 +66,7 @@ class BackupApi:
         self._digests: dict[PoolId, ContentDigest] = {}
         access.serve(CONTENT, self._on_digest_request)
         access.serve(COMPLETE, self._on_complete_digest_request)
-        access.serve(DECIDES, lambda request: self._can_read(str(request.payload)))
+        access.serve(DECIDES, lambda request: self._decides(str(request.payload)))
 
     # backup
 
@@ -129,29 +129,34 @@ class BackupApi:
         found: tuple[str, Iterator[Sequence[Any]]] = await queues.copy(pool)
         return found
 
-    async def _has_quorum(self, pool: PoolId) -> bool:
+    async def _has_quorum(self, pool: PoolId) -> bool | None:
         """True if a pool decides. A node that catches up cannot read yet, so it asks some other members.
 
-        If none of them can tell, a pool has a quorum if most voters are present, and no other has lost its disk.
+        None if they cannot tell, most voters are present, and no other is known to have lost its disk.
         """
-        if await self._can_read(pool):
-            return True
+        if (decides := await self._decides(pool)) is not None:
+            return decides
         with self._access.step():
             stack, answers = self._backup.stack(pool), []
-            if stack.catch_up() is None:
-                return False
             voters, others = stack.counted(), {it.id for it in stack.table.present()} - {stack.state.id}
 
         async def ask(member: NodeId) -> None:
             with suppress(MpregError):
-                answers.append(await self._ask(member, DECIDES, pool))
+                if (answer := await self._ask(member, DECIDES, pool)) is not None:
+                    answers.append(answer)
 
         async with anyio.create_task_group() as tasks:
             for member in sorted(others, key=lambda it: (it not in voters, it))[:ASKED_MAX]:
                 tasks.start_soon(ask, member)
         with self._access.step():
-            is_likely = bool(others) and stack.has_majority() and others.isdisjoint(stack.forgetful())
-        return any(answers) if answers else is_likely
+            is_possible = bool(others) and stack.has_majority() and others.isdisjoint(stack.forgetful())
+        return None if is_possible and not answers else any(answers)
+
+    async def _decides(self, pool: PoolId) -> bool | None:
+        if await self._can_read(pool):
+            return True
+        with self._access.step():
+            return False if self._backup.stack(pool).catch_up() is None else None
 
     async def _can_read(self, pool: PoolId) -> bool:
         """Return True if a linearizable read succeeds. All earlier commits are then applied here."""
@@ -275,21 +280,26 @@ class BackupApi:
     async def losses(self, pool: PoolId) -> dict[str, Any]:
         """Report a pool's voters and this node's newest decision, for an operator who considers `recover`."""
         self._refuse_outside(pool)
-        decides = await self._has_quorum(pool)
+        decides = bool(await self._has_quorum(pool))
         with self._access.step():
             stack, newest_ms = self._backup.stack(pool), self._backup.copies(pool).newest_ms(pool)
             if not stack.consensus.stopped:  # an engine may hold more than it has applied
                 newest_ms = max(newest_ms, getattr(stack.consensus.machine.snapshot(), "newest_ms", 0))
             forgetful = stack.forgetful()
             lacks = {"catch_up": stack.catch_up(), "lacks_restored_keys": self._backup.lacks_restored_keys(pool)}
+            has_vote = stack.state.id in {*stack.counted()}.difference(forgetful)
             status = {node: getattr(stack.table.member(node), "status", "unknown") for node in stack.counted()}
         voters = {node: "lost its disk" if node in forgetful else word for node, word in status.items()}
-        return {"pool": pool, "decides": decides, "voters": voters, "newest_ms": newest_ms, **lacks}
+        found = {"pool": pool, "decides": decides, "voters": voters, "newest_ms": newest_ms}
+        return {**found, **lacks, "has_vote": has_vote}
 
     async def recover(self, pool: PoolId) -> dict[str, Any]:
-        """Force a new quorum in a pool that has lost its own for good. Raises `ConflictError` if it has a quorum."""
+        """Force a new quorum in a pool that has lost its own for good. Raises `ConflictError` if it may have one."""
         self._refuse_outside(pool)
-        if await self._has_quorum(pool):
+        if (decides := await self._has_quorum(pool)) is None:
+            do = "run `mpreg recover` at a hub that has caught up"
+            raise ConflictError(f"this node catches up, and cannot tell whether {pool} has a quorum; {do}", where=pool)
+        if decides:
             raise ConflictError(f"pool {pool} has a quorum, so there is nothing to recover", where=pool)
         with self._access.step():
             self._backup.recover(pool)

@@ -183,6 +183,5 @@ class Backup(Feature):
                 return
         where = f"run `mpreg recover` at {' or '.join(others[:NAMED])}" if others else "restart all its hubs"
         if not stack.counted() and not stack.has_majority() and (gone := sorted({*stack.voters.ids} - present)):
-            give_up = "give up their decisions with `mpreg force-leave`, and run this again"
-            where = f"start {', '.join(gone[:NAMED])} again, or {give_up}"
+            where = f"start {', '.join(gone[:NAMED])} again, or first give up their decisions with `mpreg force-leave`"
         raise ConflictError(f"this node has lost the consensus state of {pool}; {where}", where=me)
