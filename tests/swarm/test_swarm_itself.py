@@ -27,6 +27,7 @@ from mpreg_client.wire.jobs import Kept
 from mpreg_consensus_quorum.ledger import Slot
 from mpreg_consensus_quorum.outbox import Outbox
 from mpreg_consensus_quorum.state import PaxosState
+from mpreg_consensus_raft.bootstrap import Bootstrap
 from mpreg_consensus_raft.machine import Raft
 from mpreg_core import Flow, limits
 from mpreg_core.frames.scheduler import Scheduler
@@ -168,6 +169,10 @@ def reports_one_step(self, now_ns, replay=Raft._replay_decisions):
     self._replay.clear()
 
 
+def recovers_blindly(self, is_receiving, force=Bootstrap.force_new_cluster):
+    return force(self, is_receiving=True)
+
+
 SMALL_KEYS, JOIN = ("late_hub", "small_keys"), ("interrupted_join",)
 
 PLANTED_AT_A_DISTANCE = {
@@ -179,6 +184,7 @@ PLANTED_AT_A_DISTANCE = {
     "no read repair": (RestoredKeys, "may_lack", lambda *_: False, "quorum", JOIN, "late "),
     "silent recovery": (Backup, "lacks_restored_keys", lambda *_: False, "quorum", JOIN, "a recovery says only"),
     "split by a recovery": (BackupApi, "_has_quorum", BackupApi._can_read, "quorum", JOIN, "has a quorum"),
+    "empty recovery": (Bootstrap, "force_new_cluster", recovers_blindly, "raft", JOIN, "without any decision"),
     "vote without a disk": (Outbox, "is_durable", lambda *_: True, "quorum", JOIN, "the disk of a newcomer"),
     "duel": (PaxosState, "patience_ns", PaxosState.backoff_ns, "quorum", ("contention",), "contention"),
     "no aging": (Slot, "losses", property(lambda _: 0, lambda *_: None), "quorum", ("contention",), "contention"),
@@ -191,7 +197,8 @@ PLANTED_AT_A_DISTANCE = {
 def test_a_planted_bug_is_found_at_a_distance(monkeypatch, bug):
     owner, name, wrong, engine, distance, text = PLANTED_AT_A_DISTANCE[bug]
     layout = "hubs:5" if "contention" in distance else "hubs:1"
-    plans = (replace(calm(seed, engine, layout, {}), distance=distance) for seed in range(20))
+    settings = {"raft.snapshot_after": 16} if (engine, distance) == ("raft", JOIN) else {}
+    plans = (replace(calm(seed, engine, layout, settings), distance=distance) for seed in range(20))
     with monkeypatch.context() as planted:
         planted.setattr(owner, name, wrong)
         failed = next((plan for plan in plans if text in str(Run(plan).play())), None)

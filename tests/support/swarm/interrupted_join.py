@@ -43,7 +43,8 @@ class InterruptedJoin:
         self._federation, self._rng, self._note = federation, rng, note
         self._how = {"scope": federation.scope, "consistency": "linearizable"}
         self._values = {f"{PREFIX}{n}": newcomers.noise(rng, rng.randint(5_000, 20_000)) for n in range(150)}
-        self._late = newcomers.newcomer(federation, "late")
+        is_global = federation.pool == "global" and Random(f"{federation.plan.seed}/late tier").random() < 0.5
+        self._late = newcomers.newcomer(federation, "late", is_global=is_global)
         for key, value in self._values.items():
             federation.call(federation.deciders[0], lambda node, it=(key, value): self._put(node, *it))
 
@@ -138,14 +139,35 @@ class InterruptedJoin:
         federation, late = self._federation, self._late
         self._note(f"{first.name} is lost, and the pool is recovered at {late.name}")
         first.kill()
-        federation.hubs.remove(first)
+        if (
+            has_restarted := late.tier == "global" and self._rng.random() < 0.7
+        ):  # it then no longer knows how far it lags
+            late.kill()
+            late.start()
         federation.world.run(liveness.WITHIN_S)
         late.run(None)
         losses = federation.call(late, lambda node: node.feature("backup").losses(federation.pool))
-        if (missing := self._missing()) and not (losses["catch_up"] or losses["lacks_restored_keys"]):
+        warns = losses["catch_up"] or losses["lacks_restored_keys"] or not losses["has_vote"]
+        if (missing := self._missing()) and not warns:
             raise Violation("newcomer", f"{late.name} lacks {len(missing)} keys, but a recovery says only {losses}")
+        if has_restarted and not late.voters():
+            self._refuse_and_resume(first)
+            return
+        federation.hubs.remove(first)
         if not late.voters():  # it has only a part of a snapshot, and `recover` tells operators to do this
             federation.call(late, lambda node: node.feature("operations").force_leave(first.name))
         with suppress(ConflictError):  # if that was enough
             federation.call(late, lambda node: node.feature("backup").recover(federation.pool))
         federation.call(late, lambda node: self._put(node, "formed", "again"), liveness.WITHIN_S)
+
+    def _refuse_and_resume(self, first: NodeHost) -> None:
+        """The newcomer knows no voter. A recovery there would replace the log of the one that returns."""
+        federation, late = self._federation, self._late
+        with suppress(ConflictError):
+            federation.call(late, lambda node: node.feature("backup").recover(federation.pool))
+            raise Violation("newcomer", f"{late.name} has recovered without any decision, and knows no voter")
+        self._note(f"the recovery is refused, and {first.name} returns")
+        first.start()
+        federation.limit(late, inf)
+        if not federation.wait(lambda: not self._missing(), LATE_S, 1):
+            raise Violation("newcomer", f"{LATE_S} s after the voter's return, it lacks {len(self._missing())} keys")
