@@ -29,7 +29,7 @@ from mpreg_client.wire.services import DECIDED, STAMPED, UNORDERED, Rank, Seen
 from mpreg_core.api.state import Scope
 from mpreg_core.errors import MpregError, NotFoundError, ProtocolError, UnavailableError
 from mpreg_core.ids import NodeId
-from mpreg_core.toolbox import OFFERED_MAX
+from mpreg_core.toolbox import BYTES_PER_S_MIN, OFFERED_MAX
 from mpreg_core.units import ns
 from mpreg_node.api.commands import Commands
 from mpreg_node.api.rpc import fitting
@@ -58,8 +58,8 @@ HUB_S = 2 * (PEER_S + CONFIRM_S) + 1
 PAGE_S = 5.0
 """Time for each further call to a member that has responded. A failure wastes all calls before it."""
 
-BRIEF_BYTES = 16 * 1024
-"""So much of a first response crosses a thin link within `PEER_S`, from each of the members."""
+BRIEF_BYTES = int(BYTES_PER_S_MIN * PEER_S) // PEERS_MAX
+"""So much of a first response crosses a thin, busy link within `PEER_S`, from each of the members."""
 
 GOSSIP_S = 0.1
 """Interval of the looks at gossip's progress."""
