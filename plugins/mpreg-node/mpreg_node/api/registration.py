@@ -286,8 +286,6 @@ class Registrations:
         kind: type[Cluster | None] = Cluster | None  # type: ignore[assignment]
         if core.state.settings.tier == "cluster":
             return [] if passed or call.id in core.registrations.owned else [await self._at_parent(call, kind)]
-        if (owner := core.registrations.owner_of(call.id)) not in ("", core.state.id):
-            return await self._at_owner(owner, call)
         until_s = anyio.current_time() + TAKEOVER_S
         refused: set[NodeId] = set()
         while not passed and call.id not in core.registrations.held_keys():
@@ -307,6 +305,8 @@ class Registrations:
             elif is_late or not core.takeover.is_orphan(call.id):
                 break
             await anyio.sleep(LOOK_S)
+        if (owner := core.registrations.owner_of(call.id)) not in ("", core.state.id):  # it may have come meanwhile
+            return await self._at_owner(owner, call)
         return []
 
     async def _at_owner(self, owner: NodeId, call: ClustersCall) -> list[Cluster | None]:
