@@ -73,7 +73,7 @@ def assemble(
         if relays:  # a broker knows the node by its first address
             settings = replace(settings, ip_versions=())
         core = NodeCore(replace(settings, merges=merges, authenticator=plan.authenticator, relays=relays), parts)
-        core.add_plugin_features(plugins.of(FeatureSpec), plugins.find)
+        core.add_plugin_features(plugins.of(FeatureSpec), plugins.find, plan.resolved.services)
         for watch in filter(None, (spec.watch for spec in plugins.of(FeatureSpec))):
             core = watch(core, config)
         return core

@@ -73,7 +73,8 @@ class Queues(Feature, Timer):
     def __init__(self, context: FeatureContext) -> None:
         self._context = context
         self._state = context.state
-        self.options: Callable[[], QueueOptions] = QueueOptions
+        at_start = context.options.get("queues") or QueueOptions()
+        self.options: Callable[[], QueueOptions] = lambda: at_start
         self.brokers: dict[str, QueueBroker] = {}
         self.backups: dict[str, QueueBackup] = {}
         self.bound = context.messages.fanout.bound

@@ -1,7 +1,8 @@
 """The composition root: the kernel with all features. Only this module wires parts to each other."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from functools import partial
+from typing import Any
 
 from mpreg_core.api.clusters import ClusterStatus
 from mpreg_core.deprecation import renamed
@@ -126,7 +127,9 @@ class NodeCore(Kernel):
     def _policy_keys(self) -> list[str]:
         return [it.key for it in self.replication.entries(SERVICE_POLICY.prefix, "federation")]
 
-    def add_plugin_features(self, specs: Iterable[AnyFeatureSpec], find: FindStrategy) -> None:
+    def add_plugin_features(
+        self, specs: Iterable[AnyFeatureSpec], find: FindStrategy, options: Mapping[str, Any] | None = None
+    ) -> None:
         """Create the features of plugins, before the start. `plugin_features` has them by name, except those that
         raise.
 
@@ -136,7 +139,7 @@ class NodeCore(Kernel):
         context = FeatureContext(
             self.state, self.requests, self.registrations, self.replication, self.decisions,
             StrategyMigration(self.state, self.pools), find, self.directory, self.takeover, self.tables, self.messages,
-            self.probes, self._future_writes, self.plugin_features, self.balancers, self.searches,
+            self.probes, self._future_writes, self.plugin_features, self.balancers, self.searches, options or {},
         )  # fmt: skip
         for spec in specs:
             try:

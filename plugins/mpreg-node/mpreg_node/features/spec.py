@@ -73,6 +73,7 @@ class FeatureContext:
     - `plugin_features`: the inner parts of all plugins' features, by name, once the node runs.
     - `balancers`: selects the balancer of each service.
     - `searches`: the requests of listeners that look for a slot.
+    - `options`: those of the plugins at the start, by name. The inner part takes steps before the outer one exists.
     """
 
     state: NodeState
@@ -91,6 +92,7 @@ class FeatureContext:
     plugin_features: Mapping[str, Feature] = field(default_factory=dict)
     balancers: Balancers = _NOT_GIVEN
     searches: ListenerSearches = _NOT_GIVEN
+    options: Mapping[str, Any] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
