@@ -245,6 +245,7 @@ class Federation:
         self.newcomers: list[NodeHost] = []
         self.clients: list[ClientHost] = []
         self.is_busy = self.is_over = False
+        self.outdated_bytes = 0  # of the engine's decisions that a restore has replaced
         self.pod_program: Program | None = None
         self.scope, self.pool = "federation", "global"
         self._rng = Random(f"{plan.seed}/machines")

@@ -179,7 +179,7 @@ def check_late_hub(federation: Federation, rng: Random, note: Callable[[str], No
     if not has_caught_up:
         raise Violation("newcomer", f"{situation}, and has not caught up after {within_s:.0f} s")
     sent = sum(link.sent_bytes for sites, link in world.bandwidth.links.items() if hub.machine.name in sites)
-    allowed = TIMES_BYTES * size + USUAL_BYTES_S * (federation.now_s - began_s)
+    allowed = TIMES_BYTES * size + federation.outdated_bytes + USUAL_BYTES_S * (federation.now_s - began_s)
     if "small_keys" in federation.plan.distance:
         allowed += DECIDED_KEY_BYTES * len(decided) + EVENTUAL_KEY_BYTES * (len(wanted) - len(decided))
     if sent > allowed:

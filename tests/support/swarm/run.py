@@ -406,6 +406,7 @@ class Run:
             with suppress(MpregError):
                 federation.call(hub, lambda node, key=key: node.state.put(key, 1, scope=federation.scope))
         self._note("the backup is restored")
+        federation.outdated_bytes = sum(len(it.value) for it in hub.stack().consensus.machine.decided())
         if failure := restore(rng.choice(federation.deciders), file):
             raise Violation("restore", failure)
         self._require_keys("restore", lambda: keys)
