@@ -121,8 +121,13 @@ FAILED_WITH_DISTANCE = (
     (144453432, "quorum"),  # a lock waited for its proposal in an engine that the hub had given up
     (65687202, "quorum"),  # the swarm did not recover a joint configuration whose old half had lost a disk
     (65687212, "quorum"),  # with `plumtree`, a newcomer listed its stamps again while the first list was on its way
+    (472819523, "raft"),  # bound queues had the default limits in a node's first steps
+    (472819565, "raft"),  # a deregistration removed the mirror of a live owner, which came while it searched
+    (472819572, "quorum"),  # a newcomer gets the decisions from before a restore, too: a limit in the manual
 )
 """These run without `interrupted_join`. The other lists leave out `DISTANCE` and thin links, or all else."""
+
+FAILED_IN_A_JOIN = ((472819544, "quorum"),)  # repeated reads of restored keys starved the catch-up
 
 NEWER_THAN_SEEDS = {"bulk", "handlers", "hubs.cancels_lost_streams", "hubs.queues_streams", "hubs.detects_congestion"}
 
@@ -189,3 +194,9 @@ def test_a_seed_that_failed_at_a_distance(plan):
 @pytest.mark.parametrize("plan", [draw(*each) for each in FAILED_WITH_DISTANCE], ids=name_of)
 def test_a_whole_seed_that_failed_with_distance(plan):
     check(plan.keeping(set(plan.parts) - {"interrupted_join"}))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("plan", [draw(*each) for each in FAILED_IN_A_JOIN], ids=name_of)
+def test_a_seed_that_failed_in_an_interrupted_join(plan):
+    check(plan)
