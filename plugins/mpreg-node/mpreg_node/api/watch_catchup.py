@@ -12,7 +12,7 @@ these holds:
 Otherwise it refuses, and the watch retries.
 
 A large difference is read from one member at a time, without the versions that the node has. If it is most of what
-gossip is fetching anyway, the node waits for that.
+gossip is fetching anyway, or a restore is sending it, the node waits for that.
 """
 
 from base64 import b64decode, b64encode
@@ -272,6 +272,8 @@ class CatchUp:
         """
         first, after = None, ""
         while True:
+            while beside is not None and span.is_prefix and self._core.replication.restores.is_being_pushed(span.full):
+                await anyio.sleep(GOSSIP_S)
             mine = list(islice(self.versions(span, after), COMPARED_MAX))
             last = mine[-1][0].key if len(mine) == COMPARED_MAX else ""
             call = VersionsCall(span, after, last, _digest(mine), catches_up and first is None)

@@ -139,6 +139,7 @@ class Backup(Feature):
         stack = self._state.stacks.get(message.pool)
         if stack is None or not is_present(stack, source):
             return
+        self._replication.restores.on_pushed(sum(len(payload) for _, payload in message.keys))
         for key, payload in message.keys:
             item = make_item(key, payload, source, self._state.wall_ms, NORMAL)
             event = Delivered(item.key, item.stamp, item.payload, item.origin, item.born_ms, 1)

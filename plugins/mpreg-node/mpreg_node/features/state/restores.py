@@ -16,6 +16,7 @@ from msgspec import msgpack
 from mpreg_core.api.state import Scope
 from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.ids import NodeId
+from mpreg_core.toolbox.silence import silence_ns_max
 from mpreg_node.crdt.clock import Stamp
 from mpreg_node.crdt.keys import FullKey, full_key
 from mpreg_node.crdt.registers import LWWRegister
@@ -40,6 +41,7 @@ class Restores:
         self._is_news = is_news
         self._journal = state.journal(JOURNAL)
         self._known: dict[FullKey, tuple[Stamp, Progress]] = {}  # by marker key
+        self._pushed_until_ns = 0
         with suppress(*DECODE_ERRORS):
             for record in self._journal.take()[-1:]:
                 for scope, domain, epoch in _incomplete.decode(record):
@@ -56,6 +58,14 @@ class Restores:
     def is_incomplete(self, full: FullKey) -> bool:
         """True if this node may lack restored keys of a domain."""
         return self.progress(full) != "complete"
+
+    def on_pushed(self, size: int) -> None:
+        """Note a part of a restore from the member that makes it. Another of this size may be on its way."""
+        self._pushed_until_ns = self._state.now_ns + silence_ns_max(size)
+
+    def is_being_pushed(self, full: FullKey) -> bool:
+        """True while the restored keys that this node lacks may come without a request."""
+        return self._state.now_ns < self._pushed_until_ns and self.is_incomplete(full)
 
     def epoch(self, full: FullKey) -> Stamp:
         """Return the epoch of the last restore that is known here; 0 if there is none."""
