@@ -133,7 +133,7 @@ class HttpAttempt:
             self.shared.leases.release(self.ticket)
             self.local.end_overloaded()
             return
-        result: Result = "ok" if status < 400 and pending.is_whole else "rejected"
+        result: Result = "ok" if status < 400 else "rejected"
         message = ""
         if status >= 500 and status != 501:
             result, message = "error", f"it responded with {status}"
@@ -218,6 +218,8 @@ class HttpAttempt:
             is_late = pending.waited_ns >= LATE_SHARE * budget_ns
             budget_ns, result = budget_ns if is_late else 0, result if pending.is_whole else None
         own = None if is_remote and result == "refused" else result
+        if own == "ok" and not budget_ns:  # its latency is that of the upload
+            own = "declared"
         local.end(own, message, budget_ms=budget_ns // NS_PER_MS, is_late=is_late)
         if is_remote and is_news and result is not None:
             self._report(result, message)
@@ -239,5 +241,6 @@ class HttpAttempt:
         return 0
 
     def _report(self, result: Result, message: str) -> None:
-        took_ns = (self.pending.answered_ns or time.monotonic_ns()) - self.sent_ns
+        sent_ns = self.sent_ns if self.exchange is None else max(self.sent_ns, self.exchange.uploaded_ns)
+        took_ns = max(0, (self.pending.answered_ns or time.monotonic_ns()) - sent_ns)
         self.shared.tickets.report(self.ticket, result, message, took_ns, is_sample=self.local.is_first)

@@ -235,3 +235,22 @@ async def test_a_drain_waits_for_the_requests_in_flight_and_takes_no_new_ones(si
         may_respond.set()
         assert (await client.finish(got)).body == b"late"
         await until(lambda: not it.gateway.api.remaining().requests)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("path", ["own", "direct"])
+@pytest.mark.parametrize("pause_s", [0.001, 0.06], ids=["long body", "slow upload"])
+async def test_a_success_counts_as_one_however_its_body_arrived(site, path, pause_s):
+    async with site(path) as it:
+        await it.application("web-2", it.hub)
+        client = await it.client()
+        keys = {(await client.ask(fields=f"X-Mpreg-Key: {key}\r\n")).body: key for key in range(20)}
+        head = "POST / HTTP/1.1\r\nHost: web.service.mpreg\r\nX-Mpreg-Key: {}\r\nContent-Length: 1\r\n\r\n"
+        until_s = anyio.current_time() + 2  # an ejection needs half a second of evidence
+        while anyio.current_time() < until_s:
+            await client.send(head.format(keys[b"web-1"]).encode())
+            await anyio.sleep(pause_s)
+            await client.send(b"x")
+            assert (await client.read()).body == b"web-1"
+            await client.ask(fields=f"X-Mpreg-Key: {keys[b'web-2']}\r\n")
+        assert not any(count for (name, _), count in it.hub.api.counters().items() if "ejections" in name)
