@@ -16,7 +16,7 @@ from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 
 from mpreg_core import NS_PER_S, Cluster, Published, ns
 from mpreg_node.features.node_core import NodeCore
-from mpreg_node.features.requests.request_state import Outcome
+from mpreg_node.features.requests.lifecycle.request_state import Outcome
 from mpreg_node.kernel.actions import Invoke, Transmit
 from mpreg_node.wire.channels import TABLE_CHANNEL
 from mpreg_testkit import Fleet, SimNode, installed_parts

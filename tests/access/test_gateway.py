@@ -17,7 +17,8 @@ from mpreg_client import Client
 from mpreg_client.wire.services import GATEWAY
 from mpreg_core import Cluster, ForbiddenError
 from mpreg_core.names import is_id
-from mpreg_gateway import http1, server
+from mpreg_gateway import server
+from mpreg_gateway.http import http1
 
 __all__ = ["node", "plugins", "site"]
 

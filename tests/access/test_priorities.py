@@ -11,10 +11,10 @@ from real_nodes import node, plugins, port_of, until
 from mpreg_client import Client
 from mpreg_client.runtime.nesting import without_deadline
 from mpreg_core import ForbiddenError
-from mpreg_gateway.forwarded import Origin
-from mpreg_gateway.http1 import parse_request
-from mpreg_gateway.refusal import RefusalError
-from mpreg_gateway.rewrite import Routed
+from mpreg_gateway.http.forwarded import Origin
+from mpreg_gateway.http.http1 import parse_request
+from mpreg_gateway.http.refusal import RefusalError
+from mpreg_gateway.http.rewrite import Routed
 
 __all__ = ["node", "plugins", "site"]
 

@@ -8,7 +8,7 @@ import sys
 import cost
 import pytest
 
-from mpreg_node.features.requests.admission import AdmissionControl
+from mpreg_node.features.requests.lifecycle.admission import AdmissionControl
 
 RATIO_MAX = 1.03
 HOW = "make it cheaper, or run `.venv/bin/python tests/support/cost.py` and commit counts.json alone, with the reason"

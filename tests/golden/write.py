@@ -14,7 +14,7 @@ from mpreg_core.frames.codec import Envelope
 from mpreg_node.features.messages import records
 from mpreg_node.features.operations import checkups, remote_diagnosis, spread
 from mpreg_node.features.probes import messages as probes
-from mpreg_node.features.requests import frames as request
+from mpreg_node.features.requests.lifecycle import frames as request
 from mpreg_node.kernel import frames as control
 from mpreg_node.kernel import witness
 from mpreg_node.plugins.discovery import load_plugins

@@ -259,7 +259,7 @@ def test_a_hub_of_an_earlier_release_gets_no_query(planet):
 
 
 def test_paths_are_bounded_and_end_when_they_are_idle(planet, monkeypatch):
-    monkeypatch.setattr("mpreg_node.features.requests.shortcut_paths.SHORTCUTS_MAX", 1)
+    monkeypatch.setattr("mpreg_node.features.requests.routing.shortcut_paths.SHORTCUTS_MAX", 1)
     planet.place("l-eu-1", "l-eu-2")
     assert {len(path) for path in paths(steady(planet))} == {4}
     assert "limit" in why(planet)

@@ -7,7 +7,7 @@ from mpreg_client.wire.frames import TO_CLIENT, ClientHello, ClientRequest, Done
 from mpreg_core.frames.codec import CLIENT_CHANNEL, FrameEncoder, MessageDecoder, decode_frame
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_MS, NS_PER_S
-from mpreg_node.features.requests.frames import CancelFrame, ReplyFrame, RequestFrame
+from mpreg_node.features.requests.lifecycle.frames import CancelFrame, ReplyFrame, RequestFrame
 from mpreg_node.kernel.actions import Abandon, Invoke, Transmit
 from mpreg_node.wire.channels import REQUEST_CHANNEL
 

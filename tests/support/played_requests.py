@@ -8,7 +8,7 @@ from mpreg_core.contracts.events import BreakerChanged, Occurrence, RequestDone,
 from mpreg_core.frames.codec import CLIENT_CHANNEL, FrameEncoder, decode_frame
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_MS
-from mpreg_node.features.requests.frames import CancelFrame, ReplyFrame, RequestFrame
+from mpreg_node.features.requests.lifecycle.frames import CancelFrame, ReplyFrame, RequestFrame
 from mpreg_node.kernel.actions import Invoke, Transmit
 from mpreg_node.wire.channels import REQUEST_CHANNEL
 

@@ -9,9 +9,9 @@ from functools import partial
 from types import SimpleNamespace
 
 from mpreg_core.units import NEVER_NS, ns, seconds
-from mpreg_node.features.requests.limiter import Limiter
-from mpreg_node.features.requests.service_queue import ServiceQueues
-from mpreg_node.features.requests.waiters import Wait, Waiter
+from mpreg_node.features.requests.capacity.limiter import Limiter
+from mpreg_node.features.requests.capacity.service_queue import ServiceQueues
+from mpreg_node.features.requests.capacity.waiters import Wait, Waiter
 
 
 @dataclass(eq=False)

@@ -10,7 +10,7 @@ from swarm.plan import calm
 from swarm.slots import miscounts
 
 from mpreg_client import SharedLimit, request_body, serving_body
-from mpreg_node.features.requests.shared_limits import SharedLimits
+from mpreg_node.features.requests.capacity.shared_limits import SharedLimits
 
 pytestmark = pytest.mark.slow
 

@@ -44,9 +44,9 @@ from mpreg_node.builtin.backup.api import BackupApi
 from mpreg_node.features.backup.feature import Backup
 from mpreg_node.features.messages.bound_queues import BoundQueues
 from mpreg_node.features.operations.findings import Findings
-from mpreg_node.features.requests import flows as hub_flows
-from mpreg_node.features.requests.parking import ParkedRequests
-from mpreg_node.features.requests.service_queue import ServiceQueue
+from mpreg_node.features.requests.capacity.service_queue import ServiceQueue
+from mpreg_node.features.requests.lifecycle import flows as hub_flows
+from mpreg_node.features.requests.routing.parking import ParkedRequests
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_queues import broker, deduplication
 

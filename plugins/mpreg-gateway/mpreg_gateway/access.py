@@ -6,8 +6,8 @@ from contextlib import suppress
 
 from mpreg_admin_http import bearer_token
 from mpreg_core import ForbiddenError, Identity, MpregError, UnauthenticatedError
-from mpreg_gateway.http1 import Head
-from mpreg_gateway.refusal import RefusalError
+from mpreg_gateway.http.http1 import Head
+from mpreg_gateway.http.refusal import RefusalError
 from mpreg_node import Authentication
 
 

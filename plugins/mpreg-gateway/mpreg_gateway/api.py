@@ -9,8 +9,8 @@ from mpreg_gateway.counters import Counters
 from mpreg_node import FeatureAccess
 
 if TYPE_CHECKING:
-    from mpreg_gateway.tickets import Resolver
-    from mpreg_gateway.tunnels import Tunnels
+    from mpreg_gateway.hubs.tickets import Resolver
+    from mpreg_gateway.hubs.tunnels import Tunnels
     from mpreg_node import LoadBalancer
 
 
@@ -41,7 +41,7 @@ class GatewayApi:
     @cached_property
     def resolver(self) -> "Resolver":
         """Turns picks into instances."""
-        from mpreg_gateway.tickets import Resolver
+        from mpreg_gateway.hubs.tickets import Resolver
 
         return Resolver(self.balancer, self.access, self.networks)
 
@@ -53,7 +53,7 @@ class GatewayApi:
 
     @cached_property
     def _tunnels(self) -> "Tunnels":
-        from mpreg_gateway.tunnels import Tunnels
+        from mpreg_gateway.hubs.tunnels import Tunnels
 
         tunnels = Tunnels(self.balancer, self.networks, self.access.start_soon)
         self.access.start_soon(tunnels.run)

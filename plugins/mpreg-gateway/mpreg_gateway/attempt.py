@@ -8,15 +8,15 @@ from msgspec import Struct
 
 from mpreg_client.wire.retries import Failure, Retry, decide_retry
 from mpreg_core.units import NS_PER_MS, ns, seconds
-from mpreg_gateway.calls import Ticket
-from mpreg_gateway.dialer import BaseUrl
-from mpreg_gateway.exchange import Client, Exchange
-from mpreg_gateway.http1 import Body, Head
-from mpreg_gateway.leases import Leases
-from mpreg_gateway.refusal import RefusalError
-from mpreg_gateway.rewrite import Routed
-from mpreg_gateway.tickets import Tickets
-from mpreg_gateway.tunnels import RelayError
+from mpreg_gateway.connections.dialer import BaseUrl
+from mpreg_gateway.http.exchange import Client, Exchange
+from mpreg_gateway.http.http1 import Body, Head
+from mpreg_gateway.http.refusal import RefusalError
+from mpreg_gateway.http.rewrite import Routed
+from mpreg_gateway.hubs.calls import Ticket
+from mpreg_gateway.hubs.leases import Leases
+from mpreg_gateway.hubs.tickets import Tickets
+from mpreg_gateway.hubs.tunnels import RelayError
 from mpreg_node import Attempt, Result
 
 IDEMPOTENT = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"))

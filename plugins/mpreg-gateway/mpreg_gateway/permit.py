@@ -9,8 +9,8 @@ from functools import lru_cache
 
 from mpreg_core import ForbiddenError, Principal, identity_headers
 from mpreg_core.names import matches
-from mpreg_gateway.refusal import RefusalError
-from mpreg_gateway.rewrite import Routed, service_in
+from mpreg_gateway.http.refusal import RefusalError
+from mpreg_gateway.http.rewrite import Routed, service_in
 from mpreg_node import Access, FeatureAccess
 
 

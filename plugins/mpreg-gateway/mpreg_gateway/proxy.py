@@ -16,21 +16,21 @@ from mpreg_core import InvalidInputError
 from mpreg_core.units import NS_PER_MS, ns, seconds
 from mpreg_gateway.api import GatewayApi
 from mpreg_gateway.attempt import Attempts, HttpAttempt, Pending
-from mpreg_gateway.calls import Ticket
 from mpreg_gateway.client_timeouts import ClientTimeouts
-from mpreg_gateway.dialer import BaseUrl, base_url
-from mpreg_gateway.exchange import Client, ClientGoneError, Exchange
-from mpreg_gateway.http1 import Body
-from mpreg_gateway.leases import Leases
+from mpreg_gateway.connections.dialer import BaseUrl, base_url
+from mpreg_gateway.connections.streams import Stream, Streams
+from mpreg_gateway.connections.upstreams import Upstreams
+from mpreg_gateway.http.exchange import Client, ClientGoneError, Exchange
+from mpreg_gateway.http.http1 import Body
+from mpreg_gateway.http.refusal import RefusalError
+from mpreg_gateway.http.relay import ConnectRelay
+from mpreg_gateway.http.rewrite import Routed
+from mpreg_gateway.hubs.calls import Ticket
+from mpreg_gateway.hubs.leases import Leases
+from mpreg_gateway.hubs.tickets import Tickets
+from mpreg_gateway.hubs.tunnels import RelayError, StaleError, TunnelStream
 from mpreg_gateway.options import GatewayOptions
-from mpreg_gateway.refusal import RefusalError
-from mpreg_gateway.relay import ConnectRelay
-from mpreg_gateway.rewrite import Routed
 from mpreg_gateway.search import Search, Sources
-from mpreg_gateway.streams import Stream, Streams
-from mpreg_gateway.tickets import Tickets
-from mpreg_gateway.tunnels import RelayError, StaleError, TunnelStream
-from mpreg_gateway.upstreams import Upstreams
 from mpreg_node import Attempt, CounterKey, Result, RouteWaiter
 
 ROUTED_MAX = 10_000

@@ -10,10 +10,10 @@ from mpreg_core import InvalidInputError, NoRouteError, UnavailableError
 from mpreg_core.api.headers import from_http
 from mpreg_core.units import MS_PER_S, seconds
 from mpreg_gateway.attempt import LATE_SHARE, Attempts, Pending
-from mpreg_gateway.calls import Picked, Ticket
-from mpreg_gateway.exchange import ClientGoneError
-from mpreg_gateway.refusal import RefusalError
-from mpreg_gateway.tickets import Resolver
+from mpreg_gateway.http.exchange import ClientGoneError
+from mpreg_gateway.http.refusal import RefusalError
+from mpreg_gateway.hubs.calls import Picked, Ticket
+from mpreg_gateway.hubs.tickets import Resolver
 from mpreg_node import Attempt, InstanceSearch, LoadBalancer, NoRoom
 
 ATTEMPTS_MAX = 8

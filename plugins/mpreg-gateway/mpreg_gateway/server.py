@@ -23,15 +23,15 @@ from mpreg_core import ANYBODY, Check, Endpoint, Identity, ServiceContext
 from mpreg_core.sockets import certificate_of, connections_max, not_inherited, secure
 from mpreg_gateway.access import authenticate
 from mpreg_gateway.api import GatewayApi
-from mpreg_gateway.exchange import Client, ClientGoneError
-from mpreg_gateway.forwarded import Origin
-from mpreg_gateway.http1 import CHUNKED, Body, Head, parse_request
+from mpreg_gateway.connections.streams import HELD_PER_FREE, SWEEP_S, SocketStream, Streams
+from mpreg_gateway.http.exchange import Client, ClientGoneError
+from mpreg_gateway.http.forwarded import Origin
+from mpreg_gateway.http.http1 import CHUNKED, Body, Head, parse_request
+from mpreg_gateway.http.refusal import STATUS_OF, RefusalError
+from mpreg_gateway.http.rewrite import Routed
 from mpreg_gateway.options import GatewayOptions
 from mpreg_gateway.permit import Permit
 from mpreg_gateway.proxy import CUT_OFF, DIRECT, RELAYED, REPORTS_LOST, Proxy
-from mpreg_gateway.refusal import STATUS_OF, RefusalError
-from mpreg_gateway.rewrite import Routed
-from mpreg_gateway.streams import HELD_PER_FREE, SWEEP_S, SocketStream, Streams
 from mpreg_node import Authentication, CounterKey
 
 _log = logging.getLogger(__name__)

@@ -47,7 +47,7 @@ from mpreg_core.units import NEVER_NS, ns
 from mpreg_node import Feature, FeatureContext, Timer
 from mpreg_node.crdt.keys import FullKey
 from mpreg_node.features.messages.bound_queues import BINDINGS
-from mpreg_node.features.requests.request_state import Outcome
+from mpreg_node.features.requests.lifecycle.request_state import Outcome
 from mpreg_node.kernel.context import CounterKey
 from mpreg_node.kernel.feature import Problem, Usage
 from mpreg_node.kernel.pool_stack import PoolStack

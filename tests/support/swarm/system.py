@@ -19,7 +19,7 @@ import anyio.to_thread
 from anyio._backends import _asyncio
 
 from mpreg_core import durable_files, limits
-from mpreg_gateway import streams
+from mpreg_gateway.connections import streams
 from mpreg_node.api.security import tunnel
 from mpreg_node.security import derived_certificates
 from mpreg_node.storage.threads import DiskThreads

@@ -28,7 +28,7 @@ from mpreg_core.errors import (
     RequestTimeoutError,
 )
 from mpreg_node import registry_status, topology
-from mpreg_node.features.requests import hold_policy
+from mpreg_node.features.requests.routing import hold_policy
 from mpreg_node.runtime import outbox
 
 pytestmark = pytest.mark.anyio

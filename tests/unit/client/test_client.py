@@ -30,8 +30,8 @@ from mpreg_core.errors import (
     UnavailableError,
 )
 from mpreg_core.limits import REQUEST_BYTES_MAX
-from mpreg_node.features.requests import admission as room
-from mpreg_node.features.requests import hold_policy
+from mpreg_node.features.requests.lifecycle import admission as room
+from mpreg_node.features.requests.routing import hold_policy
 from mpreg_node.security.jwt import LEEWAY_S, Tokens
 
 pytestmark = pytest.mark.anyio

@@ -5,7 +5,7 @@ import pytest
 from mpreg_client.wire.frames import Answer, Done
 from mpreg_client.wire.outcomes import ERRORS, FULL, HUB_LOST, NOT_SENT, error_at, error_in
 from mpreg_core.errors import NoRouteError, OverloadedError, RequestError
-from mpreg_node.features.requests.frames import ReplyFrame
+from mpreg_node.features.requests.lifecycle.frames import ReplyFrame
 
 
 def reply(code, **fields):

@@ -14,7 +14,7 @@ from mpreg_core.frames.codec import FrameEncoder
 from mpreg_core.frames.framing import stream_batches
 from mpreg_core.names import Endpoint
 from mpreg_core.sockets import secure
-from mpreg_node.features.requests.frames import RequestFrame
+from mpreg_node.features.requests.lifecycle.frames import RequestFrame
 from mpreg_node.security import certificates
 from mpreg_node.wire.channels import CONTROL_CHANNEL, REQUEST_CHANNEL
 

@@ -27,7 +27,7 @@ pytestmark = pytest.mark.anyio
 @pytest.fixture(autouse=True)
 def quickly(monkeypatch):
     """Routes are reviewed five times as often. A loaded machine must not look like a slow or lost path."""
-    for module in ("mpreg_client.shortcuts.flow", "mpreg_node.features.requests.shortcuts"):
+    for module in ("mpreg_client.shortcuts.flow", "mpreg_node.features.requests.routing.shortcuts"):
         monkeypatch.setattr(f"{module}.REVIEW_NS", 200_000_000)
     monkeypatch.setattr("mpreg_client.shortcuts.keepalive.SLOWER_MARGIN_NS", 10**10)
     monkeypatch.setattr("mpreg_client.shortcuts.flow.SLOW_MARGIN_NS", 10**10)

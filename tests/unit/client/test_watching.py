@@ -164,7 +164,7 @@ async def test_whoever_waits_for_news_holds_up_no_hub_and_counts_as_no_slow_requ
 
 @pytest.mark.slow
 async def test_watches_leave_room_for_other_requests(node, monkeypatch):
-    monkeypatch.setattr("mpreg_node.features.requests.admission.WATCHES_WAITING_MAX", 1)
+    monkeypatch.setattr("mpreg_node.features.requests.lifecycle.admission.WATCHES_WAITING_MAX", 1)
     hub, call = node("hub", "local", "us"), {"key": "k", "scope": "pool"}
     async with hub as running, Client(port_of(hub)) as client, anyio.create_task_group() as tasks:
         now = (await client.request("mpreg.watch", call)).payload

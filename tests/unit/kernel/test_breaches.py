@@ -22,9 +22,9 @@ from mpreg_core.names import Endpoint
 from mpreg_node.builtin.operations.plugin import mpreg_features
 from mpreg_node.features.messages.records import Deliver, InterestRecord, MessageRecord, message_item
 from mpreg_node.features.registry.registry import ServiceRecord
-from mpreg_node.features.requests import admission as room
-from mpreg_node.features.requests.frames import ReplyFrame, RequestFrame
-from mpreg_node.features.requests.limiter import RETRY_AFTER_MS_MAX, RETRY_AFTER_MS_MIN
+from mpreg_node.features.requests.capacity.limiter import RETRY_AFTER_MS_MAX, RETRY_AFTER_MS_MIN
+from mpreg_node.features.requests.lifecycle import admission as room
+from mpreg_node.features.requests.lifecycle.frames import ReplyFrame, RequestFrame
 from mpreg_node.kernel.actions import Transmit
 from mpreg_node.kernel.frames import Goodbye, Welcome
 from mpreg_node.kernel.strategy_runner import StrategyRunner

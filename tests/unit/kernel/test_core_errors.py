@@ -14,7 +14,7 @@ from mpreg_core.names import Endpoint
 from mpreg_node.crdt.keys import full_key
 from mpreg_node.features.messages.records import InterestRecord, MessageRecord
 from mpreg_node.features.registry.registry import ServiceRecord
-from mpreg_node.features.requests.frames import CancelFrame
+from mpreg_node.features.requests.lifecycle.frames import CancelFrame
 from mpreg_node.features.state.replication import state_item
 from mpreg_node.kernel.frames import Goodbye
 from mpreg_node.kernel.item_store import make_stamp

@@ -10,7 +10,7 @@ from mpreg_core.frames.codec import FrameEncoder, MessageDecoder, decode_frame
 from mpreg_core.limits import WIRE_VERSION
 from mpreg_core.names import Endpoint
 from mpreg_node.features.node_core import NodeCore
-from mpreg_node.features.requests.frames import CancelFrame
+from mpreg_node.features.requests.lifecycle.frames import CancelFrame
 from mpreg_node.kernel.actions import Transmit
 from mpreg_node.kernel.frames import Goodbye, Hello, NodeHere, Refused, Welcome, WhoIsThere
 from mpreg_node.wire.channels import CONTROL_CHANNEL, REQUEST_CHANNEL

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from mpreg_node.features.requests.balancer_guard import BalancerInterrupt, GuardedCalls
+from mpreg_node.features.requests.balancing.guard import BalancerInterrupt, GuardedCalls
 from mpreg_node.runtime import balancer_watchdog
 from mpreg_node.runtime.balancer_watchdog import BalancerWatchdog
 

@@ -8,8 +8,8 @@ from mpreg_client.wire import frames as client
 from mpreg_core.limits import ERROR_CHARACTERS_MAX, NAME_CHARACTERS_MAX, PATH_NODES_MAX
 from mpreg_node.features.messages import records
 from mpreg_node.features.operations import spread
-from mpreg_node.features.requests import frames as request
-from mpreg_node.features.requests.frames import ReplyFrame, RequestFrame
+from mpreg_node.features.requests.lifecycle import frames as request
+from mpreg_node.features.requests.lifecycle.frames import ReplyFrame, RequestFrame
 
 FRAMES = [
     kind

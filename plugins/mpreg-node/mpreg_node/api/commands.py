@@ -28,7 +28,7 @@ from mpreg_core.errors import (
 from mpreg_core.ids import NodeId, PoolTier
 from mpreg_core.units import ns, seconds
 from mpreg_node.features.node_core import NodeCore
-from mpreg_node.features.requests.request_state import Outcome
+from mpreg_node.features.requests.lifecycle.request_state import Outcome
 from mpreg_node.features.shared.journaled_store import STATE_JOURNAL, not_synced, not_writable
 from mpreg_node.features.state.decisions import DecisionMade
 from mpreg_node.runtime.driver import Answer, Driver

@@ -15,9 +15,9 @@ from mpreg_node.features.registry.directory import Advertisement
 from mpreg_node.features.registry.health import redacted
 from mpreg_node.features.registry.instances import LocalInstance
 from mpreg_node.features.registry.selection import CallerLocation
-from mpreg_node.features.requests.breakers import Backend
-from mpreg_node.features.requests.frames import FlowKey
-from mpreg_node.features.requests.limiter import concurrency_of
+from mpreg_node.features.requests.capacity.limiter import concurrency_of
+from mpreg_node.features.requests.health.breakers import Backend
+from mpreg_node.features.requests.lifecycle.frames import FlowKey
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.wire.directory_rows import SERVICE, InstanceGroup, decode_groups
 

@@ -11,9 +11,9 @@ from mpreg_core.api.headers import encode_headers
 from mpreg_core.errors import NoRouteError
 from mpreg_core.units import MS_PER_S
 from mpreg_node.api.load_balancer import Attempt, LoadBalancer
-from mpreg_node.features.requests.frames import FlowKey, ReplyFrame, RequestFrame
-from mpreg_node.features.requests.picks import RouteState
-from mpreg_node.features.requests.subsets import Selection
+from mpreg_node.features.requests.lifecycle.frames import FlowKey, ReplyFrame, RequestFrame
+from mpreg_node.features.requests.proxies.picks import RouteState
+from mpreg_node.features.requests.routing.subsets import Selection
 
 
 class NoRoom(Struct, frozen=True, array_like=True):

@@ -12,13 +12,13 @@ from mpreg_core.errors import InvalidInputError, NoRouteError
 from mpreg_core.units import ns, seconds
 from mpreg_node.api.catalog_cache import MOVING_S
 from mpreg_node.api.running_node import RunningNode
-from mpreg_node.features.requests.breakers import Result
-from mpreg_node.features.requests.dispatcher import BREAKDOWN_POLL_NS
-from mpreg_node.features.requests.frames import FlowKey
-from mpreg_node.features.requests.hold_policy import GONE_NS, LOST_NS, WAITS_NS
-from mpreg_node.features.requests.picker import Verdict
-from mpreg_node.features.requests.picks import Pick, RouteState
-from mpreg_node.features.requests.subsets import Selection
+from mpreg_node.features.requests.health.breakers import Result
+from mpreg_node.features.requests.lifecycle.dispatcher import BREAKDOWN_POLL_NS
+from mpreg_node.features.requests.lifecycle.frames import FlowKey
+from mpreg_node.features.requests.proxies.picker import Verdict
+from mpreg_node.features.requests.proxies.picks import Pick, RouteState
+from mpreg_node.features.requests.routing.hold_policy import GONE_NS, LOST_NS, WAITS_NS
+from mpreg_node.features.requests.routing.subsets import Selection
 
 _RESULTS = (*get_args(Result), None)
 

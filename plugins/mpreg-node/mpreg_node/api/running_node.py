@@ -115,7 +115,7 @@ from mpreg_node.features.messages.unclaimed import Taken
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.operations.feature import Operations
 from mpreg_node.features.registry.instances import HANDLER
-from mpreg_node.features.requests.request_state import Outcome
+from mpreg_node.features.requests.lifecycle.request_state import Outcome
 from mpreg_node.features.spec import OPERATIONS, missing
 from mpreg_node.kernel.context import CounterKey
 from mpreg_node.kernel.events import Examined

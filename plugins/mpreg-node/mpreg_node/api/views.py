@@ -24,8 +24,8 @@ from mpreg_node.api.discovery import named
 from mpreg_node.crdt.value import decode_value
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.registry.health import redacted
-from mpreg_node.features.requests.frames import FlowKey
-from mpreg_node.features.requests.next_hop import NextHop
+from mpreg_node.features.requests.lifecycle.frames import FlowKey
+from mpreg_node.features.requests.routing.next_hop import NextHop
 from mpreg_node.features.state.decisions import Decree
 from mpreg_node.kernel.admission import children
 from mpreg_node.kernel.pool_stack import PoolStack

@@ -9,7 +9,7 @@ from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.operations.finding import OTHER_SERVICES
 from mpreg_node.features.probes.health import Observed, Quorum, assess
 from mpreg_node.features.probes.strategies import incompatible, mismatches, stopped
-from mpreg_node.features.requests.demand import demand_by_service
+from mpreg_node.features.requests.lifecycle.demand import demand_by_service
 from mpreg_node.kernel.context import CounterKey
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.runtime import clock

@@ -26,14 +26,14 @@ from mpreg_node.features.registry.registrations import RegistrationStore
 from mpreg_node.features.registry.registry import NodeRegistry
 from mpreg_node.features.registry.stranded import StrandedOwners
 from mpreg_node.features.registry.takeover import Takeover
-from mpreg_node.features.requests.balancers import Balancers
-from mpreg_node.features.requests.hold_policy import HoldPolicy
-from mpreg_node.features.requests.listener_searches import ListenerSearches
-from mpreg_node.features.requests.locator import Locator
-from mpreg_node.features.requests.picker import Picker
-from mpreg_node.features.requests.requests import Requests
-from mpreg_node.features.requests.splits import Splits
-from mpreg_node.features.requests.suggestions import Suggestions
+from mpreg_node.features.requests.balancing.balancers import Balancers
+from mpreg_node.features.requests.lifecycle.requests import Requests
+from mpreg_node.features.requests.lifecycle.suggestions import Suggestions
+from mpreg_node.features.requests.proxies.listener_searches import ListenerSearches
+from mpreg_node.features.requests.proxies.picker import Picker
+from mpreg_node.features.requests.routing.hold_policy import HoldPolicy
+from mpreg_node.features.requests.routing.locator import Locator
+from mpreg_node.features.requests.routing.splits import Splits
 from mpreg_node.features.shared.tables import Tables
 from mpreg_node.features.spec import AnyFeatureSpec, FeatureContext, FindStrategy
 from mpreg_node.features.state.binding_keys import BindingKeys

@@ -31,9 +31,9 @@ if TYPE_CHECKING:
     from mpreg_node.features.registry.directory import Directory
     from mpreg_node.features.registry.registrations import RegistrationStore
     from mpreg_node.features.registry.takeover import Takeover
-    from mpreg_node.features.requests.balancers import Balancers
-    from mpreg_node.features.requests.listener_searches import ListenerSearches
-    from mpreg_node.features.requests.requests import Requests
+    from mpreg_node.features.requests.balancing.balancers import Balancers
+    from mpreg_node.features.requests.lifecycle.requests import Requests
+    from mpreg_node.features.requests.proxies.listener_searches import ListenerSearches
     from mpreg_node.features.shared.tables import Tables
     from mpreg_node.features.state.decisions import Decisions
     from mpreg_node.features.state.future_writes import FutureWrites

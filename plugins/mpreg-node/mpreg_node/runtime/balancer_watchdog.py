@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable
 from typing import ClassVar
 
-from mpreg_node.features.requests.balancer_guard import BalancerInterrupt, GuardedCalls
+from mpreg_node.features.requests.balancing.guard import BalancerInterrupt, GuardedCalls
 
 SAMPLE_S = 0.1
 

@@ -30,7 +30,7 @@ from mpreg_core.names import Endpoint
 from mpreg_core.sockets import end_of_turn
 from mpreg_core.units import NS_PER_MS, ns, seconds
 from mpreg_node.features.node_core import NodeCore
-from mpreg_node.features.requests.flows import flow_of_frame
+from mpreg_node.features.requests.lifecycle.flows import flow_of_frame
 from mpreg_node.features.shared.journaled_store import STATE_JOURNAL
 from mpreg_node.kernel.actions import (
     Abandon,

@@ -9,7 +9,7 @@ from math import inf
 from random import Random
 
 from mpreg_core import NS_PER_MS, NS_PER_S, Balancer, CandidateState, ContractViolationError
-from mpreg_node.features.requests.balancer_guard import HOLD_NS, check_choice, checked_rank
+from mpreg_node.features.requests.balancing.guard import HOLD_NS, check_choice, checked_rank
 from mpreg_testkit.conformance.balancer_inputs import FakeCandidate, FakeRequest, balancer_context
 from mpreg_testkit.conformance.extremes import sizes
 from mpreg_testkit.conformance.report import NotApplicableError, NotConformingError

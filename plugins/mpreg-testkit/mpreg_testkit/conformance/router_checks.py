@@ -18,7 +18,7 @@ from mpreg_core import (
     Target,
     View,
 )
-from mpreg_node.features.requests.request_state import Outcome
+from mpreg_node.features.requests.lifecycle.request_state import Outcome
 from mpreg_testkit.conformance.report import NotConformingError
 from mpreg_testkit.conformance.subject import Pool, Subject
 from mpreg_testkit.sim.network import Faults

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from mpreg_core.limits import HOPS_MAX
-from mpreg_node.features.requests.request_state import Outcome
+from mpreg_node.features.requests.lifecycle.request_state import Outcome
 from mpreg_testkit.sim.linearizability import Operation, log, not_linearizable
 from mpreg_testkit.sim.observer import Seen
 

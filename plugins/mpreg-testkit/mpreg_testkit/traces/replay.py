@@ -9,7 +9,7 @@ from mpreg_client.wire.key_prefixes import FAILOVER_POLICIES, SERVICE_POLICIES
 from mpreg_client.wire.selectors import selector_of
 from mpreg_core import Cluster, NodeId, StrategyFailed, Tier, UnavailableError, ns, seconds
 from mpreg_node.features.node_core import NodeCore
-from mpreg_node.features.requests.request_state import Outcome
+from mpreg_node.features.requests.lifecycle.request_state import Outcome
 from mpreg_node.kernel.actions import Invoke
 from mpreg_node.kernel.bindings import PartsOf
 from mpreg_testkit.sim.application import Application

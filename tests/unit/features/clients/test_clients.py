@@ -33,8 +33,8 @@ from mpreg_node.features.clients.clients import SILENT_NS
 from mpreg_node.features.messages.messages import WAIT_NS
 from mpreg_node.features.messages.records import TOPIC_CHARACTERS_MAX
 from mpreg_node.features.messages.store_and_forward import LINGER_NS
-from mpreg_node.features.requests.frames import RequestFrame
-from mpreg_node.features.requests.requests import HOP_RESERVE_NS
+from mpreg_node.features.requests.lifecycle.frames import RequestFrame
+from mpreg_node.features.requests.lifecycle.requests import HOP_RESERVE_NS
 from mpreg_node.features.shared.journaled_store import CUSTODY_JOURNAL
 from mpreg_node.kernel.actions import Invoke, Transmit, WriteRecord
 

@@ -10,7 +10,7 @@ from mpreg_core import Concurrency, NotFoundError
 from mpreg_node.api.catalog import catalog_of
 from mpreg_node.api.discovery import caller_of, instances_here
 from mpreg_node.api.instance_fetch import Gathered
-from mpreg_node.features.requests.overload_counts import CALM_NS, SERVICES_MAX, OverloadCounts
+from mpreg_node.features.requests.capacity.overload_counts import CALM_NS, SERVICES_MAX, OverloadCounts
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ import pytest
 from real_nodes import until
 
 from mpreg_core.errors import InvalidInputError
-from mpreg_node.features.requests.requests import Requests
+from mpreg_node.features.requests.lifecycle.requests import Requests
 
 pytestmark = pytest.mark.anyio
 

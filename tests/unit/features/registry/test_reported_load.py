@@ -5,7 +5,7 @@ from msgspec import msgpack
 from services import Services
 
 from mpreg_core.limits import LOAD_NAMES_MAX, LOAD_VALUE_MAX
-from mpreg_node.features.requests.planner import Demand
+from mpreg_node.features.requests.routing.planner import Demand
 from mpreg_node.wire.directory_rows import InstanceGroup, decode_groups, down, encode_groups, outline, total
 
 

@@ -10,11 +10,11 @@ from played import Desk
 
 from mpreg_core.limits import HOPS_MAX, REQUEST_TIMEOUT_S_MAX
 from mpreg_core.units import MS_PER_S, NEVER_NS, NS_PER_MS
-from mpreg_node.features.requests import admission as room
-from mpreg_node.features.requests.admission import AdmissionControl
-from mpreg_node.features.requests.frames import CancelFrame, RequestFrame
-from mpreg_node.features.requests.request_state import PendingRequest
-from mpreg_node.features.requests.requests import HOP_RESERVE_NS
+from mpreg_node.features.requests.lifecycle import admission as room
+from mpreg_node.features.requests.lifecycle.admission import AdmissionControl
+from mpreg_node.features.requests.lifecycle.frames import CancelFrame, RequestFrame
+from mpreg_node.features.requests.lifecycle.request_state import PendingRequest
+from mpreg_node.features.requests.lifecycle.requests import HOP_RESERVE_NS
 from mpreg_node.kernel.timers import STALE_MAX
 
 

@@ -3,7 +3,7 @@
 import pytest
 from services import Services
 
-from mpreg_node.features.requests import planner
+from mpreg_node.features.requests.routing import planner
 
 PLACEMENTS = {
     "applications at one hub": ("l-us-1",) * 3,

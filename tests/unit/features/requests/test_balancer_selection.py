@@ -11,7 +11,7 @@ from mpreg_core import BODY, PARTS, ConflictError, InvalidInputError, StrategyFa
 from mpreg_node import NodeConfig
 from mpreg_node.assembly import parts_of
 from mpreg_node.config.load import read_config
-from mpreg_node.features.requests.balancer_guard import RETIRE_AFTER
+from mpreg_node.features.requests.balancing.guard import RETIRE_AFTER
 from mpreg_node.features.swap.record import Pick
 from mpreg_node.kernel import state
 from mpreg_node.plugins.discovery import load_plugins

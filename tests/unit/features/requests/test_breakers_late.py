@@ -4,7 +4,7 @@ import pytest
 from services import Services
 
 from mpreg_core.units import seconds
-from mpreg_node.features.requests.breakers import FORGET_NS, REFUSALS_TO_EJECT
+from mpreg_node.features.requests.health.breakers import FORGET_NS, REFUSALS_TO_EJECT
 
 HUB = "l-us-1"
 

@@ -3,7 +3,7 @@
 import pytest
 from fleets import formed
 
-from mpreg_node.features.requests.frames import CancelFrame
+from mpreg_node.features.requests.lifecycle.frames import CancelFrame
 from mpreg_node.kernel.actions import Abandon
 
 

@@ -8,8 +8,8 @@ from fleets import formed
 from mpreg_client.wire import outcomes as endings
 from mpreg_client.wire.outcomes import error_in
 from mpreg_core.api.clusters import Cluster
-from mpreg_node.features.requests import admission as room
-from mpreg_node.features.requests import requests as requests_module
+from mpreg_node.features.requests.lifecycle import admission as room
+from mpreg_node.features.requests.lifecycle import requests as requests_module
 
 SERVER, CALLER = "c-us-2-1", "c-us-1-1"
 PAGE = Path(__file__).parents[4] / "docs/reference/client.md"

@@ -11,8 +11,8 @@ from services import Services
 
 from mpreg_client.wire.frames import ClientRequest, InstanceScope
 from mpreg_core.units import NS_PER_MS
-from mpreg_node.features.requests.frames import NO_ENVELOPE, FlowKey, RequestFrame, Waypoint
-from mpreg_node.features.requests.requests import HOP_RESERVE_NS
+from mpreg_node.features.requests.lifecycle.frames import NO_ENVELOPE, FlowKey, RequestFrame, Waypoint
+from mpreg_node.features.requests.lifecycle.requests import HOP_RESERVE_NS
 
 HOP_MS = HOP_RESERVE_NS // NS_PER_MS
 

@@ -4,10 +4,10 @@ import pytest
 
 from mpreg_core.contracts.router import Refuse
 from mpreg_core.units import NS_PER_MS, NS_PER_S
-from mpreg_node.features.requests.frames import NO_ENVELOPE, FlowKey
-from mpreg_node.features.requests.hold_policy import GONE_NS, LOST_NS, REMEMBERED_MAX, WAITS_NS, HoldPolicy
-from mpreg_node.features.requests.request_state import PendingRequest
-from mpreg_node.features.requests.search import Search
+from mpreg_node.features.requests.capacity.search import Search
+from mpreg_node.features.requests.lifecycle.frames import NO_ENVELOPE, FlowKey
+from mpreg_node.features.requests.lifecycle.request_state import PendingRequest
+from mpreg_node.features.requests.routing.hold_policy import GONE_NS, LOST_NS, REMEMBERED_MAX, WAITS_NS, HoldPolicy
 from mpreg_node.features.topology.hierarchy import VIEW_NS
 
 

@@ -5,7 +5,7 @@ from queueing import COSTS, Model, share
 
 from mpreg_client.flow_control.fair_queue import FairQueue
 from mpreg_core.units import ns
-from mpreg_node.features.requests.adaptive_limit import UNLIMITED
+from mpreg_node.features.requests.capacity.adaptive_limit import UNLIMITED
 
 CAPACITY = 40
 LIMITS = {"adaptive": {}, "threads": {"concurrency": 40}, "set": {"concurrency": 4, "is_adaptive": False}}

@@ -8,10 +8,10 @@ from mpreg_core.api.clusters import Cluster
 from mpreg_node.features.registry.policies import (
     FAILOVER,
 )
-from mpreg_node.features.requests.frames import NO_ENVELOPE, FlowKey
-from mpreg_node.features.requests.locator import CACHE_NS, Locator
-from mpreg_node.features.requests.request_state import PendingRequest
-from mpreg_node.features.requests.search import Search
+from mpreg_node.features.requests.capacity.search import Search
+from mpreg_node.features.requests.lifecycle.frames import NO_ENVELOPE, FlowKey
+from mpreg_node.features.requests.lifecycle.request_state import PendingRequest
+from mpreg_node.features.requests.routing.locator import CACHE_NS, Locator
 
 
 @pytest.fixture(scope="module")

@@ -9,10 +9,10 @@ from mpreg_core.frames.codec import FrameEncoder
 from mpreg_core.limits import HOPS_MAX
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
-from mpreg_node.features.requests import admission as room
-from mpreg_node.features.requests.dispatcher import HEDGE_HUBS
-from mpreg_node.features.requests.frames import CancelFrame, ReplyFrame, RequestFrame
-from mpreg_node.features.requests.requests import HOP_RESERVE_NS
+from mpreg_node.features.requests.lifecycle import admission as room
+from mpreg_node.features.requests.lifecycle.dispatcher import HEDGE_HUBS
+from mpreg_node.features.requests.lifecycle.frames import CancelFrame, ReplyFrame, RequestFrame
+from mpreg_node.features.requests.lifecycle.requests import HOP_RESERVE_NS
 from mpreg_node.wire.channels import REQUEST_CHANNEL
 
 HEDGE_MS = 50

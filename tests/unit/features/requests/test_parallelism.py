@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from mpreg_core.units import ns
-from mpreg_node.features.requests.parallelism import Parallelism
+from mpreg_node.features.requests.capacity.parallelism import Parallelism
 
 COSTS = {
     "lognormal": lambda rng: rng.lognormvariate(-0.1, 0.5),

@@ -7,8 +7,8 @@ from services import Services
 
 from mpreg_client.wire.selectors import selector_of
 from mpreg_core.units import ns
-from mpreg_node.features.requests import demand
-from mpreg_node.features.requests.dispatcher import Dispatcher
+from mpreg_node.features.requests.lifecycle import demand
+from mpreg_node.features.requests.lifecycle.dispatcher import Dispatcher
 
 pytestmark = pytest.mark.slow
 

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from mpreg_core.units import NEVER_NS, NS_PER_MS
-from mpreg_node.features.requests.frames import ReplyFrame, RequestFrame
+from mpreg_node.features.requests.lifecycle.frames import ReplyFrame, RequestFrame
 
 CODES = ["", "", "not_found", "handler_failed", "no_route", "timeout", "unavailable", "overloaded"]
 TIMEOUT_MS = 500

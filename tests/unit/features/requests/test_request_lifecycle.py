@@ -5,8 +5,8 @@ import pytest
 from mpreg_core.limits import DEDUPE_BYTES_MAX, DEDUPE_IDS_MAX, ERROR_CHARACTERS_MAX
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_MS, NS_PER_S
-from mpreg_node.features.requests.frames import CancelFrame, ReplyFrame, RequestFrame
-from mpreg_node.features.requests.replies import OVERHEAD_BYTES, size_of
+from mpreg_node.features.requests.lifecycle.frames import CancelFrame, ReplyFrame, RequestFrame
+from mpreg_node.features.requests.lifecycle.replies import OVERHEAD_BYTES, size_of
 
 
 @pytest.mark.slow

@@ -11,8 +11,8 @@ from mpreg_client.wire.frames import ClientRequest, Handled
 from mpreg_core.contracts.events import RequestPassed
 from mpreg_core.units import NS_PER_MS
 from mpreg_node.builtin.operations.tracing import trace_of
-from mpreg_node.features.requests import request_log as log
-from mpreg_node.features.requests.request_log import LoggedRequest
+from mpreg_node.features.requests.lifecycle import request_log as log
+from mpreg_node.features.requests.lifecycle.request_log import LoggedRequest
 
 FOLLOWED, NOT_SAMPLED = f"00-{1:032x}-{2:016x}-01", f"00-{1:032x}-{2:016x}-00"
 WAY = ("c-us-1-1", "l-us-1", "r-us", "r-eu", "l-eu-1", "c-eu-1-1")
@@ -71,7 +71,7 @@ def test_a_slow_request_is_noted_where_it_was_slow_and_kept_where_it_began(fed, 
     """Here, the last node is quick, so it says nothing, and the time is that of the way to it."""
     quick = fed.request(WAY[0], "pay", trace=FOLLOWED).reply.hops
     monkeypatch.setattr(log, "SLOW_NS", (quick[0].stay_us + 10) * 1000)
-    monkeypatch.setattr("mpreg_node.features.requests.requests.SLOW_NS", log.SLOW_NS)
+    monkeypatch.setattr("mpreg_node.features.requests.lifecycle.requests.SLOW_NS", log.SLOW_NS)
     outcome = fed.request(WAY[0], "pay")
     assert noted(outcome) == [*reversed(WAY[:-1])]
     (past,) = fed.world.nodes[WAY[0]].core.requests.log.past

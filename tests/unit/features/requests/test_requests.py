@@ -9,7 +9,7 @@ from mpreg_core.contracts.router import Forward
 from mpreg_core.limits import HOPS_MAX
 from mpreg_core.names import PARTS, Endpoint
 from mpreg_core.units import NS_PER_S
-from mpreg_node.features.requests.frames import RequestFrame
+from mpreg_node.features.requests.lifecycle.frames import RequestFrame
 
 
 def serve(fed, node, service, answer=b'"done"', code=""):

@@ -114,7 +114,7 @@ def test_a_hub_that_drains_finishes_its_requests_and_takes_no_more(federation):
 
 @pytest.mark.slow
 def test_the_limit_of_a_host_counts_its_requests_too(federation, monkeypatch):
-    monkeypatch.setattr("mpreg_node.features.requests.admission.REQUESTS_PENDING_MAX", 80)
+    monkeypatch.setattr("mpreg_node.features.requests.lifecycle.admission.REQUESTS_PENDING_MAX", 80)
     hub = Hub(federation)
     done = hub.says(ME, *(ClientRequest(number, "own", b"1", 5000) for number in range(50)))
     assert answers(done) == dict.fromkeys(range(40, 50), ("overloaded", False))

@@ -8,7 +8,7 @@ from services import Services
 
 from mpreg_client.wire.selectors import selector_of, stable_hash
 from mpreg_core.units import ns
-from mpreg_node.features.requests.rendezvous import uniform
+from mpreg_node.features.requests.routing.rendezvous import uniform
 
 TEN = ("l-us-1", "l-us-1", "l-us-1", "l-us-2", "l-us-2", "l-us-3", "r-us", "g", "c-1", "c-2")
 

@@ -5,7 +5,7 @@ from services import Services
 
 from mpreg_core import Principal
 from mpreg_core.units import ns
-from mpreg_node.features.requests import suggestions
+from mpreg_node.features.requests.lifecycle import suggestions
 
 PLAIN = "no known instance of 'pey'"
 HINTED = f"{PLAIN}, did you mean 'pay'?"

@@ -8,7 +8,7 @@ from mpreg_core import InvalidInputError
 from mpreg_core.limits import SELECTED_TAGS_MAX
 from mpreg_node.features.registry import dimensions, directory
 from mpreg_node.features.registry.policies import check_policy
-from mpreg_node.features.requests.frames import FlowKey
+from mpreg_node.features.requests.lifecycle.frames import FlowKey
 
 V1, V2, V3 = ({"version": it} for it in "123")
 

@@ -4,7 +4,7 @@ import anyio
 import pytest
 from real_nodes import until
 
-from mpreg_node.features.requests.demand import backlogs
+from mpreg_node.features.requests.lifecycle.demand import backlogs
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 

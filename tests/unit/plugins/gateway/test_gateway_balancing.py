@@ -8,7 +8,8 @@ from http_peers import response
 from real_nodes import until
 
 from mpreg_core import Cluster
-from mpreg_gateway import tickets, upstreams
+from mpreg_gateway.connections import upstreams
+from mpreg_gateway.hubs import tickets
 from mpreg_node.api import load_balancer
 
 pytestmark = pytest.mark.anyio

@@ -17,7 +17,8 @@ from certificates import Files
 from http_peers import BROKEN, Application, Peer
 from real_nodes import until
 
-from mpreg_gateway import relay, server
+from mpreg_gateway import server
+from mpreg_gateway.http import relay
 from mpreg_node.security.jwt import LEEWAY_S
 
 pytestmark = pytest.mark.anyio

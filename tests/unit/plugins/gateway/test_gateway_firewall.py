@@ -6,7 +6,7 @@ from forgetful_firewall import forget_connections
 from namespaces import inside
 from network_hosts import network_of
 
-from mpreg_gateway import upstreams
+from mpreg_gateway.connections import upstreams
 
 pytestmark = [pytest.mark.anyio, pytest.mark.namespaces, pytest.mark.slow]
 

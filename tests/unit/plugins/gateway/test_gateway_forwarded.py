@@ -5,8 +5,8 @@ from ipaddress import ip_network
 import pytest
 
 from mpreg_core import Cluster
-from mpreg_gateway.forwarded import Origin, replace_forwarded
-from mpreg_gateway.http1 import parse_request
+from mpreg_gateway.http.forwarded import Origin, replace_forwarded
+from mpreg_gateway.http.http1 import parse_request
 from mpreg_node import ConfigProblems
 
 pytestmark = pytest.mark.anyio

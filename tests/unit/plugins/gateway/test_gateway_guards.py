@@ -23,9 +23,9 @@ from seeds import seeds
 from mpreg_client import Client
 from mpreg_core import ForbiddenError
 from mpreg_gateway import server
-from mpreg_gateway.calls import Open, Read, Ticket, TunnelState, ask, encode
-from mpreg_gateway.refusal import STATUS_OF
-from mpreg_gateway.upstreams import Upstreams
+from mpreg_gateway.connections.upstreams import Upstreams
+from mpreg_gateway.http.refusal import STATUS_OF
+from mpreg_gateway.hubs.calls import Open, Read, Ticket, TunnelState, ask, encode
 from mpreg_node import ConfigProblems
 from mpreg_recorder import ring
 from mpreg_recorder.recording import read

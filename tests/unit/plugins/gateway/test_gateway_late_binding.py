@@ -7,8 +7,8 @@ from http_peers import response
 from real_nodes import until
 
 from mpreg_gateway.client_timeouts import ClientTimeouts
-from mpreg_gateway.leases import Leases
-from mpreg_gateway.upstreams import Upstreams
+from mpreg_gateway.connections.upstreams import Upstreams
+from mpreg_gateway.hubs.leases import Leases
 from mpreg_node.plugins.discovery import load_plugins
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]

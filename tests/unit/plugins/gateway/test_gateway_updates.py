@@ -8,7 +8,7 @@ from real_nodes import until
 
 from mpreg_client.wire.services import GATEWAY_PICK
 from mpreg_core import NotFoundError
-from mpreg_gateway import tickets
+from mpreg_gateway.hubs import tickets
 from mpreg_node.api import catalog_cache, instance_fetch, load_balancer
 
 pytestmark = pytest.mark.anyio

@@ -15,7 +15,7 @@ from mpreg_node.crdt.keys import full_key
 from mpreg_node.crdt.store import StateStore
 from mpreg_node.crdt.value import encode_value
 from mpreg_node.features.operations.finding import Finding
-from mpreg_node.features.requests.frames import ReplyFrame
+from mpreg_node.features.requests.lifecycle.frames import ReplyFrame
 from mpreg_node.features.swap.record import Pick
 from mpreg_node.kernel.item_store import make_item
 from mpreg_node.wire.channels import REQUEST_CHANNEL

@@ -7,8 +7,8 @@ import pytest
 from mpreg_core.contracts.events import Decided, MemberChanged, Occurrence
 from mpreg_core.units import ns
 from mpreg_node.crdt.keys import full_key
-from mpreg_node.features.requests.frames import ReplyFrame
-from mpreg_node.features.requests.request_state import Outcome as Answer
+from mpreg_node.features.requests.lifecycle.frames import ReplyFrame
+from mpreg_node.features.requests.lifecycle.request_state import Outcome as Answer
 from mpreg_testkit.sim import checkers
 from mpreg_testkit.sim.checkers import violations
 from mpreg_testkit.sim.errors import RunawayError

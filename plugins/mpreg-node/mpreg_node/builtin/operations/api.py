@@ -31,8 +31,8 @@ from mpreg_node.builtin.operations.survey import LayoutCall, Survey
 from mpreg_node.builtin.operations.tracing import ENDED, ResultQuery, TraceCollector, trace_of
 from mpreg_node.config.model import SECTION_OF
 from mpreg_node.features.operations.feature import Operations
-from mpreg_node.features.requests.request_log import LoggedRequest
-from mpreg_node.features.requests.request_state import Outcome
+from mpreg_node.features.requests.lifecycle.request_log import LoggedRequest
+from mpreg_node.features.requests.lifecycle.request_state import Outcome
 from mpreg_node.kernel.events import Examined
 
 REMOVAL_S = 5.0

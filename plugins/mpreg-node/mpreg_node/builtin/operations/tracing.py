@@ -15,9 +15,9 @@ from mpreg_client.runtime.traces import trace_id_of
 from mpreg_core import HopView, MpregError, TraceView, seconds
 from mpreg_core.names import Name
 from mpreg_core.units import MS_PER_S
-from mpreg_node.features.requests.frames import Hop, ReplyFrame
-from mpreg_node.features.requests.request_log import LoggedRequest
-from mpreg_node.features.requests.requests import Requests
+from mpreg_node.features.requests.lifecycle.frames import Hop, ReplyFrame
+from mpreg_node.features.requests.lifecycle.request_log import LoggedRequest
+from mpreg_node.features.requests.lifecycle.requests import Requests
 from mpreg_node.kernel.state import NodeState
 
 ENDED = "mpreg.operations.ended"

@@ -14,7 +14,7 @@ from mpreg_node.api.rpc import answering
 from mpreg_node.builtin.swap.tickets import Tickets
 from mpreg_node.builtin.swap.transport_swap import TransportSwap
 from mpreg_node.builtin.swap.trial import PATIENCE_S, Trial, Tried, TryCall
-from mpreg_node.features.requests.balancers import ServiceBalancer
+from mpreg_node.features.requests.balancing.balancers import ServiceBalancer
 from mpreg_node.features.swap.comparison import CompareCall, Compared
 from mpreg_node.features.swap.feature import Swaps
 from mpreg_node.features.swap.outcomes import AtWork, Swapped, refusal

@@ -37,7 +37,7 @@ from mpreg_core.names import Endpoint
 from mpreg_core.units import NEVER_NS, NS_PER_MS
 from mpreg_node.access.authorization import Action
 from mpreg_node.features.clients.session import ClientSession, send_to_client
-from mpreg_node.features.requests.request_state import PendingRequest
+from mpreg_node.features.requests.lifecycle.request_state import PendingRequest
 from mpreg_node.kernel.state import NodeState
 
 GRANTED_MAX = 4_096

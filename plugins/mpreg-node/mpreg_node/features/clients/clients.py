@@ -68,11 +68,11 @@ from mpreg_node.features.clients.services import ClientServices
 from mpreg_node.features.clients.session import ClientSession, send_to_client
 from mpreg_node.features.messages.messages import Messages
 from mpreg_node.features.registry.registry import NodeRegistry
-from mpreg_node.features.requests.frames import FlowKey
-from mpreg_node.features.requests.replies import no_room
-from mpreg_node.features.requests.request_state import PendingRequest
-from mpreg_node.features.requests.requests import BUDGET_MS_MAX, Requests
-from mpreg_node.features.requests.subsets import Selection
+from mpreg_node.features.requests.lifecycle.frames import FlowKey
+from mpreg_node.features.requests.lifecycle.replies import no_room
+from mpreg_node.features.requests.lifecycle.request_state import PendingRequest
+from mpreg_node.features.requests.lifecycle.requests import BUDGET_MS_MAX, Requests
+from mpreg_node.features.requests.routing.subsets import Selection
 from mpreg_node.kernel.feature import Channel, Feature
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Round, TimerQueue

@@ -7,8 +7,8 @@ from mpreg_client.wire.frames import FindShortcut, HubShare, InstanceScope, Shor
 from mpreg_core.limits import FLOWS_MAX, SHORTCUTS_MAX
 from mpreg_core.names import INTERNAL
 from mpreg_node.features.clients.session import ClientSession, send_to_client
-from mpreg_node.features.requests.frames import Exit, FlowKey, TreePath
-from mpreg_node.features.requests.shortcuts import Shortcuts
+from mpreg_node.features.requests.lifecycle.frames import Exit, FlowKey, TreePath
+from mpreg_node.features.requests.routing.shortcuts import Shortcuts
 from mpreg_node.features.shared.bounded_cache import BoundedCache
 from mpreg_node.kernel.state import NodeState
 

@@ -22,8 +22,8 @@ from mpreg_core.limits import ERROR_CHARACTERS_MAX
 from mpreg_core.units import MS_PER_S, NEVER_NS, ns
 from mpreg_node.crdt.counter import PNCounter
 from mpreg_node.features.clients.session import ClientSession
-from mpreg_node.features.requests.request_state import PendingRequest
-from mpreg_node.features.requests.requests import Requests
+from mpreg_node.features.requests.lifecycle.request_state import PendingRequest
+from mpreg_node.features.requests.lifecycle.requests import Requests
 from mpreg_node.features.shared.journaled_store import not_synced, not_writable
 from mpreg_node.features.state.decisions import DecisionMade, Decisions
 from mpreg_node.features.state.replication import Replication

@@ -15,8 +15,8 @@ from mpreg_core.ids import ClusterId, NodeId
 from mpreg_core.units import NEVER_NS, NS_PER_S
 from mpreg_node.features.failover.registration_handoff import ANSWER_NS, ASKED_MAX, is_far
 from mpreg_node.features.registry.registrations import RegistrationStore, Removal
-from mpreg_node.features.requests.request_state import Outcome
-from mpreg_node.features.requests.requests import Requests
+from mpreg_node.features.requests.lifecycle.request_state import Outcome
+from mpreg_node.features.requests.lifecycle.requests import Requests
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Scheduled

@@ -23,8 +23,8 @@ from mpreg_core.units import NEVER_NS, NS_PER_S
 from mpreg_node.compat.peers import has_tables
 from mpreg_node.features.registry.registrations import RegistrationStore, Removal
 from mpreg_node.features.registry.takeover import Takeover
-from mpreg_node.features.requests.request_state import Outcome
-from mpreg_node.features.requests.requests import Requests
+from mpreg_node.features.requests.lifecycle.request_state import Outcome
+from mpreg_node.features.requests.lifecycle.requests import Requests
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState, has_protocol

@@ -21,7 +21,7 @@ from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.frames.numbers import Natural
 from mpreg_node.crdt.keys import FullKey
 from mpreg_node.crdt.registers import Decision
-from mpreg_node.features.requests.request_state import Outcome
+from mpreg_node.features.requests.lifecycle.request_state import Outcome
 from mpreg_node.features.shared.journaled_store import JournaledStore
 from mpreg_node.features.spec import FeatureContext
 from mpreg_node.features.state.decisions import ReadReady

@@ -33,7 +33,7 @@ from mpreg_core.units import NEVER_NS, ns, seconds
 from mpreg_node.crdt.keys import FullKey
 from mpreg_node.crdt.registers import Decision, Lease
 from mpreg_node.features.locks.ages import LeaseAges
-from mpreg_node.features.requests.request_state import Outcome
+from mpreg_node.features.requests.lifecycle.request_state import Outcome
 from mpreg_node.features.spec import Answer, FeatureContext
 from mpreg_node.features.state.decisions import DecisionMade
 from mpreg_node.features.state.replication import OWN_KEYS

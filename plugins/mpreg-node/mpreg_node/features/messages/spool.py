@@ -83,8 +83,8 @@ class SpoolEntry(Struct):
 class Spool:
     """Spooled messages, oldest first. `unsaved` are those that changed since the last journal record.
 
-    A client may use only as much capacity as it leaves free, as in `features/requests/admission.py`. Otherwise a
-    publisher to a stalled queue group would block all others.
+    A client may use only as much capacity as it leaves free, as in `features/requests/lifecycle/admission.py`.
+    Otherwise a publisher to a stalled queue group would block all others.
     """
 
     def __init__(self) -> None:

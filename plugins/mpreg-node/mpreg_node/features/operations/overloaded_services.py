@@ -9,8 +9,8 @@ from mpreg_core.units import MS_PER_S
 from mpreg_node.features.operations.finding import OTHER_SERVICES, Finding
 from mpreg_node.features.operations.kinds import finding_of
 from mpreg_node.features.operations.service_index import LABELLED_MAX
-from mpreg_node.features.requests.breakers import Backend, CircuitBreakers
-from mpreg_node.features.requests.overload_counts import SHED_OUTCOMES, OverloadCounts
+from mpreg_node.features.requests.capacity.overload_counts import SHED_OUTCOMES, OverloadCounts
+from mpreg_node.features.requests.health.breakers import Backend, CircuitBreakers
 from mpreg_node.kernel.context import CounterKey
 from mpreg_node.kernel.state import NodeState
 

@@ -20,9 +20,9 @@ from mpreg_node.features.operations.kinds import UNSEEN, finding_of
 from mpreg_node.features.operations.overloaded_services import overload_findings, overload_metrics
 from mpreg_node.features.operations.service_index import ServiceIndex, counts_of
 from mpreg_node.features.operations.service_reports import ServiceReport, merged
-from mpreg_node.features.requests.breakers import FAULTS, Backend
-from mpreg_node.features.requests.demand import Backlog, backlogs
-from mpreg_node.features.requests.overload_counts import SHED_OUTCOMES
+from mpreg_node.features.requests.capacity.overload_counts import SHED_OUTCOMES
+from mpreg_node.features.requests.health.breakers import FAULTS, Backend
+from mpreg_node.features.requests.lifecycle.demand import Backlog, backlogs
 from mpreg_node.features.spec import FeatureContext
 from mpreg_node.kernel.context import CounterKey
 from mpreg_node.wire.directory_rows import InstanceGroup

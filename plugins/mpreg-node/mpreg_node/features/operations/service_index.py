@@ -16,7 +16,7 @@ from mpreg_core.units import NEVER_NS
 from mpreg_node.features.operations.finding import OTHER_SERVICES
 from mpreg_node.features.operations.service_reports import ServiceReport
 from mpreg_node.features.registry.directory import Directory
-from mpreg_node.features.requests.breakers import Backend
+from mpreg_node.features.requests.health.breakers import Backend
 from mpreg_node.features.shared.notices import is_present
 from mpreg_node.kernel.context import CounterKey
 from mpreg_node.kernel.state import NodeState

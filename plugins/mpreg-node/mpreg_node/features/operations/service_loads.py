@@ -3,7 +3,7 @@
 from itertools import islice
 
 from mpreg_core.limits import CALL_GROUPS_MAX
-from mpreg_node.features.requests.demand import Backlog, backlogs
+from mpreg_node.features.requests.lifecycle.demand import Backlog, backlogs
 from mpreg_node.features.spec import FeatureContext
 from mpreg_node.kernel.call_counts import Load
 

@@ -1,0 +1,177 @@
+"""Finds the service of a request, and makes the head that its application gets."""
+
+import re
+from functools import lru_cache
+from random import getrandbits
+from urllib.parse import unquote, unquote_to_bytes
+
+from mpreg_core import INTERNAL
+from mpreg_core.limits import NAME_CHARACTERS_MAX, PRIORITY_MAX
+from mpreg_gateway.connections.dialer import BaseUrl
+from mpreg_gateway.http.forwarded import Origin, replace_forwarded
+from mpreg_gateway.http.http1 import (
+    AUTHORITY,
+    CHUNKED,
+    KEY,
+    PRIORITY,
+    SERVICE,
+    TAGS,
+    TIMEOUT,
+    WAIT_FOR_READY,
+    Head,
+    shown,
+)
+from mpreg_gateway.http.refusal import RefusalError
+
+_HOST = re.compile(rb"([\w.~-]+)\.service\.mpreg\.?(?::\d{0,5})?", re.IGNORECASE)
+_ABSOLUTE = re.compile(rb"http://(?:[^/?#@]*@)?([^/?#]*)(.*)", re.IGNORECASE)
+_CARRIES_HTTP = re.compile(rb"\b(?:h2c?|http|tls)\b", re.IGNORECASE)
+_TRACEPARENT = re.compile(rb"(?!ff)[0-9a-f]{2}-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}(-.*)?")
+_PARENT_SEGMENT = re.compile(rb"[/\\]\.\.(?:[/\\;#]|$)")
+
+
+class Routed:
+    """A request for a service. `tunnel` is the `CONNECT` that it follows, if any. Raises `RefusalError`.
+
+    `timeout_ms` is the timeout that the client has stated, or None. `upgrade` has the protocols that it asks for.
+    `key` and `tags` select its instance. `priority` and `wait_for_ready` say how it waits for one.
+    """
+
+    __slots__ = (
+        "_fields",
+        "head",
+        "host",
+        "is_connect",
+        "key",
+        "priority",
+        "service",
+        "tags",
+        "target",
+        "timeout_ms",
+        "upgrade",
+        "wait_for_ready",
+    )
+
+    def __init__(self, head: Head, origin: Origin, tunnel: "Routed | None") -> None:
+        noted, target = head.noted, head.target
+        self.is_connect = head.method == b"CONNECT"
+        hosts = (target,) if self.is_connect else noted.get(b"host", ())
+        if len(hosts) > 1 or (not hosts and head.is_modern):  # RFC 9112, section 3.2
+            raise RefusalError("malformed", f"expected one Host header, got {len(hosts)}")
+        host = hosts[0] if hosts else tunnel.target if tunnel else b""
+        if self.is_connect:
+            if tunnel is not None:
+                raise RefusalError("unsupported", "CONNECT in a tunnel is not supported: open another connection")
+            head.length = 0  # RFC 9110, section 9.3.6
+        elif absolute := None if target.startswith(b"/") else _ABSOLUTE.fullmatch(target):  # section 3.2.2
+            host, target = absolute[1], b"/" + absolute[2].removeprefix(b"/")
+            head.drop((b"host",))
+            head.lines.insert(0, b"Host: %b\r\n" % host)
+        elif not target.startswith(b"/") and (head.method, target) != (b"OPTIONS", b"*"):
+            raise RefusalError("malformed", f"expected a path or an http URL, got {shown(target)}")
+        if tunnel is not None and not AUTHORITY.fullmatch(host):
+            raise RefusalError("malformed", f"expected a host and an optional port as Host, got {shown(host)}")
+        if not hosts and target is head.target:
+            head.lines.insert(0, b"Host: %b\r\n" % host)
+        self.head = head
+        self.target: bytes = target
+        self.host: bytes = host
+        self.service: str = service_in(host) if tunnel is None else tunnel.service
+        if not self.service:
+            raise RefusalError("wrong_host", f"expected the host NAME.service.mpreg, got {shown(host)}")
+        self._fields = replace_forwarded(head, origin, host)
+        self.timeout_ms: int | None = None
+        if TIMEOUT in noted:
+            digits = b",".join(noted[TIMEOUT])
+            if len(digits) > 18 or not digits.isdigit():
+                raise RefusalError("malformed", f"expected a whole number as {TIMEOUT.decode()}, got {shown(digits)}")
+            self.timeout_ms = int(digits)
+            head.drop((TIMEOUT,))
+        self.key: str | None = _key_in(noted[KEY]) if KEY in noted else tunnel.key if tunnel else None
+        self.tags: dict[str, str] | None = _tags_in(noted[TAGS]) if TAGS in noted else tunnel.tags if tunnel else None
+        self.priority: int = _priority_in(noted[PRIORITY]) if PRIORITY in noted else tunnel.priority if tunnel else 0
+        if self.priority:
+            self._fields += b"X-Mpreg-Priority: %d\r\n" % self.priority
+        self.wait_for_ready: bool = (
+            _waits(noted[WAIT_FOR_READY]) if WAIT_FOR_READY in noted else tunnel is not None and tunnel.wait_for_ready
+        )
+        if b"te" in noted and b"trailers" in head.tokens(b"te"):
+            self._fields += b"TE: trailers\r\n"
+        self.upgrade = b""
+        if b"upgrade" in head.options and head.is_modern and not head.length:
+            asked = b", ".join(noted.get(b"upgrade", ()))
+            # An upgrade may be ignored (RFC 9110, section 7.8). After h2c, requests would bypass the gateway.
+            if not _CARRIES_HTTP.search(asked):
+                self.upgrade = b"websocket" if asked.lower() == b"websocket" else asked
+        if self.upgrade:
+            self._fields += b"Connection: Upgrade\r\nUpgrade: %b\r\n" % self.upgrade
+        elif head.length == CHUNKED:
+            self._fields += b"Transfer-Encoding: chunked\r\n"
+
+    def add_fields(self, lines: bytes) -> None:
+        """Add lines of the gateway's own, which the client's `Connection` cannot remove."""
+        self._fields += lines
+
+    def start_trace(self) -> None:
+        """Add a `traceparent`, unless the request has one that is valid (W3C Trace Context, section 4.3)."""
+        traces = [line.partition(b":")[2].strip() for line in self.head.lines if line[:12].lower() == b"traceparent:"]
+        if len(traces) != 1 or not _TRACEPARENT.fullmatch(traces[0]):
+            self.head.drop((b"traceparent", b"tracestate"))
+            self._fields += b"traceparent: 00-%032x-%016x-01\r\n" % (getrandbits(128) or 1, getrandbits(64) or 1)
+
+    def claimed_services(self) -> set[str]:
+        """Return the values of `X-Mpreg-Service`."""
+        return {unquote(line.partition(b":")[2].strip()) for line in filter(SERVICE.match, self.head.lines)}
+
+    def head_for(self, url: BaseUrl, left_ms: int) -> bytes:
+        """Return the head for an instance. Raises `RefusalError` if the path could leave the instance's base URL."""
+        target = self.target
+        fields = b"%b%b: %d\r\n" % (self._fields, TIMEOUT, left_ms) if self.timeout_ms else self._fields
+        if (url.path or url.query) and target != b"*":
+            path, _, query = target.partition(b"?")
+            if url.path and _PARENT_SEGMENT.search(unquote_to_bytes(path)):
+                raise RefusalError("malformed", f"expected a path without the segment '..', got {shown(path)}")
+            target = url.path + target
+            if url.query:
+                target = b"%b%b?%b" % (url.path, path, b"&".join(filter(None, (url.query, query))))
+        return b"%b %b HTTP/1.1\r\n%b%b\r\n" % (self.head.method, target, b"".join(self.head.lines), fields)
+
+
+def _key_in(values: list[bytes]) -> str | None:
+    """An empty key is none, as from a proxy that copies a cookie which the client lacks."""
+    if len(values) > 1:
+        raise RefusalError("malformed", f"expected one {KEY.decode()} header, got {len(values)}")
+    return values[0].strip().decode(errors="surrogateescape") or None
+
+
+def _priority_in(values: list[bytes]) -> int:
+    text = b",".join(values) or b"0"
+    if not re.fullmatch(rb"[+-]?\d{1,9}", text) or abs(int(text)) > PRIORITY_MAX:
+        expected = f"one integer from -{PRIORITY_MAX} to {PRIORITY_MAX} as {PRIORITY.decode()}"
+        raise RefusalError("malformed", f"expected {expected}, got {shown(text)}")
+    return int(text)
+
+
+def _waits(values: list[bytes]) -> bool:
+    text = b",".join(values)
+    if text.lower() not in (b"true", b"1", b"false", b"0", b""):
+        raise RefusalError("malformed", f"expected true or false as {WAIT_FOR_READY.decode()}, got {shown(text)}")
+    return text.lower() in (b"true", b"1")
+
+
+def _tags_in(values: list[bytes]) -> dict[str, str]:
+    tags: dict[str, str] = {}
+    for pair in filter(bytes.strip, b",".join(values).split(b",")):
+        name, equals, value = (unquote(it.strip()) for it in pair.partition(b"="))
+        if not (name and equals) or tags.setdefault(name, value) != value:
+            expected = f"{TAGS.decode()} such as `version=2, zone=a`, with each name once"
+            raise RefusalError("malformed", f"expected {expected}, got {shown(pair.strip())}")
+    return tags
+
+
+@lru_cache(maxsize=1_024)
+def service_in(host: bytes) -> str:
+    """Return the service that a host names, in lower case, or an empty string."""
+    found = _HOST.fullmatch(host)
+    service = found[1].decode().lower() if found else ""
+    return "" if len(service) > NAME_CHARACTERS_MAX or service.startswith(INTERNAL) else service

@@ -1,0 +1,1 @@
+"""Circuit breakers, outlier detection and the retry budget."""

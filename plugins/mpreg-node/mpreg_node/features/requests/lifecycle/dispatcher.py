@@ -1,0 +1,340 @@
+"""Dispatches a request to a local handler, or to the best next hop that has not been tried."""
+
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+from typing import NamedTuple
+
+from mpreg_client.calls.states import TRANSITIONS
+from mpreg_client.wire import outcomes
+from mpreg_client.wire.frames import Call, CancelCall
+from mpreg_client.wire.reasons import Reason
+from mpreg_core.api.headers import needs_support
+from mpreg_core.backoff import Backoff
+from mpreg_core.frames.codec import CLIENT_CHANNEL
+from mpreg_core.names import Endpoint
+from mpreg_core.units import NS_PER_MS
+from mpreg_node.compat.peers import has_metadata
+from mpreg_node.features.registry.instances import HANDLER
+from mpreg_node.features.requests.capacity.chooser import Constraints
+from mpreg_node.features.requests.capacity.placement import Placed, Placement
+from mpreg_node.features.requests.lifecycle.admission import AdmissionControl
+from mpreg_node.features.requests.lifecycle.attempt import HERE, Attempt, ConnectedClient
+from mpreg_node.features.requests.lifecycle.frames import CancelFrame, FlowKey, ReplyFrame, RequestFrame, Waypoint
+from mpreg_node.features.requests.lifecycle.request_state import PendingRequest
+from mpreg_node.features.requests.routing.locator import Candidate, Locator
+from mpreg_node.features.requests.routing.next_hop import NextHop, next_hop
+from mpreg_node.features.requests.routing.shortcuts import Shortcuts
+from mpreg_node.kernel.actions import Abandon, Invoke
+from mpreg_node.kernel.state import NodeState, endpoint_of
+from mpreg_node.wire.channels import REQUEST_CHANNEL
+
+HEDGE_HUBS = 4
+"""A node that forwards to a hub lets the hub hedge, and hedges itself only after this multiple of the delay."""
+
+
+BREAKDOWN_POLL_NS = Backoff(10 * NS_PER_MS, 50 * NS_PER_MS)
+
+
+class NoRoute(NamedTuple):
+    """A candidate cannot be reached."""
+
+    reason: str
+
+
+class Dispatcher:
+    """Starts and cancels the attempts of requests. `clients` are those that serve, by the key of their instances.
+
+    `dispatch_again` gets a request that has left a queue without an attempt, and `finish` one that it has refused.
+    `intercepted` maps internal services to the feature that gets the calls of this node's clients first. It
+    answers each, or passes it to `invoke`.
+    """
+
+    def __init__(
+        self,
+        state: NodeState,
+        locator: Locator,
+        clients: Mapping[str, ConnectedClient],
+        shortcuts: Shortcuts,
+        admission: AdmissionControl,
+        dispatch_again: Callable[[PendingRequest], None],
+        finish: Callable[[PendingRequest, ReplyFrame], None],
+    ) -> None:
+        self._finish = finish
+        self.placement = Placement(state, locator)
+        self._dispatch_again = dispatch_again
+        self._state = state
+        self._locator = locator
+        self._split_services = locator.splits.services
+        self._clients = clients
+        self._shortcuts = shortcuts
+        self._admission = admission
+        self.intercepted: dict[str, Callable[[PendingRequest], None]] = {}
+
+    def dispatch(self, pending: PendingRequest) -> ReplyFrame | None:
+        """Start an attempt at the best remaining candidate, or wait for it. Return the refusal if there is none."""
+        if pending.route:
+            return self._relay(pending)
+        flow = pending.flow
+        if (
+            flow.service in self.intercepted
+            and pending.client
+            and flow.node == self._state.id
+            and not pending.search.tried
+        ):
+            pending.search.tried, pending.attempts = (HANDLER,), (Attempt(pending.id, self._state.now_ns),)
+            pending.state = TRANSITIONS[pending.state]["send"]
+            self.intercepted[flow.service](pending)
+            return None
+        if flow.selection is not None or flow.service in self._split_services:
+            flow = pending.flow = self._locator.splits.assign(flow)
+            if self._locator.lacks_breakdowns(flow) and self._await_breakdowns(pending):
+                return None
+        if flow.instance is None and not pending.is_retry:
+            pending.sample = pending.path[0], pending.envelope.client
+        first, search = self._locator.first(flow, pending), pending.search
+        if first is None or pending.is_retry or search.tried or search.spillover or first.key in pending.path:
+            if first is not None and self._is_senders_own(pending, first):
+                return pending.refusal(self._state.id, outcomes.NO_WAY, Reason.RETURNED.value)
+        elif pending.previous is not None and self._is_drained(pending, first):
+            return self._draining(pending)
+        elif not first.needs_placement and ((load := first.subset or first.backend) is None or load.active < load.room):
+            failure = self._start(pending, first)
+            return failure and self._place(pending, [first], failure.reason)
+        return self._place(pending, [], "")
+
+    def _place(self, pending: PendingRequest, unreachable: list[Candidate], reason: str) -> ReplyFrame | None:
+        """Send or queue a request. `reason` says why the last of some candidates is `unreachable`."""
+        within = Constraints(partial(self._takes_retry, pending) if pending.is_retry else bool, unreachable)
+        resume = partial(self._resume, pending)
+        while isinstance(found := self.placement.place(pending, within, resume), Candidate):
+            if pending.previous is not None and self._is_drained(pending, found):
+                self._set_timer(pending)
+                return self._draining(pending)
+            if (failure := self._start(pending, found)) is None:
+                return None
+            unreachable.append(found)
+            reason = failure.reason
+        if found is not None:
+            return found if isinstance(found, ReplyFrame) else None
+        self._set_timer(pending)
+        return pending.refusal(self._state.id, outcomes.NO_WAY, self._locator.why_not(pending.flow, reason))
+
+    def _resume(self, pending: PendingRequest, found: Placed) -> None:
+        if isinstance(found, ReplyFrame):
+            self._finish(pending, pending.errors.of_handler or found)
+        elif not isinstance(found, Candidate) or self._start(pending, found) is not None:
+            self._dispatch_again(pending)
+
+    def _is_drained(self, pending: PendingRequest, candidate: Candidate) -> bool:
+        return candidate.target is None and self._state.refuses(pending.flow.service)
+
+    def _await_breakdowns(self, pending: PendingRequest) -> bool:
+        """Hold a new request for a moment, within the first half of its time. Return True if it is held."""
+        until_ns = self._state.now_ns + BREAKDOWN_POLL_NS.delay(pending.search.holds)
+        if pending.search.tried or pending.search.spillover or 2 * until_ns > pending.started_ns + pending.deadline_ns:
+            return False
+        pending.hold("other hubs have not reported their instances yet")
+        pending.search.holds += 1
+        self._admission.schedule(pending, until_ns)
+        return True
+
+    def _is_senders_own(self, pending: PendingRequest, candidate: Candidate) -> bool:
+        """Return True if a key or a split leads back to the node of a local pool that has sent the request."""
+        it = pending.flow.selection
+        if it is None or it.is_returned or not (it.key or it.subset) or candidate.key != pending.previous:
+            return False
+        is_first = not (
+            pending.search.tried or pending.search.spillover or pending.is_retry or candidate.is_last_resort
+        )
+        return is_first and candidate.flow.node == pending.previous and self._state.lower == "local"
+
+    def _takes_retry(self, pending: PendingRequest, candidate: Candidate) -> bool:
+        """Return True if a candidate leads to another instance than the one whose handler has failed."""
+        if pending.failed_at:
+            return candidate.target is not None or pending.failed_at != self._state.id
+        return pending.errors.of_handler is None or candidate.backend is not None
+
+    def _start(self, pending: PendingRequest, candidate: Candidate) -> NoRoute | None:
+        """Start an attempt, unless the candidate has no route."""
+        headers = pending.envelope.headers
+        if candidate.target is None:
+            if headers and (client := self._old_client(candidate)) and needs_support(headers):
+                return _pass_over(pending, candidate, f"the instance {client}", "headers")
+            attempt = self._run(pending, candidate)
+        else:
+            hop = next_hop(self._state, pending.flow, candidate, frozenset(pending.path + pending.search.tried))
+            if isinstance(hop, str):
+                pending.search.is_known = pending.search.is_known or candidate.is_known
+                return NoRoute(hop or outcomes.NO_WAY.when)
+            if (headers or pending.flow.selection) and not has_metadata(hop.member) and pending.metadata:
+                return _pass_over(pending, candidate, f"the node {hop.member.id}", pending.metadata)
+            attempt = self._take_shortcut(pending, candidate, hop) or self._forward(pending, candidate, hop)
+        attempt.begin()
+        pending.attempts += (attempt,)
+        pending.state = TRANSITIONS[pending.state]["send"]
+        if pending.search.spillover is not None:
+            is_abroad = candidate.region not in ("", self._state.settings.region)
+            pending.search.on_spilled(candidate.key or attempt.to, is_abroad=is_abroad)
+        if pending.idempotent:  # no other request may get a second attempt while this one runs
+            attempt.limit_probe(pending.deadline_ns)
+            self._set_timer(pending)
+        return None
+
+    def _old_client(self, candidate: Candidate) -> str:
+        """Return the name of a local instance if it is a client without `has_metadata`."""
+        client = self._clients.get(candidate.key)
+        return "" if client is None or client.has_metadata or candidate.local is None else candidate.local.id
+
+    def _set_timer(self, pending: PendingRequest) -> None:
+        """Schedule the hedged request, or after that the end of a probe."""
+        if pending.hedge_ms:
+            if pending.hedge_ns > self._state.now_ns:
+                self._admission.schedule(pending, pending.hedge_ns)
+        elif pending.attempts and pending.attempts[-1].expires_ns:
+            self._admission.schedule(pending, pending.attempts[-1].expires_ns)
+
+    def cancel(self, attempt: Attempt) -> None:
+        """Tell the destination of an attempt that nobody waits for it."""
+        state = self._state
+        if attempt.client is not None:
+            state.send_to((attempt.client.source,), CLIENT_CHANNEL, "routing", CancelCall(attempt.id))
+        elif attempt.to == HERE:
+            state.actions.append(Abandon(attempt.id))
+        elif (address := attempt.endpoint or state.address_of(attempt.to)) is not None:
+            state.send((address,), REQUEST_CHANNEL, "routing", CancelFrame(attempt.id))
+
+    def routes(self, flow: FlowKey) -> Iterator[tuple[Candidate, NextHop | str | None]]:
+        """Yield each candidate, best first, with its next hop, the reason why it has none, or None if it is local.
+
+        Of a service with a split, these are the routes of the largest share, if that has an instance.
+        """
+        avoid, largest = frozenset((self._state.id,)), self._locator.splits.assign(flow, is_largest=True)
+        if largest != flow and any(it.is_known for it in self._locator.candidates(largest, None, is_exact=True)):
+            flow = largest
+        for candidate in self._locator.candidates(flow, None, is_exact=True):
+            if candidate.key not in avoid:
+                yield candidate, None if candidate.target is None else next_hop(self._state, flow, candidate, avoid)
+
+    def _run(self, pending: PendingRequest, candidate: Candidate) -> Attempt:
+        """Call a local instance: a client, an application, or this node's own handler."""
+        state, local, service = self._state, candidate.local, pending.flow.service
+        pending.search.tried += (candidate.key,)
+        if local is not None and local.kind == "client":
+            client, budget_ms = self._clients[candidate.key], (pending.deadline_ns - state.now_ns) // NS_PER_MS
+            call = Call.of(pending.id, service, pending.envelope, pending.path, budget_ms, pending.deadline_ns)
+            state.send_to((client.source,), CLIENT_CHANNEL, "routing", call)
+            return Attempt(pending.id, state.now_ns, candidate.backend, local.id, client, pending.envelope.budget_ms)
+        instance, url = (local.id, local.endpoint) if local is not None and local.endpoint else ("", "")
+        self.invoke(pending, url)
+        return Attempt(pending.id, state.now_ns, candidate.backend, instance, budget_ms=pending.envelope.budget_ms)
+
+    def invoke(self, it: PendingRequest, url: str = "") -> None:
+        """Have the driver run this node's handler, or post the request to an application."""
+        self._state.actions.append(
+            Invoke.of(it.id, it.flow.service, it.envelope, it.path, it.deadline_ns, url, idempotent=it.idempotent)
+        )
+
+    def _forward(self, pending: PendingRequest, candidate: Candidate, hop: NextHop) -> Attempt:
+        now_ns, member = self._state.now_ns, hop.member
+        is_to_hub = hop.flow.node is None  # the hub knows more candidates, so it hedges first
+        if pending.hedge_ms and (is_to_hub or pending.hedge_ns <= now_ns):  # the first attempt, or held past the delay
+            pending.hedge_ns = now_ns + pending.hedge_ms * NS_PER_MS * (HEDGE_HUBS if is_to_hub else 1)
+        pending.search.tried += (member.id, candidate.key or member.id)
+        to, hedge_ms = endpoint_of(member.address, "routing"), pending.hedge_ms if is_to_hub else 0
+        return_ms = self.placement.return_ns(pending) // NS_PER_MS if pending.may_spill and not candidate.backend else 0
+        entry = hop.stack.table.get(member.id)
+        self._send(
+            pending,
+            to,
+            hop.flow,
+            entry.usual_rtt_ns if entry is not None else 0,
+            hedge_ms=hedge_ms,
+            return_ms=return_ms,
+            may_spill=pending.has_choice(candidate.backend),
+        )
+        return Attempt(
+            pending.id, now_ns, candidate.backend, to=member.id, pool=hop.stack.pool, subset=candidate.subset
+        )
+
+    def _take_shortcut(self, pending: PendingRequest, candidate: Candidate, hop: NextHop) -> Attempt | None:
+        """Send the first attempt at a request's first hub over the shortcut of its flow, if it has one.
+
+        The candidate does not count as tried, so the next attempt may reach it along the tree.
+        """
+        if not pending.search.is_new or pending.is_retry or pending.is_hedge or pending.hedge_ms:
+            return None
+        selection = pending.flow.selection
+        if selection is not None and selection.key:  # a shortcut only knows shares
+            return None
+        if (shortcut := self._shortcuts.pick(hop, pending.path)) is None:
+            return None
+        flow, upstream = shortcut
+        if not flow.has_metadata and (selection is not None or pending.metadata):
+            return None
+        path, now_ns = upstream.path, self._state.now_ns
+        path.carry(len(pending.envelope.payload))
+        self._send(
+            pending, path.endpoint, upstream.scope.flow, path.rtt_ns, route=path.rest, is_shortcut=True, may_spill=True
+        )
+        return Attempt(pending.id, now_ns, candidate.backend, to=path.first, endpoint=path.endpoint, shortcut=shortcut)
+
+    def _relay(self, pending: PendingRequest) -> ReplyFrame | None:
+        """Send a source-routed request to its next waypoint. There is no second attempt: the first hub retries."""
+        state, to = self._state, pending.route[0]
+        if state.refuses(pending.flow.service):
+            return self._draining(pending)
+        if pending.search.last_failed is not None or to.id in pending.path:
+            return pending.refusal(state.id, outcomes.NO_WAY, f"{to.id} cannot be reached from {state.id}")
+        endpoint = Endpoint(to.host, to.port)
+        self._send(pending, endpoint, pending.flow, route=pending.route[1:], may_spill=pending.may_spill)
+        attempt = Attempt(pending.id, state.now_ns, to=to.id, endpoint=endpoint)
+        attempt.begin()
+        pending.attempts += (attempt,)
+        pending.state = TRANSITIONS[pending.state]["send"]
+        return None
+
+    def _send(
+        self,
+        pending: PendingRequest,
+        to: Endpoint,
+        flow: FlowKey,
+        rtt_ns: int = 0,
+        *,
+        may_spill: bool,
+        hedge_ms: int = 0,
+        return_ms: int = 0,
+        route: tuple[Waypoint, ...] = (),
+        is_shortcut: bool = False,
+    ) -> None:
+        """Send a request to another node, with the key `flow`. `rtt_ns` is the round trip to the end of `route`."""
+        frame = RequestFrame.of(
+            pending.id,
+            flow,
+            pending.envelope,
+            pending.path,
+            budget_ms=(pending.deadline_ns - self._state.now_ns) // NS_PER_MS,
+            hops_left=pending.hops_left,
+            idempotent=pending.idempotent,
+            hedge_ms=hedge_ms,
+            is_hedge=pending.is_hedge or len(pending.attempts) > 0,
+            is_retry=pending.is_retry,
+            route=route,
+            is_shortcut=pending.is_shortcut or is_shortcut,
+            may_spill=may_spill,
+            return_ms=return_ms,
+            transit_ms=pending.transit_ms + rtt_ns // NS_PER_MS,
+            failed_at=pending.failed_at,
+            wait_for_ready=pending.wait_for_ready,
+            queued_ms=pending.queued_ms if pending.search.spillover is None else pending.waited_ms(self._state.now_ns),
+        )
+        self._state.send_to((to,), REQUEST_CHANNEL, "routing", frame)
+
+    def _draining(self, pending: PendingRequest) -> ReplyFrame:
+        return pending.refusal(self._state.id, outcomes.DRAINING, Reason.DRAINING.value)
+
+
+def _pass_over(pending: PendingRequest, candidate: Candidate, peer: str, feature: str) -> NoRoute:
+    """Note that a candidate is too old for a request, or lies behind a node that is."""
+    pending.errors.old_peer = outcomes.too_old(peer, feature)
+    pending.search.tried += (candidate.key,)
+    return NoRoute(outcomes.TOO_OLD.when)

@@ -1,0 +1,1 @@
+"""Calls that stay in flight after their instance has accepted them."""
