@@ -30,8 +30,9 @@ class Site:
             self.gateway, self.port = made, made.served["gateway"].port
         return made
 
-    async def application(self, name, hub, service="web", path="", wrap=None, **more):
+    async def application(self, name, hub, service="web", path="", wrap=None, handle=None, **more):
         app = await self.tasks.start(Application(name).run, wrap)
+        app.handle = handle or app.handle
         await hub.api.register(Cluster(id=name, services=[service], endpoints=[app.url + path], **more))
         while hub is not self.gateway and not await self._is_routed(service, name):
             await anyio.sleep(0.02)

@@ -1,10 +1,10 @@
-"""An HTTP gateway to registered applications. A request passes these modules:
+"""An HTTP gateway to registered applications. It only translates: HTTP into a request of its node, and back.
 
-1. `server.py` accepts the connection, and `http1.py` parses the request.
-2. `access.py` authenticates it, and `rewrite.py` finds its service and makes the head for the application.
-3. The node's `LoadBalancer` picks a backend. If that is another hub, `tickets.py` gets its pick.
-4. `upstreams.py` connects to the instance: directly (`dialer.py`), or through its hub (`tunnels.py`).
-5. `exchange.py` streams the request and the response. `proxy.py` retries, and `attempt.py` reports to the breakers.
+1. `server.py` accepts the connection, and `http/http1.py` parses the request.
+2. `access.py` authenticates it, and `http/rewrite.py` finds its service and makes the head for the application.
+3. `call.py` makes it a `ProxiedRequest`. The node queues, spills, holds and retries that, and names each instance.
+4. `proxy.py` makes the attempt. `connections/upstreams.py` has a direct connection for it, or a tunnel.
+5. `http/exchange.py` streams the request and the response, and `call.py` tells the node what the response means.
 """
 
 __version__ = "0.5.0"

@@ -9,6 +9,9 @@ from statistics import median_high
 
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 
+LATE_SHARE = 0.8
+"""A client that leaves after this part of its timeout has timed out."""
+
 SAMPLES_MIN, SAMPLES_MAX = 3, 16
 
 CALLERS_MIN = 3

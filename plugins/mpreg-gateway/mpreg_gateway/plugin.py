@@ -1,4 +1,4 @@
-"""Entry point: the service `gateway` has the port, and the feature `gateway` picks instances for any node's port."""
+"""Entry point: the service `gateway` has the port, and the feature `gateway` relays for any node's port."""
 
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
@@ -64,5 +64,5 @@ def mpreg_features() -> "Sequence[FeatureSpec[Counters]]":
     from mpreg_gateway.counters import Counters
     from mpreg_node import FeatureSpec
 
-    summary = "Picks instances for HTTP gateways, and relays their connections."
+    summary = "Relays the connections of HTTP gateways."
     return (FeatureSpec(name=NAME, summary=summary, create=Counters, api=GatewayApi),)

@@ -1,8 +1,7 @@
-"""Takes a request to an instance: picks, connects, retries what is safe, and reports each attempt to the breakers.
+"""Makes the attempts of a request: connects to the instance that the node has named, and relays the exchange.
 
-A request that no instance has received may always go to another one. A request that one may have received is repeated
-only once, within the retry budget, and only if its method is idempotent (RFC 9110, section 9.2.2), its whole body is at
-hand, and no byte of a response has arrived. A response is never retried, whatever its status.
+The node decides whether a failed attempt is followed by another. The gateway never offers it one after a timeout, or
+once a byte of a response has arrived.
 """
 
 import time
@@ -11,39 +10,24 @@ from collections import Counter
 import anyio
 from anyio.abc import TaskGroup
 
-from mpreg_client.wire.retries import Retry
-from mpreg_core import InvalidInputError
+from mpreg_core import MpregError
 from mpreg_core.units import NS_PER_MS, ns, seconds
 from mpreg_gateway.api import GatewayApi
-from mpreg_gateway.attempt import Attempts, HttpAttempt, Pending
-from mpreg_gateway.client_timeouts import ClientTimeouts
+from mpreg_gateway.call import SERVICE_ERRORS, Call, admit, may_repeat, refusal_of
+from mpreg_gateway.client_timeouts import LATE_SHARE, ClientTimeouts
 from mpreg_gateway.connections.dialer import BaseUrl, base_url
 from mpreg_gateway.connections.streams import Stream, Streams
+from mpreg_gateway.connections.tunnels import RelayError, StaleError, TunnelStream
 from mpreg_gateway.connections.upstreams import Upstreams
 from mpreg_gateway.http.exchange import Client, ClientGoneError, Exchange
 from mpreg_gateway.http.http1 import Body
 from mpreg_gateway.http.refusal import RefusalError
 from mpreg_gateway.http.relay import ConnectRelay
 from mpreg_gateway.http.rewrite import Routed
-from mpreg_gateway.hubs.calls import Ticket
-from mpreg_gateway.hubs.leases import Leases
-from mpreg_gateway.hubs.tickets import Tickets
-from mpreg_gateway.hubs.tunnels import RelayError, StaleError, TunnelStream
 from mpreg_gateway.options import GatewayOptions
-from mpreg_gateway.search import Search, Sources
-from mpreg_node import Attempt, CounterKey, Result, RouteWaiter
+from mpreg_node import CounterKey, ProxiedRequest, Result, Ticket
 
-ROUTED_MAX = 10_000
-
-READY_POLL_NS = 200 * NS_PER_MS
-
-SERVICE_ERRORS = {
-    "bad_gateway": "unavailable",
-    "no_route": "no_route",
-    "overloaded": "overloaded",
-    "timeout": "timeout",
-}
-"""The gateway's errors that count as those of the service, with their codes among requests."""
+ATTEMPTS_MAX = 8
 
 DIRECT: CounterKey = "mpreg_gateway_requests_total", (("path", "direct"),)
 RELAYED: CounterKey = "mpreg_gateway_requests_total", (("path", "hubs"),)
@@ -57,209 +41,155 @@ class Proxy:
     def __init__(
         self, api: GatewayApi, streams: Streams, tasks: TaskGroup, options: GatewayOptions, counts: Counter[CounterKey]
     ) -> None:
-        self.api = api
-        self.tickets = Tickets(api.resolver, api.access, tasks, lambda lost: counts.update({REPORTS_LOST: lost}))
         self.upstreams = Upstreams(api.access, streams, tasks, api.networks, options.idle_timeout)
+        self._node = api.access.node
         self._options = options
         self._counts = counts
-        self._balancer = api.balancer
-        self._waiter = RouteWaiter(api.access.node)
         self._timeout_ns = ns(options.timeout)
         self._client_timeouts = ClientTimeouts()
-        self._attempts = Attempts(self.tickets, Leases(api.access, tasks), self.budget_ns)
-        self._sources = Sources(api.access.node.status().node.id, api.balancer, api.resolver, self._attempts)
-        self._ended: list[tuple[str, str, int, str, str]] = []  # for `LoadBalancer.count`
-        self._routed: set[str] = set()
-        self._reserved: dict[Client, tuple[Attempt, Ticket]] = {}  # by a `CONNECT`, for the first request in its tunnel
+        self._unreported: dict[Call, None] = {}
+        self._reserved: dict[Client, ProxiedRequest] = {}  # by a `CONNECT`, for the first request in its tunnel
 
     async def forward(self, client: Client, request: Routed, body: Body) -> None:
         """Relay a request and its response. Raises `RefusalError` and `ClientGoneError`."""
         first, began_ns, timeout_ns = body.take(), time.monotonic_ns(), self._timeout_ns
         if request.timeout_ms is not None:
             timeout_ns = min(timeout_ns, request.timeout_ms * NS_PER_MS)
-        pending = Pending(client, request, body, first, body.is_complete, began_ns, timeout_ns)
+        if timeout_ns < NS_PER_MS:
+            raise RefusalError("timeout", f"the request could not be sent within {seconds(timeout_ns):g} s")
+        patience_ns, is_whole = self._patience_ns(client, request, timeout_ns), body.is_complete
+        is_repeatable = may_repeat(request, is_whole=is_whole)
+        if request.tags or request.key:  # its `CONNECT` may have a slot at another instance
+            self.release(client)
+        if at_node := self._reserved.pop(client, None):
+            at_node.renew(seconds(timeout_ns), idempotent=is_repeatable, has_upload=not is_whole)
+        else:
+            at_node = admit(self._node, client, request, timeout_ns, patience_ns, is_whole=is_whole)
+        call = Call(
+            client, request, body, first, began_ns, timeout_ns, patience_ns, is_repeatable, self._unreported, at_node
+        )
         try:
-            if request.tags or request.key:
-                await self._prepare_selection(pending)
-            search = Search(self._sources, pending)
-            try:
-                await self._forward(pending, search)
-            finally:
-                search.at_node.close()
+            await self._forward(call)
         except RefusalError as refusal:
-            if refusal.code in SERVICE_ERRORS:
-                pending.code, pending.answered_ns = SERVICE_ERRORS[refusal.code], time.monotonic_ns()
+            at_node.end(None, code=SERVICE_ERRORS.get(refusal.code))
+            if refusal.code == "overloaded":
+                self._client_timeouts.on_refusal(request.service, time.monotonic_ns())
             raise
         finally:
-            if pending.answered_ns and client.tunnel is not request:  # else the requests in the tunnel count
-                self._ended.append((request.service, pending.code, pending.answered_ns - began_ns, *pending.instance))
-
-    async def _prepare_selection(self, pending: Pending) -> None:
-        self.release(pending.client)  # its `CONNECT` may have picked another instance
-        request = pending.request
-        try:
-            with anyio.move_on_after(seconds(pending.timeout_ns) / 2):
-                await self._balancer.prepare(request.service, tags=request.tags, key=request.key)
-        except InvalidInputError as error:
-            raise RefusalError("malformed", error.message) from None
-
-    async def _forward(self, pending: Pending, search: Search) -> None:
-        """Dispatch a request, and hold it while a route is expected."""
-        client, request, began_ns = pending.client, pending.request, pending.began_ns
-        while True:
-            try:
-                await self._dispatch(pending, search)
-            except RefusalError as refusal:
-                if refusal.code == "overloaded":
-                    self._balancer.count_shed(request.service, None)
-                    self._client_timeouts.on_refusal(request.service, time.monotonic_ns())
-                if refusal.code == "no_route" and self.api.access.node.status().node.state == "draining":
-                    raise RefusalError("unavailable", "this node is draining: use the gateway of another") from None
-                is_early = refusal.code == "bad_gateway" and request.wait_for_ready and not search.is_delivered
-                if not ((is_early or refusal.code == "no_route") and await self._await_route(pending)):
-                    raise
-                search.restart()
-            else:
-                self._waiter.on_response(request.service, began_ns)
-                pending.sent_ns = 0
-                return
-            finally:
-                if client.stream.is_ended and request.timeout_ms is None and not pending.held_ns:
-                    self._note_disconnect(pending)
-
-    def _note_disconnect(self, pending: Pending) -> None:
-        """Learn a client's timeout if it had no response, or leaves one for which it has mostly waited in the queue."""
-        client, now_ns = pending.client, time.monotonic_ns()
-        if not client.status or 2 * pending.sent_ns > pending.began_ns + now_ns:
-            self._client_timeouts.on_disconnect(
-                pending.request.service, client.peer[0], now_ns - pending.began_ns, now_ns
-            )
-
-    async def _await_route(self, pending: Pending) -> bool:
-        """Return True after a pause if a request without a route should pick again."""
-        pending.held_ns = pending.held_ns or time.monotonic_ns()
-        if pending.request.wait_for_ready and pending.waited_ns + READY_POLL_NS < pending.timeout_ns:
-            await anyio.sleep(seconds(READY_POLL_NS))
-            return not pending.client.stream.is_ended
-        has_time = pending.waited_ns < pending.timeout_ns
-        return has_time and await self._waiter.wait(pending.request.service, pending.held_ns)
+            self._unreported.pop(call, None)
+            if at_node.is_open and self._reserved.get(client) is not at_node:
+                patience_ns = self._patience_ns(client, request, timeout_ns)
+                call.close(patience_ns if call.waited_ns >= LATE_SHARE * patience_ns else 0)
+            if client.stream.is_ended and request.timeout_ms is None and not at_node.was_held:
+                self._note_disconnect(call)
 
     def release(self, client: Client) -> None:
         """Free the slot that a client's `CONNECT` has reserved, unless a request has taken it."""
         if reserved := self._reserved.pop(client, None):
-            self._attempts.leases.release(reserved[1])
-            reserved[0].end(None)
+            reserved.end(None)
 
-    def budget_ns(self, pending: Pending) -> int:
-        """Return how long the client of a request is expected to wait in all. Only the queue has an estimate."""
-        if pending.request.timeout_ms is not None or pending.held_ns:
-            return pending.timeout_ns
-        return min(
-            pending.timeout_ns, self._client_timeouts.timeout_ns(pending.request.service, pending.client.peer[0])
-        )
+    def _patience_ns(self, client: Client, request: Routed, timeout_ns: int) -> int:
+        """Return how long a client is expected to wait in all."""
+        if request.timeout_ms is not None:
+            return timeout_ns
+        return min(timeout_ns, self._client_timeouts.timeout_ns(request.service, client.peer[0]))
+
+    def _note_disconnect(self, call: Call) -> None:
+        """Learn a client's timeout if it had no response, or leaves one for which it has mostly waited in the queue."""
+        client, now_ns = call.client, time.monotonic_ns()
+        if not client.status or 2 * call.sent_ns > call.began_ns + now_ns:
+            self._client_timeouts.on_disconnect(call.request.service, client.peer[0], now_ns - call.began_ns, now_ns)
 
     def sweep(self, now: float) -> None:
-        """Report to the node, and drop the connections, tickets and services that are no longer used."""
-        self._attempts.sweep(ns(now))
-        if self._ended:
-            self._count()
+        """Report the responses that take a while, and drop the connections and estimates that are no longer used."""
+        while self._unreported:
+            self._unreported.popitem()[0].at_node.on_response(has_body=False)
         self.upstreams.sweep(now)
-        self.tickets.sweep(now)
-        self._waiter.sweep()
         self._client_timeouts.sweep(ns(now))
 
-    def _count(self) -> None:
-        """Count the ended requests. A name that never had a route is no service, and would evict the series of one."""
-        ended, self._ended = self._ended, []
-        if len(self._routed) > ROUTED_MAX:
-            self._routed.clear()
-        self._routed.update(service for service, code, *_ in ended if code != "no_route")
-        self._balancer.count([it for it in ended if it[0] in self._routed])
-
-    async def _dispatch(self, pending: Pending, search: Search) -> None:
-        """Try one instance after the other. The error `no_route` means that none has received the request."""
-        was_retried = False
-        while True:
-            reserved = self._reserved.pop(pending.client, None)
-            local, ticket = reserved or await search.next()
-            pending.sent_ns, pending.instance = time.monotonic_ns(), (ticket.hub, ticket.endpoint)
-            attempt = HttpAttempt(self._attempts, local, pending, was_retried, ticket, pending.sent_ns)
+    async def _forward(self, call: Call) -> None:
+        """Try one instance after the other. The errors `no_route` and `overloaded` mean that none has received it."""
+        client, failure, attempts, was_delivered = call.client, None, 0, False
+        while attempts < ATTEMPTS_MAX or call.request.wait_for_ready:
             try:
-                if pending.client.permit is not None:
-                    pending.client.permit.reach(ticket.service)
-                refusal = await self._try(attempt, ticket)
-            except RefusalError:
-                attempt.end(None)
-                raise
-            finally:
-                if local.is_open and pending.client not in self._reserved:
-                    attempt.close()
-            if refusal is None:
+                ticket = await call.at_node.next()
+            except MpregError as error:
+                if failure is not None and (was_delivered or error.code != "overloaded"):
+                    break
+                raise refusal_of(error, is_draining=self._node.status().node.state == "draining") from None
+            self._check_client(call)
+            if client.permit is not None:
+                client.permit.reach(ticket.service)
+            call.sent_ns, call.frees_slot = time.monotonic_ns(), ticket.concurrency > 0
+            if (failure := await self._try(call, ticket)) is None:
+                call.sent_ns = 0
                 return
-            search.fail(ticket.key, refusal, is_delivered=attempt.is_delivered)
-            retry = attempt.retry()
-            if retry is Retry.OTHER_INSTANCE and self._balancer.may_retry(local.pick.service):
-                was_retried = True
-            elif retry is not Retry.REROUTE:
-                raise refusal
+            attempts, was_delivered, call.is_delivered = attempts + 1, was_delivered or call.is_delivered, False
+            call.is_repeatable &= not was_delivered
+        assert failure is not None
+        raise failure
 
-    async def _try(self, attempt: HttpAttempt, ticket: Ticket) -> RefusalError | None:
-        """Make one attempt. Return its failure, or None."""
-        pending = attempt.pending
-        client, request = pending.client, pending.request
+    def _check_client(self, call: Call) -> None:
+        """Raise if the client of a request that has got a slot is gone, or is about to give up."""
+        if call.client.stream.is_ended and not call.request.is_connect:
+            raise ClientGoneError
+        patience_ns = self._patience_ns(call.client, call.request, call.timeout_ns)
+        if patience_ns < min(LATE_SHARE * call.patience_ns, 2 * call.waited_ns) and not call.at_node.was_held:
+            raise RefusalError("overloaded", "no instance had room in time; retry later, or add instances")
+
+    async def _try(self, call: Call, ticket: Ticket) -> RefusalError | None:
+        """Make one attempt. Return its failure if the node may retry it, and else raise that."""
+        client, request = call.client, call.request
         try:
             url = base_url(ticket.endpoint)
         except ValueError as error:
-            return self._failed(attempt, "refused", ConnectionError(f"has an invalid endpoint: {error}"))
+            return self._fail(call, ticket, ConnectionError(f"has an invalid endpoint: {error}"))
         if request.is_connect:
-            return await self._try_connect(attempt, ticket, url)
-        upstream: Stream | None = self.upstreams.reuse(ticket)
+            return await self._try_connect(call, ticket, url)
+        upstream: Stream | None = self.upstreams.reuse(ticket, is_repeatable=call.is_repeatable)
         while True:
-            is_reused = upstream is not None
+            is_reused, call.is_delivered = upstream is not None, False
             try:
                 upstream = upstream or await self.upstreams.connect(ticket)
             except ConnectionError as error:
-                return self._failed(attempt, "refused", error)
-            left_ns = pending.timeout_ns - pending.waited_ns
-            exchange = Exchange(client, request, pending.body, upstream, self._options, seconds(left_ns))
+                return self._fail(call, ticket, error)
+            left_ns = call.timeout_ns - call.waited_ns
+            exchange = Exchange(client, request, call.body, upstream, self._options, seconds(left_ns))
             try:
-                start = pending.start_for(url, left_ns)
-                attempt.exchange, attempt.is_delivered = exchange, True
-                await exchange.run(start, attempt)
+                start, call.is_delivered = call.start_for(url, left_ns), True
+                await exchange.run(start, call)
             except StaleError:
-                attempt.is_delivered = False
+                pass
             except OSError as error:
-                if client.status:
-                    self._counts[CUT_OFF] += 1
-                    attempt.on_cut_off(error)
-                    raise ClientGoneError from error  # only a closed connection can tell the client now
-                is_timeout = isinstance(error, TimeoutError)
-                attempt.is_last = exchange.has_response or is_timeout
-                if not is_reused or attempt.retry() is Retry.NEVER:  # else it may just have closed an idle connection
-                    return self._failed(attempt, "timeout" if is_timeout else "error", error)
+                if client.status or exchange.has_response or isinstance(error, TimeoutError):
+                    raise self._give_up(call, ticket, error) from None
+                if is_reused:  # the instance may just have closed an idle connection
+                    self.upstreams.on_lost(ticket)
+                if not (is_reused and call.is_repeatable):
+                    return self._fail(call, ticket, error)
             else:
                 return None
             finally:
                 if client.status:
                     self._counts[RELAYED if type(upstream) is TunnelStream else DIRECT] += 1
-                if exchange.is_reusable:
-                    self.upstreams.keep(ticket, upstream)
+                if exchange.reusable_after is not None:
+                    self.upstreams.keep(ticket, upstream, exchange.reusable_after)
                 else:
                     upstream.close()
             upstream = None
 
-    async def _try_connect(self, attempt: HttpAttempt, ticket: Ticket, url: BaseUrl) -> RefusalError | None:
+    async def _try_connect(self, call: Call, ticket: Ticket, url: BaseUrl) -> RefusalError | None:
         """Make one attempt of a `CONNECT`, and relay until the tunnel ends or carries HTTP/1."""
-        pending, client, idle_s = attempt.pending, attempt.pending.client, self._options.idle_timeout
+        client, idle_s = call.client, self._options.idle_timeout
         try:
-            with anyio.fail_after(seconds(pending.timeout_ns - pending.waited_ns)):
+            with anyio.fail_after(seconds(call.timeout_ns - call.waited_ns)):
                 upstream = await self.upstreams.connect(ticket, is_raw=True)
         except TimeoutError:
-            raise RefusalError("timeout", f"no connection within {seconds(pending.timeout_ns):g} s") from None
+            raise RefusalError("timeout", f"no connection within {seconds(call.timeout_ns):g} s") from None
         except ConnectionError as error:
-            return self._failed(attempt, "refused", error)
+            return self._fail(call, ticket, error)
         is_direct = type(upstream) is not TunnelStream
-        relay = ConnectRelay(client.reader, upstream, idle_s, attempt.on_tunnel)
+        relay = ConnectRelay(client.reader, upstream, idle_s, call.on_tunnel)
         try:
             client.status = 200
             self._counts[DIRECT if is_direct else RELAYED] += 1
@@ -270,26 +200,47 @@ class Proxy:
             raise
         finally:
             if relay.is_http and is_direct and not (relay.is_used or url.is_secure):  # a hub would still be reading
-                self.upstreams.keep(ticket, upstream)
+                self.upstreams.keep(ticket, upstream, None)
             else:
                 upstream.close()
         client.keeps_alive = relay.is_http
         if relay.is_http:
-            client.tunnel = pending.request
-            if attempt.verdict is None:
-                self._reserved[client] = attempt.local, ticket
+            client.tunnel = call.request
+            if call.verdict is None:
+                self._reserved[client] = call.at_node
+            else:
+                call.at_node.end("ok")  # the requests in the tunnel count in the metrics
         elif relay.is_broken:
             client.stream.reset_on_close()
             raise ClientGoneError
         return None
 
-    def _failed(self, attempt: HttpAttempt, result: Result, error: OSError) -> RefusalError:
-        """End an attempt, and return the error for the client."""
-        why = error.strerror.lower() if error.strerror else str(error)
-        if result == "timeout":
-            why = f"no response within {seconds(attempt.pending.timeout_ns):g} s"
-            if attempt.pending.timeout_ns < self._timeout_ns:  # the client chose it, so only the latency counts
-                attempt.end("abandoned")
-        attempt.end(None if isinstance(error, RelayError) else result, why)
-        message = f"instance {attempt.ticket.key} of {attempt.ticket.service!r}: {why}"
-        return RefusalError("timeout" if result == "timeout" else "bad_gateway", message)
+    def _fail(self, call: Call, ticket: Ticket, error: OSError) -> RefusalError:
+        """End an attempt without a response, and return the error for the client."""
+        result: Result = "error" if call.is_delivered else "refused"
+        call.at_node.fail(None if isinstance(error, RelayError) else result, _why(error), delivered=call.is_delivered)
+        return _refusal("bad_gateway", ticket, _why(error))
+
+    def _give_up(self, call: Call, ticket: Ticket, error: OSError) -> Exception:
+        """End a request after a timeout or a part of its response, and return the error to raise."""
+        result: Result | None = None if isinstance(error, RelayError) else "error"
+        if call.client.status:  # only a closed connection can tell the client now
+            self._counts[CUT_OFF] += 1
+            if not isinstance(error, TimeoutError):  # a response that was idle for too long has not failed
+                call.at_node.end(result, f"its response broke off: {error}", code="unavailable")
+            return ClientGoneError()
+        if not isinstance(error, TimeoutError):
+            call.at_node.end(result, _why(error), code="unavailable")
+            return _refusal("bad_gateway", ticket, _why(error))
+        why, is_stated = f"no response within {seconds(call.timeout_ns):g} s", call.timeout_ns < self._timeout_ns
+        result = "abandoned" if is_stated else "timeout"  # if the client has chosen the time, only the latency counts
+        call.at_node.end(result, why, code="timeout", timeout_s=seconds(call.timeout_ns))
+        return _refusal("timeout", ticket, why)
+
+
+def _why(error: OSError) -> str:
+    return error.strerror.lower() if error.strerror else str(error)
+
+
+def _refusal(code: str, ticket: Ticket, why: str) -> RefusalError:
+    return RefusalError(code, f"instance {ticket.key} of {ticket.service!r}: {why}")

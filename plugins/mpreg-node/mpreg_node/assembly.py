@@ -170,6 +170,7 @@ def settings_of(
         default_scope=config.federation.default_scope,
         places_voters=config.federation.voter_placement,
         detects_congestion=config.hubs.detects_congestion,
+        application_networks=tuple(config.hubs.application_networks),
         durable=node.data_dir is not None,
         is_new=not config.network.membership_port,
         secured=not config.security.takes_plain,

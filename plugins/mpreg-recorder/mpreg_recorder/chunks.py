@@ -12,7 +12,7 @@ from typing import Any
 
 from msgspec import msgpack
 
-from mpreg_client.wire.opaque import HEAD_BYTES, LENGTH_BYTES, MARK
+from mpreg_client.wire.opaque import HEAD_BYTES, LENGTH_BYTES, MARK, is_read_by_nodes
 
 FRAME_HEAD_BYTES = 2_048
 """In a frame, a chunk begins within so many bytes. To search a large payload costs more than to route it."""
@@ -27,7 +27,8 @@ def zero_chunks(data: bytes, within: int = 0) -> bytes:
     while begin >= 0:
         begin += HEAD_BYTES
         end = min(begin + int.from_bytes(data[begin - LENGTH_BYTES : begin]), len(data))
-        hollowed[begin:end] = bytes(max(end - begin, 0))
+        if not is_read_by_nodes(data[begin : begin + 2]):
+            hollowed[begin:end] = bytes(max(end - begin, 0))
         begin = data.find(MARK, end)
     return bytes(hollowed)
 

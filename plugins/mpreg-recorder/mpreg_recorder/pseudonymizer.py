@@ -130,6 +130,9 @@ class Pseudonymizer:
             return data
         if data in self.secrets:
             return self.noise(data)
+        head = opaque.HEAD_BYTES + (data[0] == MARK)
+        if data.startswith(opaque.MARK, data[0] == MARK) and opaque.is_read_by_nodes(data[head : head + 2]):
+            return data[:head] + self._packed(data[head:], own=False)
         if data[0] == MARK:
             return data[:1] + self.noise(data[1:])
         if data.startswith(opaque.MARK):

@@ -20,27 +20,28 @@ def miscounts(node: Any) -> list[str]:
     core, held = node._driver.core.itself, Counter()
     for pending in core.requests.admission:
         held.update(it for attempt in pending.attempts for it in (attempt.backend, attempt.subset))
-    for claim in core.picker._claims.values():
-        held.update(
-            {
-                claim.attempt.in_flight and claim.attempt.backend,
-                claim.in_flight and claim.instance,
-                claim.attempt.subset,
-            }
-        )
+    proxied = [it.attempt for it in core.proxies.calls.values()]
+    held.update(it.far.backend for it in proxied if it is not None and it.far is not None)
+    leases = core.proxies.leases._leases.values()
+    others = [it.attempt for it in (*leases, *core.attempts.open.values()) if it.attempt is not None]
+    begun = [each for it in others for each in (it.near, it.far) if each is not None and each.in_flight]
+    held.update(it for attempt in begun for it in (attempt.backend, attempt.subset))
     services = core.requests.locator.planner.breakers.services
     backends = [(name, it) for name, health in services.items() for it in health.backends.values()]
-    remote = [(name, it) for name, instances in core.picker._remote._services.items() for it in instances.values()]
+    far = core.proxies.parts.instances.services
+    remote = [(name, it) for name, health in far.items() for it in health.backends.values()]
     remote += [(name, subset) for name, it in backends for subset in it.subsets.values()]
     found = [
         f"{name} counts {it.active} active and {it.streaming} streaming calls, and has {held[it]}"
         for name, it in backends + remote
         if it.active + it.streaming != held[it] or min(it.active, it.streaming, getattr(it, "quiet", 0)) < 0
     ]
+    lent = Counter(it.limiter for it in leases if it.attempt is None)
+    found += [f"{name} miscounts its lent slots" for name, it in backends if it.limiter.lent != lent[it.limiter]]
     holders = (
         *core.requests.admission,
-        *core.picker._claims.values(),
-        *(it.request for it in core.searches._searches.values()),
+        *core.attempts.open.values(),
+        *(it.request for it in core.searches.open.values()),
     )
     waiting = {it.waiter for it in holders}
     for name, queue in core.requests.locator.planner.breakers.queues.services.items():

@@ -1,1 +1,1 @@
-"""Sockets: streams with back-pressure, dialing, and the pool of connections to instances."""
+"""Connections to instances: sockets with back-pressure, dialing, tunnels through the hubs, and their pool."""

@@ -38,6 +38,12 @@ class Stream(Protocol):
     async def receive(self, timeout_s: float) -> bytes:
         """Return the next bytes, or none at the end. Sending on this stream restarts the timeout."""
 
+    async def relay(self, consume: Callable[[bytes], bool], timeout_s: float) -> bool:
+        """Give the next bytes to `consume`, for as long as that returns True. Return False at the end of the stream."""
+
+    def send_nowait(self, data: bytes) -> bytes:
+        """Send what fits without a wait, and return the rest."""
+
     async def send(self, data: bytes, timeout_s: float) -> None:
         """Send all of `data`, and wait while the peer has no room."""
 
@@ -84,9 +90,11 @@ class SocketStream:
         self._chunks: deque[bytes] = deque()
         self._size = 0
         self._error: OSError | None = None
+        self._refusal: Exception | None = None  # what `_consume` has raised
+        self._consume: Callable[[bytes], bool] | None = None
         self._waiter: OneShot[bool] | None = None
         self._timeout_s = self._since = 0.0
-        self._is_watched = self._has_read = False
+        self._is_watched = self._has_read = self._had_read = False
         streams.open.add(self)
         self._watch()
 
@@ -111,15 +119,38 @@ class SocketStream:
             self._watch()
         return data
 
-    async def send(self, data: bytes, timeout_s: float) -> None:
+    async def relay(self, consume: Callable[[bytes], bool], timeout_s: float) -> bool:
+        """The callback that reads the socket calls `consume`, so the bytes wake no task."""
+        if self._chunks and not consume(await self.receive(timeout_s)):
+            return True
+        self._consume, is_in_time = consume, True
+        try:
+            if not self.is_ended:
+                self._timeout_s, self._since = timeout_s, time.monotonic()
+                self._waiter = waiter = self._streams.one_shot()
+                is_in_time = await waiter
+            if self._consume is None or self._chunks:
+                if self._refusal is not None:
+                    raise self._refusal
+                return True
+            if not (is_in_time or self.is_ended):
+                raise TimeoutError
+            return bool(await self.receive(timeout_s))
+        finally:
+            self._consume = self._waiter = None
+
+    def send_nowait(self, data: bytes) -> bytes:
         try:
             sent = self.socket.send(data)
-        except WOULD_BLOCK:
-            sent = 0
+        except OSError:  # `send` raises it, unless it only means that there is no room
+            return data
         self._since = time.monotonic()
-        if sent < len(data):
+        return data[sent:]
+
+    async def send(self, data: bytes, timeout_s: float) -> None:
+        if rest := self.send_nowait(data):
             with anyio.fail_after(timeout_s):
-                await send_all(self.socket, data[sent:])
+                await send_all(self.socket, rest)
             self._since = time.monotonic()
 
     async def send_eof(self) -> None:
@@ -141,13 +172,16 @@ class SocketStream:
             self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
     def sweep(self, now: float) -> None:
-        """Time out a wait. Also renew the watch: libuv drops it after a reset, which a read with data misses."""
+        """Time out a wait. Also renew the watch of a socket that has fallen silent.
+
+        libuv drops the watch after a reset, which a read with data misses.
+        """
         if self._waiter is not None and now - self._since >= self._timeout_s:
             self._wake(in_time=False)
-        if self._has_read and self._is_watched and self._streams.loop is not None:
-            self._has_read = False
+        if self._had_read and not self._has_read and self._is_watched and self._streams.loop is not None:
             self._unwatch()
             self._watch()
+        self._had_read, self._has_read = self._has_read, False
 
     def _watch(self) -> None:
         self._is_watched = True
@@ -175,7 +209,16 @@ class SocketStream:
             return
         except OSError as error:
             data, self._error = b"", error
-        if data:
+        if data and self._consume is not None and self._waiter is not None:
+            self._has_read, self._since = True, time.monotonic()
+            try:
+                if self._consume(data):
+                    return
+            except Exception as error:  # the waiting task raises it
+                self._refusal = error
+            self._consume = None
+            self._wake(in_time=True)
+        elif data:
             self._chunks.append(data)
             self._size += len(data)
             self._has_read = True

@@ -1,26 +1,26 @@
 """The gateway's connections to instances: direct ones where possible, else tunnels. Idle ones are kept for reuse."""
 
 import time
-from collections import deque
-from collections.abc import Sequence
+from collections.abc import Hashable, Sequence
 from contextlib import suppress
 from functools import partial
 from ipaddress import ip_address
 
+import anyio
 from anyio.abc import TaskGroup
 
 from mpreg_applications.egress import EgressFilter
+from mpreg_core.sockets import tcp_state
 from mpreg_gateway.connections.dialer import Dialer
-from mpreg_gateway.connections.streams import Stream, Streams
-from mpreg_gateway.hubs.calls import Ticket
-from mpreg_gateway.hubs.tunnels import TunnelStream
-from mpreg_node import FeatureAccess
-
-IDLE_S = 1.5
-"""Keep-alive time of an idle connection. Common servers close theirs after 2 to 5 s."""
+from mpreg_gateway.connections.pool import PROOF_S, Idle, Pool
+from mpreg_gateway.connections.streams import SocketStream, Stream, Streams
+from mpreg_gateway.connections.tunnels import TunnelStream
+from mpreg_node import FeatureAccess, Ticket
 
 RELAYED_S = 30.0
 """An instance that only its hub could reach is tried directly again after this time, in the background."""
+
+FORGET_S = 10 * RELAYED_S
 
 
 class Upstreams:
@@ -36,51 +36,88 @@ class Upstreams:
         self._dialer = Dialer(streams)
         self._egress = EgressFilter(networks)
         self._idle_timeout_s = idle_timeout_s
-        self._idle: dict[tuple[str, str], deque[tuple[float, Stream]]] = {}  # the oldest first
+        self._pools: dict[tuple[str, str], Pool] = {}
         self._relayed: dict[tuple[str, str], float] = {}  # when the direct path last failed
 
-    def reuse(self, ticket: Ticket) -> Stream | None:
-        """Return an idle connection, if there is one."""
-        idle = self._idle.get((ticket.hub, ticket.endpoint))
+    def reuse(self, ticket: Ticket, *, is_repeatable: bool) -> Stream | None:
+        """Return an idle connection that is safe for a request, if there is one."""
         if self._relayed:
             self._retry_direct(ticket)
-        while idle:
-            _, stream = idle.pop()
-            if stream.is_idle():
-                return stream
-            stream.close()
-        return None
+        if (pool := self._pools.get((ticket.hub, ticket.endpoint))) is None:
+            return None
+        now, witness = time.monotonic(), pool.witness
+        stream = pool.take(now, is_repeatable=is_repeatable)
+        if pool.witness is not witness:
+            self._tasks.start_soon(self._watch, pool)
+        self._open_ahead(pool, now)
+        return stream
 
     async def connect(self, ticket: Ticket, *, is_raw: bool = False) -> Stream:
         """Open a connection. Raises `ConnectionError`, which is a `RelayError` if the instance may be fine."""
         if ticket.hub == self._id:
-            return await self._dialer.connect(ticket.endpoint, self._egress.allows, is_raw=is_raw)
+            return await self._dial(ticket, is_raw=is_raw)
         key = ticket.hub, ticket.endpoint
         if key not in self._relayed:
             with suppress(ConnectionError):
-                return await self._dialer.connect(ticket.endpoint, partial(self._allows, ticket), is_raw=is_raw)
+                return await self._dial(ticket, is_raw=is_raw)
         self._retry_direct(ticket)
         stream = await TunnelStream.open(self._access, self._tasks, ticket, self._idle_timeout_s, is_raw=is_raw)
         self._relayed.setdefault(key, time.monotonic())
         return stream
 
-    def keep(self, ticket: Ticket, stream: Stream) -> None:
-        """Keep a connection whose exchange is complete. A tunnel is closed once the direct path works."""
-        key = ticket.hub, ticket.endpoint
+    async def _dial(self, ticket: Ticket, *, is_raw: bool = False) -> SocketStream:
+        allows = self._egress.allows if ticket.hub == self._id else partial(self._allows, ticket)
+        return await self._dialer.connect(ticket.endpoint, allows, is_raw=is_raw)
+
+    def keep(self, ticket: Ticket, stream: Stream, kind: Hashable) -> None:
+        """Keep a connection after a response of some `kind`, or after none. A needless tunnel is closed."""
+        key, now = (ticket.hub, ticket.endpoint), time.monotonic()
         if type(stream) is TunnelStream and key not in self._relayed:
             stream.close()
-        else:
-            idle = self._idle.get(key) or self._idle.setdefault(key, deque())
-            idle.append((time.monotonic(), stream))
+            return
+        pool = self._pools.get(key) or self._pools.setdefault(key, Pool(ticket, now))
+        if not pool.idle and kind is not None:  # a server that closes each connection gets none ahead
+            pool.rtt_s = tcp_state(stream.socket).rtt_min_s if isinstance(stream, SocketStream) else 0.0
+        pool.idle.append(Idle(now, stream, kind))
+        pool.used = now
+
+    def on_lost(self, ticket: Ticket) -> None:
+        """Note that a server has closed a kept connection under a request."""
+        if (pool := self._pools.get((ticket.hub, ticket.endpoint))) is not None:
+            pool.proven = {None}
 
     def sweep(self, now: float) -> None:
-        """Close the connections that have been idle for too long."""
-        for key, idle in list(self._idle.items()):
-            while idle and idle[0][0] < now - IDLE_S:
-                idle.popleft()[1].close()
-            if not idle:
-                del self._idle[key]
-        self._relayed = {key: since for key, since in self._relayed.items() if since > now - 10 * RELAYED_S}
+        """Close the connections that have been idle for too long, and replace those to far servers."""
+        for key, pool in list(self._pools.items()):
+            pool.sweep(now)
+            self._open_ahead(pool, now)
+            if now - pool.used > FORGET_S:
+                del self._pools[key]
+        self._relayed = {key: since for key, since in self._relayed.items() if since > now - FORGET_S}
+
+    async def _watch(self, pool: Pool) -> None:
+        """See whether a server closes a connection. Then close it, because a request may be waiting behind it."""
+        assert pool.witness is not None
+        await anyio.sleep(pool.witness.since + PROOF_S - time.monotonic())
+        pool.is_open(pool.witness, pool.witness.since + PROOF_S)
+        pool.witness.stream.close()
+        pool.witness = None
+
+    def _open_ahead(self, pool: Pool, now: float) -> None:
+        if pool.needs_another(now):
+            pool.is_opening = True
+            self._tasks.start_soon(self._add_to, pool)
+
+    async def _add_to(self, pool: Pool) -> None:
+        """Open a connection, and close those that it replaces. A server with one thread serves it last."""
+        try:
+            stream = await self._dial(pool.ticket)
+        except ConnectionError:
+            pool.rtt_s = 0.0
+        else:
+            pool.sweep(now := time.monotonic(), pool.renewal_s)
+            pool.idle.insert(0, Idle(now, stream, None))
+        pool.is_opening = False
 
     def _retry_direct(self, ticket: Ticket) -> None:
         key, now = (ticket.hub, ticket.endpoint), time.monotonic()
@@ -90,9 +127,9 @@ class Upstreams:
 
     async def _probe(self, ticket: Ticket) -> None:
         with suppress(ConnectionError):
-            stream = await self._dialer.connect(ticket.endpoint, partial(self._allows, ticket))
+            stream = await self._dial(ticket)
             self._relayed.pop((ticket.hub, ticket.endpoint), None)
-            self.keep(ticket, stream)
+            self.keep(ticket, stream, None)
 
     def _allows(self, ticket: Ticket, address: str) -> bool:
         """Return True if both nodes allow an address. Loopback at another machine's hub is not this machine."""

@@ -1,17 +1,17 @@
 """One request and its response on one connection to an instance. Both bodies stream concurrently."""
 
-import time
+from functools import partial
 from typing import Protocol
 
 import anyio
 
 from mpreg_gateway.connections.streams import SocketStream, Stream
+from mpreg_gateway.connections.tunnels import RelayError, StaleError
 from mpreg_gateway.http.forwarded import Origin
 from mpreg_gateway.http.http1 import UNTIL_CLOSE, Body, Head, Reader, parse_response
 from mpreg_gateway.http.refusal import RefusalError
 from mpreg_gateway.http.relay import Relay
 from mpreg_gateway.http.rewrite import Routed
-from mpreg_gateway.hubs.tunnels import RelayError, StaleError
 from mpreg_gateway.options import GatewayOptions
 from mpreg_gateway.permit import Permit
 
@@ -50,6 +50,9 @@ class ClientGoneError(Exception):
 class Progress(Protocol):
     """Follows a response. What `is_last` completes it."""
 
+    def on_uploaded(self) -> None:
+        """The last part of a body that was still arriving is sent."""
+
     def on_response(self, head: Head, *, has_body: bool, is_last: bool) -> None:
         """The final head has come, perhaps with bytes of the body."""
 
@@ -60,8 +63,8 @@ class Progress(Protocol):
 class Exchange:
     """Forwards a request whose `body` may still be arriving.
 
-    `has_response` is true once the instance has sent a byte. `is_reusable`: its connection can take another request.
-    `uploaded_ns` is when the last part of such a body was sent, or 0. `left_s` is the time until the deadline.
+    `has_response` is true once the instance has sent a byte. If its connection can take another request,
+    `reusable_after` is the kind of the response. `left_s` is the time until the deadline.
     """
 
     def __init__(
@@ -69,7 +72,6 @@ class Exchange:
     ) -> None:
         self._left_s = left_s
         self._timeout_s = left_s if body.is_complete else options.timeout  # each part of an upload restarts it
-        self.uploaded_ns = 0
         self._client = client
         self._request = request
         self._body = body
@@ -77,7 +79,9 @@ class Exchange:
         self._reader = Reader(upstream)
         self._options = options
         self._is_sent = self._waits_for_client = False
-        self.has_response = self.is_reusable = False
+        self.has_response = False
+        self.reusable_after: tuple[bool, bool] | None = None
+        self._unsent = b""
 
     async def run(self, start: bytes, progress: Progress) -> None:
         """Send `start`, which is the head and the first part of the body, and relay all else.
@@ -97,13 +101,13 @@ class Exchange:
             return
         try:
             async with anyio.create_task_group() as tasks:
-                tasks.start_soon(self._upload)
+                tasks.start_soon(self._upload, progress)
                 await self._respond(progress)
                 tasks.cancel_scope.cancel()
         except ExceptionGroup as group:
             raise group.exceptions[0] from None
 
-    async def _upload(self) -> None:
+    async def _upload(self, progress: Progress) -> None:
         idle_s = self._options.idle_timeout
         while not self._body.is_complete:
             self._waits_for_client = True
@@ -119,7 +123,8 @@ class Exchange:
                     await self._upstream.send(part, idle_s)
             except OSError:
                 return  # the response tells why
-        self._is_sent, self.uploaded_ns = True, time.monotonic_ns()
+        self._is_sent = True
+        progress.on_uploaded()
 
     async def _respond(self, progress: Progress) -> None:
         client, request, idle_s = self._client, self._request.head, self._options.idle_timeout
@@ -149,17 +154,26 @@ class Exchange:
         fields = client.connection_line(is_modern=request.is_modern)
         await self._to_client(_head(response, fields + b"Transfer-Encoding: chunked\r\n" * body.as_chunks) + first)
         while not body.is_complete:
-            try:
-                part = await body.receive(idle_s)
-            except RefusalError as error:
-                raise ConnectionError(f"sent an invalid body: {error}") from None
-            if part or body.is_complete:
-                progress.on_body(is_last=body.is_complete)
-            if part:
-                await self._to_client(part)
-        self.is_reusable = (
-            self._is_sent and response.keeps_alive and response.length != UNTIL_CLOSE and not self._reader.buffer
-        )
+            if not await self._upstream.relay(partial(self._pass_on, body, progress), idle_s):
+                self._unsent = body.on_eof()
+                progress.on_body(is_last=True)
+            if self._unsent:
+                rest, self._unsent = self._unsent, b""
+                await self._to_client(rest)
+        if self._is_sent and response.keeps_alive and response.length != UNTIL_CLOSE and not self._reader.buffer:
+            self.reusable_after = response.length < 0, response.status >= 400
+
+    def _pass_on(self, body: Body, progress: Progress, data: bytes) -> bool:
+        """Send bytes of the response's body to the client. Return False at its end, or if the client has no room."""
+        self._reader.buffer = data
+        try:
+            part = body.take()
+        except RefusalError as error:
+            raise ConnectionError(f"sent an invalid body: {error}") from None
+        if part or body.is_complete:
+            progress.on_body(is_last=body.is_complete)
+        self._unsent = part and self._client.stream.send_nowait(part)
+        return not (self._unsent or body.is_complete)
 
     async def _final_head(self) -> Head:
         """Relay the interim responses, such as `100 Continue`, and return the head of the final one."""

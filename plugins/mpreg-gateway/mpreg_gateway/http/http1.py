@@ -251,8 +251,10 @@ class Body:
     async def receive(self, timeout_s: float) -> bytes:
         """Wait for the next part, which may be empty. Raises `RefusalError`, and `OSError` if the body is cut off."""
         self._reader.buffer = await self._reader.stream.receive(timeout_s)
-        if self._reader.buffer:
-            return self.take()
+        return self.take() if self._reader.buffer else self.on_eof()
+
+    def on_eof(self) -> bytes:
+        """Return the last part of a body whose connection has ended. Raises `OSError` if it is cut off."""
         if self._left != UNTIL_CLOSE:
             raise ConnectionError("closed the connection in the middle of a body")
         self.is_complete = True

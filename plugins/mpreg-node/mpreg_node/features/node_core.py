@@ -27,10 +27,11 @@ from mpreg_node.features.registry.registry import NodeRegistry
 from mpreg_node.features.registry.stranded import StrandedOwners
 from mpreg_node.features.registry.takeover import Takeover
 from mpreg_node.features.requests.balancing.balancers import Balancers
+from mpreg_node.features.requests.compat.attempts import NumberedAttempts
+from mpreg_node.features.requests.compat.searches import NumberedSearches
 from mpreg_node.features.requests.lifecycle.requests import Requests
 from mpreg_node.features.requests.lifecycle.suggestions import Suggestions
-from mpreg_node.features.requests.proxies.listener_searches import ListenerSearches
-from mpreg_node.features.requests.proxies.picker import Picker
+from mpreg_node.features.requests.proxies.proxies import Proxies
 from mpreg_node.features.requests.routing.hold_policy import HoldPolicy
 from mpreg_node.features.requests.routing.locator import Locator
 from mpreg_node.features.requests.routing.splits import Splits
@@ -92,9 +93,9 @@ class NodeCore(Kernel):
         services = ClientServices(state, self.registry)
         hold_policy = HoldPolicy(state, self.uplink, self.directory)
         self.requests = Requests(state, locator, hold_policy, Suggestions(state, self.directory), services.serving)
-        placement = self.requests.dispatcher.placement
-        self.picker = Picker(state, self.directory, locator, self.requests.parts.attempts, placement.chooser)
-        self.searches = ListenerSearches(state, self.picker, placement, locator.planner.breakers, self.directory)
+        self.proxies = Proxies(state, self.requests)
+        self.attempts = NumberedAttempts(self.proxies)
+        self.searches = NumberedSearches(self.proxies.parts, self.attempts)
         self.decisions = Decisions(state, self.replication)
         self.rollback = Rollback(state, self.replication, self.decisions)
         self.compaction = Compaction(state, self.replication, self.decisions, self.rollback)
@@ -118,7 +119,8 @@ class NodeCore(Kernel):
             self.registrations, self.directory, self.registry, self.takeover, self.owners, stranded,
             self.messages.fanout.propagation, self.messages, binding_keys, self.requests,
             self.clients, self.succession, self.round_trips, self.failback, self.id_conflicts, far_tombstones,
-            self.handoff, self.tables, self.probes, self.picker, placement.recalls, splits, self.balancers, self.puts,
+            self.handoff, self.tables, self.probes, self.proxies, self.requests.scheduler.recalls, splits,
+            self.balancers, self.puts,
         ):  # fmt: skip
             self.add(feature)
         self.plugin_features: dict[str, Feature] = {}

@@ -32,8 +32,8 @@ if TYPE_CHECKING:
     from mpreg_node.features.registry.registrations import RegistrationStore
     from mpreg_node.features.registry.takeover import Takeover
     from mpreg_node.features.requests.balancing.balancers import Balancers
+    from mpreg_node.features.requests.compat.searches import NumberedSearches
     from mpreg_node.features.requests.lifecycle.requests import Requests
-    from mpreg_node.features.requests.proxies.listener_searches import ListenerSearches
     from mpreg_node.features.shared.tables import Tables
     from mpreg_node.features.state.decisions import Decisions
     from mpreg_node.features.state.future_writes import FutureWrites
@@ -72,7 +72,7 @@ class FeatureContext:
     - `future_writes`: repairs keys that were written under a clock far ahead.
     - `plugin_features`: the inner parts of all plugins' features, by name, once the node runs.
     - `balancers`: selects the balancer of each service.
-    - `searches`: the requests of listeners that look for a slot.
+    - `searches`: the requests of `InstanceSearch`.
     - `options`: those of the plugins at the start, by name. The inner part takes steps before the outer one exists.
     """
 
@@ -91,7 +91,7 @@ class FeatureContext:
     future_writes: FutureWrites = _NOT_GIVEN
     plugin_features: Mapping[str, Feature] = field(default_factory=dict)
     balancers: Balancers = _NOT_GIVEN
-    searches: ListenerSearches = _NOT_GIVEN
+    searches: NumberedSearches = _NOT_GIVEN
     options: Mapping[str, Any] = field(default_factory=dict)
 
 

@@ -215,6 +215,7 @@ class NodeSettings:
     cancels_lost_streams: bool = True  # when the connection of their caller closes
     queues_streams: bool = True  # also behind open streams, which may never end
     detects_congestion: bool = True  # backends without a set limit have a window for slow calls
+    application_networks: tuple[str, ...] = ()  # in which proxies of other nodes may connect to its applications
     peers: Mapping[NodeId, Address] = field(default_factory=dict)  # the configured addresses of other nodes
     separate_from: tuple[NodeId, ...] = ()  # hubs that are in another global pool on purpose
 

@@ -100,4 +100,5 @@ def test_an_application_in_another_region_gets_every_field_along_the_tree_and_by
 def test_a_frame_carries_every_field_of_the_flow_key(number):
     flow = value(inspect.type_info(FlowKey), "", number)
     sent = msgspec.msgpack.encode(RequestFrame.of("x", flow, NO_ENVELOPE, ("a",)))
-    assert msgspec.msgpack.decode(sent, type=RequestFrame).flow() == structs.replace(flow, is_own=False)
+    travelling = structs.replace(flow, is_own=False, is_proxied=False)
+    assert msgspec.msgpack.decode(sent, type=RequestFrame).flow() == travelling

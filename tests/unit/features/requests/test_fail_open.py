@@ -1,6 +1,7 @@
 """With `fail_open`, unhealthy instances get requests while no other is left."""
 
 import pytest
+from proxied import proxied
 from services import Services
 
 from mpreg_core.errors import InvalidInputError
@@ -64,12 +65,11 @@ def test_an_instance_that_is_really_down_is_ejected(pay):
     assert pay.stream("r-us", 2)[down] < 0.03
 
 
-def test_the_gateway_gets_a_pick(pay):
+def test_the_gateway_gets_a_ticket(pay):
     (name,) = unhealthy(pay, "l-us-1")
-    _, pick = pay.core("l-eu-1").picker.begin("gateway", "pay", ())
-    while not pick.endpoint:
-        (pick,) = pay.core(pick.to).picker.pick(pick.route, (), 1)
-    assert pick.key == name
+    call = proxied(pay, "l-eu-1")
+    pay.world.run_until(lambda: call.outcome is not None, 5)
+    assert call.outcome.key == name
 
 
 def test_an_invalid_policy_is_refused(pay):

@@ -49,7 +49,8 @@ def test_the_error_at_the_deadline_is_definite_and_nothing_stays(pay, at):
     pay.world.run(7)
     message = "no route before the deadline: no known instance of 'pay'"
     assert [(it.code, it.delivered, it.message) for it in replies] == [("timeout", False, message)] * 300
-    assert not pay.core(at).requests._parked._queues
+    parked = pay.core(at).requests.waits.parked
+    assert (len(parked), len(parked.timers)) == (0, 0)
 
 
 @FIRST_NODES
@@ -106,8 +107,7 @@ def test_cancelled_requests_never_run_and_do_not_pile_up(pay):
 
     wait(pay, "g")
     pay.world.command("g", ask_and_cancel)
-    (queue,) = pay.core("g").requests._parked._queues["pay"].values()
-    assert len(queue.heap) < 300
+    assert 0 < len(pay.core("g").requests.waits.parked) < 300
     pay.place("g")
     assert len(pay.calls) == 1
 

@@ -18,7 +18,7 @@ async def test_a_request_counts_while_it_waits_for_an_instance_and_then_for_a_sl
 
         def waiting():
             queues = core.requests.locator.planner.breakers.queues
-            found = backlogs(core.state.now_ns, queues, (), core.searches.polling())
+            found = backlogs(core.state.now_ns, queues, core.requests.admission, core.searches.polling())
             return {name: each.waiting for name, each in found.items()}
 
         clients = [await it.client() for _ in range(4)]
@@ -27,6 +27,5 @@ async def test_a_request_counts_while_it_waits_for_an_instance_and_then_for_a_sl
         await until(lambda: waiting() == {"late": 4})
         await clients[0].stream.aclose()
         await until(lambda: waiting() == {"late": 3})
-        app = await it.application("a", it.hub, "late", concurrency=1)
-        app.handle = lambda peer, request: anyio.sleep_forever()
+        app = await it.application("a", it.hub, "late", concurrency=1, handle=lambda *_: anyio.sleep_forever())
         await until(lambda: app.requests and waiting() == {"late": 2})

@@ -7,10 +7,11 @@ import pytest
 from http_peers import response
 from real_nodes import until
 
+from mpreg_client.wire.services import GATEWAY_PICK
 from mpreg_core import Cluster
 from mpreg_gateway.connections import upstreams
-from mpreg_gateway.hubs import tickets
-from mpreg_node.api import load_balancer
+from mpreg_node.features.requests.proxies import tickets
+from mpreg_node.features.requests.routing import hold_policy
 
 pytestmark = pytest.mark.anyio
 
@@ -139,7 +140,7 @@ async def test_traffic_moves_to_another_region_within_3_s_of_the_failed_check_an
 
 @pytest.mark.slow
 async def test_a_request_is_held_while_its_instance_moves_to_another_hub(site, monkeypatch):
-    monkeypatch.setattr(load_balancer, "GONE_NS", load_balancer.LOST_NS)  # a loaded machine may need longer
+    monkeypatch.setattr(hold_policy, "GONE_NS", hold_policy.LOST_NS)  # a loaded machine may need longer
     async with site("direct") as it:
         client = await it.client()
         assert (await client.ask()).status == 200
@@ -152,7 +153,7 @@ async def test_a_request_is_held_while_its_instance_moves_to_another_hub(site, m
 
 @pytest.mark.slow
 async def test_a_hub_that_does_not_respond_is_passed_over_and_ejected(site, monkeypatch):
-    monkeypatch.setattr(tickets.Resolver.fetch, "__defaults__", ((), 1.5))
+    monkeypatch.setattr(tickets, "CALL_S", 1.5)
     async with site() as it:
         top = await it.node("g", "global", "eu", gateway={})
         for name in ("us", "ap"):
@@ -160,8 +161,8 @@ async def test_a_hub_that_does_not_respond_is_passed_over_and_ejected(site, monk
             await it.application(f"{name}-1", hub)
         client = await it.client()
         nearest = (await client.ask()).body.decode()[:2]
-        resolver = it.nodes[nearest].api.feature("gateway").resolver
-        monkeypatch.setattr(resolver, "on_pick", lambda payload: anyio.sleep_forever())
+        with it.nodes[nearest].api.step() as core:
+            core.itself.requests.dispatcher.intercepted[GATEWAY_PICK] = bool  # it never answers
 
         async def served():
             assert (await it.ask()).status == 200

@@ -23,10 +23,10 @@ from seeds import seeds
 from mpreg_client import Client
 from mpreg_core import ForbiddenError
 from mpreg_gateway import server
+from mpreg_gateway.connections.tunnel_calls import Open, Read, TunnelState, ask, encode
 from mpreg_gateway.connections.upstreams import Upstreams
 from mpreg_gateway.http.refusal import STATUS_OF
-from mpreg_gateway.hubs.calls import Open, Read, Ticket, TunnelState, ask, encode
-from mpreg_node import ConfigProblems
+from mpreg_node import ConfigProblems, Ticket
 from mpreg_recorder import ring
 from mpreg_recorder.recording import read
 from mpreg_recorder.redaction import redact

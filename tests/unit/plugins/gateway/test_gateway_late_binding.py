@@ -8,7 +8,7 @@ from real_nodes import until
 
 from mpreg_gateway.client_timeouts import ClientTimeouts
 from mpreg_gateway.connections.upstreams import Upstreams
-from mpreg_gateway.hubs.leases import Leases
+from mpreg_node.features.requests.proxies.loans import Loans
 from mpreg_node.plugins.discovery import load_plugins
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
@@ -58,6 +58,8 @@ async def test_the_first_slot_that_frees_takes_the_highest_priority(site, path, 
 
 @pytest.mark.parametrize("end", ["client leaves", "gateway is silent"])
 async def test_gateways_share_a_limit_of_streams(site, end, monkeypatch):
+    is_silent, renew = False, Loans._renew
+    monkeypatch.setattr(Loans, "_renew", lambda self: is_silent or renew(self))
     async with site("direct") as it:
         app, first = await blocked(it, "a", streams=1), await send(it)
         await until(lambda: app.requests)
@@ -68,7 +70,7 @@ async def test_gateways_share_a_limit_of_streams(site, end, monkeypatch):
         if end == "client leaves":
             await first.stream.aclose()
         else:
-            monkeypatch.setattr(Leases, "sweep", lambda self, now: None)
+            is_silent = True
         await until(lambda: len(app.requests) == 2)
 
 
@@ -123,18 +125,6 @@ async def test_a_client_that_leaves_a_stream_just_after_its_wait_shows_its_timeo
         await late.stream.aclose()
         await until(lambda: not it.gateway.api.feature("gateway").in_flight)
         assert len(waits) == 1
-
-
-async def test_a_sweep_during_the_first_ticket_does_not_hide_the_need_for_a_lease(site, monkeypatch):
-    def after_a_sweep(self, service, on_needed=Leases.on_needed):
-        self.sweep(self._renew_at)
-        on_needed(self, service)
-
-    monkeypatch.setattr(Leases, "on_needed", after_a_sweep)
-    async with site("direct") as it:
-        await it.application("a", it.hub, "slow", streams=1)
-        with anyio.fail_after(10):
-            assert (await it.ask("slow")).status == 200
 
 
 async def test_clients_that_leave_during_a_cold_start_do_not_end_the_wait_of_others(site):

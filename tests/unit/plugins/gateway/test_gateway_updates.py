@@ -7,9 +7,8 @@ from msgspec import structs
 from real_nodes import until
 
 from mpreg_client.wire.services import GATEWAY_PICK
-from mpreg_core import NotFoundError
-from mpreg_gateway.hubs import tickets
-from mpreg_node.api import catalog_cache, instance_fetch, load_balancer
+from mpreg_node.api import instance_fetch
+from mpreg_node.features.requests.routing import hold_policy
 
 pytestmark = pytest.mark.anyio
 
@@ -58,11 +57,9 @@ async def test_a_regional_hub_hands_its_applications_to_a_hub_of_its_region_in_t
 
 
 @pytest.mark.slow
-async def test_a_request_is_held_longer_after_a_hub_has_left(site, monkeypatch):
-    monkeypatch.setattr(load_balancer, "GONE_NS", 0)
-    monkeypatch.setattr(load_balancer, "LOST_NS", 600 * 10**9)
-    for module in (load_balancer, catalog_cache):
-        monkeypatch.setattr(module, "MOVING_S", 600)
+async def test_a_request_is_held_after_a_hub_has_left(site, monkeypatch):
+    for name in ("GONE_NS", "LOST_NS"):  # a loaded machine may need longer
+        monkeypatch.setattr(hold_policy, name, 600 * 10**9)
     async with site() as it:
         top = await it.node("g", "global", "eu", gateway={})
         regional = await it.node("r", "regional", "us", above=top)
@@ -70,7 +67,6 @@ async def test_a_request_is_held_longer_after_a_hub_has_left(site, monkeypatch):
         client = await it.client()
         assert (await client.ask()).status == 200
         await regional.leave()
-        await until(top.api.catalog_cache.are_nodes_moving)
         await client.send(b"GET / HTTP/1.1\r\nHost: web.service.mpreg\r\n\r\n")
         await until(lambda: top.api.remaining().requests)
         await it.application("web-2", top)
@@ -97,13 +93,10 @@ async def test_a_reload_of_another_listener_keeps_the_requests_in_flight(site):
 
 
 async def test_a_hub_of_an_older_release_is_named(site, monkeypatch, caplog):
-    async def ask(access, node, service, *more):
-        assert service == GATEWAY_PICK
-        raise NotFoundError("no handler")
-
     async with site("direct") as it:
         monkeypatch.setattr(instance_fetch, "has_tables", lambda member: False)
-        monkeypatch.setattr(tickets, "ask", ask)
+        with it.hub.api.step() as core:
+            del core.itself.requests.dispatcher.intercepted[GATEWAY_PICK]
         for _ in range(2):
             (found,) = await it.gateway.api.services("web")
             assert [each.output for each in found.instances] == ["g runs an older release, which reports no endpoints"]

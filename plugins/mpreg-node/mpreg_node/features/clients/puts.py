@@ -62,6 +62,9 @@ class ClientPuts(Feature, Timer):
         self._requests.dispatcher.intercepted.update({PUT: self._on_put, DELETE: self._on_delete})
 
     def _on_put(self, pending: PendingRequest) -> None:
+        if pending.client is None:
+            self._requests.dispatcher.invoke(pending)
+            return
         try:
             call = _decode_put(pending.envelope.payload)
         except DECODE_ERRORS:
@@ -79,9 +82,13 @@ class ClientPuts(Feature, Timer):
 
     def _on_delete(self, pending: PendingRequest) -> None:
         try:
-            self._hand_on(pending, _decode_delete(pending.envelope.payload).key)
+            key = None if pending.client is None else _decode_delete(pending.envelope.payload).key
         except DECODE_ERRORS:
+            key = None
+        if key is None:
             self._requests.dispatcher.invoke(pending)
+        else:
+            self._hand_on(pending, key)
 
     def _is_plain(self, pending: PendingRequest, call: PutCall) -> bool:
         session, scopes = pending.client, self._replication.scopes

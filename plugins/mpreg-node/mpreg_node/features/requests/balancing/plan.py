@@ -185,7 +185,7 @@ class BalancerPlan:
     def pick(self, request: Routed, now_ns: int) -> BackendChoice | None:
         """Return the first choice for a request without a key, or None to take the first in order.
 
-        A balancer that does not follow the shares is not asked here, but by `chooser.py`.
+        A balancer that does not follow the shares is not asked here, but by the scheduler.
         """
         health = self.health
         if health is None:
@@ -209,7 +209,7 @@ class BalancerPlan:
             and other.backend.active < other.backend.room
             and (other.view is None or other.view.share)
         ):
-            choice.backend.on_skipped()  # else `chooser.py` decides anew
+            choice.backend.on_skipped()  # else the scheduler decides anew
         return other
 
     def pick_among(self, ranked: Sequence[BackendChoice], request: Routed, now_ns: int) -> BackendChoice:

@@ -104,6 +104,8 @@ class Limiter:
         self.state, self.queue, self._load = queue.state, queue, load
         self.limit = self._ceiling = self._streams_max = UNLIMITED
         self._streams = 0  # that count against `limit`
+        self.lent = 0
+        """The slots for streams that other nodes keep between their calls."""
         self.waiting = 0
         """The waiting requests that count for this backend. Each counts for only one."""
         self.answered_sent_ns = 0
@@ -167,7 +169,8 @@ class Limiter:
     @property
     def is_full_of_streams(self) -> bool:
         """True if only the end of an open stream can free a slot. Another node says so by its refusal."""
-        return self.parallelism.open_streams >= self._streams_max or (self.refusal == "full" and self.would_refuse)
+        is_full = self.parallelism.open_streams + self.lent >= self._streams_max
+        return is_full or (self.refusal == "full" and self.would_refuse)
 
     @property
     def is_congested(self) -> bool:
@@ -250,6 +253,11 @@ class Limiter:
         growth = self._grown_ns // GROWTH_NS * self._growth
         return self.has_refused and self._calls >= self._capacity + growth
 
+    @property
+    def is_over_capacity(self) -> bool:
+        """True if the last call only tests whether the known capacity has grown."""
+        return self.has_refused and self._calls > self._capacity
+
     # waiting requests
 
     def on_wanted(self) -> None:
@@ -329,6 +337,11 @@ class Limiter:
             self.sharing.on_freed()
         self._on_slot()
 
+    def lend(self, slots: int) -> None:
+        """Count more slots as lent to other nodes, or fewer."""
+        self.lent += slots
+        self._on_slot()
+
     def _on_slot(self) -> None:
         self._update()
         if self.queue.length:
@@ -375,8 +388,8 @@ class Limiter:
         room = self.limit = self._ceiling if self._adaptive is None else min(self._ceiling, self._adaptive.limit)
         if self.parallelism.is_tracking and self._adaptive is not None:
             room = self.limit = min(room, self._limit_among_peers(self._adaptive))
-        if load.streaming and self._streams_max != UNLIMITED and self._streams_max - load.streaming <= room:
-            room, self.limit, self._streams = self._streams_max - load.streaming, self._streams_max, load.streaming
+        if self._streams_max != UNLIMITED and (held := load.streaming + self.lent) and self._streams_max - held <= room:
+            room, self.limit, self._streams = self._streams_max - held, self._streams_max, held
         if self.parallelism.is_tracking:
             room = min(room, max(1, self.parallelism.window - load.streaming))
         if self.refusal and self.has_refused:

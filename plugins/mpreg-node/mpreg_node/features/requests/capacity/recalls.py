@@ -34,9 +34,11 @@ class Recalls(Feature):
         return sum(group.healthy for it in offers for group in it.groups)
 
     def _on_service(self, service: str | None) -> None:
-        if service and service not in self._changed and (queue := self._queues.services.get(service)) and queue.length:
-            self._changed[service] = False
-            self._timers.set(service, self._state.now_ns + SPREAD_NS)
+        if service and (queue := self._queues.services.get(service)):
+            queue.changed_ns = self._state.now_ns
+            if queue.length and service not in self._changed:
+                self._changed[service] = False
+                self._timers.set(service, self._state.now_ns + SPREAD_NS)
 
     def _on_key(self, _: object, event: StateChanged) -> None:
         if event.key.startswith(POLICIES):

@@ -1,15 +1,12 @@
-"""The search of a request for a backend: what it has tried, how often it was held, and who had no room."""
+"""The search of a request for a backend: what it has tried, and which backends had no room. The scheduler keeps it."""
 
 from msgspec import Struct
 
-from mpreg_core.units import NS_PER_MS
 from mpreg_node.features.requests.capacity.overload_counts import Spilled
 from mpreg_node.features.requests.lifecycle.attempt import Attempt
 from mpreg_node.features.requests.lifecycle.frames import ReplyFrame
+from mpreg_node.features.requests.routing.locator import Candidate
 from mpreg_node.kernel.state import NodeState
-
-REST_NS = 100 * NS_PER_MS
-"""For this long after a refusal, a request tests no known capacity. Else it would miss the slots of its own node."""
 
 
 class Spillover(Struct):
@@ -20,8 +17,8 @@ class Spillover(Struct):
     needs_health: bool
     """True if a healthy backend was full, so that no degraded or ejected one gets the request."""
     refusal: ReplyFrame | None = None
-    """What the request gets if no backend is left."""
-    deferred: tuple[str, ...] = ()
+    """The reply to the request if no backend is left."""
+    resting: tuple[str, ...] = ()
     """The keys of nodes that had no other instance. A waiting request tries them again after `rest_ns`."""
     rest_ns: int = 0
     has_waited: bool = False
@@ -46,6 +43,11 @@ class Search(Struct):
     """True if a backend has refused the request as overloaded."""
     moved: Spilled = ""
     """Where the last attempt of a `spillover` went. Empty if it returned to the first backend."""
+    deferred: tuple[Candidate, ...] = ()
+    """The instances of other hubs at which a proxied request has found no slot, the last one at `deferred_ns`."""
+    deferred_ns: int = 0
+    exhausted: tuple[str, ...] = ()
+    """The keys of the hubs that have no other instances than those."""
 
     @property
     def is_new(self) -> bool:
@@ -56,43 +58,6 @@ class Search(Struct):
     def insists(self) -> bool:
         """As in `Spillover`."""
         return self.spillover is not None and self.spillover.insists
-
-    @property
-    def needs_health(self) -> bool:
-        """As in `Spillover`."""
-        return self.spillover is not None and self.spillover.needs_health
-
-    def on_hold(self) -> None:
-        """Forget the routes that have failed."""
-        self.holds, self.tried, self.last_failed, self.is_transient = self.holds + 1, (), None, False
-
-    def on_full(self, *keys: str, is_healthy: bool) -> Spillover:
-        """Note that the backend with these keys has no room."""
-        self.spillover = self.spillover or Spillover(keys, is_healthy)
-        return self.spillover
-
-    def on_refusal(self, now_ns: int, refusal: ReplyFrame, *keys: str, is_healthy: bool, may_return: bool) -> None:
-        """Note the refusal of the backend with these keys. The caller should retry when the first one has room.
-
-        If the request `may_return` to a `busy` backend, that one does not count as tried.
-        """
-        it = self.on_full(*keys, is_healthy=is_healthy)
-        it.rest_ns = now_ns + REST_NS
-        if not refusal.shed:
-            it.deferred += keys
-            return
-        if refusal.shed == "busy" and may_return:
-            self.untry(keys)
-        if it.refusal is None or it.refusal.shed == "busy" or refusal.retry_after_ms < it.refusal.retry_after_ms:
-            it.refusal = refusal
-
-    def untry(self, keys: tuple[str, ...]) -> None:
-        self.tried = tuple(key for key in self.tried if key not in keys)
-
-    def on_spilled(self, key: str, *, is_abroad: bool) -> None:
-        """Note the backend of a new attempt, after another one had no room."""
-        assert self.spillover is not None
-        self.moved = "" if key in self.spillover.first else "cross_region" if is_abroad else "moved"
 
     def destination(self, state: NodeState, reply: ReplyFrame) -> Spilled:
         """Return where a request ran that has `moved`. The hub above may have sent it back into this region."""

@@ -54,13 +54,16 @@ class ServiceQueues:
 
 
 class ServiceQueue:
-    """Implements `Queue`. `freed` are the limiters whose free slots have not been offered to the waiters yet."""
+    """Implements `Queue`. `freed` are the limiters whose free slots have not been offered to the waiters yet.
+
+    `changed_ns` is when the instances or the policies of the service last changed.
+    """
 
     def __init__(self, queues: ServiceQueues, service: str) -> None:
         self.state, self._timers, self._services, self._service = queues.state, queues.timers, queues.services, service
         self.waiters = Waiters()
         self.freed: dict[Limiter, None] = {}
-        self.length = self.users = self.adapted_until_ns = 0
+        self.length = self.users = self.adapted_until_ns = self.changed_ns = 0
         self._shedding = LoadShedding(self.state)
         self._waited_ns = self._review_ns = 0
         self._rated: tuple[Wait | None, Throughput] = None, Throughput(0, 0)  # of the last arrival

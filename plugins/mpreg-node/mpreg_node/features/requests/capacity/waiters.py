@@ -36,7 +36,7 @@ class Waiter(Struct, eq=False):
     """
 
     wait: Wait
-    caller: Hashable
+    caller: tuple[str, str]
     kind: Hashable
     since_ns: int
     deadline_ns: int

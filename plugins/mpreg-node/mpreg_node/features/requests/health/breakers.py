@@ -16,7 +16,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from math import floor, inf, log2
-from typing import Literal, NamedTuple, TypeAlias, get_args
+from typing import Literal, NamedTuple, Protocol, TypeAlias, get_args
 
 from msgspec import Struct, field, structs
 
@@ -47,6 +47,9 @@ error of the service's own, which is a success without a latency.
 """
 
 _TIMED, _FAILED = frozenset(("ok", "abandoned")), frozenset(("error", "timeout", "refused"))
+
+SharedLimit: TypeAlias = Literal["", "claimed", "lent"]
+"""For a hub whose instances have a limit of `streams`: a proxy claims each slot there, or may also keep it."""
 
 Caller: TypeAlias = tuple[str, str]
 """Origin of a request: the first node, and the client at that node."""
@@ -140,7 +143,7 @@ class Backend:
     streaming: int = 0
     """All other attempts in flight."""
     reported: int = 0
-    """The streams that listeners of other nodes have open here."""
+    """The streams that proxies of other nodes have open here."""
     quiet: int = 0
     """Those of both kinds that have gone without an item for a while."""
     broke_ns: int | None = None
@@ -172,6 +175,7 @@ class Backend:
     """Why it is ejected."""
     is_probed: bool = False
     """True while the probe request of the half-open state is in flight."""
+    shared_limit: SharedLimit = ""
     is_gone: bool = False
     """True once the backend is forgotten. Late outcomes are then ignored."""
 
@@ -339,6 +343,20 @@ class ServiceHealth:
     def fails_elsewhere(self, caller: Caller, but: Backend | None = None) -> bool:
         """Return True if the caller often fails at a backend that is not ejected. Its requests are poor probes."""
         return self.failing.is_bad_elsewhere(caller, but)
+
+
+class Judge(Protocol):
+    """Takes the outcomes of attempts. `CircuitBreakers` documents the methods."""
+
+    def record(
+        self, backend: Backend, caller: Caller | None, sent_ns: int, result: Result, message: str = "", took_ns: int = 0
+    ) -> None: ...
+
+    def record_untimed(self, backend: Backend, caller: Caller | None, sent_ns: int, accepted_ns: int) -> None: ...
+
+    def record_break(
+        self, backend: Backend, caller: Caller | None, sent_ns: int, result: Result, message: str
+    ) -> None: ...
 
 
 class CircuitBreakers:

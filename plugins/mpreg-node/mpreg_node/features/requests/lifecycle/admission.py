@@ -15,6 +15,7 @@ limit must not block its neighbours, so two reserves lie beyond these limits:
 the reserves. Payload bytes are shared like slots. Leases, heartbeats and probes have further slots of their own.
 
 Long polls, such as watches, stay for long. They are limited to a part of the slots, which is shared by the same rule.
+A proxied request takes no slot. It has no payload here, and its proxy bounds its own connections.
 """
 
 from collections.abc import Callable, Hashable, Iterator
@@ -36,6 +37,9 @@ from mpreg_node.kernel.timers import Timer, TimerQueue
 URGENT = frozenset((CLUSTERS, ECHO, LEASE_AGES, PROBE, QUEUES, RENEW, "mpreg.state"))
 """The services that carry leases, heartbeats and probes. Each has 1/20 more slots for requests up to `URGENT_BYTES`."""
 URGENT_BYTES = 4_096
+
+PROXIED = None
+"""The account of all proxied requests."""
 
 
 @dataclass(slots=True)
@@ -114,11 +118,12 @@ class AdmissionControl(Timer):
 
     def _objection(self, pending: PendingRequest, size: int) -> str:
         """Return the limit that a request would exceed, or an empty string."""
-        if not pending.host and len(self.pending) < REQUESTS_PENDING_MAX:
+        if pending.proxy is not None or (not pending.host and len(self.pending) < REQUESTS_PENDING_MAX):
             return ""
         self._index_new()
         usages = [self._shares.get(key, _UNUSED) for key in _accounts(pending)]
-        free, added = REQUESTS_PENDING_MAX - len(self.pending), self._shares.get("", _UNUSED).requests
+        free = REQUESTS_PENDING_MAX - len(self.pending) + self._shares.get(PROXIED, _UNUSED).requests
+        added = self._shares.get("", _UNUSED).requests
         slots = Shares(*(it.requests for it in usages))
         if not pending.host:
             slots = slots._replace(host=max(0, slots.host - REQUESTS_PENDING_MAX))
@@ -213,5 +218,7 @@ class AdmissionControl(Timer):
 
 def _accounts(pending: PendingRequest) -> tuple[Hashable, ...]:
     """Return the keys under which a request counts, in the order of the fields of `Shares`."""
+    if pending.proxy is not None:
+        return (PROXIED,)
     caller, service = (pending.host, pending.path[0], pending.envelope.client), pending.flow.service
     return pending.host, (service,), caller, (caller, service)

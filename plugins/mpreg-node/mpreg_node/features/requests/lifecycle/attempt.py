@@ -1,6 +1,6 @@
 """The life of an attempt: the locator picks a candidate, the attempt begins, and it ends once, with a result.
 
-Attempts at a handler, a client, a next hop, a shortcut and a listener's upstream all count here.
+Attempts at a handler, a client, a next hop, a shortcut and a proxy's upstream all count here.
 """
 
 from typing import Protocol
@@ -14,7 +14,7 @@ from mpreg_core.ids import NodeId, PoolId
 from mpreg_core.names import Endpoint
 from mpreg_node.features.requests.capacity.limiter import Limiter
 from mpreg_node.features.requests.capacity.subset_loads import SubsetLoad
-from mpreg_node.features.requests.health.breakers import Backend, Caller, CircuitBreakers, Result
+from mpreg_node.features.requests.health.breakers import Backend, Caller, Judge, Result
 from mpreg_node.features.requests.lifecycle.frames import ReplyFrame
 from mpreg_node.features.requests.routing.shortcuts import HubFlow, HubUpstream
 from mpreg_node.features.requests.streams.open_attempts import OpenAttempt
@@ -64,6 +64,8 @@ class Attempt(Struct):
     opened: OpenAttempt | None = None
     """From then on, this keeps the accounts of the backend."""
     subset: SubsetLoad | None = None
+    is_late: bool = False
+    """True if its caller has left because its time was up."""
 
     @property
     def limiter(self) -> Limiter | None:
@@ -86,7 +88,7 @@ class Attempt(Struct):
         elif self.subset is not None:
             self.subset.active += 1
 
-    def end(self, breakers: CircuitBreakers, sample: Caller | None, result: Result | None, message: str = "") -> None:
+    def end(self, judge: Judge, sample: Caller | None, result: Result | None, message: str = "") -> None:
         """Undo `begin`, and record the `result`. None says nothing about the backend.
 
         `sample` is the caller, unless the request named the backend or has failed at another one.
@@ -96,17 +98,17 @@ class Attempt(Struct):
             self.opened.end(result, message)
         elif backend is not None:
             if result is not None:
-                breakers.record(backend, sample, self.sent_ns, result, message)
+                judge.record(backend, sample, self.sent_ns, result, message)
             backend.active -= 1
             limiter = backend.limiter
             if limiter.state.now_ns >= limiter.sample_ns:
-                is_sample, is_late = self.budget_ms > 0 and result not in (None, "refused"), result == "timeout"
+                is_sample = self.budget_ms > 0 and result not in (None, "refused")
                 limiter.on_end(
                     self.sent_ns,
                     self.budget_ms,
                     self.in_flight,
                     is_sample=is_sample,
-                    is_late=is_late,
+                    is_late=result == "timeout" or self.is_late,
                     is_ok=result == "ok",
                 )
             if backend.is_probed and self.sent_ns >= backend.changed_ns:

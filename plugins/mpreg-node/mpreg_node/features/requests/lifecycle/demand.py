@@ -45,7 +45,7 @@ def backlogs(
 
 
 def demand_by_service(requests: Iterable[PendingRequest], others: Mapping[str, int], rest: str) -> dict[str, int]:
-    """Count the requests, and add the `others`, which are the gateway's. `rest` names the sum beyond the bound."""
+    """Count the requests, and add the `others` of `InstanceSearch`. `rest` names the sum beyond the bound."""
     counts = Counter(service_of(it.flow.service) for it in requests if it.previous is None and _is_call(it))
     counts.update(others)
     labelled = dict(counts.most_common(LABELLED_MAX))

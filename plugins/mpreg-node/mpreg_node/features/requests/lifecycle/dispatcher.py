@@ -1,7 +1,6 @@
-"""Dispatches a request to a local handler, or to the best next hop that has not been tried."""
+"""Starts the attempts that the scheduler decides on: at a local handler, at a next hop, or through a proxy."""
 
 from collections.abc import Callable, Iterator, Mapping
-from functools import partial
 from typing import NamedTuple
 
 from mpreg_client.calls.states import TRANSITIONS
@@ -9,20 +8,19 @@ from mpreg_client.wire import outcomes
 from mpreg_client.wire.frames import Call, CancelCall
 from mpreg_client.wire.reasons import Reason
 from mpreg_core.api.headers import needs_support
-from mpreg_core.backoff import Backoff
 from mpreg_core.frames.codec import CLIENT_CHANNEL
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_MS
 from mpreg_node.compat.peers import has_metadata
 from mpreg_node.features.registry.instances import HANDLER
-from mpreg_node.features.requests.capacity.chooser import Constraints
-from mpreg_node.features.requests.capacity.placement import Placed, Placement
+from mpreg_node.features.requests.capacity.scheduler import Refuse, Scheduler, Start
 from mpreg_node.features.requests.lifecycle.admission import AdmissionControl
 from mpreg_node.features.requests.lifecycle.attempt import HERE, Attempt, ConnectedClient
 from mpreg_node.features.requests.lifecycle.frames import CancelFrame, FlowKey, ReplyFrame, RequestFrame, Waypoint
 from mpreg_node.features.requests.lifecycle.request_state import PendingRequest
 from mpreg_node.features.requests.routing.locator import Candidate, Locator
 from mpreg_node.features.requests.routing.next_hop import NextHop, next_hop
+from mpreg_node.features.requests.routing.route_waits import RouteWaits
 from mpreg_node.features.requests.routing.shortcuts import Shortcuts
 from mpreg_node.kernel.actions import Abandon, Invoke
 from mpreg_node.kernel.state import NodeState, endpoint_of
@@ -30,9 +28,6 @@ from mpreg_node.wire.channels import REQUEST_CHANNEL
 
 HEDGE_HUBS = 4
 """A node that forwards to a hub lets the hub hedge, and hedges itself only after this multiple of the delay."""
-
-
-BREAKDOWN_POLL_NS = Backoff(10 * NS_PER_MS, 50 * NS_PER_MS)
 
 
 class NoRoute(NamedTuple):
@@ -45,8 +40,8 @@ class Dispatcher:
     """Starts and cancels the attempts of requests. `clients` are those that serve, by the key of their instances.
 
     `dispatch_again` gets a request that has left a queue without an attempt, and `finish` one that it has refused.
-    `intercepted` maps internal services to the feature that gets the calls of this node's clients first. It
-    answers each, or passes it to `invoke`.
+    `intercepted` maps internal services to the feature that gets their calls in place of the driver. It answers each,
+    or passes it to `invoke`. It may put a function into `on_cancel`, by the id of a call that it has not answered yet.
     """
 
     def __init__(
@@ -54,13 +49,16 @@ class Dispatcher:
         state: NodeState,
         locator: Locator,
         clients: Mapping[str, ConnectedClient],
+        scheduler: Scheduler,
+        waits: RouteWaits,
         shortcuts: Shortcuts,
         admission: AdmissionControl,
         dispatch_again: Callable[[PendingRequest], None],
         finish: Callable[[PendingRequest, ReplyFrame], None],
     ) -> None:
         self._finish = finish
-        self.placement = Placement(state, locator)
+        self._scheduler = scheduler
+        self._waits = waits
         self._dispatch_again = dispatch_again
         self._state = state
         self._locator = locator
@@ -69,116 +67,90 @@ class Dispatcher:
         self._shortcuts = shortcuts
         self._admission = admission
         self.intercepted: dict[str, Callable[[PendingRequest], None]] = {}
+        self.on_cancel: dict[str, Callable[[], None]] = {}
 
     def dispatch(self, pending: PendingRequest) -> ReplyFrame | None:
         """Start an attempt at the best remaining candidate, or wait for it. Return the refusal if there is none."""
         if pending.route:
             return self._relay(pending)
         flow = pending.flow
-        if (
-            flow.service in self.intercepted
-            and pending.client
-            and flow.node == self._state.id
-            and not pending.search.tried
-        ):
-            pending.search.tried, pending.attempts = (HANDLER,), (Attempt(pending.id, self._state.now_ns),)
-            pending.state = TRANSITIONS[pending.state]["send"]
-            self.intercepted[flow.service](pending)
-            return None
+        if flow.service in self.intercepted and flow.node == self._state.id and not pending.search.tried:
+            return self._intercept(pending)
         if flow.selection is not None or flow.service in self._split_services:
             flow = pending.flow = self._locator.splits.assign(flow)
-            if self._locator.lacks_breakdowns(flow) and self._await_breakdowns(pending):
+            if self._locator.lacks_breakdowns(flow) and self._waits.hold_for_breakdowns(pending):
                 return None
         if flow.instance is None and not pending.is_retry:
             pending.sample = pending.path[0], pending.envelope.client
-        first, search = self._locator.first(flow, pending), pending.search
-        if first is None or pending.is_retry or search.tried or search.spillover or first.key in pending.path:
-            if first is not None and self._is_senders_own(pending, first):
-                return pending.refusal(self._state.id, outcomes.NO_WAY, Reason.RETURNED.value)
-        elif pending.previous is not None and self._is_drained(pending, first):
-            return self._draining(pending)
-        elif not first.needs_placement and ((load := first.subset or first.backend) is None or load.active < load.room):
-            failure = self._start(pending, first)
-            return failure and self._place(pending, [first], failure.reason)
-        return self._place(pending, [], "")
-
-    def _place(self, pending: PendingRequest, unreachable: list[Candidate], reason: str) -> ReplyFrame | None:
-        """Send or queue a request. `reason` says why the last of some candidates is `unreachable`."""
-        within = Constraints(partial(self._takes_retry, pending) if pending.is_retry else bool, unreachable)
-        resume = partial(self._resume, pending)
-        while isinstance(found := self.placement.place(pending, within, resume), Candidate):
-            if pending.previous is not None and self._is_drained(pending, found):
-                self._set_timer(pending)
-                return self._draining(pending)
-            if (failure := self._start(pending, found)) is None:
+        found = self._scheduler.schedule(pending, self._resume)
+        unreachable: tuple[Candidate, ...] = ()
+        while type(found) is Start:
+            if self._state.draining and self._is_drained(pending, found):
+                found = self._draining(pending)
+            elif (failure := self._start(pending, found)) is None:
                 return None
-            unreachable.append(found)
-            reason = failure.reason
-        if found is not None:
-            return found if isinstance(found, ReplyFrame) else None
+            else:
+                unreachable += (found,)
+                found = self._scheduler.schedule(pending, self._resume, unreachable, failure.reason)
+        if not isinstance(found, Refuse):
+            return None
         self._set_timer(pending)
-        return pending.refusal(self._state.id, outcomes.NO_WAY, self._locator.why_not(pending.flow, reason))
+        return found
 
-    def _resume(self, pending: PendingRequest, found: Placed) -> None:
-        if isinstance(found, ReplyFrame):
+    def _resume(self, pending: PendingRequest, found: Start | Refuse | None) -> None:
+        if isinstance(found, Refuse):
             self._finish(pending, pending.errors.of_handler or found)
-        elif not isinstance(found, Candidate) or self._start(pending, found) is not None:
+        elif found is None or self._start(pending, found) is not None:
             self._dispatch_again(pending)
 
+    def _intercept(self, pending: PendingRequest) -> ReplyFrame | None:
+        if pending.previous is not None and self._state.refuses(pending.flow.service):
+            return self._draining(pending)
+        self._scheduler.avoid(pending, HANDLER)
+        pending.attempts, pending.state = (Attempt(pending.id, self._state.now_ns),), TRANSITIONS[pending.state]["send"]
+        self.intercepted[pending.flow.service](pending)
+        return None
+
     def _is_drained(self, pending: PendingRequest, candidate: Candidate) -> bool:
-        return candidate.target is None and self._state.refuses(pending.flow.service)
-
-    def _await_breakdowns(self, pending: PendingRequest) -> bool:
-        """Hold a new request for a moment, within the first half of its time. Return True if it is held."""
-        until_ns = self._state.now_ns + BREAKDOWN_POLL_NS.delay(pending.search.holds)
-        if pending.search.tried or pending.search.spillover or 2 * until_ns > pending.started_ns + pending.deadline_ns:
-            return False
-        pending.hold("other hubs have not reported their instances yet")
-        pending.search.holds += 1
-        self._admission.schedule(pending, until_ns)
-        return True
-
-    def _is_senders_own(self, pending: PendingRequest, candidate: Candidate) -> bool:
-        """Return True if a key or a split leads back to the node of a local pool that has sent the request."""
-        it = pending.flow.selection
-        if it is None or it.is_returned or not (it.key or it.subset) or candidate.key != pending.previous:
-            return False
-        is_first = not (
-            pending.search.tried or pending.search.spillover or pending.is_retry or candidate.is_last_resort
-        )
-        return is_first and candidate.flow.node == pending.previous and self._state.lower == "local"
-
-    def _takes_retry(self, pending: PendingRequest, candidate: Candidate) -> bool:
-        """Return True if a candidate leads to another instance than the one whose handler has failed."""
-        if pending.failed_at:
-            return candidate.target is not None or pending.failed_at != self._state.id
-        return pending.errors.of_handler is None or candidate.backend is not None
+        """A draining node runs no new request of another node. One of a proxy does not need this node."""
+        is_served_here = candidate.target is None and pending.proxy is None
+        return is_served_here and pending.previous is not None and self._state.refuses(pending.flow.service)
 
     def _start(self, pending: PendingRequest, candidate: Candidate) -> NoRoute | None:
         """Start an attempt, unless the candidate has no route."""
         headers = pending.envelope.headers
-        if candidate.target is None:
+        if pending.proxy is not None:
+            if isinstance(attempt := pending.proxy.attempt_at(candidate), str):
+                return NoRoute(attempt)
+        elif candidate.target is None:
             if headers and (client := self._old_client(candidate)) and needs_support(headers):
-                return _pass_over(pending, candidate, f"the instance {client}", "headers")
+                return self._pass_over(pending, candidate, f"the instance {client}", "headers")
             attempt = self._run(pending, candidate)
         else:
             hop = next_hop(self._state, pending.flow, candidate, frozenset(pending.path + pending.search.tried))
             if isinstance(hop, str):
-                pending.search.is_known = pending.search.is_known or candidate.is_known
+                self._scheduler.on_no_route(pending, candidate)
                 return NoRoute(hop or outcomes.NO_WAY.when)
             if (headers or pending.flow.selection) and not has_metadata(hop.member) and pending.metadata:
-                return _pass_over(pending, candidate, f"the node {hop.member.id}", pending.metadata)
+                return self._pass_over(pending, candidate, f"the node {hop.member.id}", pending.metadata)
             attempt = self._take_shortcut(pending, candidate, hop) or self._forward(pending, candidate, hop)
         attempt.begin()
         pending.attempts += (attempt,)
         pending.state = TRANSITIONS[pending.state]["send"]
         if pending.search.spillover is not None:
-            is_abroad = candidate.region not in ("", self._state.settings.region)
-            pending.search.on_spilled(candidate.key or attempt.to, is_abroad=is_abroad)
-        if pending.idempotent:  # no other request may get a second attempt while this one runs
+            self._scheduler.on_start(pending, candidate, attempt.to)
+        if pending.proxy is not None:
+            pending.proxy.carry()
+        elif pending.idempotent:  # no other request may get a second attempt while this one runs
             attempt.limit_probe(pending.deadline_ns)
             self._set_timer(pending)
         return None
+
+    def _pass_over(self, pending: PendingRequest, candidate: Candidate, peer: str, feature: str) -> NoRoute:
+        """Note that a candidate is too old for a request, or lies behind a node that is."""
+        pending.errors.old_peer = outcomes.too_old(peer, feature)
+        self._scheduler.avoid(pending, candidate.key)
+        return NoRoute(outcomes.TOO_OLD.when)
 
     def _old_client(self, candidate: Candidate) -> str:
         """Return the name of a local instance if it is a client without `has_metadata`."""
@@ -198,6 +170,8 @@ class Dispatcher:
         state = self._state
         if attempt.client is not None:
             state.send_to((attempt.client.source,), CLIENT_CHANNEL, "routing", CancelCall(attempt.id))
+        elif attempt.id in self.on_cancel:
+            self.on_cancel.pop(attempt.id)()
         elif attempt.to == HERE:
             state.actions.append(Abandon(attempt.id))
         elif (address := attempt.endpoint or state.address_of(attempt.to)) is not None:
@@ -218,7 +192,7 @@ class Dispatcher:
     def _run(self, pending: PendingRequest, candidate: Candidate) -> Attempt:
         """Call a local instance: a client, an application, or this node's own handler."""
         state, local, service = self._state, candidate.local, pending.flow.service
-        pending.search.tried += (candidate.key,)
+        self._scheduler.avoid(pending, candidate.key)
         if local is not None and local.kind == "client":
             client, budget_ms = self._clients[candidate.key], (pending.deadline_ns - state.now_ns) // NS_PER_MS
             call = Call.of(pending.id, service, pending.envelope, pending.path, budget_ms, pending.deadline_ns)
@@ -239,9 +213,9 @@ class Dispatcher:
         is_to_hub = hop.flow.node is None  # the hub knows more candidates, so it hedges first
         if pending.hedge_ms and (is_to_hub or pending.hedge_ns <= now_ns):  # the first attempt, or held past the delay
             pending.hedge_ns = now_ns + pending.hedge_ms * NS_PER_MS * (HEDGE_HUBS if is_to_hub else 1)
-        pending.search.tried += (member.id, candidate.key or member.id)
+        self._scheduler.avoid(pending, member.id, candidate.key or member.id)
         to, hedge_ms = endpoint_of(member.address, "routing"), pending.hedge_ms if is_to_hub else 0
-        return_ms = self.placement.return_ns(pending) // NS_PER_MS if pending.may_spill and not candidate.backend else 0
+        return_ns = self._scheduler.return_ns(pending) if pending.may_spill and not candidate.backend else 0
         entry = hop.stack.table.get(member.id)
         self._send(
             pending,
@@ -249,7 +223,7 @@ class Dispatcher:
             hop.flow,
             entry.usual_rtt_ns if entry is not None else 0,
             hedge_ms=hedge_ms,
-            return_ms=return_ms,
+            return_ms=return_ns // NS_PER_MS,
             may_spill=pending.has_choice(candidate.backend),
         )
         return Attempt(
@@ -331,10 +305,3 @@ class Dispatcher:
 
     def _draining(self, pending: PendingRequest) -> ReplyFrame:
         return pending.refusal(self._state.id, outcomes.DRAINING, Reason.DRAINING.value)
-
-
-def _pass_over(pending: PendingRequest, candidate: Candidate, peer: str, feature: str) -> NoRoute:
-    """Note that a candidate is too old for a request, or lies behind a node that is."""
-    pending.errors.old_peer = outcomes.too_old(peer, feature)
-    pending.search.tried += (candidate.key,)
-    return NoRoute(outcomes.TOO_OLD.when)

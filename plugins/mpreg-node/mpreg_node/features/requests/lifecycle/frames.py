@@ -39,6 +39,7 @@ class FlowKey(Struct, frozen=True, gc=False, cache_hash=True):
       others.
     - `is_own`: this node's own program calls, so its own handler comes first. This field does not travel.
     - `selection`: the tags, the key and the share of a split, if it has any.
+    - `is_proxied`: a proxy connects to the instance, which must have an HTTP endpoint. This field does not travel.
     """
 
     service: Name
@@ -53,6 +54,7 @@ class FlowKey(Struct, frozen=True, gc=False, cache_hash=True):
     beyond_pool: bool = False
     is_own: bool = False
     selection: Selection | None = None
+    is_proxied: bool = False
 
     @property
     def key(self) -> int:
@@ -73,7 +75,7 @@ class FlowKey(Struct, frozen=True, gc=False, cache_hash=True):
     def target(self) -> "FlowKey":
         """The key of all requests for the same service, node, instance and tags, whichever way they take."""
         tagged = Selection(self.selection.tags) if self.selection is not None and self.selection.tags else None
-        return FlowKey(self.service, self.node, self.instance, selection=tagged)
+        return FlowKey(self.service, self.node, self.instance, selection=tagged, is_proxied=self.is_proxied)
 
 
 NO_ENVELOPE = RequestEnvelope(b"", 0)

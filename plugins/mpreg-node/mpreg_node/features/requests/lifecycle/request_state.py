@@ -12,6 +12,7 @@ started. Two rules follow:
 """
 
 from collections.abc import Callable
+from typing import Protocol
 
 from msgspec import Struct, field
 
@@ -29,6 +30,7 @@ from mpreg_node.features.requests.capacity.waiters import Waiter
 from mpreg_node.features.requests.health.breakers import Backend, Caller
 from mpreg_node.features.requests.lifecycle.attempt import Attempt, ConnectedClient
 from mpreg_node.features.requests.lifecycle.frames import FlowKey, ReplyFrame, Waypoint
+from mpreg_node.features.requests.routing.locator import Candidate
 from mpreg_node.features.requests.streams.open_attempts import OpenAttempt
 
 
@@ -61,10 +63,26 @@ class StreamTimes(Struct):
         return self.accepted_ns if is_idle or self.first_item_ns is None else self.first_item_ns
 
 
+class Proxy(Protocol):
+    """The carrier of a request whose bytes do not pass this node. `proxies/__init__.py` follows such a request."""
+
+    def attempt_at(self, candidate: Candidate) -> Attempt | str:
+        """Return an attempt that has not begun yet, or why the candidate has no route."""
+
+    def carry(self) -> None:
+        """Carry out the attempt, which has begun now."""
+
+    def may_hold(self) -> bool:
+        """Return True if the request may wait for a route."""
+
+    def finish(self, error: ReplyFrame) -> None:
+        """Take the error that has ended the request."""
+
+
 class PendingRequest(Struct):
     """A request in flight at this node. Times are on the monotonic clock.
 
-    The reply goes to one of three: a `client`, the callback `answer`, or the `previous` hop.
+    The reply goes to its `proxy`, or else to a `client`, the callback `answer`, or the `previous` hop.
     """
 
     id: str
@@ -116,6 +134,7 @@ class PendingRequest(Struct):
     errors: EarlierErrors = field(default_factory=EarlierErrors)
     stream: StreamTimes | None = None
     """Set from the state `open` on."""
+    proxy: Proxy | None = None
 
     @property
     def metadata(self) -> str:
@@ -133,8 +152,13 @@ class PendingRequest(Struct):
         """Return True if the request may go elsewhere, rather than wait long for this backend."""
         if self.may_spill:
             return True
-        has_others = backend is not None and len(backend.service.backends) > 1
+        has_others = backend is not None and (len(backend.service.backends) > 1 or self.shares_slots_with(backend))
         return has_others and self.flow.instance is None and not self.search.insists
+
+    def shares_slots_with(self, hub: Backend | None) -> bool:
+        """Return True if other requests of this node's proxies have slots at a hub, which they may pass on to it."""
+        is_own = self.flow.is_proxied and self.previous is None
+        return is_own and hub is not None and hub.shared_limit == "lent" and hub.in_flight > len(self.attempts)
 
     def may_return(self, backend: Backend | None) -> bool:
         """Return True if it may go to a `busy` backend again. A node without a choice passes the refusal on instead."""
@@ -171,6 +195,7 @@ class PendingRequest(Struct):
         """Describe the failure of an open attempt for `decide_retry`."""
         backend, flow = attempt.backend, self.flow
         is_from_target = error.where == flow.node and flow.service.startswith(INTERNAL)  # no other node can serve it
+        has_others = backend is not None and len(backend.service.backends) > 1 and flow.instance is None
         return Failure(
             code=error.effective_code,
             delivered=error.delivered,
@@ -180,7 +205,7 @@ class PendingRequest(Struct):
             is_last=now_ns >= self.deadline_ns or is_from_target,
             is_hedged=len(self.attempts) > 1,
             is_balanced=backend is not None,
-            has_others=backend is not None and len(backend.service.backends) > 1 and flow.instance is None,
+            has_others=has_others or flow.is_proxied,  # no other hub retries for a proxy
             was_retried=error.was_retried or self.is_retry,
             has_spilled=self.search.has_spilled and error.shed != "busy" and (not error.shed or self.search.insists),
             is_shortcut=attempt.shortcut is not None,
@@ -189,12 +214,11 @@ class PendingRequest(Struct):
 
     def close(self, attempt: Attempt, reply: ReplyFrame) -> bool:
         """Remove an attempt that has failed. Return True if no attempt remains open."""
-        self.search.is_transient = self.search.is_transient or reply.is_transient
         if reply.code == TOO_OLD.code and not reply.delivered:
             self.errors.old_peer = reply.message
         if reply.delivered and not self.errors.in_doubt:
             self.errors.in_doubt = reply.message or reply.code
-        self.attempts, self.search.last_failed = tuple([each for each in self.attempts if each is not attempt]), attempt
+        self.attempts = tuple([each for each in self.attempts if each is not attempt])
         if not self.attempts:
             self.search_again()
         return not self.attempts

@@ -5,7 +5,7 @@ stream (`streams/relay.py`).
 
 Each node decrements the hop limit, subtracts its own time from the budget and appends itself to `path`. It never
 forwards to a node in `path` or to one that it has tried, whatever the router says, so a faulty router cannot cause a
-loop. If a route has just disappeared, the request is held until there is a new one (`hold_policy.py`).
+loop. If a route has just disappeared, the request is held until there is a new one (`routing/route_waits.py`).
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -24,13 +24,13 @@ from mpreg_client.wire.selectors import Selector
 from mpreg_client.wire.services import NEVER_REPEATED, UNCOUNTED, WAITS
 from mpreg_core.contracts.events import MemberChanged
 from mpreg_core.deprecation import renamed
-from mpreg_core.errors import InvalidInputError
 from mpreg_core.frames.codec import Envelope, MessageDecoder
 from mpreg_core.ids import NodeId, PoolTier
 from mpreg_core.limits import DEDUPE_BYTES_MAX, DEDUPE_IDS_MAX, ERROR_CHARACTERS_MAX, HOPS_MAX, REQUEST_TIMEOUT_S_MAX
 from mpreg_core.names import INTERNAL, Endpoint
 from mpreg_core.units import NS_PER_MS, ns
 from mpreg_node.features.requests.capacity.limiter import retry_after_ms
+from mpreg_node.features.requests.capacity.scheduler import Scheduler
 from mpreg_node.features.requests.health.breakers import Result
 from mpreg_node.features.requests.lifecycle.admission import AdmissionControl
 from mpreg_node.features.requests.lifecycle.attempt import HERE, Attempt, ConnectedClient
@@ -51,7 +51,7 @@ from mpreg_node.features.requests.lifecycle.request_state import Outcome, Pendin
 from mpreg_node.features.requests.lifecycle.suggestions import Suggestions
 from mpreg_node.features.requests.routing.hold_policy import LOST_NS, HoldPolicy
 from mpreg_node.features.requests.routing.locator import Locator
-from mpreg_node.features.requests.routing.parking import ParkedRequests
+from mpreg_node.features.requests.routing.route_waits import RouteWaits
 from mpreg_node.features.requests.routing.shortcut_paths import PROBE, SourceRoute
 from mpreg_node.features.requests.routing.shortcuts import Shortcuts
 from mpreg_node.features.requests.routing.subsets import Selection
@@ -105,20 +105,22 @@ class Requests(Feature):
         self._number = 0
         self.log = RequestLog(state)
         self.shortcuts = Shortcuts(state, locator, self._on_path_lost)
+        self.scheduler = scheduler = Scheduler(state, locator)
+        self.waits = RouteWaits(state, hold_policy, scheduler, self.admission, self._dispatch_again, self._finish)
         self.dispatcher = Dispatcher(
-            state, locator, clients, self.shortcuts, self.admission, self._dispatch_again, self._finish
-        )
-        notices = self.dispatcher.placement.notices
+            state, locator, clients, scheduler, self.waits, self.shortcuts, self.admission, self._dispatch_again,
+            self._finish,
+        )  # fmt: skip
+        notices = scheduler.notices
         # Replies of local handlers, for deduplication: a request that is repeated before its deadline runs once.
         self.answered: BoundedCache[str, ReplyFrame] = BoundedCache(DEDUPE_IDS_MAX, DEDUPE_BYTES_MAX)
         self.parts = PartRelay(state, self.admission, locator.planner, self._finish)
-        self._parked = ParkedRequests(state, hold_policy.directory, self._pending, self._dispatch_again, self._finish)
         self.timed = (
             self.admission,
             *locator.planner.timed,
             self.shortcuts.paths,
             *self.parts.timed,
-            self._parked.timers,
+            self.waits.parked.timers,
             notices.timers,
         )
         self.frames = {
@@ -140,7 +142,7 @@ class Requests(Feature):
     @property
     def running(self) -> int:
         """The number of handlers running at this node."""
-        return sum(1 for pending in self.admission if pending.attempt_to(HERE) is not None)
+        return sum(1 for pending in self.admission if pending.attempt_to(HERE) and pending.proxy is None)
 
     def ask(
         self,
@@ -202,14 +204,14 @@ class Requests(Feature):
             return
         if pending.hedge_ms and not pending.idempotent:
             pending.hedge_ms = 0
-        if (refusal := self.dispatcher.dispatch(pending)) is not None and not self._hold(pending, refusal):
+        if (refusal := self.dispatcher.dispatch(pending)) is not None and not self.waits.hold(pending, refusal):
             self._finish(pending, refusal)
 
     def _dispatch_again(self, pending: PendingRequest) -> None:
         """Dispatch a request that was held, or has left a queue."""
         if pending.deadline_ns <= self._state.now_ns:
             self._time_out(pending)
-        elif (refusal := self.dispatcher.dispatch(pending)) is not None and not self._hold(pending, refusal):
+        elif (refusal := self.dispatcher.dispatch(pending)) is not None and not self.waits.hold(pending, refusal):
             self._finish(pending, pending.errors.of_handler or refusal)
 
     def flush(self, service: str, key: str) -> None:
@@ -360,7 +362,7 @@ class Requests(Feature):
             return False
         attempt.end(self._breakers, pending.sample, None)
         pending.flow = structs.replace(pending.flow, selection=structs.replace(selection, is_returned=True))
-        pending.search.tried = tuple(key for key in pending.search.tried if key != attempt.to)
+        self.scheduler.on_returned(pending, attempt.to)
         pending.search_again()
         self._dispatch_again(pending)
         return True
@@ -404,6 +406,29 @@ class Requests(Feature):
         self._finish(pending, reply, attempt)
         if attempt.backend is not None and not attempt.backend.room:  # its slot does not wait for a timer
             attempt.backend.limiter.queue.drain()
+
+    # the attempts of proxies
+
+    def on_proxy_failure(
+        self, pending: PendingRequest, error: ReplyFrame, result: Result | None, *, is_of_route: bool
+    ) -> None:
+        """End the attempt of a proxied request, and retry, hold or finish it."""
+        if not self._fail(pending, pending.attempts[0], error, result, is_of_route=is_of_route):
+            self._finish(pending, error)
+
+    def redirect(self, pending: PendingRequest) -> None:
+        """End the attempt of a proxied request that has found no slot behind a hub, and dispatch it again."""
+        pending.attempts[0].end(self._breakers, None, None)
+        pending.search_again()
+        self._dispatch_again(pending)
+
+    def release(self, pending: PendingRequest, *, was_served: bool) -> None:
+        """End a proxied request. Its proxy ends the attempt."""
+        self.admission.leave(pending)
+        if pending.waiter is not None:
+            self._breakers.queues.cancel(pending.waiter)
+        if was_served:
+            self._hold_policy.on_served(pending.flow)
 
     # failures
 
@@ -454,7 +479,8 @@ class Requests(Feature):
 
     def _remote_attempts(self) -> Iterator[tuple[PendingRequest, Attempt]]:
         """Yield the attempts at other nodes that are open now. The caller may end requests meanwhile."""
-        found = [(pending, attempt) for pending in self.admission for attempt in pending.attempts if attempt.to != HERE]
+        sent = (pending for pending in self.admission if pending.proxy is None)
+        found = [(pending, attempt) for pending in sent for attempt in pending.attempts if attempt.to != HERE]
         return ((pending, attempt) for pending, attempt in found if pending.id in self._pending)
 
     def _lose(self, pending: PendingRequest, attempt: Attempt, why: str) -> None:
@@ -484,7 +510,7 @@ class Requests(Feature):
             return True
         if pending.state == "open":
             self.admission.schedule(pending, pending.deadline_ns)
-        self._note_refusal(pending, attempt, error)
+        self.scheduler.on_failure(pending, attempt, error)
         retry = decide_retry(pending.failure(attempt, error, self._state.now_ns, is_of_route=is_of_route))
         health = attempt.backend.service if attempt.backend is not None else None
         if retry is Retry.OTHER_INSTANCE:
@@ -503,35 +529,17 @@ class Requests(Feature):
         if pending.previous is None and (error.delivered or error.reason is Reason.DRAINING):
             self._hold_policy.expect(pending.flow, LOST_NS)
         is_full = error.code == outcomes.FULL.code
-        pending.search.has_spilled = pending.search.has_spilled or (
-            is_full and health is not None and error.shed != "busy"
-        )
+        if is_full and health is not None and error.shed != "busy":
+            self.scheduler.on_spill(pending)
         if retry is not Retry.GIVE_UP and (retry is not Retry.SPILL or self._breakers.may_retry(health)):
             refusal = self.dispatcher.dispatch(pending)
             if refusal is not None and error.shed == "busy" and pending.search.spillover is None:
                 error, is_full = refusal, False  # the full backend is no longer a candidate
-            if refusal is None or (not is_full and self._hold(pending, error)):  # a hold would add to an overload
+            if refusal is None or (not is_full and self.waits.hold(pending, error)):  # a hold would add to an overload
                 return True
             error = refusal if refusal.shed else error
         self._finish(pending, pending.errors.of_handler or error)
         return True
-
-    def _note_refusal(self, pending: PendingRequest, attempt: Attempt, error: ReplyFrame) -> None:
-        """Learn that a backend is full, or has no route for the surplus of others. After a shortcut, the tree does."""
-        backend = attempt.backend
-        if attempt.shortcut is not None or error.delivered:
-            return
-        if error.shed or (backend is not None and pending.search.spillover is not None and attempt.to != HERE):
-            keys = (attempt.to, backend.key) if backend is not None else (attempt.to,)
-            is_healthy = backend is None or not backend.is_ejected
-            pending.search.on_refusal(
-                self._state.now_ns, error, *keys, is_healthy=is_healthy, may_return=pending.may_return(backend)
-            )
-        if backend is not None and attempt.limiter is not None and pending.search.spillover is not None:
-            is_decline = bool(error.shed) and attempt.to == HERE
-            attempt.limiter.on_refusal(error.shed or "full", is_decline=is_decline, has_notices=error.shed == "busy")
-            if is_decline and not backend.in_flight:
-                backend.on_failure(self._state.now_ns, f"it refuses although it is idle: {error.message}")
 
     # timers
 
@@ -544,6 +552,8 @@ class Requests(Feature):
         """Time out requests and probes, dispatch held requests again, and send hedged requests."""
         now_ns = self._state.now_ns
         for pending in self.admission.due(now_ns):
+            if pending.proxy is not None and pending.attempts:
+                continue  # its proxy times the attempt
             if pending.deadline_ns <= now_ns:
                 self._time_out(pending)
             elif pending.state == "held":
@@ -578,27 +588,6 @@ class Requests(Feature):
                 self.dispatcher.cancel(attempt)
         self._finish(pending, error)
 
-    def _hold(self, pending: PendingRequest, refusal: ReplyFrame) -> bool:
-        """Hold the request if the hold policy expects a route soon. Return True if it is held."""
-        is_final = refusal.reason is Reason.DRAINING and (pending.previous is not None or pending.flow.node is not None)
-        is_final = is_final or refusal.reason is Reason.RETURNED or refusal.code == InvalidInputError.code
-        is_final = is_final or bool(pending.route) or pending.is_from_shortcut  # its sender decides
-        is_final = is_final or (pending.may_spill and pending.queued_ms > 0)
-        is_final = (
-            is_final
-            or pending.search.spillover is not None
-            or pending.errors.of_handler is not None
-            or bool(pending.failed_at)
-        )
-        hold = self._parked.park if pending.wait_for_ready and pending.previous is None else self._hold_policy.wait_ns
-        wait_ns = None if is_final or pending.errors.old_peer else hold(pending)
-        if wait_ns is None:
-            return False
-        pending.hold(refusal.message)
-        pending.search.on_hold()
-        self.admission.schedule(pending, self._state.now_ns + wait_ns)
-        return True
-
     # completion
 
     def _overloaded(self, pending: PendingRequest, why: str) -> ReplyFrame:
@@ -616,6 +605,9 @@ class Requests(Feature):
     def _finish(self, pending: PendingRequest, reply: ReplyFrame, by: Attempt | None = None) -> None:
         """Finish a request. If the reply came `by` one of two attempts, the other counts as abandoned."""
         self.admission.leave(pending)
+        if pending.proxy is not None:
+            pending.proxy.finish(reply)
+            return
         if len(pending.attempts) > 1 and by is not None:
             for attempt in pending.attempts:
                 if attempt is not by:

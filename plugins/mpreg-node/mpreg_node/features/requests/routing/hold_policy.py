@@ -72,7 +72,8 @@ class HoldPolicy:
         """Record that a request's target has replied."""
         if self._state.now_ns >= self._noted_until_ns:
             self._noted, self._noted_until_ns = set(), self._state.now_ns + NOTED_NS
-        noted = flow if flow.selection is None else (flow.service, flow.node, flow.instance, flow.selection.tags)
+        it = flow.selection
+        noted = flow if it is None else (flow.service, flow.node, flow.instance, flow.is_proxied, it.tags)
         if noted not in self._noted:
             self._noted.add(noted)
             self.expect(flow, GONE_NS)
@@ -125,8 +126,8 @@ class HoldPolicy:
             is_early = now_ns < pending.started_ns + GONE_NS
             if (is_early or seen is not None) and self._is_hub_draining():
                 return True  # its clients are moving, and this node may never have called them
-            if is_early and self._has_hub_changed(GONE_NS):
-                return True
+            if is_early and (self._has_hub_changed(GONE_NS) or (seen is not None and flow.is_proxied)):
+                return True  # the hubs do not tell a proxy whether their refusal is transient
             if now_ns < pending.started_ns + MOVING_NS and self.is_transient(pending):
                 return True
         lost = self._gone.things(now_ns)

@@ -67,7 +67,20 @@ class Candidate(Struct, frozen=True):
     limiter: Limiter | None = None
     """That of the `subset`, or else of the backend."""
     needs_placement: bool = False
-    """True if it is not the pick of a request just because it comes first."""
+    """True if the scheduler must ask the balancer, even if this candidate is the first in the list."""
+
+    @property
+    def has_room(self) -> bool:
+        """True if a new request may start here without a search."""
+        load = self.subset or self.backend
+        return not self.needs_placement and (load is None or load.active < load.room)
+
+    @property
+    def leads_to_http(self) -> bool:
+        """False for a handler, a client, another kind of endpoint, or a node that is no hub."""
+        if self.local is not None:
+            return self.local.endpoint.startswith(("http://", "https://"))
+        return self.target is not None and not (self.target.node and self.target.hub)
 
     @property
     def is_probe(self) -> bool:
@@ -250,6 +263,9 @@ class Locator:
 
     def why_not(self, flow: FlowKey, reason: str = "") -> str:
         """Explain why a request has no candidate, or no route to one. `reason` is that of the last router."""
+        known = [it for it in self.candidates(flow, "listing") if it.is_known] if flow.is_proxied else ()
+        if known and not any(it.leads_to_http for it in known):
+            return f"no healthy instance of {flow.service!r} has an HTTP endpoint"
         if flow.is_open and (why := unavailable(self.directory.groups(flow.service))):
             return f"{flow.service!r} cannot be served: {why}"
         if flow.selection is not None and flow.selection.tags and (why := self._unmatched(flow, flow.selection)):

@@ -71,6 +71,10 @@ class ParkedRequests:
         self.timers: TimerQueue[FlowKey] = TimerQueue(self._on_deadline)
         directory.observers.append(self._on_service)
 
+    def __len__(self) -> int:
+        """The entries, also those of requests that have ended and are not pruned yet."""
+        return sum(len(it.heap) for queues in self._queues.values() for it in queues.values())
+
     def park(self, pending: PendingRequest) -> int:
         """Add a request that has just found no route. Return the time for which it may be held."""
         now_ns, target = self._state.now_ns, pending.flow.target

@@ -17,7 +17,7 @@ from mpreg_node.features.registry.instances import HANDLER, LocalInstance
 from mpreg_node.features.requests.balancing.balancers import Balancers
 from mpreg_node.features.requests.balancing.plan import BackendChoice, BalancerPlan, Priority
 from mpreg_node.features.requests.capacity.subset_loads import SubsetLoad
-from mpreg_node.features.requests.health.breakers import FORGET_NS, Backend, CircuitBreakers
+from mpreg_node.features.requests.health.breakers import FORGET_NS, Backend, CircuitBreakers, SharedLimit
 from mpreg_node.features.requests.routing.rendezvous import contenders
 from mpreg_node.features.requests.routing.slow_start import Size, SlowStart, Source
 from mpreg_node.features.requests.routing.subsets import Selection
@@ -144,6 +144,13 @@ class Planner:
             self.breakers.shared_limits.assign(backend, local.key, local.shared_limit)
         return backend
 
+    def on_ticket(self, service: str, hub: str, limit: SharedLimit) -> None:
+        """Note the kind of limit that an instance behind a member has."""
+        backend = self.breakers.find(service, hub)
+        if limit != (backend.shared_limit if backend is not None else ""):
+            self.breakers.backend(service, hub, hub, is_local=False).shared_limit = limit
+            self._drop(service)
+
     def find(self, service: str, key: str) -> Backend | None:
         """Return the backend of a local instance, or that of a member if it is in use."""
         local = next((it for it in self._directory.instances.of(service) if it.key == key), None)
@@ -230,13 +237,18 @@ class Planner:
         if selection.key and not is_leaf:
             _level_regions(choices)
         has_other_plans = (selection.subset is not None or demand.is_confined) and not is_leaf
-        if len(choices) > 1 or has_other_plans or any(choice.local is not None for choice in choices):
+        if len(choices) > 1 or has_other_plans or any(self._has_limit(service, it) for it in choices):
             for choice in choices:
                 self._attach_backend(service, choice, is_used=is_used)
             if is_used and (selection.tags or selection.subset):
                 _attach_subsets(choices, (selection.tags, selection.subset))
         no_spill = is_leaf or demand.is_sticky or demand.scope in ("here", "below", "own")
         return BalancerPlan(choices, fallbacks, state.now_ns, no_spill=no_spill)
+
+    def _has_limit(self, service: str, choice: BackendChoice) -> bool:
+        """Return True if requests may wait at this node even if this is their only choice."""
+        backend = self.breakers.find(service, choice.key)
+        return choice.local is not None or (backend is not None and backend.shared_limit == "lent")
 
     def _attach_backend(self, service: str, choice: BackendChoice, *, is_used: bool) -> None:
         if not is_used:

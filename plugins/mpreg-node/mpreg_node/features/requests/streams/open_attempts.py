@@ -12,8 +12,7 @@ from dataclasses import dataclass
 from typing import Literal, TypeAlias
 
 from mpreg_core.units import NS_PER_MS, NS_PER_S
-from mpreg_node.features.requests.capacity.limiter import Load
-from mpreg_node.features.requests.health.breakers import Backend, Caller, CircuitBreakers, Result
+from mpreg_node.features.requests.health.breakers import Backend, Caller, CircuitBreakers, Judge, Result
 from mpreg_node.kernel.timers import TimerQueue
 
 Timing: TypeAlias = Literal["waiting", "provisional", "timed", "idle"]
@@ -33,17 +32,20 @@ class OpenAttempts:
         self.state = breakers.queues.state
         self.timers: TimerQueue[OpenAttempt] = TimerQueue(self._on_deadline)
 
-    def open(self, load: Load, sample: Caller | None, sent_ns: int, budget_ms: int, in_flight: int) -> "OpenAttempt":
-        """Take over an attempt that is active at `load`. The arguments are as in `Attempt`."""
-        opened = OpenAttempt(self, load, sample, sent_ns, self.state.now_ns, budget_ms, in_flight)
+    def open(
+        self, judge: Judge, backend: Backend, sample: Caller | None, sent_ns: int, budget_ms: int, in_flight: int
+    ) -> "OpenAttempt":
+        """Take over an attempt that is active at a backend. The arguments are as in `Attempt`."""
+        opened = OpenAttempt(self, judge, backend, sample, sent_ns, self.state.now_ns, budget_ms, in_flight)
         self.timers.set(opened, self.state.now_ns + OVERTAKEN_NS_MIN)
         return opened
 
     def resume(self, backend: Backend, sample: Caller) -> "OpenAttempt":
         """Count a stream that was running before it came this way. No limit can refuse it."""
         backend.active += 1
-        resumed = OpenAttempt(self, backend, sample, self.state.now_ns, self.state.now_ns, 0, 0, is_judged=True)
-        self.timers.set(resumed, self.state.now_ns + SETTLED_NS)
+        now_ns = self.state.now_ns
+        resumed = OpenAttempt(self, self.breakers, backend, sample, now_ns, now_ns, 0, 0, is_judged=True)
+        self.timers.set(resumed, now_ns + SETTLED_NS)
         resumed.on_idle()
         return resumed
 
@@ -57,7 +59,8 @@ class OpenAttempt:
     """One attempt. It is active at its `load` until `streaming_ns` is set. Its last item came at `item_ns`."""
 
     owner: OpenAttempts
-    load: Load
+    judge: Judge
+    load: Backend
     sample: Caller | None
     sent_ns: int
     accepted_ns: int
@@ -77,7 +80,7 @@ class OpenAttempt:
         """Note an item of the instance. The first one sets the latency, unless the stream is idle."""
         is_first, now_ns, limiter = self.item_ns is None, self.owner.state.now_ns, self.load.limiter
         self.item_ns = now_ns
-        if is_first and isinstance(self.load, Backend):
+        if is_first:
             self.load.progress_ns = now_ns
             if self.is_quiet:  # it has only begun now
                 self.is_quiet, self.load.quiet = False, self.load.quiet - 1
@@ -116,7 +119,7 @@ class OpenAttempt:
             self._judge("ok", "")
         if self.item_ns is not None and now_ns < self.item_ns + SETTLED_NS:
             timers.set(self, self.item_ns + SETTLED_NS)
-        elif isinstance(self.load, Backend):
+        else:
             self.is_quiet, self.load.quiet = True, self.load.quiet + 1
             if not self.is_judged:
                 self._end_probe(self.load)
@@ -132,7 +135,7 @@ class OpenAttempt:
         self.owner.timers.cancel(self)
         self._confirm()
         self._judge(result, message)
-        if self.is_quiet and isinstance(load, Backend):
+        if self.is_quiet:
             load.quiet -= 1
         if self.streaming_ns is None and result == "timeout":
             load.active -= 1
@@ -158,20 +161,18 @@ class OpenAttempt:
         return waited_ns >= OVERTAKEN_NS_MIN and self.load.limiter.answered_sent_ns > self.sent_ns + waited_ns // 2
 
     def _judge(self, result: Result | None, message: str) -> None:
-        backend, breakers = self.load, self.owner.breakers
-        if not isinstance(backend, Backend):
-            return
+        backend, judge = self.load, self.judge
         if self.is_judged or (self.is_quiet and result == "error"):
             if result is not None:
-                breakers.record_break(backend, self.sample, self.sent_ns, result, message)
+                judge.record_break(backend, self.sample, self.sent_ns, result, message)
             return
         self.is_judged = True
         if result is not None:
             result = "error" if result == "timeout" and self.latency_ns else result  # the instance is not silent
             if self.timing == "idle" and result == "ok":
-                breakers.record_untimed(backend, self.sample, self.sent_ns, self.accepted_ns)
+                judge.record_untimed(backend, self.sample, self.sent_ns, self.accepted_ns)
             else:
-                breakers.record(backend, self.sample, self.sent_ns, result, message, self.latency_ns)
+                judge.record(backend, self.sample, self.sent_ns, result, message, self.latency_ns)
         self._end_probe(backend)
 
     def _end_probe(self, backend: Backend) -> None:

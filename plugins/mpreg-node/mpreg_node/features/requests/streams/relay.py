@@ -114,7 +114,8 @@ class PartRelay:
         self._round.hurry(now_ns + SWEEP_NS)
         if it.backend is not None:
             it.backend.service.has_bodies = pending.flow.service.startswith(BODY)
-            it.opened = self.attempts.open(it.backend, pending.sample, it.sent_ns, it.budget_ms, it.in_flight)
+            judge = self._planner.breakers
+            it.opened = self.attempts.open(judge, it.backend, pending.sample, it.sent_ns, it.budget_ms, it.in_flight)
         if it.shortcut is not None:
             it.shortcut[1].on_accepted(now_ns)
         if pending.flow.service.startswith(PARTS):

@@ -2,25 +2,25 @@
 
 import time
 from collections.abc import Mapping, Sequence
-from typing import Self, get_args
+from typing import Self
 
 import anyio
 
 from mpreg_client.wire.selectors import selector_of
 from mpreg_core.api.node import NodeApi
-from mpreg_core.errors import InvalidInputError, NoRouteError
+from mpreg_core.errors import NoRouteError
 from mpreg_core.units import ns, seconds
 from mpreg_node.api.catalog_cache import MOVING_S
+from mpreg_node.api.proxied_request import check_result
 from mpreg_node.api.running_node import RunningNode
+from mpreg_node.features.requests.compat.attempts import Verdict
 from mpreg_node.features.requests.health.breakers import Result
-from mpreg_node.features.requests.lifecycle.dispatcher import BREAKDOWN_POLL_NS
 from mpreg_node.features.requests.lifecycle.frames import FlowKey
-from mpreg_node.features.requests.proxies.picker import Verdict
+from mpreg_node.features.requests.proxies.messages import Report
 from mpreg_node.features.requests.proxies.picks import Pick, RouteState
 from mpreg_node.features.requests.routing.hold_policy import GONE_NS, LOST_NS, WAITS_NS
+from mpreg_node.features.requests.routing.route_waits import BREAKDOWN_POLL_NS
 from mpreg_node.features.requests.routing.subsets import Selection
-
-_RESULTS = (*get_args(Result), None)
 
 
 class LoadBalancer:
@@ -42,7 +42,7 @@ class LoadBalancer:
         Raises `NoRouteError` if there is no backend, or if the node drains and this is no retry.
         """
         with self._step() as core:
-            begun = core.picker.begin(self._name, service, avoid)
+            begun = core.attempts.claim(self._name, service, avoid, None, False)
         if isinstance(begun, str):
             raise NoRouteError(begun)
         return Attempt(self, begun[0], begun[1], not avoid)
@@ -61,7 +61,7 @@ class LoadBalancer:
         """
         selector = selector_of(tags, key, None) if tags or key else None
         with self._step() as core:
-            found = core.picker.claim(self._name, service, avoid, selector)
+            found = core.attempts.claim(self._name, service, avoid, selector, True)
         if isinstance(found, str):
             raise NoRouteError(found)
         return Attempt(self, found[0], found[1], not avoid, found[2])
@@ -79,7 +79,7 @@ class LoadBalancer:
     async def _await_breakdowns(self, flow: FlowKey) -> None:
         while True:
             with self._step() as core:
-                if not core.picker.lacks_breakdowns(flow):
+                if not core.attempts.lacks_breakdowns(flow):
                     return
             await anyio.sleep(seconds(BREAKDOWN_POLL_NS.delay(1)))
 
@@ -89,30 +89,30 @@ class LoadBalancer:
         The hub and the endpoint of its instance follow. Both are empty if it reached none.
         """
         with self._step() as core:
-            core.picker.count(self._name, requests)
+            core.attempts.count(self._name, requests)
 
     def saturated(self, service: str) -> tuple[str, ...]:
         """Return the keys of the instances that are known to have no room. The surplus of others may avoid them."""
         with self._step() as core:
-            return core.picker.saturated(service)
+            return core.attempts.saturated(service)
 
     def may_retry(self, service: str) -> bool:
         """Take one retry from the service's budget. Call it before repeating a request that may have been delivered."""
         with self._step() as core:
-            return core.picker.may_retry(service)
+            return core.attempts.may_retry(service)
 
     def count_shed(self, service: str, moved_to: Pick | None) -> None:
         """Count, for operators, a request that found its first instance full. It went elsewhere, or was refused."""
         with self._step() as core:
             if moved_to is None:
-                core.picker.count_shed(service, "refused")
+                core.attempts.count_shed(service, "refused")
             else:
-                core.picker.count_shed(service, "cross_region" if moved_to.is_abroad else "moved")
+                core.attempts.count_shed(service, "cross_region" if moved_to.is_abroad else "moved")
 
     def continue_picks(self, route: RouteState, count: int, avoid: tuple[str, ...] = ()) -> list[Pick]:
         """Pick the backends of `count` requests for which another node has picked this hub. Raises `NoRouteError`."""
         with self._step() as core:
-            picks = core.picker.pick(route, avoid, count)
+            picks = core.attempts.pick(route, avoid, count)
         if isinstance(picks, str):
             raise NoRouteError(picks)
         return picks
@@ -123,7 +123,7 @@ class LoadBalancer:
         Each has the pick's service and key, the result, a message, the duration in ns, and `Attempt.is_first`.
         """
         with self._step() as core:
-            core.picker.record(self._name, origin, outcomes)
+            core.attempts.report(self._name, origin, Report(list(outcomes)))
 
     def record_streams(self, origin: str, streams: Sequence[tuple[str, str, int, int]]) -> None:
         """Report all responses that the node `origin` has open by continued picks. That counts for five seconds.
@@ -131,17 +131,17 @@ class LoadBalancer:
         Each entry has a pick's service and key, the number of its responses, and of those that have been quiet.
         """
         with self._step() as core:
-            core.picker.reported.update((origin, self._name), streams)
+            core.attempts.report(self._name, origin, Report(streams=list(streams)))
 
     def renew(self, holder: str, held: Sequence[str], ended: Sequence[str]) -> None:
         """Extend the leases that the node `holder` has `held` by five seconds, and free the `ended` ones."""
         with self._step() as core:
-            core.picker.renew(self._name, holder, held, ended)
+            core.attempts.report(self._name, holder, Report(held=list(held), ended=list(ended)))
 
     def endpoint_of(self, service: str, key: str) -> str:
         """Return the endpoint of an earlier pick, or an empty string if it is not registered at this node."""
         with self._step() as core:
-            return core.picker.endpoint_of(service, key)
+            return core.proxies.endpoint_of(service, key)
 
 
 class Attempt:
@@ -169,7 +169,7 @@ class Attempt:
         """Name the instance behind the hub of a claim, as in the last hub's pick. This node keeps a limit for it."""
         if self.is_open and not self.has_slot and not self.pick.endpoint:
             with self._balancer._step() as core:
-                self.has_slot = core.picker.claim_remote(self._number, service, key, concurrency, streams)
+                self.has_slot = core.attempts.claim_remote(self._number, service, key, concurrency, streams)
 
     async def wait(self, caller: str, waited_s: float, left_s: float, *, may_spill: bool) -> tuple[Verdict, float]:
         """Wait for a slot, in turn with other callers. Return the verdict, and the retry-after of a refusal in seconds.
@@ -180,7 +180,7 @@ class Attempt:
         if self.has_slot:
             return "start", 0.0
         verdict, retry_after_ms = await self._balancer._perform(
-            lambda core, answer: core.picker.wait(answer, self._number, caller, ns(waited_s), ns(left_s), may_spill)
+            lambda core, answer: core.attempts.wait(answer, self._number, caller, ns(waited_s), ns(left_s), may_spill)
         )
         self.has_slot = verdict == "start"
         return verdict, retry_after_ms / 1000
@@ -192,18 +192,18 @@ class Attempt:
         """
         if self.is_open:
             with self._balancer._step() as core:
-                core.picker.on_head(self._balancer._name, self._number, self.is_first, budget_ms)
+                core.attempts.on_head(self._number, budget_ms)
 
     def on_body(self) -> None:
         """Report, after `on_head`, that bytes of the body have come: the first at once, others every few seconds."""
         if self.is_open:
             with self._balancer._step() as core:
-                core.picker.on_body(self._number)
+                core.attempts.on_body(self._number)
 
     def is_idle(self) -> bool:
         """Return True if the body has probably waited for an event, so that the response has no latency."""
         with self._balancer._step() as core:
-            return self.is_open and core.picker.is_idle(self._number)
+            return self.is_open and core.attempts.is_idle(self._number)
 
     def end(self, result: Result | None, message: str = "", *, budget_ms: int = 0, is_late: bool = False) -> None:
         """Report the result to the backend's circuit breaker. Only the first call counts.
@@ -211,25 +211,24 @@ class Attempt:
         None says nothing about the backend. Operators see `message` if the breaker opens. With `budget_ms`, the whole
         timeout of the request, the limiter learns from the latency. The request `is_late` if it missed its deadline.
         """
-        if result not in _RESULTS:
-            raise InvalidInputError(f"expected one of {_RESULTS} as the result of an attempt, got {result!r:.80}")
+        check_result(result)
         if self.is_open:
-            self.is_open, balancer = False, self._balancer
-            with balancer._step() as core:
-                core.picker.end(balancer._name, self._number, result, message, self.is_first, budget_ms, is_late)
+            self.is_open = False
+            with self._balancer._step() as core:
+                core.attempts.end(self._number, result, message, budget_ms, is_late, False)
 
     def lease(self, holder: str) -> str:
         """Hand the attempt of a continued search to the node `holder`. Return the id for `LoadBalancer.renew`."""
         self.is_open = False
         with self._balancer._step() as core:
-            return core.picker.lease(self._balancer._name, self._number, holder)
+            return core.attempts.lease(self._number, holder)
 
     def end_overloaded(self) -> None:
         """Report that the instance has refused the request as overloaded. That is no failure."""
         if self.is_open:
             self.is_open = False
             with self._balancer._step() as core:
-                core.picker.end_overloaded(self._balancer._name, self._number)
+                core.attempts.end(self._number, None, "", 0, False, True)
 
     def __enter__(self) -> Self:
         return self

@@ -20,8 +20,8 @@ from mpreg_core.limits import REQUEST_TIMEOUT_S_MAX
 from mpreg_core.sockets import connections_max
 from mpreg_gateway.connections.dialer import CONNECT_S, HANDSHAKE_S, Dialer
 from mpreg_gateway.connections.streams import HELD_PER_FREE, SWEEP_S, SocketStream, Streams
-from mpreg_gateway.hubs.calls import Close, Open, Read, Ticket, TunnelState, Write, ask, decode, encode
-from mpreg_node import FeatureAccess, LoadBalancer
+from mpreg_gateway.connections.tunnel_calls import Close, Open, Read, TunnelState, Write, ask, decode, encode
+from mpreg_node import FeatureAccess, LoadBalancer, Ticket
 
 TUNNELS_MAX = 1_024
 """Tunnels of one hub, if the process may open enough files."""
@@ -154,6 +154,14 @@ class TunnelStream:
             if state.data is not None:
                 return state.data
         raise TimeoutError
+
+    async def relay(self, consume: Callable[[bytes], bool], timeout_s: float) -> bool:
+        while (data := await self.receive(timeout_s)) and consume(data):
+            pass
+        return bool(data)
+
+    def send_nowait(self, data: bytes) -> bytes:
+        return data
 
     async def send(self, data: bytes, timeout_s: float) -> None:
         is_first, self._is_reused = self._is_reused, False

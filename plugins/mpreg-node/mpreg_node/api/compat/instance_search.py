@@ -3,25 +3,16 @@
 from collections.abc import Mapping
 from typing import Self
 
-from msgspec import Struct
-
 from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_client.wire.selectors import selector_of
 from mpreg_core.api.headers import encode_headers
 from mpreg_core.errors import NoRouteError
 from mpreg_core.units import MS_PER_S
-from mpreg_node.api.load_balancer import Attempt, LoadBalancer
-from mpreg_node.features.requests.lifecycle.frames import FlowKey, ReplyFrame, RequestFrame
+from mpreg_node.api.compat.load_balancer import Attempt, LoadBalancer
+from mpreg_node.features.requests.lifecycle.frames import FlowKey, RequestFrame
+from mpreg_node.features.requests.proxies.messages import NoRoom
 from mpreg_node.features.requests.proxies.picks import RouteState
 from mpreg_node.features.requests.routing.subsets import Selection
-
-
-class NoRoom(Struct, frozen=True, array_like=True):
-    """A request has found no slot. If it `is_busy`, the node before is to let it wait, and else to refuse it."""
-
-    message: str
-    retry_after_ms: int
-    is_busy: bool
 
 
 class InstanceSearch:
@@ -60,7 +51,7 @@ class InstanceSearch:
         """Begin the first attempt, unless the request may have to wait, or its balancer needs to see it."""
         balancer = self._balancer
         with balancer._step() as core:
-            found = core.picker.try_claim(balancer._name, self._service, self._selector)
+            found = core.attempts.try_claim(balancer._name, self._service, self._selector)
         if isinstance(found, FlowKey):
             self._flow = found
             return None
@@ -74,7 +65,7 @@ class InstanceSearch:
 
     def _open(self, route: RouteState) -> None:
         with self._balancer._step() as core:
-            number = core.searches.open(self._balancer._name, route)
+            number = core.searches.begin(self._balancer._name, route)
         if isinstance(number, str):
             raise NoRouteError(number)
         self._number = number
@@ -92,8 +83,8 @@ class InstanceSearch:
             raise
         if isinstance(found, str):
             raise NoRouteError(found)
-        if isinstance(found, ReplyFrame):
-            return NoRoom(found.message, found.retry_after_ms, found.shed == "busy")
+        if isinstance(found, NoRoom):
+            return found
         self.route, self.instance, self.has_deferred = found.route, found.instance, found.has_deferred
         return Attempt(self._balancer, found.number, found.pick, not avoid, bool(found.pick.endpoint or found.instance))
 
@@ -101,19 +92,13 @@ class InstanceSearch:
         """End an attempt that got no slot from `claim_remote`. `next` now also waits for that instance."""
         attempt.is_open = False
         with self._balancer._step() as core:
-            core.searches.defer(self._number, attempt._number, attempt.pick, key)
+            core.searches.defer(self._number, attempt._number, key)
 
     def on_refusal(self, attempt: Attempt, refusal: NoRoom | None) -> None:
         """End an attempt whose hub has no room. Without a `refusal`, it has only the deferred instances."""
         attempt.is_open = False
         with self._balancer._step() as core:
-            if refusal is None:
-                core.searches.on_refusal(self._number, attempt._number, attempt.pick, "", "", 0)
-            else:
-                core.searches.on_refusal(
-                    self._number, attempt._number, attempt.pick, "busy" if refusal.is_busy else "full",
-                    refusal.message, refusal.retry_after_ms,
-                )  # fmt: skip
+            core.searches.on_refusal(self._number, attempt._number, attempt.pick, refusal)
 
     def close(self) -> None:
         """End the search, after its request. Until then, that counts as demand."""

@@ -1,0 +1,163 @@
+"""An HTTP request as a request of the node: its options on the way in, and its response as a result on the way out."""
+
+import re
+import time
+from dataclasses import dataclass
+
+from mpreg_core import InvalidInputError, MpregError, NodeApi
+from mpreg_core.api.headers import HTTP_PREFIX, TRACE_HEADERS, encode_headers, from_http
+from mpreg_core.units import NS_PER_MS, ns, seconds
+from mpreg_gateway.connections.dialer import BaseUrl
+from mpreg_gateway.http.exchange import Client
+from mpreg_gateway.http.http1 import Body, Head
+from mpreg_gateway.http.refusal import RefusalError
+from mpreg_gateway.http.rewrite import Routed
+from mpreg_node import ProxiedRequest, Result
+
+IDEMPOTENT = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"))
+
+PROGRESS_NS = ns(2)
+"""Interval at which the node learns that a body still moves."""
+
+SERVICE_ERRORS = {
+    "bad_gateway": "unavailable",
+    "no_route": "no_route",
+    "overloaded": "overloaded",
+    "timeout": "timeout",
+}
+"""The gateway's errors that count as those of the service, with their codes among requests."""
+
+_FOR_BALANCERS = re.compile("|".join((HTTP_PREFIX, *TRACE_HEADERS)).encode(), re.IGNORECASE)
+
+
+@dataclass(slots=True, eq=False)
+class Call:
+    """A request that arrived at `began_ns`, with the `first` part of its body. It implements `Progress`.
+
+    Its client is expected to wait for `patience_ns`. `unreported` has the calls whose response has only a head so far.
+    The node learns only of the end of a quick one.
+    """
+
+    client: Client
+    request: Routed
+    body: Body
+    first: bytes
+    began_ns: int
+    timeout_ns: int
+    patience_ns: int
+    is_repeatable: bool
+    unreported: dict["Call", None]
+    at_node: ProxiedRequest
+    frees_slot: bool = False
+    """True if the head of the response frees a slot."""
+    sent_ns: int = 0
+    """When its last attempt began, until the response is complete."""
+    is_delivered: bool = False
+    verdict: tuple[Result, str, str] | None = None
+    """The result, the message and the code by the response's status."""
+    moved_ns: int = 0
+    """When the node last learnt of bytes of the body."""
+
+    @property
+    def waited_ns(self) -> int:
+        return time.monotonic_ns() - self.began_ns
+
+    def start_for(self, url: BaseUrl, left_ns: int) -> bytes:
+        """Return the first bytes for an instance. Raises `RefusalError`."""
+        if left_ns < NS_PER_MS:
+            raise RefusalError("timeout", f"the request could not be sent within {seconds(self.timeout_ns):g} s")
+        return self.request.head_for(url, left_ns // NS_PER_MS) + self.first
+
+    def on_uploaded(self) -> None:
+        self.at_node.on_uploaded()
+
+    def on_response(self, head: Head, *, has_body: bool, is_last: bool) -> None:
+        """A status of 4xx or 501 blames the request."""
+        status = head.status
+        if status == 429 or (status == 503 and b"retry-after" in head.noted):
+            self.at_node.end("rejected", code="overloaded")
+            return
+        if status >= 500 and status != 501:
+            self.verdict = "error", f"it responded with {status}", "handler_failed"
+        else:
+            self.verdict = "ok" if status < 400 else "rejected", "", ""
+        if is_last or has_body:
+            self.on_body(is_last=is_last)
+        elif self.frees_slot:
+            self.at_node.on_response(has_body=False)
+        else:
+            self.unreported[self] = None
+
+    def on_tunnel(self) -> None:
+        """Note that a `CONNECT` carries another protocol than HTTP/1, as far as is known."""
+        if self.verdict is None:
+            self.verdict = "ok", "", ""
+            self.on_body(is_last=False)
+
+    def on_body(self, *, is_last: bool) -> None:
+        if self.verdict is None:
+            return
+        if is_last:
+            self.at_node.end(self.verdict[0], self.verdict[1], code=self.verdict[2])
+        elif (now_ns := time.monotonic_ns()) - self.moved_ns >= PROGRESS_NS or not self.moved_ns:
+            self.moved_ns = now_ns
+            self.at_node.on_response(has_body=True)
+
+    def close(self, late_ns: int) -> None:
+        """End a call whose client or tunnel is gone. `late_ns` is the client's timeout if that is up, and else 0."""
+        if self.verdict is None:
+            self.at_node.end("abandoned" if self.is_delivered else None, timeout_s=seconds(late_ns))
+        elif self.moved_ns or self.verdict[0] != "ok":
+            self.on_body(is_last=True)
+        else:  # the instance may hang, or have had no event
+            self.at_node.end(None)
+
+
+def admit(
+    node: NodeApi, client: Client, request: Routed, timeout_ns: int, patience_ns: int, *, is_whole: bool
+) -> ProxiedRequest:
+    """Hand a request to the node. Raises `RefusalError`."""
+    lines = request.head.lines
+    try:
+        return ProxiedRequest(
+            node,
+            "gateway",
+            request.service,
+            client.peer[0],
+            seconds(timeout_ns),
+            patience_s=seconds(patience_ns),
+            priority=request.priority,
+            headers=_headers_in(lines) if any(map(_FOR_BALANCERS.match, lines)) else None,
+            tags=request.tags,
+            key=request.key,
+            idempotent=may_repeat(request, is_whole=is_whole),
+            wait_for_ready=request.wait_for_ready,
+            has_upload=not is_whole,
+        )
+    except InvalidInputError as error:
+        raise RefusalError("malformed", error.message) from None
+
+
+def may_repeat(request: Routed, *, is_whole: bool) -> bool:
+    """Return True if a request's method is idempotent (RFC 9110, section 9.2.2), and its whole body is at hand."""
+    return is_whole and request.head.method in IDEMPOTENT
+
+
+def _headers_in(lines: list[bytes]) -> dict[str, str] | None:
+    """Return the headers for a balancer. Invalid ones are the application's to judge."""
+    fields = (line.decode(errors="replace").partition(":") for line in lines)
+    headers = from_http((name, value.strip()) for name, _, value in fields)
+    try:
+        encode_headers(headers)
+    except InvalidInputError:
+        return None
+    return headers
+
+
+def refusal_of(error: MpregError, *, is_draining: bool) -> RefusalError:
+    """Return the error of a request that has found no instance, for its client."""
+    if error.code == "overloaded":
+        return RefusalError("overloaded", error.message, retry_after_s=error.retry_after_s or 1.0)
+    if is_draining:
+        return RefusalError("unavailable", "this node is draining: use the gateway of another")
+    return RefusalError("unavailable" if error.code == "unavailable" else "no_route", error.message)

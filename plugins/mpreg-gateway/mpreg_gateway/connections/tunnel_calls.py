@@ -1,0 +1,80 @@
+"""The calls of a tunnel, as MessagePack in the payload of requests. Fields are only appended."""
+
+from typing import Annotated, Any, TypeAlias
+
+import msgspec
+from msgspec import Meta, Struct
+
+from mpreg_client.wire.opaque import HEAD_BYTES, frame_chunk
+from mpreg_core import DECODE_ERRORS, InvalidInputError
+from mpreg_gateway.options import TIMEOUT_S_MAX
+from mpreg_node import FeatureAccess
+
+Seconds: TypeAlias = Annotated[float, Meta(gt=0, le=TIMEOUT_S_MAX)]
+
+
+class Open(Struct, array_like=True, tag=1):
+    """Opens a tunnel to a registered endpoint. The hub closes it after `idle_s` without a call.
+
+    `is_raw`: the hub begins no TLS, also to an https endpoint.
+    """
+
+    service: str
+    key: str
+    idle_s: Seconds
+    is_raw: bool = False
+
+
+class Write(Struct, array_like=True, tag=2):
+    """Sends bytes, or ends the direction if there are none. The response comes when the socket has taken them.
+
+    `is_first`: they begin a request, so the hub must not send them if the application has closed the connection.
+    """
+
+    tunnel: str
+    data: bytes
+    is_first: bool
+
+
+class Read(Struct, array_like=True, tag=3):
+    """A long poll for the application's next bytes."""
+
+    tunnel: str
+    wait_s: Seconds
+
+
+class Close(Struct, array_like=True, tag=4):
+    """Closes a tunnel."""
+
+    tunnel: str
+
+
+class TunnelState(Struct, array_like=True):
+    """The response to each call about a tunnel. `data` is None if nothing was read, and empty at the end.
+
+    `error` is set if the connection to the application failed, and `is_unsent` if it got nothing of this call.
+    """
+
+    tunnel: str = ""
+    data: bytes | None = None
+    error: str = ""
+    is_unsent: bool = False
+
+
+def encode(message: Struct | None) -> bytes:
+    """Encode a call or a response as opaque content, so that relayed bodies do not fill the flight recorder."""
+    return frame_chunk(msgspec.msgpack.encode(message))
+
+
+def decode(payload: bytes, kind: Any) -> Any:
+    """Decode a call or a response. Raises `InvalidInputError`."""
+    try:
+        return msgspec.msgpack.decode(memoryview(payload)[HEAD_BYTES:], type=kind)
+    except (*DECODE_ERRORS, TypeError) as error:
+        raise InvalidInputError(f"expected a call of a gateway: {error}") from None
+
+
+async def ask(access: FeatureAccess, node: str, service: str, call: Struct, kind: Any, timeout_s: float) -> Any:
+    """Call a node, and return its response as a `kind`. Raises `MpregError`."""
+    reply = await access.request(service, encode(call), target=node, timeout=timeout_s)
+    return decode(reply.payload, kind)
