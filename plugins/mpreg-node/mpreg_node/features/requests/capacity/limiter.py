@@ -253,11 +253,6 @@ class Limiter:
         growth = self._grown_ns // GROWTH_NS * self._growth
         return self.has_refused and self._calls >= self._capacity + growth
 
-    @property
-    def is_over_capacity(self) -> bool:
-        """True if the last call only tests whether the known capacity has grown."""
-        return self.has_refused and self._calls > self._capacity
-
     # waiting requests
 
     def on_wanted(self) -> None:

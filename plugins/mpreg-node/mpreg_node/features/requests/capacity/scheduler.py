@@ -29,7 +29,7 @@ from mpreg_node.features.requests.capacity.load_shedding import SHORT_NS
 from mpreg_node.features.requests.capacity.recalls import Recalls
 from mpreg_node.features.requests.capacity.room_notices import RoomNotices
 from mpreg_node.features.requests.capacity.search import Spillover
-from mpreg_node.features.requests.capacity.service_queue import REVIEW_NS
+from mpreg_node.features.requests.capacity.service_queue import REVIEW_NS, ServiceQueue
 from mpreg_node.features.requests.capacity.waiters import Refusal, Wait, Waiter
 from mpreg_node.features.requests.lifecycle.attempt import HERE, Attempt
 from mpreg_node.features.requests.lifecycle.frames import ReplyFrame
@@ -58,6 +58,9 @@ STAY_NS_MIN, COMPETING_NS, BOUND_NS = 5 * NS_PER_MS, 250 * NS_PER_MS, NS_PER_S
 
 REST_NS = 100 * NS_PER_MS
 """A refused request does not try full hubs for this long, so that it can take a slot that frees at its own node."""
+
+PASSING_ROUND_TRIPS = 4
+"""A far claim that has nearer instances competes for a slot once it has waited so much longer than the others."""
 
 FRESH_NS = 500 * NS_PER_MS
 """After this time, a request that waits for instances of other hubs may ask those hubs again."""
@@ -399,6 +402,9 @@ class Scheduler:
         self.on_full(pending, wait.limiters)
         if not self._may_wait(pending, wait):
             return self._refuse(pending, wait, "full")
+        queue, rank = self._queues.of(wait.limiters), self._rank(pending)
+        if pending.is_surplus and not self._may_pass(pending, queue, rank):
+            return self._refuse(pending, wait, "busy")
         spillover = _spillover(pending, (), is_healthy=False)
         is_narrowed = pending.flow.hub or pending.flow.node  # else it finds new instances from here
         waiter = Waiter(
@@ -408,7 +414,7 @@ class Scheduler:
             deadline_ns=max(self._state.now_ns, pending.deadline_ns - pending.transit_ms * NS_PER_MS),
             search=partial(self._search_again, pending, unreachable),
             resume=partial(self._resume, pending, resume),
-            rank=self._rank(pending),
+            rank=rank,
             stay_ns=self._stay_ns(pending, wait) if pending.may_spill else 0,
             wait_for_ready=pending.wait_for_ready,
             has_waited=pending.queued_ms * NS_PER_MS >= SHORT_NS if pending.may_spill else spillover.has_waited,
@@ -416,10 +422,17 @@ class Scheduler:
             if is_narrowed and self._may_recall(pending)
             else None,
         )
-        if (refusal := self._queues.of(wait.limiters).enqueue(waiter)) is not None:
+        if (refusal := queue.enqueue(waiter)) is not None:
             return self._refuse(pending, wait, refusal)
         pending.state, pending.waiter, spillover.has_waited = TRANSITIONS[pending.state]["queue"], waiter, True
         return wait
+
+    def _may_pass(self, pending: PendingRequest, queue: ServiceQueue, rank: float) -> bool:
+        """Return True if a claim that `is_surplus` outranks the waiting requests, or is much older."""
+        if queue.length and rank != queue.best_rank:
+            return rank < queue.best_rank
+        since_ns = min((it.since_ns for it in queue.waiters.heads()), default=self._state.now_ns)
+        return RequestView(pending).since_ns + PASSING_ROUND_TRIPS * self.return_ns(pending) < since_ns
 
     def _may_wait(self, pending: PendingRequest, wait: Wait) -> bool:
         if self._state.settings.queues_streams or not pending.envelope.credit:

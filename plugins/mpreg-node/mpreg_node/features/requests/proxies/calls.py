@@ -12,6 +12,7 @@ from msgspec import Struct, structs
 from mpreg_client.wire import outcomes
 from mpreg_core.units import MS_PER_S
 from mpreg_node.features.requests.capacity.limiter import Limiter
+from mpreg_node.features.requests.capacity.scheduler import REST_NS
 from mpreg_node.features.requests.health.breakers import Backend, Result
 from mpreg_node.features.requests.lifecycle.attempt import HERE, Attempt
 from mpreg_node.features.requests.lifecycle.frames import ReplyFrame
@@ -70,7 +71,9 @@ class Carrier:
         route = self.parts.picks.route_of(self.request, self.pick, self.request.attempts[0].backend)
         if not route.may_spill:
             timeout_s = min(WAIT_S_MAX, CALL_S + route.budget_ms / MS_PER_S)
-        return PickCall(route, 1, avoid, timeout_s, wants_lease=True, may_keep=may_keep)
+        view = self.candidate and self.candidate.choice and self.candidate.choice.view
+        is_surplus = route.may_spill and (self.request.is_surplus or (view is not None and not view.share))
+        return PickCall(route, 1, avoid, timeout_s, wants_lease=True, may_keep=may_keep, is_surplus=is_surplus)
 
     def on_no_ticket(self, picked: Picked) -> None:
         """Fail the attempt, as if the next hub had refused an ordinary request."""
@@ -166,8 +169,11 @@ class ProxiedCall(Carrier):
     def _ask_hub(self) -> None:
         parts, pick, avoid = self.parts, self.pick, self._avoided()
         lends = parts.tickets.lends(pick.service)
-        if pick.needs_lease or lends is False:
+        if pick.needs_lease:
             self._claim(avoid)
+            return
+        if lends is False:
+            self._borrow(None)
             return
         stock = parts.tickets.stock(pick, avoid)
         if stock.failure is not None and self.request.search.deferred:  # the hub has just had no other instance
@@ -208,12 +214,12 @@ class ProxiedCall(Carrier):
             self._on_ticket(self.loan.ticket)
 
     def _claim(self, avoid: tuple[str, ...]) -> None:
-        """Claim a slot. If the hub is probably still full, the request stays in the queue, and any may get it."""
+        """Claim a slot. If the hub may well refuse, the request keeps its place in the queue, whose first gets it."""
         parts, pick, near = self.parts, self.pick, self.request.attempts[0]
         call = self.claim_call(avoid, CALL_S, may_keep=not pick.needs_lease)
         flow, hub = (pick.to, pick.route, avoid), near.limiter
-        is_probe = hub is not None and hub.is_over_capacity and self.request.shares_slots_with(near.backend)
-        if hub is not None and is_probe and call.route.may_spill and call.may_keep:
+        is_fungible = near.backend is not None and near.backend.shared_limit != "" and call.may_keep
+        if hub is not None and hub.has_refused and not hub.free_slots and is_fungible and call.route.may_spill:
             parts.hubs.pick(pick.to, call, partial(_on_probed, parts, pick, flow, hub))
             self.on_no_ticket(Picked([], no_room=NoRoom(f"{pick.service!r} is at its limit", 0, is_busy=True)))
         else:
@@ -334,7 +340,7 @@ def _loan_of(parts: Parts, pick: Pick, flow: Flow, picked: Picked) -> Loan | Non
 
 
 def _on_probed(parts: Parts, pick: Pick, flow: Flow, hub: Limiter, picked: Picked) -> None:
-    """Offer the slot of a claim to the queue. The hub may have more, so its known capacity doubles."""
+    """Offer the slot of a claim to the queue. If nobody else wants the hub's slots, its known capacity doubles."""
     if (loan := _loan_of(parts, pick, flow, picked)) is not None:
-        parts.loans.release(loan, may_keep=True)
-        hub.on_room(max(2, hub.taken))
+        parts.loans.offer(loan, REST_NS if loan.ticket.lending else 0)
+        hub.on_room(max(2, hub.taken) if loan.may_keep else 1)

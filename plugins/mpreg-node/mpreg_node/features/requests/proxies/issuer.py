@@ -41,7 +41,7 @@ class Issuer:
         if isinstance(request := parts.picks.request_of(call.route, call.avoid), str):
             _answer(parts, asked.id, Picked([], request))
         elif call.wants_lease and call.route.path:
-            request.id = parts.requests.new_id()
+            request.id, request.is_surplus = parts.requests.new_id(), call.is_surplus and call.is_far
             claim = request.proxy = Claim(
                 parts, request, LISTENER, call.avoid, asked=asked.id, call=call, leases=self._leases
             )
@@ -111,8 +111,7 @@ class Claim(Carrier):
         ticket = structs.replace(
             parts.picks.passed(ticket, self.pick),
             leases=(*ticket.leases, (parts.state.id, lease.id)),
-            lends=ticket.lends or lease.lends,
-            may_keep=ticket.may_keep or lease.may_keep,
+            lending=ticket.lending or lease.lending,
         )
         _answer(parts, self.asked, Picked([ticket]))
 

@@ -17,7 +17,7 @@ from mpreg_node.features.requests.lifecycle.request_state import PendingRequest
 from mpreg_node.features.requests.lifecycle.requests import Requests
 from mpreg_node.features.requests.proxies.attempts import ProxyAttempt
 from mpreg_node.features.requests.proxies.hubs import Hubs
-from mpreg_node.features.requests.proxies.messages import OpenStreams, Outcome, Report
+from mpreg_node.features.requests.proxies.messages import Lending, OpenStreams, Outcome, Report
 from mpreg_node.features.shared.bounded_cache import BoundedCache
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import TimerQueue
@@ -30,15 +30,14 @@ CONTESTED_NS, CONTESTED_MAX = 10 * NS_PER_S, 1_024
 
 
 class Lease(Struct, eq=False):
-    """A slot of `holder`, with its `attempt` until it is kept. The flags are as in `Ticket`."""
+    """A slot of `holder`, with its `attempt` until it is kept. A recall clears its `lending`."""
 
     holder: NodeId
     id: str
     service: str
     attempt: ProxyAttempt | None
     limiter: Limiter | None
-    lends: bool = False
-    may_keep: bool = False
+    lending: Lending = ""
 
 
 class Leases:
@@ -63,13 +62,18 @@ class Leases:
         lease = Lease(holder, self._state.new_id(), service, attempt, attempt.near.limiter)
         self._leases[holder, lease.id] = lease
         self._timers.set(lease, self._state.now_ns + LEASE_NS)
-        if may_keep and not (self._state.draining or self._contested.get(self._state.now_ns, service)):
-            queue = self._planner.breakers.queues.services.get(service)
-            heads = () if queue is None else queue.waiters.heads()
-            lease.lends = all(it.caller[0] == holder for it in heads)
-            if lease.lends and all(it.stay_ns for it in heads):
-                lease.may_keep, self._lendable.setdefault(service, {})[lease] = True, None
+        lease.lending = self._lending(holder, service) if may_keep else ""
+        if lease.lending == "kept":
+            self._lendable.setdefault(service, {})[lease] = None
         return lease
+
+    def _lending(self, holder: NodeId, service: str) -> Lending:
+        queue = self._planner.breakers.queues.services.get(service)
+        heads = () if queue is None else queue.waiters.heads()
+        is_contested = self._state.draining or self._contested.get(self._state.now_ns, service)
+        if is_contested or any(it.caller[0] != holder for it in heads):
+            return "once"
+        return "kept" if all(it.stay_ns for it in heads) else "later"
 
     def on_report(self, origin: NodeId, listener: str, report: Report) -> None:
         """Take the outcomes, the streams and the leases of a report."""
@@ -82,7 +86,7 @@ class Leases:
         for name in report.kept:
             if (lease := self._leases.get((origin, name))) is not None:
                 self._keep(lease)
-            if lease is None or not lease.may_keep:  # its recall may have been lost
+            if lease is None or lease.lending != "kept":  # its recall may have been lost
                 self._recalls.set((origin, name), self._state.now_ns)
         for name in report.ended:
             if (lease := self._leases.get((origin, name))) is not None:
@@ -148,7 +152,7 @@ class Leases:
         self._recalls.set((lease.holder, lease.id), self._state.now_ns)
 
     def _unlist(self, lease: Lease) -> None:
-        lease.may_keep = False
+        lease.lending = ""
         self._lendable.get(lease.service, {}).pop(lease, None)
         if not self._lendable.get(lease.service, True):
             del self._lendable[lease.service]

@@ -49,7 +49,7 @@ class Loans:
 
     def add(self, ticket: Ticket, flow: Hashable) -> Loan:
         """Renew the leases of a ticket until `release`."""
-        loan = Loan(ticket, ticket.leases, flow, ticket.may_keep, self._state.now_ns)
+        loan = Loan(ticket, ticket.leases, flow, ticket.lending == "kept", self._state.now_ns)
         self._loans[loan.leases[0]] = loan
         self._round.hurry(self._state.now_ns + RENEW_NS)
         return loan
@@ -59,7 +59,7 @@ class Loans:
         trusted_ns = self._state.now_ns - TRUSTED_NS
         for loan in reversed(self._spare.get(service, {})):
             is_named = ticket is not None and (ticket.hub, ticket.key) == (loan.ticket.hub, loan.ticket.key)
-            if (is_named or loan.flow == flow) and loan.may_keep and loan.renewed_ns > trusted_ns:
+            if (is_named or loan.flow == flow) and loan.renewed_ns > trusted_ns:
                 self._unlist(loan)
                 return loan
         return None
@@ -75,15 +75,20 @@ class Loans:
         if loan.ticket.leases:
             loan.ticket, loan.leases = structs.replace(loan.ticket, leases=()), loan.leases[:1]
             self._reports.draft(loan.leases[0][0]).kept.append(loan.leases[0][1])
+        self.offer(loan, WARM_NS)
+
+    def offer(self, loan: Loan, for_ns: int) -> None:
+        """Let a request `take` a slot within some time."""
         self._spare.setdefault(loan.ticket.service, {})[loan] = None
-        self._timers.set(loan, self._state.now_ns + WARM_NS)
+        self._timers.set(loan, self._state.now_ns + for_ns)
 
     def on_recall(self, hub: NodeId, leases: Sequence[str]) -> None:
         """Give slots back: a spare one now, and any other when its request ends."""
         for loan in filter(None, (self._loans.get((hub, lease)) for lease in leases)):
             loan.may_keep = False
             if loan in self._timers:
-                self._timers.set(loan, self._state.now_ns)
+                self._unlist(loan)
+                self.release(loan, may_keep=False)
 
     def _unlist(self, loan: Loan) -> None:
         self._timers.cancel(loan)

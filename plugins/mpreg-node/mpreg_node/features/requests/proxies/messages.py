@@ -1,6 +1,6 @@
 """The calls between a proxy's node and the hubs, as MessagePack in payloads. Fields are only appended."""
 
-from typing import Annotated, Any, TypeAlias
+from typing import Annotated, Any, Literal, TypeAlias
 
 import msgspec
 from msgspec import Meta, Struct
@@ -29,13 +29,20 @@ Outcome: TypeAlias = tuple[str, str, Result, str, Annotated[int, Meta(ge=0, le=1
 OpenStreams: TypeAlias = tuple[str, str, int, int]
 """The service and the key of a backend, its open streams, and how many of those are quiet."""
 
+Lending: TypeAlias = Literal["", "once", "later", "kept"]
+"""What a node may do with the slot of a claim. Unless this is empty, any request of the flow may use it.
+
+It may keep a slot that is `kept` for further requests. With `later`, that holds once the claims which wait at the hub
+have had their turn. With `once`, other nodes want the slots too.
+"""
+
 
 class PickCall(Struct, array_like=True):
     """Asks a hub for the instances of `count` requests on `route`, except the backends in `avoid`.
 
     With `wants_lease`, it is a claim: the route is that of one request, which may wait there, and its ticket holds a
     slot at each hub. If the proxy's node `may_keep` that slot, it obeys a recall. `rtt_ms` is that node's round
-    trip to the receiver.
+    trip to the receiver. `is_surplus` is as in `PendingRequest`.
     """
 
     route: RequestFrame
@@ -45,6 +52,7 @@ class PickCall(Struct, array_like=True):
     wants_lease: bool = False
     may_keep: bool = False
     rtt_ms: Natural = 0
+    is_surplus: bool = False
 
     @property
     def is_far(self) -> bool:
@@ -71,8 +79,7 @@ class Ticket(Struct, frozen=True, array_like=True):
     needs_lease: bool = False
     leases: tuple[tuple[str, str], ...] = ()  # a node and an id, the instance's hub first
     is_far: bool = False  # as in the call
-    lends: bool = False  # that hub lets this node keep slots, unless a request waits there
-    may_keep: bool = False
+    lending: Lending = ""
 
 
 class NoRoom(Struct, frozen=True, array_like=True):

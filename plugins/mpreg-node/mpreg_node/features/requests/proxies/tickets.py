@@ -65,11 +65,11 @@ class Tickets:
     def on_ticket(self, pick: Pick, ticket: Ticket) -> None:
         """Learn from a ticket whether later requests need claims."""
         now_ns, known = self._state.now_ns, self.lends(pick.service)
-        lends = ticket.lends if ticket.leases else known is not False
+        lends = ticket.lending in ("later", "kept") if ticket.leases else known is not False
         if ticket.needs_lease:
             self._claimed.keep(now_ns, pick.service, lends, now_ns + CLAIMED_NS)
         if ticket.streams and ticket.leases:
-            self._planner.on_ticket(pick.service, pick.key, "lent" if lends else "claimed")
+            self._planner.on_ticket(pick.service, pick.key, "lent" if lends else "claimed" if ticket.lending else "")
         elif known is None and not ticket.streams:
             self._planner.on_ticket(pick.service, pick.key, "")
 
