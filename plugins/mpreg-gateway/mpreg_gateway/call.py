@@ -2,7 +2,8 @@
 
 import re
 import time
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from mpreg_core import InvalidInputError, MpregError, NodeApi
 from mpreg_core.api.headers import HTTP_PREFIX, TRACE_HEADERS, encode_headers, from_http
@@ -30,8 +31,7 @@ SERVICE_ERRORS = {
 _FOR_BALANCERS = re.compile("|".join((HTTP_PREFIX, *TRACE_HEADERS)).encode(), re.IGNORECASE)
 
 
-@dataclass(slots=True, eq=False)
-class Call:
+class Call(Struct, eq=False):
     """A request that arrived at `began_ns`, with the `first` part of its body. It implements `Progress`.
 
     Its client is expected to wait for `patience_ns`. `unreported` has the calls whose response has only a head so far.

@@ -53,10 +53,8 @@ class Proxy:
     async def forward(self, client: Client, request: Routed, body: Body) -> None:
         """Relay a request and its response. Raises `RefusalError` and `ClientGoneError`."""
         first, began_ns, timeout_ns = body.take(), time.monotonic_ns(), self._timeout_ns
-        if request.timeout_ms is not None:
-            timeout_ns = min(timeout_ns, request.timeout_ms * NS_PER_MS)
-        if timeout_ns < NS_PER_MS:
-            raise RefusalError("timeout", f"the request could not be sent within {seconds(timeout_ns):g} s")
+        if request.timeout_ms is not None and not (timeout_ns := min(timeout_ns, request.timeout_ms * NS_PER_MS)):
+            raise RefusalError("timeout", "the request could not be sent within 0 s")
         patience_ns, is_whole = self._patience_ns(client, request, timeout_ns), body.is_complete
         is_repeatable = may_repeat(request, is_whole=is_whole)
         if request.tags or request.key:  # its `CONNECT` may have a slot at another instance
@@ -111,13 +109,15 @@ class Proxy:
         """Try one instance after the other. The errors `no_route` and `overloaded` mean that none has received it."""
         client, failure, attempts, was_delivered = call.client, None, 0, False
         while attempts < ATTEMPTS_MAX or call.request.wait_for_ready:
+            has_waited = (ticket := call.at_node.ticket) is None
             try:
-                ticket = await call.at_node.next()
+                ticket = ticket or await call.at_node.next()
             except MpregError as error:
                 if failure is not None and (was_delivered or error.code != "overloaded"):
                     break
                 raise refusal_of(error, is_draining=self._node.status().node.state == "draining") from None
-            self._check_client(call)
+            if has_waited:
+                self._check_client(call)
             if client.permit is not None:
                 client.permit.reach(ticket.service)
             call.sent_ns, call.frees_slot = time.monotonic_ns(), ticket.concurrency > 0

@@ -102,8 +102,8 @@ async def test_only_an_earlier_deadline_takes_a_callback_and_a_stopped_node_is_n
         await tasks.start(driver.run, {})
         await anyio.wait_all_tasks_blocked()
         core.next_deadline = lambda: asked.append(core.state.phase) or core.deadline
-        later, callbacks = driver._later, []
-        driver._later = lambda call: callbacks.append(later(call))
+        later, callbacks = driver.later, []
+        driver.later = lambda call: callbacks.append(later(call))
         for earlier_ns in (0, 1):
             for _ in range(10):
                 core.deadline -= earlier_ns

@@ -235,6 +235,9 @@ class Body:
         if self.is_complete or not reader.buffer:
             return b""
         if self._chunks is not None:
+            if self.as_chunks and self._chunks.is_plain_chunk(data := reader.buffer):
+                reader.buffer = b""
+                return data
             data, reader.buffer = self._chunks.decode(reader.buffer)
             self.is_complete, trailers = self._chunks.is_complete, self._chunks.trailers
         elif self._left == UNTIL_CLOSE:
@@ -268,6 +271,7 @@ class ChunkDecoder:
         self.is_complete = False
         self.trailers = b""
         self._parts: list[bytes] = []
+        self._is_between_chunks = True
         self._overhead = 0  # bytes since the last data
         self.on_body = self._parts.append
         self._parser = httptools.HttpRequestParser(self)
@@ -278,6 +282,17 @@ class ChunkDecoder:
         line = b"%b: %b\r\n" % (name, value)
         if name.lower() not in _NO_TRAILERS and not (FORWARDING.match(line) or SERVICE.match(line)):  # RFC 9110, 6.5.1
             self.trailers += line
+
+    def on_chunk_header(self) -> None:
+        self._is_between_chunks = False
+
+    def on_chunk_complete(self) -> None:
+        self._is_between_chunks = True
+
+    def is_plain_chunk(self, data: bytes) -> bool:
+        """Return True if `data` is the next chunk, just as the gateway would write it. The parser need not see that."""
+        size, _, rest = data.partition(b"\r\n")
+        return self._is_between_chunks and size == b"%x" % (len(rest) - 2) and size != b"0" and rest[-2:] == b"\r\n"
 
     def on_message_complete(self) -> None:
         self.is_complete = True
@@ -298,6 +313,7 @@ class ChunkDecoder:
                 end = found + 3 if found >= 0 else len(data)
             _feed(self._parser, view[start:end])
             start = end
+        self._is_between_chunks &= data.endswith(b"\n")
         content = b"".join(self._parts)
         self._parts.clear()
         self._overhead = 0 if content else self._overhead + start

@@ -49,6 +49,7 @@ class ProxiedRequest:
         timeout_ms = round(timeout_s * MS_PER_S)
         patience_ms = timeout_ms if patience_s is None else min(timeout_ms, round(patience_s * MS_PER_S))
         with node.step() as core:
+            node.shared_step.run(core)  # requests that have ended free their slots
             self._call = core.proxies.open(
                 listener, service, caller, timeout_ms, patience_ms, priority, block or b"", selector, idempotent,
                 wait_for_ready, has_upload,
@@ -60,8 +61,15 @@ class ProxiedRequest:
         """True if the request has waited for a route."""
         return self._call.was_held
 
+    @property
+    def ticket(self) -> Ticket | None:
+        """The instance of the current attempt. None while the request waits, and after it has failed or ended."""
+        return it if type(it := self._call.outcome) is Ticket and self.is_open else None
+
     async def next(self) -> Ticket:
         """Wait for the instance of the next attempt, at which the request then has a slot. Raises `RequestError`."""
+        if not self.is_open:
+            raise InvalidInputError("expected an open request, but `end` was called; make a new `ProxiedRequest`")
         if self._call.outcome is None:
             await self._node.perform(lambda core, answer: core.proxies.wait(answer, self._id))
         if isinstance(it := self._call.outcome, Ticket):
@@ -71,7 +79,7 @@ class ProxiedRequest:
 
     def renew(self, timeout_s: float, *, idempotent: bool = False, has_upload: bool = False) -> None:
         """Let another request take the place of this one, and its slot, as the first one in a tunnel does."""
-        if self._has_ticket:
+        if self.ticket is not None:
             with self._node.step() as core:
                 core.proxies.renew(self._id, round(timeout_s * MS_PER_S), idempotent, has_upload)
 
@@ -83,14 +91,14 @@ class ProxiedRequest:
 
     def on_response(self, *, has_body: bool) -> None:
         """Report a response that goes on: its head, the first bytes of its body, and more every few seconds."""
-        if self._has_ticket:
+        if self.ticket is not None:
             with self._node.step() as core:
                 core.proxies.on_response(self._id, has_body)
 
     def fail(self, result: Result | None, message: str, *, delivered: bool) -> None:
         """End an attempt that got no response. `next` gives another instance if that is safe, and else raises."""
         check_result(result)
-        if self._has_ticket and not self._call.answered_ns:
+        if self.ticket is not None and not self._call.answered_ns:
             with self._node.step() as core:
                 core.proxies.fail(self._id, result, message, delivered)
 
@@ -103,13 +111,8 @@ class ProxiedRequest:
         """
         check_result(result)
         if self.is_open:
-            self.is_open = False
-            with self._node.step() as core:
-                core.proxies.end(self._id, result, message, code, round(timeout_s * MS_PER_S))
-
-    @property
-    def _has_ticket(self) -> bool:
-        return self.is_open and isinstance(self._call.outcome, Ticket)
+            self.is_open, timeout_ms = False, round(timeout_s * MS_PER_S)
+            self._node.shared_step.add(lambda core: core.proxies.end(self._id, result, message, code, timeout_ms))
 
 
 def check_result(result: Result | None) -> None:

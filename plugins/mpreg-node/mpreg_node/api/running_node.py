@@ -122,6 +122,7 @@ from mpreg_node.kernel.events import Examined
 from mpreg_node.plan import Plan
 from mpreg_node.runtime import clock
 from mpreg_node.runtime.driver import Answer, Driver
+from mpreg_node.runtime.shared_step import SharedStep
 
 if TYPE_CHECKING:
     from mpreg_node.api.catalog_cache import CatalogCache
@@ -163,6 +164,7 @@ class RunningNode(Federation, NodeApi):
         self.waits: Mapping[str, str] = {}
         self.stopping = anyio.Event()
         self.step, self.perform = driver.step, driver.perform
+        self.shared_step = SharedStep(driver)
         self._driver = driver
         self._reload = reload
         self._core = driver.core.itself

@@ -169,7 +169,7 @@ class Driver:
 
     def _prepare(self, tasks: TaskGroup) -> None:
         self.tasks, self.own_loop = tasks, OwnLoop()
-        self._one_shot, self._alarm, self._later = one_shots(), Alarm(), end_of_turn(tasks)
+        self._one_shot, self._alarm, self.later = one_shots(), Alarm(), end_of_turn(tasks)
         self.outbox = Outbox(self.transport, tasks, self._on_outbox_dropped, self._input("on_unsent"))
         self.handlers = Handlers(tasks, self._on_handled, self._input("on_checked"), self._callers, self._send_part)
         companions = Companions(tasks, self._input("on_answer"))
@@ -268,7 +268,7 @@ class Driver:
         left.
         """
         if self._has_core and not self._is_over:
-            self._later(partial(self._input("on_evidence"), peer, evidence))
+            self.later(partial(self._input("on_evidence"), peer, evidence))
 
     def on_closed(self, source: Endpoint, plane: Plane = "routing") -> None:
         """From the transport."""
@@ -452,7 +452,7 @@ class Driver:
         self.outbox.write()
         if self._is_answered and not self._in_turn:
             self._in_turn = True
-            self._later(self._end_turn)
+            self.later(self._end_turn)
         elif not self._in_turn:
             self._end_turn()
 
@@ -475,7 +475,7 @@ class Driver:
         is_asleep = self._sleeping_until and not (self._is_check_scheduled or self._is_over)
         if is_asleep and self.core.next_deadline() < self._sleeping_until:
             self._is_check_scheduled = True
-            self._later(self._check_deadline)
+            self.later(self._check_deadline)
 
     def _transmit(self, action: Transmit) -> None:
         sent, count = self.traffic.sent[action.plane], len(action.to)

@@ -85,7 +85,7 @@ class Dispatcher:
         found = self._scheduler.schedule(pending, self._resume)
         unreachable: tuple[Candidate, ...] = ()
         while type(found) is Start:
-            if self._state.draining and self._is_drained(pending, found):
+            if pending.previous is not None and self._is_drained(pending, found):
                 found = self._draining(pending)
             elif (failure := self._start(pending, found)) is None:
                 return None
@@ -114,7 +114,7 @@ class Dispatcher:
     def _is_drained(self, pending: PendingRequest, candidate: Candidate) -> bool:
         """A draining node runs no new request of another node. One of a proxy does not need this node."""
         is_served_here = candidate.target is None and pending.proxy is None
-        return is_served_here and pending.previous is not None and self._state.refuses(pending.flow.service)
+        return is_served_here and self._state.refuses(pending.flow.service)
 
     def _start(self, pending: PendingRequest, candidate: Candidate) -> NoRoute | None:
         """Start an attempt, unless the candidate has no route."""

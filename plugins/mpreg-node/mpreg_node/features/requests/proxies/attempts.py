@@ -4,7 +4,7 @@ Such a hub does not see the requests of this node. So a limit of `concurrency`, 
 alone.
 """
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 from mpreg_node.features.requests.capacity.adaptive_limit import UNLIMITED
 from mpreg_node.features.requests.capacity.limiter import Limiter
@@ -22,8 +22,7 @@ from mpreg_node.features.requests.streams.open_attempts import OpenAttempts
 from mpreg_node.kernel.timers import TimerQueue
 
 
-@dataclass(slots=True, eq=False)
-class ProxyAttempt:
+class ProxyAttempt(Struct, eq=False):
     """An attempt at a backend of this node, `near`. If that is a hub, `far` is the one at the instance behind it.
 
     `judge` takes the outcome of the far one. While the attempt `is_uploading`, its latency says nothing.

@@ -4,7 +4,6 @@ They decide nothing. The scheduler gives them candidates, and they tell it what 
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 
 from msgspec import Struct, structs
@@ -47,8 +46,7 @@ class Parts(Struct, frozen=True):
     instances: FarInstances
 
 
-@dataclass(slots=True, eq=False)
-class Carrier:
+class Carrier(Struct, eq=False):
     """A proxied request at any node. The hubs are to `avoid` some backends. `pick` is that of its last attempt."""
 
     parts: Parts
@@ -71,7 +69,8 @@ class Carrier:
         route = self.parts.picks.route_of(self.request, self.pick, self.request.attempts[0].backend)
         if not route.may_spill:
             timeout_s = min(WAIT_S_MAX, CALL_S + route.budget_ms / MS_PER_S)
-        view = self.candidate and self.candidate.choice and self.candidate.choice.view
+        choice = None if self.candidate is None else self.candidate.choice
+        view = None if choice is None else choice.view
         is_surplus = route.may_spill and (self.request.is_surplus or (view is not None and not view.share))
         return PickCall(route, 1, avoid, timeout_s, wants_lease=True, may_keep=may_keep, is_surplus=is_surplus)
 
@@ -104,7 +103,6 @@ class Deferred(Struct):
     instance: Backend
 
 
-@dataclass(slots=True, eq=False)
 class ProxiedCall(Carrier):
     """The request of a proxy at this node. `outcome` is the ticket of its `attempt`, its error, or None as it waits.
 
@@ -315,8 +313,8 @@ class ProxiedCall(Carrier):
             result, attempt.near.to = None, HERE
         requests.on_proxy_failure(request, error, result, is_of_route=not delivered)
 
-    def end(self, result: Result | None, message: str, *, is_declined: bool) -> None:
-        """End the request. Its slot goes to a request that waits."""
+    def end(self, result: Result | None, message: str, timeout_ms: int, *, is_declined: bool) -> None:
+        """End the request, and offer its slot to others. A caller that has abandoned it may have had a `timeout_ms`."""
         attempt = self.attempt
         if self.loan is not None:
             self._give_back(may_keep=result in ("ok", "rejected"))
@@ -325,6 +323,8 @@ class ProxiedCall(Carrier):
                 del self.stock.waiting[self._on_fetched]
             self.abandon()
             return
+        if result == "abandoned" and (timed := attempt.at_instance) is not None:
+            timed.budget_ms, timed.is_late = timeout_ms, timeout_ms > 0
         if attempt.far is not None and attempt.far.opened is not None:
             self.parts.reports.streams.pop(attempt.far.opened, None)
         self.parts.requests.release(self.request, was_served=result in ("ok", "rejected") or attempt.is_open)

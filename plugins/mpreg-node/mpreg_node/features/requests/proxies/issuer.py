@@ -1,11 +1,10 @@
 """Answers the nodes of proxies: with tickets in advance, with a slot for a claim, and by taking their reports."""
 
 from collections import Counter, deque
-from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
-from msgspec import structs
+from msgspec import Struct, structs
 
 from mpreg_client.wire.outcomes import FULL
 from mpreg_client.wire.services import GATEWAY_PICK, GATEWAY_REPORT
@@ -68,8 +67,7 @@ class Issuer:
             return None
 
 
-@dataclass(slots=True, eq=False, kw_only=True)
-class Claim(Carrier):
+class Claim(Carrier, kw_only=True):
     """The request of another node's proxy, which has `asked` for a slot by a `call`. Its attempt becomes a lease."""
 
     asked: str
@@ -116,8 +114,7 @@ class Claim(Carrier):
         _answer(parts, self.asked, Picked([ticket]))
 
 
-@dataclass(slots=True, eq=False)
-class Batch:
+class Batch(Struct, eq=False):
     """The tickets that a node has `asked` for in advance. If the next hubs have none, it picks again without them."""
 
     parts: Parts
@@ -127,8 +124,8 @@ class Batch:
     avoid: tuple[str, ...]
     tries: int = 0
     reason: str = ""
-    picks: list[Pick] = field(default_factory=list)
-    tickets: dict[Pick, deque[Ticket]] = field(default_factory=dict)
+    picks: list[Pick] = []
+    tickets: dict[Pick, deque[Ticket]] = {}
 
     def pick(self) -> None:
         parts, call, now_ns = self.parts, self.call, self.parts.state.now_ns

@@ -2,11 +2,13 @@
 
 from collections.abc import Callable
 from functools import partial
+from typing import Literal
 
 from mpreg_client.wire import outcomes
 from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_client.wire.selectors import Selector
 from mpreg_core.units import NS_PER_MS
+from mpreg_node.features.requests.capacity.overload_counts import ShedOutcome
 from mpreg_node.features.requests.health.breakers import Result
 from mpreg_node.features.requests.lifecycle.frames import FlowKey, ReplyFrame
 from mpreg_node.features.requests.lifecycle.replies import count_call, counted_code
@@ -27,6 +29,8 @@ from mpreg_node.kernel.state import NodeState
 
 ROUTED_MAX = 10_000
 
+FULL = outcomes.FULL.code
+
 
 class Proxies(Feature):
     """The requests of this node's proxies by id, each until its proxy ends it."""
@@ -39,6 +43,7 @@ class Proxies(Feature):
         self.parts = Parts(state, requests, picks, hubs, tickets, loans, reports, instances)
         self.leases = Leases(state, requests, hubs)
         self._issuer = Issuer(self.parts, self.leases)
+        self._overload = planner.breakers.overload
         self.calls: dict[str, ProxiedCall] = {}
         self._routed: set[str] = set()  # a name that never had a route is no service, and must not evict a series
         self.timed = (hubs.timers, picks.timers, instances.timers, tickets.timers, *loans.timed, *self.leases.timed)
@@ -109,26 +114,28 @@ class Proxies(Feature):
 
     def end(self, request_id: str, result: Result | None, message: str, code: str | None, timeout_ms: int) -> None:
         call = self.calls.pop(request_id)
-        request, ticket, outcome = call.request, call.ticket, call.outcome
-        is_refused = code == outcomes.FULL.code
-        if isinstance(outcome, ReplyFrame):
-            is_refused = is_refused and not outcome.delivered
-        else:
-            if result == "abandoned" and call.attempt is not None and (attempt := call.attempt.at_instance):
-                attempt.budget_ms, attempt.is_late = timeout_ms, timeout_ms > 0
-            is_declined, is_refused = is_refused and result is not None, is_refused and result is None
-            call.end(None if is_declined else result, message, is_declined=is_declined)
-        service, now_ns = request.flow.service, self._state.now_ns
-        if shed := "refused" if is_refused else request.search.moved:
-            self._requests.locator.planner.breakers.overload.add(now_ns, service, shed)
-        if code is None or (code == outcomes.NO_WAY.code and service not in self._routed):
-            return
-        if len(self._routed) > ROUTED_MAX:
-            self._routed.clear()
-        self._routed.add(service)
+        shed: ShedOutcome | Literal[""] = call.request.search.moved
+        if code == FULL and result is None and not (isinstance(call.outcome, ReplyFrame) and call.outcome.delivered):
+            shed = "refused"
+        if type(call.outcome) is not ReplyFrame:
+            is_declined = code == FULL and result is not None
+            call.end(None if is_declined else result, message, timeout_ms, is_declined=is_declined)
+        if shed:
+            self._overload.add(self._state.now_ns, call.request.flow.service, shed)
+        if code is not None:
+            self._count(call, code)
+
+    def _count(self, call: ProxiedCall, code: str) -> None:
+        service, ticket = call.request.flow.service, call.ticket
+        if service not in self._routed:
+            if code == outcomes.NO_WAY.code:
+                return
+            if len(self._routed) >= ROUTED_MAX:
+                self._routed.clear()
+            self._routed.add(service)
         hub, endpoint = (self._state.id, "") if ticket is None else (ticket.hub, ticket.endpoint)
-        latency_ns = (call.answered_ns or now_ns) - request.started_ns
-        count_call(self._state, (service, ("", call.listener), hub, endpoint, counted_code(code)), 0, latency_ns)
+        key = service, ("", call.listener), hub, endpoint, code and counted_code(code)
+        count_call(self._state, key, 0, (call.answered_ns or self._state.now_ns) - call.request.started_ns)
 
     def endpoint_of(self, service: str, key: str) -> str:
         """Return the endpoint of an instance that is registered here, or an empty string."""
