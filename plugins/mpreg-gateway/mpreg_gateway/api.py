@@ -9,7 +9,7 @@ from mpreg_gateway.counters import Counters
 from mpreg_node import FeatureAccess
 
 if TYPE_CHECKING:
-    from mpreg_gateway.connections.tunnels import Tunnels
+    from mpreg_gateway.tunnels.tunnels import Tunnels
 
 
 class GatewayApi:
@@ -36,11 +36,11 @@ class GatewayApi:
             self.access.node.add_check("gateway", lambda _: check or Check("healthy", {"listening": ""}))
 
     @cached_property
-    def _tunnels(self) -> "Tunnels":
-        from mpreg_gateway.connections.tunnels import Tunnels
-        from mpreg_node import LoadBalancer
+    def tunnels(self) -> "Tunnels":
+        """The ends of tunnels at this node."""
+        from mpreg_gateway.tunnels.tunnels import Tunnels
 
-        tunnels = Tunnels(LoadBalancer(self.access.node, "gateway"), self.networks, self.access.start_soon)
+        tunnels = Tunnels(self.access, self.networks)
         self.access.start_soon(tunnels.run)
         return tunnels
 
@@ -49,4 +49,4 @@ class GatewayApi:
             raise ForbiddenError(f"only nodes may call {request.service}")
         if not isinstance(request.payload, bytes):
             raise InvalidInputError(f"{request.service}: expected a payload of bytes")
-        return await self._tunnels.on_call(request.caller, request.payload)
+        return await self.tunnels.on_call(request.caller, request.payload)

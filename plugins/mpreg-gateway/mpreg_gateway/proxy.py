@@ -16,8 +16,7 @@ from mpreg_gateway.api import GatewayApi
 from mpreg_gateway.call import SERVICE_ERRORS, Call, admit, may_repeat, refusal_of
 from mpreg_gateway.client_timeouts import LATE_SHARE, ClientTimeouts
 from mpreg_gateway.connections.dialer import BaseUrl, base_url
-from mpreg_gateway.connections.streams import Stream, Streams
-from mpreg_gateway.connections.tunnels import RelayError, StaleError, TunnelStream
+from mpreg_gateway.connections.streams import SocketStream, Stream, Streams
 from mpreg_gateway.connections.upstreams import Upstreams
 from mpreg_gateway.http.exchange import Client, ClientGoneError, Exchange
 from mpreg_gateway.http.http1 import Body
@@ -25,6 +24,7 @@ from mpreg_gateway.http.refusal import RefusalError
 from mpreg_gateway.http.relay import ConnectRelay
 from mpreg_gateway.http.rewrite import Routed
 from mpreg_gateway.options import GatewayOptions
+from mpreg_gateway.tunnels.calls import RelayError, StaleError
 from mpreg_node import CounterKey, ProxiedRequest, Result, Ticket
 
 ATTEMPTS_MAX = 8
@@ -41,7 +41,7 @@ class Proxy:
     def __init__(
         self, api: GatewayApi, streams: Streams, tasks: TaskGroup, options: GatewayOptions, counts: Counter[CounterKey]
     ) -> None:
-        self.upstreams = Upstreams(api.access, streams, tasks, api.networks, options.idle_timeout)
+        self.upstreams = Upstreams(api, streams, tasks, options.idle_timeout)
         self._node = api.access.node
         self._options = options
         self._counts = counts
@@ -158,8 +158,9 @@ class Proxy:
             try:
                 start, call.is_delivered = call.start_for(url, left_ns), True
                 await exchange.run(start, call)
-            except StaleError:
-                pass
+            except StaleError as error:
+                if exchange.has_uploaded:
+                    return self._fail(call, ticket, error)
             except OSError as error:
                 if client.status or exchange.has_response or isinstance(error, TimeoutError):
                     raise self._give_up(call, ticket, error) from None
@@ -171,7 +172,7 @@ class Proxy:
                 return None
             finally:
                 if client.status:
-                    self._counts[RELAYED if type(upstream) is TunnelStream else DIRECT] += 1
+                    self._counts[DIRECT if isinstance(upstream, SocketStream) else RELAYED] += 1
                 if exchange.reusable_after is not None:
                     self.upstreams.keep(ticket, upstream, exchange.reusable_after)
                 else:
@@ -188,7 +189,7 @@ class Proxy:
             raise RefusalError("timeout", f"no connection within {seconds(call.timeout_ns):g} s") from None
         except ConnectionError as error:
             return self._fail(call, ticket, error)
-        is_direct = type(upstream) is not TunnelStream
+        is_direct = isinstance(upstream, SocketStream)
         relay = ConnectRelay(client.reader, upstream, idle_s, call.on_tunnel)
         try:
             client.status = 200

@@ -35,6 +35,9 @@ class Stream(Protocol):
     def is_idle(self) -> bool:
         """Return True unless the peer is known to have closed it, or to have sent unread bytes."""
 
+    def on_reuse(self) -> None:
+        """Note that the next bytes begin a request on a connection that was idle."""
+
     async def receive(self, timeout_s: float) -> bytes:
         """Return the next bytes, or none at the end. Sending on this stream restarts the timeout."""
 
@@ -62,7 +65,7 @@ class Streams:
         self.read_bytes = read_bytes
         self.loop = running_asyncio_loop()
         self.one_shot = one_shots()
-        self.open: set[SocketStream] = set()
+        self.open: set[BufferedStream] = set()
         if self.loop is not None:
             say_asyncio()
 
@@ -77,29 +80,27 @@ class Streams:
             stream.close()
 
 
-class SocketStream:
-    """Implements `Stream` for a non-blocking socket, which it owns. `on_end` is called if the peer ends the stream."""
+class BufferedStream:
+    """The receiving half of a `Stream`. `on_end` is called if the peer ends the stream."""
 
-    def __init__(self, connected: socket.socket, streams: Streams) -> None:
-        with suppress(OSError):  # the first read reports a reset
-            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.socket = connected
+    def __init__(self, streams: Streams) -> None:
         self.is_ended = False
         self.on_end: Callable[[], object] | None = None
         self._streams = streams
         self._chunks: deque[bytes] = deque()
         self._size = 0
         self._error: OSError | None = None
-        self._refusal: Exception | None = None  # what `_consume` has raised
         self._consume: Callable[[bytes], bool] | None = None
+        self._refusal: Exception | None = None  # what `_consume` has raised
         self._waiter: OneShot[bool] | None = None
         self._timeout_s = self._since = 0.0
-        self._is_watched = self._has_read = self._had_read = False
         streams.open.add(self)
-        self._watch()
 
     def is_idle(self) -> bool:
         return not (self.is_ended or self._chunks)
+
+    def on_reuse(self) -> None:
+        pass
 
     async def receive(self, timeout_s: float) -> bytes:
         if not (self._chunks or self.is_ended):
@@ -114,30 +115,77 @@ class SocketStream:
             return b""
         data = chunks[0] if len(chunks) == 1 else b"".join(chunks)
         chunks.clear()
-        self._size = 0
-        if not (self._is_watched or self.is_ended):
-            self._watch()
+        size, self._size = self._size, 0
+        if size >= self._streams.read_bytes:
+            self._on_drained()
         return data
 
     async def relay(self, consume: Callable[[bytes], bool], timeout_s: float) -> bool:
-        """The callback that reads the socket calls `consume`, so the bytes wake no task."""
-        if self._chunks and not consume(await self.receive(timeout_s)):
-            return True
-        self._consume, is_in_time = consume, True
-        try:
-            if not self.is_ended:
-                self._timeout_s, self._since = timeout_s, time.monotonic()
-                self._waiter = waiter = self._streams.one_shot()
-                is_in_time = await waiter
-            if self._consume is None or self._chunks:
-                if self._refusal is not None:
-                    raise self._refusal
+        """The callback that gets the bytes calls `consume`, so they wake no task."""
+        while self._chunks:
+            if not consume(await self.receive(timeout_s)):
                 return True
-            if not (is_in_time or self.is_ended):
-                raise TimeoutError
+        if self.is_ended:
             return bool(await self.receive(timeout_s))
+        self._consume, self._timeout_s, self._since = consume, timeout_s, time.monotonic()
+        self._waiter = waiter = self._streams.one_shot()
+        try:
+            if not await waiter and self.is_idle():
+                raise TimeoutError
         finally:
             self._consume = self._waiter = None
+        if self._refusal is not None:
+            raise self._refusal
+        return True
+
+    def close(self) -> None:
+        self._streams.open.remove(self)
+        self.is_ended, self.on_end = True, None
+        self._wake(in_time=True)
+
+    def sweep(self, now: float) -> None:
+        """Time out a wait."""
+        if self._waiter is not None and now - self._since >= self._timeout_s:
+            self._wake(in_time=False)
+
+    def _on_data(self, data: bytes) -> None:
+        if self._consume is None or self._waiter is None:
+            self._chunks.append(data)
+            self._size += len(data)
+        else:
+            self._since = time.monotonic()
+            try:
+                if self._consume(data):
+                    return
+            except Exception as error:  # the waiting task raises it
+                self._refusal = error
+        self._wake(in_time=True)
+
+    def _on_drained(self) -> None:
+        """Go on after the stream has held as much as one read."""
+
+    def _end(self, error: OSError | None) -> None:
+        self.is_ended, self._error = True, error
+        if self.on_end is not None:
+            self.on_end()
+        self._wake(in_time=True)
+
+    def _wake(self, *, in_time: bool) -> None:
+        waiter, self._waiter = self._waiter, None
+        if waiter is not None and not waiter.done():
+            waiter.set_result(in_time)
+
+
+class SocketStream(BufferedStream):
+    """Implements `Stream` for a non-blocking socket, which it owns."""
+
+    def __init__(self, connected: socket.socket, streams: Streams) -> None:
+        with suppress(OSError):  # the first read reports a reset
+            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        super().__init__(streams)
+        self.socket = connected
+        self._is_watched = self._has_read = self._had_read = False
+        self._watch()
 
     def send_nowait(self, data: bytes) -> bytes:
         try:
@@ -159,10 +207,8 @@ class SocketStream:
 
     def close(self) -> None:
         if self in self._streams.open:
-            self._streams.open.remove(self)
-            self.is_ended, self.on_end = True, None
+            super().close()
             self._unwatch()
-            self._wake(in_time=True)
             anyio.notify_closing(self.socket)
             self.socket.close()
 
@@ -172,16 +218,16 @@ class SocketStream:
             self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
     def sweep(self, now: float) -> None:
-        """Time out a wait. Also renew the watch of a socket that has fallen silent.
-
-        libuv drops the watch after a reset, which a read with data misses.
-        """
-        if self._waiter is not None and now - self._since >= self._timeout_s:
-            self._wake(in_time=False)
+        """Also renew the watch of a silent socket: libuv drops it after a reset, which a read with data misses."""
+        super().sweep(now)
         if self._had_read and not self._has_read and self._is_watched and self._streams.loop is not None:
             self._unwatch()
             self._watch()
         self._had_read, self._has_read = self._has_read, False
+
+    def _on_drained(self) -> None:
+        if not (self._is_watched or self.is_ended):
+            self._watch()
 
     def _watch(self) -> None:
         self._is_watched = True
@@ -208,37 +254,19 @@ class SocketStream:
         except WOULD_BLOCK:
             return
         except OSError as error:
-            data, self._error = b"", error
-        if data and self._consume is not None and self._waiter is not None:
-            self._has_read, self._since = True, time.monotonic()
-            try:
-                if self._consume(data):
-                    return
-            except Exception as error:  # the waiting task raises it
-                self._refusal = error
-            self._consume = None
-            self._wake(in_time=True)
-        elif data:
-            self._chunks.append(data)
-            self._size += len(data)
-            self._has_read = True
-            if self._size >= self._streams.read_bytes and self._waiter is None:
-                self._unwatch()
-            self._wake(in_time=True)
-        else:
-            self._end()
+            self._end(error)
+            return
+        if not data:
+            self._end(None)
+            return
+        self._has_read, is_awaited = True, self._waiter is not None
+        self._on_data(data)
+        if self._size >= self._streams.read_bytes and not is_awaited:
+            self._unwatch()
 
-    def _end(self) -> None:
-        self.is_ended = True
+    def _end(self, error: OSError | None) -> None:
         self._unwatch()
-        if self.on_end is not None:
-            self.on_end()
-        self._wake(in_time=True)
-
-    def _wake(self, *, in_time: bool) -> None:
-        waiter, self._waiter = self._waiter, None
-        if waiter is not None and not waiter.done():
-            waiter.set_result(in_time)
+        super()._end(error)
 
 
 class UpstreamSocket(SocketStream):
@@ -259,6 +287,5 @@ class UpstreamSocket(SocketStream):
 
     async def _test(self) -> None:
         if await DropDetector().is_dropped(self.socket) and not self.is_ended:
-            self._error = ConnectionAbortedError(DROPPED)
-            self._end()
+            self._end(ConnectionAbortedError(DROPPED))
         self._is_tested = False

@@ -1,7 +1,7 @@
 """The gateway's connections to instances: direct ones where possible, else tunnels. Idle ones are kept for reuse."""
 
 import time
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable
 from contextlib import suppress
 from functools import partial
 from ipaddress import ip_address
@@ -11,11 +11,11 @@ from anyio.abc import TaskGroup
 
 from mpreg_applications.egress import EgressFilter
 from mpreg_core.sockets import tcp_state
+from mpreg_gateway.api import GatewayApi
 from mpreg_gateway.connections.dialer import Dialer
 from mpreg_gateway.connections.pool import PROOF_S, Idle, Pool
 from mpreg_gateway.connections.streams import SocketStream, Stream, Streams
-from mpreg_gateway.connections.tunnels import TunnelStream
-from mpreg_node import FeatureAccess, Ticket
+from mpreg_node import Ticket
 
 RELAYED_S = 30.0
 """An instance that only its hub could reach is tried directly again after this time, in the background."""
@@ -26,15 +26,13 @@ FORGET_S = 10 * RELAYED_S
 class Upstreams:
     """Connections by hub and endpoint: the same private address may be another machine in each region."""
 
-    def __init__(
-        self, access: FeatureAccess, streams: Streams, tasks: TaskGroup, networks: Sequence[str], idle_timeout_s: float
-    ) -> None:
-        status = access.node.status().node
+    def __init__(self, api: GatewayApi, streams: Streams, tasks: TaskGroup, idle_timeout_s: float) -> None:
+        status = api.access.node.status().node
         self._id, self._host = status.id, status.routing.rpartition(":")[0].strip("[]")
-        self._access = access
+        self._api, self._streams = api, streams
         self._tasks = tasks
         self._dialer = Dialer(streams)
-        self._egress = EgressFilter(networks)
+        self._egress = EgressFilter(api.networks)
         self._idle_timeout_s = idle_timeout_s
         self._pools: dict[tuple[str, str], Pool] = {}
         self._relayed: dict[tuple[str, str], float] = {}  # when the direct path last failed
@@ -50,6 +48,8 @@ class Upstreams:
         if pool.witness is not witness:
             self._tasks.start_soon(self._watch, pool)
         self._open_ahead(pool, now)
+        if stream is not None:
+            stream.on_reuse()
         return stream
 
     async def connect(self, ticket: Ticket, *, is_raw: bool = False) -> Stream:
@@ -61,7 +61,7 @@ class Upstreams:
             with suppress(ConnectionError):
                 return await self._dial(ticket, is_raw=is_raw)
         self._retry_direct(ticket)
-        stream = await TunnelStream.open(self._access, self._tasks, ticket, self._idle_timeout_s, is_raw=is_raw)
+        stream = await self._api.tunnels.open(self._streams, ticket, self._idle_timeout_s, is_raw=is_raw)
         self._relayed.setdefault(key, time.monotonic())
         return stream
 
@@ -72,12 +72,12 @@ class Upstreams:
     def keep(self, ticket: Ticket, stream: Stream, kind: Hashable) -> None:
         """Keep a connection after a response of some `kind`, or after none. A needless tunnel is closed."""
         key, now = (ticket.hub, ticket.endpoint), time.monotonic()
-        if type(stream) is TunnelStream and key not in self._relayed:
+        if not isinstance(stream, SocketStream) and key not in self._relayed:
             stream.close()
             return
         pool = self._pools.get(key) or self._pools.setdefault(key, Pool(ticket, now))
         if not pool.idle and kind is not None:  # a server that closes each connection gets none ahead
-            pool.rtt_s = tcp_state(stream.socket).rtt_min_s if isinstance(stream, SocketStream) else 0.0
+            pool.rtt_s = _rtt_s(stream, ticket)
         pool.idle.append(Idle(now, stream, kind))
         pool.used = now
 
@@ -111,7 +111,7 @@ class Upstreams:
     async def _add_to(self, pool: Pool) -> None:
         """Open a connection, and close those that it replaces. A server with one thread serves it last."""
         try:
-            stream = await self._dial(pool.ticket)
+            stream = await self.connect(pool.ticket)
         except ConnectionError:
             pool.rtt_s = 0.0
         else:
@@ -136,6 +136,10 @@ class Upstreams:
         if _is_local(address) and ticket.hub_host != self._host and not _is_local(ticket.hub_host):
             return False
         return self._egress.allows(address) and EgressFilter(ticket.networks).allows(address)
+
+
+def _rtt_s(stream: Stream, ticket: Ticket) -> float:
+    return tcp_state(stream.socket).rtt_min_s if isinstance(stream, SocketStream) else ticket.rtt_ms / 1000
 
 
 def _is_local(host: str) -> bool:

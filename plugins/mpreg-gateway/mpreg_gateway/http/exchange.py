@@ -6,7 +6,6 @@ from typing import Protocol
 import anyio
 
 from mpreg_gateway.connections.streams import SocketStream, Stream
-from mpreg_gateway.connections.tunnels import RelayError, StaleError
 from mpreg_gateway.http.forwarded import Origin
 from mpreg_gateway.http.http1 import UNTIL_CLOSE, Body, Head, Reader, parse_response
 from mpreg_gateway.http.refusal import RefusalError
@@ -14,6 +13,7 @@ from mpreg_gateway.http.relay import Relay
 from mpreg_gateway.http.rewrite import Routed
 from mpreg_gateway.options import GatewayOptions
 from mpreg_gateway.permit import Permit
+from mpreg_gateway.tunnels.calls import RelayError, StaleError
 
 INTERIM_MAX = 1_000
 """Responses with a status of 1xx before the final one."""
@@ -63,8 +63,9 @@ class Progress(Protocol):
 class Exchange:
     """Forwards a request whose `body` may still be arriving.
 
-    `has_response` is true once the instance has sent a byte. If its connection can take another request,
-    `reusable_after` is the kind of the response. `left_s` is the time until the deadline.
+    `has_response` is true once the instance has sent a byte, and `has_uploaded` once more of the body than `start` is
+    consumed. If its connection can take another request, `reusable_after` is the kind of the response.
+    `left_s` is the time until the deadline.
     """
 
     def __init__(
@@ -79,7 +80,7 @@ class Exchange:
         self._reader = Reader(upstream)
         self._options = options
         self._is_sent = self._waits_for_client = False
-        self.has_response = False
+        self.has_response = self.has_uploaded = False
         self.reusable_after: tuple[bool, bool] | None = None
         self._unsent = b""
 
@@ -117,7 +118,7 @@ class Exchange:
                 raise RefusalError("client_timeout", f"no byte of the body arrived for {idle_s:g} s") from None
             except OSError as error:
                 raise ClientGoneError from error
-            self._waits_for_client = False
+            self._waits_for_client, self.has_uploaded = False, True
             try:
                 if part:
                     await self._upstream.send(part, idle_s)

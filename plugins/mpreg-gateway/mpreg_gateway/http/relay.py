@@ -14,8 +14,8 @@ from contextlib import suppress
 import anyio
 
 from mpreg_gateway.connections.streams import Stream
-from mpreg_gateway.connections.tunnels import RelayError
 from mpreg_gateway.http.http1 import FORWARDING, HEAD_BYTES_MAX, Reader
+from mpreg_gateway.tunnels.calls import RelayError
 
 FIRST_REQUEST_S = 0.25
 """How long a `CONNECT` keeps its instance's slot for an HTTP request."""

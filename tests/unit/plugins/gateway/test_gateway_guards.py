@@ -23,9 +23,9 @@ from seeds import seeds
 from mpreg_client import Client
 from mpreg_core import ForbiddenError
 from mpreg_gateway import server
-from mpreg_gateway.connections.tunnel_calls import Open, Read, TunnelState, ask, encode
 from mpreg_gateway.connections.upstreams import Upstreams
 from mpreg_gateway.http.refusal import STATUS_OF
+from mpreg_gateway.tunnels.calls import Open, Read, TunnelState, ask, encode
 from mpreg_node import ConfigProblems, Ticket
 from mpreg_recorder import ring
 from mpreg_recorder.recording import read
@@ -210,7 +210,8 @@ async def test_the_networks_of_the_instances_hub_hold_on_every_path(site, path):
 )
 def test_loopback_at_the_hub_of_another_machine_is_not_called_directly(address, hub_host, is_direct):
     status = SimpleNamespace(node=SimpleNamespace(id="me", routing="192.0.2.1:7000"))
-    made = Upstreams(SimpleNamespace(node=SimpleNamespace(status=lambda: status)), None, None, (), 1)
+    access = SimpleNamespace(node=SimpleNamespace(status=lambda: status))
+    made = Upstreams(SimpleNamespace(access=access, networks=()), None, None, 1)
     assert made._allows(Ticket("web", "web-1", "", "hub", hub_host), address) is is_direct
 
 
@@ -224,7 +225,7 @@ async def test_a_tunnel_leads_to_a_registered_instance_and_belongs_to_its_node(s
         assert (await call(it.gateway, Open("web", it.app.url, 1))).error == "is no longer registered"
         tunnel = (await call(it.gateway, Open("web", "web-1", 1))).tunnel
         assert await call(it.gateway, Read(tunnel, 0.01)) == TunnelState()
-        assert (await call(it.hub, Read(tunnel, 0.01))).error == "the hub has closed the tunnel"
+        assert (await call(it.hub, Read(tunnel, 0.01))).error == "the other node has closed the tunnel"
         async with Client(port_of(it.hub)) as client:
             with pytest.raises(ForbiddenError):
                 await client.request("mpreg.gateway.tunnel", encode(Open("web", "web-1", 1)), target="g")

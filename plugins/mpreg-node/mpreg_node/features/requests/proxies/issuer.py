@@ -78,8 +78,8 @@ class Claim(Carrier, kw_only=True):
         plan = self.candidate and self.candidate.plan
         may_keep = self.call.may_keep and (not plan or plan.follows_shares)
         if self.pick.endpoint:
-            ticket = self.parts.picks.ticket(self.pick, is_far=self.call.is_far)
-            self._grant(ticket, may_keep=may_keep and ticket.is_far and ticket.streams > 0)
+            ticket = self.parts.picks.ticket(self.pick, self.call.rtt_ms)
+            self._grant(ticket, may_keep=may_keep and self.call.is_far and ticket.streams > 0)
         else:
             timeout_s = min(CALL_S, self.call.timeout_s * NEXT_HOP_SHARE)
             onward = self.claim_call(self.call.avoid, timeout_s, may_keep=may_keep)
@@ -139,7 +139,7 @@ class Batch(Struct, eq=False):
         self.picks, self.tickets, self.tries = picks, {}, self.tries + 1
         for pick, count in Counter(picks).items():
             if pick.route is None:
-                self._on_picked(pick, Picked([parts.picks.ticket(pick, is_far=call.is_far)] * count))
+                self._on_picked(pick, Picked([parts.picks.ticket(pick, call.rtt_ms)] * count))
             else:
                 onward = PickCall(pick.route, count, call.avoid, call.timeout_s * NEXT_HOP_SHARE, rtt_ms=call.rtt_ms)
                 parts.hubs.pick(pick.to, onward, partial(self._on_picked, pick))

@@ -63,7 +63,8 @@ class Ticket(Struct, frozen=True, array_like=True):
     """The instance for one attempt: the `endpoint` with the `key`, which is registered for `service` with `hub`.
 
     `hub_host` and `networks` are that hub's address and `hubs.application_networks`. `concurrency` and `streams` are
-    the instance's limits, or 0. The other fields are for the nodes.
+    the instance's limits, or 0. `rtt_ms` is the round trip to that hub, or 0 if it is not known. The other fields are
+    for the nodes.
     """
 
     service: str
@@ -78,7 +79,7 @@ class Ticket(Struct, frozen=True, array_like=True):
     streams: Annotated[int, Meta(ge=0)] = 0
     needs_lease: bool = False
     leases: tuple[tuple[str, str], ...] = ()  # a node and an id, the instance's hub first
-    is_far: bool = False  # as in the call
+    rtt_ms: Natural = 0
     lending: Lending = ""
 
 

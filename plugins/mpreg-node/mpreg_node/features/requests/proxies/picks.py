@@ -114,12 +114,12 @@ class Picks:
             picks.append(pick)
         return picks
 
-    def ticket(self, pick: Pick, *, is_far: bool) -> Ticket:
+    def ticket(self, pick: Pick, rtt_ms: int) -> Ticket:
         """Return the ticket of an endpoint of this node for another node, which must also have it `passed`."""
         it = self._state.settings
         return Ticket(
             pick.service, pick.key, pick.endpoint, it.id, it.address.host, it.application_networks,
-            concurrency=pick.concurrency, streams=pick.streams, is_far=is_far,
+            concurrency=pick.concurrency, streams=pick.streams, rtt_ms=rtt_ms,
         )  # fmt: skip
 
     def passed(self, ticket: Ticket, pick: Pick) -> Ticket:

@@ -14,7 +14,7 @@ from msgspec import Struct, field
 
 from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.features.requests.proxies.hubs import CALL_S, Hubs
-from mpreg_node.features.requests.proxies.messages import PICKS_MAX, WARM_NS, PickCall, Picked, Ticket
+from mpreg_node.features.requests.proxies.messages import FAR_MS, PICKS_MAX, WARM_NS, PickCall, Picked, Ticket
 from mpreg_node.features.requests.proxies.picks import Pick, RouteState
 from mpreg_node.features.requests.routing.planner import Planner
 from mpreg_node.features.shared.bounded_cache import BoundedCache
@@ -105,7 +105,7 @@ class Tickets:
         for ticket in dict.fromkeys(picked.tickets):
             self.on_ticket(stock.pick, ticket)
         fresh = deque(picked.tickets)
-        stock.failure, stock.is_far = None if fresh else picked, any(it.is_far for it in fresh)
+        stock.failure, stock.is_far = None if fresh else picked, any(it.rtt_ms >= FAR_MS for it in fresh)
         while stock.waiting and (fresh or stock.failure):
             then = next(iter(stock.waiting))
             del stock.waiting[then]

@@ -10,19 +10,32 @@ from mpreg_core import DECODE_ERRORS, InvalidInputError
 from mpreg_gateway.options import TIMEOUT_S_MAX
 from mpreg_node import FeatureAccess
 
+POLL_S, TRANSIT_S = 5.0, 3.0
+"""The longest wait of a `Watch` or a `Read`, and the time that a call may spend between the nodes."""
+
 Seconds: TypeAlias = Annotated[float, Meta(gt=0, le=TIMEOUT_S_MAX)]
+
+
+class StaleError(ConnectionError):
+    """The application had closed a kept connection, and got nothing of the request."""
+
+
+class RelayError(ConnectionError):
+    """The hubs did not carry a call. That says nothing about the instance."""
 
 
 class Open(Struct, array_like=True, tag=1):
     """Opens a tunnel to a registered endpoint. The hub closes it after `idle_s` without a call.
 
-    `is_raw`: the hub begins no TLS, also to an https endpoint.
+    `is_raw`: the hub begins no TLS, also to an https endpoint. A hub that takes the gateway's `name` for the tunnel
+    pushes its bytes. Between older nodes, the gateway uses `Write` and `Read` instead.
     """
 
     service: str
     key: str
     idle_s: Seconds
     is_raw: bool = False
+    name: Annotated[str, Meta(max_length=64)] = ""
 
 
 class Write(Struct, array_like=True, tag=2):
@@ -49,16 +62,38 @@ class Close(Struct, array_like=True, tag=4):
     tunnel: str
 
 
+class Push(Struct, array_like=True, tag=5):
+    """The next bytes from either end, or the end of that direction if there are none. `is_first` is as in `Write`."""
+
+    tunnel: str
+    number: int
+    data: bytes
+    is_first: bool
+    error: str
+
+
+class Watch(Struct, array_like=True, tag=6):
+    """A long poll that ends early with the tunnel. If it `wants_room`, it also ends once the receiver has room."""
+
+    tunnel: str
+    wants_room: bool
+
+
+Call: TypeAlias = Open | Write | Read | Close | Push | Watch
+
+
 class TunnelState(Struct, array_like=True):
     """The response to each call about a tunnel. `data` is None if nothing was read, and empty at the end.
 
-    `error` is set if the connection to the application failed, and `is_unsent` if it got nothing of this call.
+    `error` is set if the connection to the application failed, and `is_unsent` if it got nothing of this call. If the
+    receiver `is_full`, the sender is to wait for room.
     """
 
     tunnel: str = ""
     data: bytes | None = None
     error: str = ""
     is_unsent: bool = False
+    is_full: bool = False
 
 
 def encode(message: Struct | None) -> bytes:
