@@ -99,7 +99,7 @@ class Upstreams:
         """See whether a server closes a connection. Then close it, because a request may be waiting behind it."""
         assert pool.witness is not None
         await anyio.sleep(pool.witness.since + PROOF_S - time.monotonic())
-        pool.is_open(pool.witness, pool.witness.since + PROOF_S)
+        pool.is_open(pool.witness, pool.witness.since + 2 * PROOF_S)
         pool.witness.stream.close()
         pool.witness = None
 

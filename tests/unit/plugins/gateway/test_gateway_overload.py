@@ -11,6 +11,7 @@ from mpreg_gateway import server
 from mpreg_gateway.client_timeouts import FORGET_NS, ClientTimeouts
 from mpreg_recorder.recording import read
 from mpreg_recorder.replay import Replay
+from mpreg_recorder.serialization import freeze, thaw
 
 pytestmark = pytest.mark.anyio
 
@@ -55,6 +56,9 @@ async def test_a_request_waits_for_a_slot_until_its_deadline_or_its_disconnect(s
         if path == "own":
             with pytest.raises(OverloadedError):
                 await it.hub.api.request("slow", None, timeout=0.5)
+        for each in it.nodes.values():  # the recorder may take its snapshot at any time
+            core = each.api._driver.core.itself
+            assert len(thaw(freeze(core)).requests) == len(core.requests)
         app.release.set()
         assert [(await each.read()).status for each in (first, patient)] == [200, 200]
         assert [each.head.target for each in app.requests] == [b"/first", b"/patient"]

@@ -4,6 +4,7 @@ They decide nothing. The scheduler gives them candidates, and they tell it what 
 """
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 
 from msgspec import Struct, structs
@@ -46,7 +47,8 @@ class Parts(Struct, frozen=True):
     instances: FarInstances
 
 
-class Carrier(Struct, eq=False):
+@dataclass(slots=True, eq=False)  # `pickle` cannot write the cycle with its request if both are Structs
+class Carrier:
     """A proxied request at any node. The hubs are to `avoid` some backends. `pick` is that of its last attempt."""
 
     parts: Parts
@@ -103,6 +105,7 @@ class Deferred(Struct):
     instance: Backend
 
 
+@dataclass(slots=True, eq=False)
 class ProxiedCall(Carrier):
     """The request of a proxy at this node. `outcome` is the ticket of its `attempt`, its error, or None as it waits.
 

@@ -1,6 +1,7 @@
 """Answers the nodes of proxies: with tickets in advance, with a slot for a claim, and by taking their reports."""
 
 from collections import Counter, deque
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -67,7 +68,8 @@ class Issuer:
             return None
 
 
-class Claim(Carrier, kw_only=True):
+@dataclass(slots=True, eq=False, kw_only=True)
+class Claim(Carrier):
     """The request of another node's proxy, which has `asked` for a slot by a `call`. Its attempt becomes a lease."""
 
     asked: str

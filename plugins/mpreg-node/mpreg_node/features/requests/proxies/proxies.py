@@ -120,6 +120,7 @@ class Proxies(Feature):
         if type(call.outcome) is not ReplyFrame:
             is_declined = code == FULL and result is not None
             call.end(None if is_declined else result, message, timeout_ms, is_declined=is_declined)
+        call.request.proxy = None  # else only the garbage collector would free the two
         if shed:
             self._overload.add(self._state.now_ns, call.request.flow.service, shed)
         if code is not None:

@@ -1,0 +1,108 @@
+"""Which connections to an application the gateway keeps, and for which requests."""
+
+import http.server
+import threading
+from random import Random
+
+import anyio
+import h11
+import pytest
+from http_peers import response
+from real_nodes import until
+
+from mpreg_core import Cluster
+from mpreg_gateway.connections import pool
+from mpreg_gateway.http.http1 import CHUNKED, Body, Reader
+
+pytestmark = pytest.mark.anyio
+
+PATHS = pytest.mark.parametrize("path", ["own", "hubs"])
+STREAMED = b"HTTP/1.1 200 X\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n0\r\n\r\n"
+
+
+async def post(client):
+    await client.send(b"POST / HTTP/1.1\r\nHost: web.service.mpreg\r\nContent-Length: 1\r\n\r\nx")
+    return (await client.read()).status
+
+
+@pytest.mark.slow_except_first
+@PATHS
+@pytest.mark.parametrize("sent", [STREAMED, response()], ids=["chunks", "length"])
+async def test_no_post_lands_on_a_connection_that_is_being_closed(site, path, sent, monkeypatch):
+    async def hang_up(peer, request):
+        await peer.finish(request)
+        await peer.send(sent)
+        await anyio.sleep(0.05)
+        return "close"
+
+    monkeypatch.setattr(pool, "PROOF_S", 60)  # a loaded machine may close later
+    async with site(path) as it:
+        it.app.handle, client = hang_up, await it.client()
+        assert ([await post(client) for _ in range(10)], len(it.app.requests)) == ([200] * 10, 10)
+
+
+@pytest.mark.slow
+@PATHS
+async def test_posts_share_a_connection_once_the_server_has_kept_one_open(site, path):
+    async with site(path) as it:
+        client = await it.client()
+        while len(it.app.requests) < it.app.connections + 20:
+            assert await post(client) == 200
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("version", ["HTTP/1.0", "HTTP/1.1"])
+async def test_a_far_server_with_one_thread_serves_the_gateway_and_others(site, version, monkeypatch):
+    class Handler(http.server.BaseHTTPRequestHandler):
+        protocol_version, log_message = version, lambda *_: None
+
+        def do_POST(self):
+            self.rfile.read(1)
+            self.wfile.write(response(fields="Connection: close\r\n" * self.close_connection))
+
+    monkeypatch.setattr(pool, "FAR_S", 1e-9)
+    with http.server.HTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        async with site() as it:
+            hub = await it.node("g", "global", "eu", gateway={})
+            await hub.api.register(
+                Cluster(id="a", services=["web"], endpoints=[f"http://127.0.0.1:{server.server_port}"])
+            )
+            client = await it.client()
+            for _ in range(2):
+                assert [await post(client) for _ in range(5)] == [200] * 5
+                async with await anyio.connect_tcp(*server.server_address) as other:
+                    await other.send(b"POST / HTTP/1.0\r\n\r\nx")
+                    with anyio.fail_after(10):
+                        assert b" 200 " in await other.receive()
+        server.shutdown()
+
+
+@pytest.mark.slow
+async def test_a_far_server_has_a_connection_ready_during_a_pause_and_not_for_ever(site, monkeypatch):
+    for name, value in {"FAR_S": 1e-9, "IDLE_S": 0.6, "WARM_S": 60}.items():
+        monkeypatch.setattr(pool, name, value)
+    async with site("own") as it:
+        await it.ask()
+        await until(lambda: it.app.connections >= 3 and it.app.open == 1)
+        monkeypatch.setattr(pool, "WARM_S", 0)
+        await until(lambda: not it.app.open)
+        assert len(it.app.requests) == 1
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_chunks_keep_their_content_wherever_the_reads_end(seed):
+    rng = Random(seed)
+    contents = [rng.choice((b"x", b"1\r\ny\r\n", b"\r\n", b"0\r\n\r\n", b"z" * 26)) for _ in range(30)]
+    forms = (b"%x\r\n%b\r\n", b"%x\r\n%b\r\n", b"0%X\r\n%b\r\n", b"%x;a=b\r\n%b\r\n")
+    raw = b"".join(rng.choice(forms) % (len(it), it) for it in contents) + b"0\r\n\r\n"
+    ends = [at + 1 for at in range(len(raw) - 1) if rng.random() < (0.6 if raw[at] == 10 else 0.1)]
+    reader, parser = Reader(None), h11.Connection(h11.SERVER)
+    body = Body(reader, CHUNKED, as_chunks=True)
+    parser.receive_data(b"POST / HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
+    for start, end in zip([0, *ends], [*ends, len(raw)], strict=True):
+        reader.buffer = raw[start:end]
+        if part := body.take():
+            parser.receive_data(part)
+    events = list(iter(parser.next_event, h11.EndOfMessage()))
+    assert (b"".join(it.data for it in events[1:]), body.is_complete) == (b"".join(contents), True)
