@@ -177,11 +177,17 @@ SERVICES = (ServiceSpec, ServicePlan, ServiceContext)
 FOR_LISTENERS = (
     "listening", "Listener", "CounterKey", "Authentication",
     "CatalogCache", "CachedService", "KnownNode", "NodeLocation", "addresses_of", "distance_key", "is_live",
-    "LoadBalancer", "Attempt", "Pick", "Result", "RouteState", "RouteWaiter",
+    "ProxiedRequest", "Ticket", "LoadBalancer", "Attempt", "Pick", "Result", "RouteState", "RouteWaiter",
 )  # fmt: skip
 """The public names of the node that make up the contract for listeners."""
 
-NOT_CONSTRUCTED = (mpreg_node.Attempt, mpreg_node.CatalogCache, mpreg_admin_http.Audit, mpreg_admin_http.HttpContext)
+NOT_CONSTRUCTED = (
+    mpreg_node.Attempt,
+    mpreg_node.Ticket,
+    mpreg_node.CatalogCache,
+    mpreg_admin_http.Audit,
+    mpreg_admin_http.HttpContext,
+)
 """Plugins receive instances of these classes, so the constructors are not documented."""
 
 

@@ -90,7 +90,10 @@ class BalancerCandidate(Protocol):
 
     @property
     def rtt_ns(self) -> float:
-        """The round trip from this node: 0 for its own instances, and infinite if it is unknown."""
+        """The round trip from this node: 0 for its own instances, and infinite if it is unknown.
+
+        It counts twice if a gateway's request must first claim a slot of `streams` at a far hub.
+        """
 
     @property
     def tags(self) -> Mapping[str, str]:

@@ -71,7 +71,7 @@ _HELP = {
     "mpreg_frames_out_total": "Frames sent.",
     "mpreg_gateway_connections_dropped_total": "Idle connections closed at the limit of `gateway`. Only if it is on.",
     "mpreg_gateway_errors_total": "Requests that `gateway` refused or failed, by error `code`. Only if it is on.",
-    "mpreg_gateway_reports_lost_total": "Outcomes of `gateway` that missed a hub's breakers. Only if it is on.",
+    "mpreg_gateway_reports_lost_total": "Outcomes of `gateway` that missed a hub's breakers.",
     "mpreg_gateway_requests_total": "Responses that `gateway` relayed, by `path`: direct or hubs. Only if it is on.",
     "mpreg_gateway_responses_cut_off_total": "Responses through `gateway` that broke off. Only if it is on.",
     "mpreg_gossip_items": "Items in a pool's gossip replica.",

@@ -13,7 +13,7 @@ PLAIN = (
     "membership_failures_total", "mpreg_client_strangers_total", "mpreg_clients_forbidden_total",
     "mpreg_core_errors_total", "mpreg_events_cut_off_total", "mpreg_messages_expired_total", "mpreg_replies_lost_total",
     "mpreg_replies_unexpected_total", "mpreg_requests_hedged_total", "mpreg_service_records_cut_total",
-    "mpreg_shortcuts_lost_total", "mpreg_state_dormant_dropped_total",
+    "mpreg_shortcuts_lost_total", "mpreg_state_dormant_dropped_total", "mpreg_gateway_reports_lost_total",
 )  # fmt: skip
 
 LABELLED = {

@@ -32,7 +32,6 @@ ATTEMPTS_MAX = 8
 DIRECT: CounterKey = "mpreg_gateway_requests_total", (("path", "direct"),)
 RELAYED: CounterKey = "mpreg_gateway_requests_total", (("path", "hubs"),)
 CUT_OFF: CounterKey = "mpreg_gateway_responses_cut_off_total", ()
-REPORTS_LOST: CounterKey = "mpreg_gateway_reports_lost_total", ()
 
 
 class Proxy:

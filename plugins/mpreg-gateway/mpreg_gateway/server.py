@@ -31,7 +31,7 @@ from mpreg_gateway.http.refusal import STATUS_OF, RefusalError
 from mpreg_gateway.http.rewrite import Routed
 from mpreg_gateway.options import GatewayOptions
 from mpreg_gateway.permit import Permit
-from mpreg_gateway.proxy import CUT_OFF, DIRECT, RELAYED, REPORTS_LOST, Proxy
+from mpreg_gateway.proxy import CUT_OFF, DIRECT, RELAYED, Proxy
 from mpreg_node import Authentication, CounterKey
 
 _log = logging.getLogger(__name__)
@@ -90,7 +90,7 @@ class Server:
         self._starts_traces = options.starts_traces
         self._audit = port.audit
         self._authentication = Authentication(context) if context.authenticator is not None else None
-        zeros = (DIRECT, RELAYED, CUT_OFF, REPORTS_LOST, DROPPED, *map(_errors, STATUS_OF))
+        zeros = (DIRECT, RELAYED, CUT_OFF, DROPPED, *map(_errors, STATUS_OF))
         self._counts: Counter[CounterKey] = Counter(dict.fromkeys(zeros, 0))
         self._connections: set[anyio.CancelScope] = set()
         self._connections_max = connections_max(CONNECTIONS_MAX)

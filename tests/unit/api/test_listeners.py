@@ -169,6 +169,24 @@ async def test_reported_failures_eject_an_instance(node, roster):
 
 
 @pytest.mark.slow
+async def test_a_proxied_request_is_retried_at_the_instance_of_another_hub(node, roster):
+    async def send(endpoint):
+        if "dead" in endpoint:
+            raise ConnectionRefusedError("connection refused")
+        return endpoint
+
+    top = node("g", "global", "eu")
+    async with top as g, node("r", "regional", "us", top) as r:
+        await until(r.ready)
+        await register(g, "dead"), await register(r, "live")
+        while len(await g.discover("web")) < 2:
+            await anyio.sleep(0.02)
+        assert {await roster.proxy(g, "web", "caller", send) for _ in range(10)} == {"http://live.test/"}
+        with pytest.raises(NoRouteError):
+            await roster.proxy(g, "none", "caller", send)
+
+
+@pytest.mark.slow
 async def test_the_next_hub_continues_a_pick_and_a_loop_is_refused(node):
     def pick():
         try:

@@ -6,7 +6,7 @@ core, and its replies straight out again, without a queue between.
 
 import logging
 import warnings
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
@@ -126,7 +126,6 @@ class Driver:
         self._waiters: set[Waiter] = set()
         self.paths: dict[str, CallPath] = {}  # of the calls with parts that the own program has made
         self._work: list[Action] = []
-        self._routed: defaultdict[Endpoint, list[bytes]] = defaultdict(list)  # frames of the work that is under way
         self._deferred: deque[Transmit] = deque()  # consensus frames of this turn of the event loop
         self._occurrences: list[Occurrence] = []
         self._carrying = self._is_showing = self._in_turn = self._is_check_scheduled = self._is_over = False
@@ -170,7 +169,7 @@ class Driver:
     def _prepare(self, tasks: TaskGroup) -> None:
         self.tasks, self.own_loop = tasks, OwnLoop()
         self._one_shot, self._alarm, self.later = one_shots(), Alarm(), end_of_turn(tasks)
-        self.outbox = Outbox(self.transport, tasks, self._on_outbox_dropped, self._input("on_unsent"))
+        self.outbox = Outbox(self.transport, tasks, self._on_outbox_dropped, self._input("on_unsent"), self.traffic)
         self.handlers = Handlers(tasks, self._on_handled, self._input("on_checked"), self._callers, self._send_part)
         companions = Companions(tasks, self._input("on_answer"))
         self.resolver = Resolver(tasks, lambda: self.core.itself.state, self._input("on_resolved"), self._on_address)
@@ -420,7 +419,7 @@ class Driver:
         if self._carrying:
             return
         self._carrying = True
-        work, routed = self._work, self._routed
+        work, fresh = self._work, self.outbox.fresh
         try:
             for action in work:  # it grows if an action causes a step
                 try:
@@ -429,9 +428,9 @@ class Driver:
                             self._occurrences.append(action)
                         else:
                             self._executors[type(action)](action)
-                    elif action.plane == "routing" and action.lane == "stream":  # most are, often several to one peer
+                    elif action.plane == "routing" and action.lane == "stream":  # most are
                         for endpoint in action.to:
-                            routed[endpoint].append(action.frame)
+                            fresh[endpoint, "routing"].append(action.frame)
                     elif action.plane == "consensus":
                         self._deferred.append(action)
                     else:
@@ -441,15 +440,9 @@ class Driver:
         finally:
             work.clear()
             self._carrying = False
-        if routed:
-            sent = self.traffic.sent["routing"]
-            for endpoint, frames in routed.items():
-                sent.frames += len(frames)
-                sent.bytes += sum(map(len, frames))
-                self.outbox.put(endpoint, "routing", *frames)
-            self._peers_written = len(routed)
-            routed.clear()
-        self.outbox.write()
+        if fresh:
+            self._peers_written = len(fresh)
+            self.outbox.write()
         if self._is_answered and not self._in_turn:
             self._in_turn = True
             self.later(self._end_turn)
@@ -478,10 +471,10 @@ class Driver:
             self.later(self._check_deadline)
 
     def _transmit(self, action: Transmit) -> None:
-        sent, count = self.traffic.sent[action.plane], len(action.to)
-        sent.frames += count
-        sent.bytes += count * len(action.frame)
         if action.lane == "datagram":
+            sent, count = self.traffic.sent[action.plane], len(action.to)
+            sent.frames += count
+            sent.bytes += count * len(action.frame)
             for endpoint in action.to:
                 self._cast(endpoint, action.plane, action.frame)
         else:

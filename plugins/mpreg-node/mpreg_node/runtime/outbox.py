@@ -5,7 +5,7 @@ together, so a burst costs one write. It ends when the queue is empty.
 """
 
 import logging
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 
 import anyio
@@ -16,6 +16,7 @@ from mpreg_core.errors import MpregError, in_words
 from mpreg_core.ids import Plane
 from mpreg_core.limits import OUTBOX_BYTES_MAX, OUTBOX_PEERS_MAX
 from mpreg_core.names import Endpoint
+from mpreg_node.runtime.traffic import Traffic
 
 logger = logging.getLogger("mpreg.node")
 
@@ -59,17 +60,24 @@ class Outbox:
 
     The frames of a step are written at its end if the transport can do that without waiting. Only the rest is queued.
     `troubles` is endpoint -> why the last attempt to reach it failed. `is_optional` is true for an endpoint whose
-    frames need not arrive, so that their loss is not counted.
+    frames need not arrive, so that their loss is not counted. `fresh` has the frames for the next `write`, which counts
+    them in `traffic`.
     """
 
     def __init__(
-        self, transport: Transport, tasks: TaskGroup, dropped: Dropped, unsent: Unsent = lambda to, frame, why: None
+        self,
+        transport: Transport,
+        tasks: TaskGroup,
+        dropped: Dropped,
+        unsent: Unsent = lambda to, frame, why: None,
+        traffic: Traffic | None = None,
     ) -> None:
         self._transport = transport
         self._tasks = tasks
         self._dropped = dropped
         self._unsent = unsent
-        self._fresh: dict[Destination, list[bytes]] = {}
+        self.fresh: defaultdict[Destination, list[bytes]] = defaultdict(list)
+        self._sent = (traffic or Traffic()).sent
         self._writing = False
         self._queues: dict[Destination, Queue] = {}
         self.troubles: dict[Endpoint, str] = {}
@@ -87,20 +95,22 @@ class Outbox:
 
     def put(self, to: Endpoint, plane: Plane, *frames: bytes) -> None:
         """Add frames for the next `write`, which drops and counts those that do not fit."""
-        self._fresh.setdefault((to, plane), []).extend(frames)
+        self.fresh[to, plane] += frames
 
     def write(self) -> None:
         """Write the added frames at once where possible, and queue the others."""
-        if not self._fresh or self._writing:  # re-entered from a write error: the outer call sends the new frames
+        if self._writing:  # re-entered from a write error: the outer call sends the new frames
             return
-        self._writing = True
+        self._writing, fresh = True, self.fresh
+        send_now: SendNow | None = getattr(self._transport, "send_now", None)  # it may change
         try:
-            while self._fresh:
-                fresh, self._fresh = self._fresh, {}
-                for (to, plane), frames in fresh.items():
-                    send_now: SendNow | None = getattr(self._transport, "send_now", None)  # it may change
-                    if send_now is None or (to, plane) in self._queues or not send_now(to, plane, frames):
-                        self._begin(to, plane, frames)
+            while fresh:
+                for to in tuple(fresh):
+                    frames, sent = fresh.pop(to), self._sent[to[1]]
+                    sent.frames += len(frames)
+                    sent.bytes += sum(map(len, frames))
+                    if send_now is None or to in self._queues or not send_now(*to, frames):
+                        self._begin(*to, frames)
         finally:
             self._writing = False
 

@@ -58,7 +58,8 @@ class Peer:
 class Gateway(Workload):
     """A request reaches its own service unchanged, and a whole response is its own, although applications break off.
 
-    A POST runs at most once, and not at all after `no_route` or `overloaded`.
+    A POST runs at most once, and not at all after `no_route` or `overloaded`. Without faults, all gateways
+    together keep a limit of `streams`.
     """
 
     def prepare(self) -> None:
@@ -66,6 +67,9 @@ class Gateway(Workload):
         self.posts: Counter[int] = Counter()  # how often each has run
         self.refused: set[int] = set()
         self.breaks = self.rng.choice((0, 0.05, 0.2))  # the share of requests at which an application breaks off
+        self.hangs_up = self.rng.random() < 0.3
+        self.awaited: dict[int, str] = {}  # the requests whose client waits, each with the address that runs it
+        self.is_calm = not (self.federation.plan.steps or self.federation.plan.loss or self.federation.plan.distance)
         self.limits = {name: self.rng.choice((None, None, 2)) for name in ("concurrency", "streams")}
 
     async def run(self, host: Host, rng: Random) -> None:
@@ -98,6 +102,7 @@ class Gateway(Workload):
         headers = [("Host", f"{service}.service.mpreg"), ("Content-Length", str(len(sent)))]
         if self.federation.plan.has_roles:
             headers.append(("Proxy-Authorization", f"Bearer {token_of('browser', 'program')}"))
+        self.awaited[number] = ""
         try:
             with await dial(Endpoint(gateway.machine.name, LISTENERS["gateway"]["port"])) as connected:
                 peer, request = (
@@ -108,6 +113,8 @@ class Gateway(Workload):
                 response, body = await peer.receive()
         except (OSError, h11.RemoteProtocolError) as error:
             return repr(error)
+        finally:
+            del self.awaited[number]
         said = f"request {number} got {response.status_code} {body[:200]!r} of {len(body)} bytes from {gateway.name}"
         if response.status_code == 200:
             self.require(body == _body_of(number), said)
@@ -143,6 +150,7 @@ class Gateway(Workload):
                 self.require(name == f"{service}.service.mpreg", f"request {number} for {name} reached {service}")
                 self.require(body == _body_of(number) * is_post, f"request {number} arrived as {body[:200]!r}")
                 self.require(self.posts[number] <= 1, f"the POST {number} ran twice")
+                self._check_limit(number, connected.getsockname()[0])
                 answer = _body_of(number)
                 headers = rng.choice(([], [("Content-Length", str(len(answer)))]))
                 parts = (h11.Response(status_code=200, headers=headers), h11.Data(answer[:1]))
@@ -151,9 +159,20 @@ class Gateway(Workload):
                     if rng.random() < breaks / 2:
                         return
                     await peer.send(*events)
+                self._check_limit(number, "")
+                if self.hangs_up:
+                    await anyio.sleep(0.05)
+                    return
                 if peer.http.our_state is not h11.DONE or peer.http.their_state is not h11.DONE:
                     return
                 peer.http.start_next_cycle()
+
+    def _check_limit(self, number: int, address: str) -> None:
+        """Note where a request runs. An empty address means nowhere."""
+        if number in self.awaited:
+            self.awaited[number], limit = address, self.limits["streams"]
+            count = sum(it == address for it in self.awaited.values())
+            self.require(not (self.is_calm and address and limit and count > limit), f"{address} runs {count} streams")
 
     async def check(self, client: Any) -> None:
         """The programs' applications have ended, and are still registered. Each gateway must find the new one."""

@@ -118,9 +118,9 @@ class Dispatcher:
 
     def _start(self, pending: PendingRequest, candidate: Candidate) -> NoRoute | None:
         """Start an attempt, unless the candidate has no route."""
-        headers = pending.envelope.headers
-        if pending.proxy is not None:
-            if isinstance(attempt := pending.proxy.attempt_at(candidate), str):
+        headers, proxy = pending.envelope.headers, pending.proxy
+        if proxy is not None:
+            if isinstance(attempt := proxy.attempt_at(candidate), str):
                 return NoRoute(attempt)
         elif candidate.target is None:
             if headers and (client := self._old_client(candidate)) and needs_support(headers):
@@ -139,8 +139,8 @@ class Dispatcher:
         pending.state = TRANSITIONS[pending.state]["send"]
         if pending.search.spillover is not None:
             self._scheduler.on_start(pending, candidate, attempt.to)
-        if pending.proxy is not None:
-            pending.proxy.carry()
+        if proxy is not None:
+            proxy.carry()
         elif pending.idempotent:  # no other request may get a second attempt while this one runs
             attempt.limit_probe(pending.deadline_ns)
             self._set_timer(pending)
@@ -191,16 +191,16 @@ class Dispatcher:
 
     def _run(self, pending: PendingRequest, candidate: Candidate) -> Attempt:
         """Call a local instance: a client, an application, or this node's own handler."""
-        state, local, service = self._state, candidate.local, pending.flow.service
+        state, local, envelope = self._state, candidate.local, pending.envelope
         self._scheduler.avoid(pending, candidate.key)
         if local is not None and local.kind == "client":
             client, budget_ms = self._clients[candidate.key], (pending.deadline_ns - state.now_ns) // NS_PER_MS
-            call = Call.of(pending.id, service, pending.envelope, pending.path, budget_ms, pending.deadline_ns)
+            call = Call.of(pending.id, pending.flow.service, envelope, pending.path, budget_ms, pending.deadline_ns)
             state.send_to((client.source,), CLIENT_CHANNEL, "routing", call)
-            return Attempt(pending.id, state.now_ns, candidate.backend, local.id, client, pending.envelope.budget_ms)
+            return Attempt(pending.id, state.now_ns, candidate.backend, local.id, client, envelope.budget_ms)
         instance, url = (local.id, local.endpoint) if local is not None and local.endpoint else ("", "")
         self.invoke(pending, url)
-        return Attempt(pending.id, state.now_ns, candidate.backend, instance, budget_ms=pending.envelope.budget_ms)
+        return Attempt(pending.id, state.now_ns, candidate.backend, instance, budget_ms=envelope.budget_ms)
 
     def invoke(self, it: PendingRequest, url: str = "") -> None:
         """Have the driver run this node's handler, or post the request to an application."""

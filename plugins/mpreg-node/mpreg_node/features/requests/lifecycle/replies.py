@@ -35,16 +35,15 @@ def deliver_reply(state: NodeState, pending: PendingRequest, reply: ReplyFrame) 
     if pending.previous is not None:
         send_back(state, pending.previous, pending.endpoint, reply)
         return
-    client, envelope, duration_ns = pending.client, pending.envelope, state.now_ns - pending.started_ns
+    client, envelope, service = pending.client, pending.envelope, pending.flow.service
     caller = ("", envelope.client) if client is None else client.caller
-    service = pending.flow.service
     if reply.code or envelope.credit:
         _count_error_or_stream(state, pending, reply, caller)
     elif service not in UNCOUNTED:
         key = service, caller, reply.where, reply.instance, ""
-        count_call(state, key, len(reply.path) - 1, duration_ns, envelope.trace)
+        count_call(state, key, len(reply.path) - 1, state.now_ns - pending.started_ns, envelope.trace)
     if pending.answer is not None:
-        pending.answer(Outcome(reply, duration_ns))
+        pending.answer(Outcome(reply, state.now_ns - pending.started_ns))
     elif client is not None and not client.is_closed:
         client.requests.pop(pending.number, None)
         answer = reply.answer(pending.number, ANSWER_KINDS.get(service, ""))

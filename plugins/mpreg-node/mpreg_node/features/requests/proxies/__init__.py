@@ -7,5 +7,5 @@
    whose attempt becomes a lease (`leases.py`). The proxy's node may keep the slot for its next request (`loans.py`).
 4. The proxy reports the response. `attempts.py` keeps the accounts here, and `reports.py` tells the other hubs.
 
-`docs/decisions/0028-one-scheduler.md` says why it is so.
+`docs/decisions/0022-one-scheduler.md` says why it is so.
 """
