@@ -102,13 +102,13 @@ class Outbox:
         if self._writing:  # re-entered from a write error: the outer call sends the new frames
             return
         self._writing, fresh = True, self.fresh
-        send_now: SendNow | None = getattr(self._transport, "send_now", None)  # it may change
         try:
             while fresh:
                 for to in tuple(fresh):
                     frames, sent = fresh.pop(to), self._sent[to[1]]
                     sent.frames += len(frames)
                     sent.bytes += sum(map(len, frames))
+                    send_now: SendNow | None = getattr(self._transport, "send_now", None)  # it may change
                     if send_now is None or to in self._queues or not send_now(*to, frames):
                         self._begin(*to, frames)
         finally:
