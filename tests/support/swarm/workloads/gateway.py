@@ -156,10 +156,11 @@ class Gateway(Workload):
                 parts = (h11.Response(status_code=200, headers=headers), h11.Data(answer[:1]))
                 for events in (parts, (h11.Data(answer[1:]), h11.EndOfMessage())):
                     await anyio.sleep(log_uniform(rng, 0.000_1, 0.3))
-                    if rng.random() < breaks / 2:
+                    if (breaks_off := rng.random() < breaks / 2) or events is not parts:
+                        self._check_limit(number, "")
+                    if breaks_off:
                         return
                     await peer.send(*events)
-                self._check_limit(number, "")
                 if self.hangs_up:
                     await anyio.sleep(0.05)
                     return
