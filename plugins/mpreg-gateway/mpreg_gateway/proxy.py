@@ -52,8 +52,8 @@ class Proxy:
     async def forward(self, client: Client, request: Routed, body: Body) -> None:
         """Relay a request and its response. Raises `RefusalError` and `ClientGoneError`."""
         first, began_ns, timeout_ns = body.take(), time.monotonic_ns(), self._timeout_ns
-        if request.timeout_ms is not None and not (timeout_ns := min(timeout_ns, request.timeout_ms * NS_PER_MS)):
-            raise RefusalError("timeout", "the request could not be sent within 0 s")
+        if request.timeout_ms is not None:
+            timeout_ns = min(timeout_ns, request.timeout_ms * NS_PER_MS)
         patience_ns, is_whole = self._patience_ns(client, request, timeout_ns), body.is_complete
         is_repeatable = may_repeat(request, is_whole=is_whole)
         if request.tags or request.key:  # its `CONNECT` may have a slot at another instance

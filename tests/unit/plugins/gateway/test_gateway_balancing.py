@@ -139,15 +139,19 @@ async def test_traffic_moves_to_another_region_within_3_s_of_the_failed_check_an
 
 
 @pytest.mark.slow
-async def test_a_request_is_held_while_its_instance_moves_to_another_hub(site, monkeypatch):
+@pytest.mark.parametrize(
+    ("path", "status", "tags"),
+    [("direct", 200, ""), ("own", 429, ""), ("own", 500, ""), ("own", 200, "X-Mpreg-Tags: v=2\r\n")],
+)
+async def test_a_request_is_held_while_its_instance_moves(site, monkeypatch, path, status, tags):
     monkeypatch.setattr(hold_policy, "GONE_NS", hold_policy.LOST_NS)  # a loaded machine may need longer
-    async with site("direct") as it:
-        client = await it.client()
-        assert (await client.ask()).status == 200
+    async with site(path) as it:
+        it.app.status, client = status, await it.client()
+        assert (await client.ask()).status == status
         await it.hub.api.deregister("web-1")
-        await client.send(b"GET / HTTP/1.1\r\nHost: web.service.mpreg\r\n\r\n")
+        await client.send(f"GET / HTTP/1.1\r\nHost: web.service.mpreg\r\n{tags}\r\n".encode())
         await anyio.sleep(0.05)
-        await it.application("web-2", it.gateway)
+        await it.application("web-2", it.gateway, tags={"v": "2"})
         assert (await client.read()).body == b"web-2"
 
 

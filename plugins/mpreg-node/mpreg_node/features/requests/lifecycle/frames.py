@@ -73,8 +73,12 @@ class FlowKey(Struct, frozen=True, gc=False, cache_hash=True):
 
     @property
     def target(self) -> "FlowKey":
-        """The key of all requests for the same service, node, instance and tags, whichever way they take."""
-        tagged = Selection(self.selection.tags) if self.selection is not None and self.selection.tags else None
+        """The key of all requests for the same service, node, instance and tags, whichever way they take.
+
+        The hubs do not tell a proxy whether a route may return, so for its requests any tags count alike.
+        """
+        tags = () if self.selection is None or self.is_proxied else self.selection.tags
+        tagged = Selection(tags) if tags else None
         return FlowKey(self.service, self.node, self.instance, selection=tagged, is_proxied=self.is_proxied)
 
 

@@ -330,7 +330,8 @@ class ProxiedCall(Carrier):
             timed.budget_ms, timed.is_late = timeout_ms, timeout_ms > 0
         if attempt.far is not None and attempt.far.opened is not None:
             self.parts.reports.streams.pop(attempt.far.opened, None)
-        self.parts.requests.release(self.request, was_served=result in ("ok", "rejected") or attempt.is_open)
+        has_response = result in ("ok", "rejected", "error") or is_declined or attempt.is_open
+        self.parts.requests.release(self.request, was_served=has_response)
         attempt.end(result, message, is_declined=is_declined)
 
 
