@@ -29,7 +29,7 @@ def poisson(models, at, rate, mean_s, seconds, seed):
 
 
 @FIRST_NODES
-@pytest.mark.parametrize("streams", [None, 1, 16])
+@pytest.mark.parametrize("streams", [None, 2, 16])
 def test_a_request_takes_one_round_trip_also_after_a_pause(models, at, streams):
     models.place("l-eu-1", streams=streams)
     models.ask(at, 0.01, 2)
@@ -71,14 +71,45 @@ def test_a_backlog_that_began_at_the_hub_moves_on_to_kept_slots(models):
 
 @pytest.mark.parametrize("is_spare", [True, False])
 def test_a_hub_recalls_a_slot_for_another_caller(models, is_spare):
-    models.place("l-eu-1", streams=1)
-    models.ask("r-us", 0.01, 2)
+    models.place("l-eu-1", streams=2)
+    models.ask("r-us", 0.01, 2), models.ask("l-eu-1", 60, 0.1)
     for _ in range(0 if is_spare else 20):
         models.ask("r-us", 0.2, 0.01)
     first = models.ask("l-eu-1", 0.01, 20)
     assert first.waited_s < 1.1 * models.rtt_s + (not is_spare) * 0.8
     models.ask("r-us", 0.01, 1), models.ask("l-eu-1", 0.01, 1), models.ask("r-us", 0.01, 1)
     assert models.ask("l-eu-1", 0.01, 1).waited_s < 0.01, "a contested slot is not lent again"
+
+
+@pytest.mark.parametrize(("streams", "idle"), [(1, 0), (2, 1), (5, 2), (16, 3)])
+def test_other_nodes_keep_one_idle_slot_each_and_leave_half(models, streams, idle):
+    models.place("l-eu-1", streams=streams)
+    for at in ("r-us", "c-1", "r-ap"):
+        for _ in range(min(3, streams - idle)):
+            models.ask(at, 0.5)
+        models.world.run(4)
+    assert in_flight(models, "l-eu-1") == [(0, idle)]
+
+
+def test_a_node_that_drains_gives_its_slot_back(models):
+    models.place("l-eu-1", streams=2)
+    models.ask("c-1", 0.01, 2)
+    models.world.command("c-1", lambda core: core.state.set_phase("draining"))
+    models.world.run(models.rtt_s)
+    assert in_flight(models, "l-eu-1") == [(0, 0)]
+
+
+@pytest.mark.parametrize("seed", [4, 16, 18])
+def test_no_claim_starves_at_the_hub_while_its_node_keeps_the_slot(models, seed):
+    (name,), rng = models.place("r-eu", streams=4), Random(seed)
+    for step in range(1_500):
+        if step == 300:
+            models.place("r-eu", id=name, endpoints=(f"http://{name}",), streams=1)
+        if sum(it.code is None for it in models.calls) < 6:
+            models.ask("g", rng.uniform(0.05, 0.3), timeout_s=8)
+        models.world.run(0.01)
+    models.finish()
+    assert {it.code for it in models.calls} == {""}
 
 
 def test_no_kept_slot_leads_to_an_instance_that_has_become_unhealthy(models):
@@ -95,8 +126,8 @@ def test_no_kept_slot_leads_to_an_instance_that_has_become_unhealthy(models):
 
 @pytest.mark.parametrize("fault", ["crash", "disconnect"])
 def test_the_slots_of_a_lost_node_are_free_after_five_seconds(models, fault):
-    models.place("l-eu-1", streams=1)
-    models.ask("c-1", 0.01, 2)
+    models.place("l-eu-1", streams=2)
+    models.ask("c-1", 0.01, 2), models.ask("l-eu-1", 60, 0.1)
     getattr(models.world, fault)("c-1")
     assert 0 < models.ask("l-eu-1", 0.01, 6).waited_s <= 5
 

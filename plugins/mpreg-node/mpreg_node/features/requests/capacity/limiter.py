@@ -102,7 +102,7 @@ class Limiter:
     def __init__(self, queue: Queue, load: Load, meter: Meter | None = None) -> None:
         self.meter = meter
         self.state, self.queue, self._load = queue.state, queue, load
-        self.limit = self._ceiling = self._streams_max = UNLIMITED
+        self.limit = self._ceiling = self.streams_max = UNLIMITED
         self._streams = 0  # that count against `limit`
         self.lent = 0
         """The slots for streams that other nodes keep between their calls."""
@@ -134,8 +134,8 @@ class Limiter:
         if self._settings == (concurrency, is_adaptive, streams) and self._load.room == self._ceiling:
             return  # each plan calls this for each instance
         self._settings = concurrency, is_adaptive, streams
-        self._streams_max = min(streams or UNLIMITED, UNLIMITED)
-        self._ceiling = min(concurrency or UNLIMITED, self._streams_max)
+        self.streams_max = min(streams or UNLIMITED, UNLIMITED)
+        self._ceiling = min(concurrency or UNLIMITED, self.streams_max)
         self._adaptive = (self._adaptive or AdaptiveLimit()) if is_adaptive else None
         self._choose_window(is_limited=bool(concurrency or streams) and not is_adaptive)
         self.review()
@@ -169,7 +169,7 @@ class Limiter:
     @property
     def is_full_of_streams(self) -> bool:
         """True if only the end of an open stream can free a slot. Another node says so by its refusal."""
-        is_full = self.parallelism.open_streams + self.lent >= self._streams_max
+        is_full = self.parallelism.open_streams + self.lent >= self.streams_max
         return is_full or (self.refusal == "full" and self.would_refuse)
 
     @property
@@ -383,8 +383,8 @@ class Limiter:
         room = self.limit = self._ceiling if self._adaptive is None else min(self._ceiling, self._adaptive.limit)
         if self.parallelism.is_tracking and self._adaptive is not None:
             room = self.limit = min(room, self._limit_among_peers(self._adaptive))
-        if self._streams_max != UNLIMITED and (held := load.streaming + self.lent) and self._streams_max - held <= room:
-            room, self.limit, self._streams = self._streams_max - held, self._streams_max, held
+        if self.streams_max != UNLIMITED and (held := load.streaming + self.lent) and self.streams_max - held <= room:
+            room, self.limit, self._streams = self.streams_max - held, self.streams_max, held
         if self.parallelism.is_tracking:
             room = min(room, max(1, self.parallelism.window - load.streaming))
         if self.refusal and self.has_refused:

@@ -441,9 +441,10 @@ class Scheduler:
 
     def _search_again(self, pending: PendingRequest, unreachable: Sequence[Candidate]) -> Start | Wait | Refuse | None:
         found = self._search(pending, unreachable)
-        if isinstance(found, Wait) and not self._may_wait(pending, found):
-            return self._refuse(pending, found, "full")
-        return found
+        if not isinstance(found, Wait):
+            return found
+        self.on_full(pending, found.limiters)
+        return found if self._may_wait(pending, found) else self._refuse(pending, found, "full")
 
     def _resume(self, pending: PendingRequest, resume: Resume, found: Start | Refuse | Refusal | None) -> None:
         assert pending.waiter is not None

@@ -3,6 +3,8 @@
 A lease is an attempt that runs for as long as its holder renews it. If the holder keeps the slot after its request,
 the attempt ends, and the limiter counts the slot as lent. The hub recalls such slots when any other request finds the
 instance full, or when the service changes. It then lends none for a while.
+
+A recall takes a round trip. So at most half of an instance's slots may stay idle at other nodes, one at each.
 """
 
 from collections.abc import Sequence
@@ -17,7 +19,7 @@ from mpreg_node.features.requests.lifecycle.request_state import PendingRequest
 from mpreg_node.features.requests.lifecycle.requests import Requests
 from mpreg_node.features.requests.proxies.attempts import ProxyAttempt
 from mpreg_node.features.requests.proxies.hubs import Hubs
-from mpreg_node.features.requests.proxies.messages import Lending, OpenStreams, Outcome, Report
+from mpreg_node.features.requests.proxies.messages import KEPT, Lending, OpenStreams, Outcome, Report
 from mpreg_node.features.shared.bounded_cache import BoundedCache
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import TimerQueue
@@ -62,18 +64,23 @@ class Leases:
         lease = Lease(holder, self._state.new_id(), service, attempt, attempt.near.limiter)
         self._leases[holder, lease.id] = lease
         self._timers.set(lease, self._state.now_ns + LEASE_NS)
-        lease.lending = self._lending(holder, service) if may_keep else ""
-        if lease.lending == "kept":
+        lease.lending = self._lending(lease) if may_keep else ""
+        if lease.lending in KEPT:
             self._lendable.setdefault(service, {})[lease] = None
         return lease
 
-    def _lending(self, holder: NodeId, service: str) -> Lending:
-        queue = self._planner.breakers.queues.services.get(service)
+    def _lending(self, lease: Lease) -> Lending:
+        queue = self._planner.breakers.queues.services.get(lease.service)
         heads = () if queue is None else queue.waiters.heads()
-        is_contested = self._state.draining or self._contested.get(self._state.now_ns, service)
-        if is_contested or any(it.caller[0] != holder for it in heads):
+        is_contested = self._state.draining or self._contested.get(self._state.now_ns, lease.service)
+        if is_contested or any(it.caller[0] != lease.holder for it in heads):
             return "once"
-        return "kept" if all(it.stay_ns for it in heads) else "later"
+        if not all(it.stay_ns for it in heads):
+            return "later"
+        lent = self._lendable.get(lease.service, ())
+        holders = [it.holder for it in lent if it.lending == "idle" and it.limiter is lease.limiter]
+        streams = 0 if lease.limiter is None else lease.limiter.streams_max
+        return "idle" if lease.holder not in holders and len(holders) < streams // 2 else "kept"
 
     def on_report(self, origin: NodeId, listener: str, report: Report) -> None:
         """Take the outcomes, the streams and the leases of a report."""
@@ -86,7 +93,7 @@ class Leases:
         for name in report.kept:
             if (lease := self._leases.get((origin, name))) is not None:
                 self._keep(lease)
-            if lease is None or lease.lending != "kept":  # its recall may have been lost
+            if lease is None or lease.lending not in KEPT:  # its recall may have been lost
                 self._recalls.set((origin, name), self._state.now_ns)
         for name in report.ended:
             if (lease := self._leases.get((origin, name))) is not None:

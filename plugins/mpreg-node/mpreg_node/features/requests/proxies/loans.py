@@ -2,7 +2,8 @@
 
 A claim leaves its slot idle for two round trips: until the request has reached the instance, and until the hub has
 learnt of its end. So if the hub is far and allows it, the node keeps the slot, and hands it to a later request.
-It gives the slot back when the hub recalls it, or when no request has needed it for a while.
+It gives the slot back when the hub recalls it, or when no request has needed it for two round trips. The hub may let
+it keep one for longer.
 """
 
 from collections.abc import Hashable, Sequence
@@ -11,10 +12,10 @@ from functools import partial
 from msgspec import Struct, structs
 
 from mpreg_core.ids import NodeId
-from mpreg_core.units import NEVER_NS
+from mpreg_core.units import NEVER_NS, NS_PER_MS
 from mpreg_node.features.requests.proxies.hubs import Hubs
 from mpreg_node.features.requests.proxies.leases import LEASE_NS
-from mpreg_node.features.requests.proxies.messages import WARM_NS, Report, Ticket
+from mpreg_node.features.requests.proxies.messages import KEPT, WARM_NS, Report, Ticket
 from mpreg_node.features.requests.proxies.reports import RENEW_NS, Reports
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Round, TimerQueue
@@ -49,7 +50,7 @@ class Loans:
 
     def add(self, ticket: Ticket, flow: Hashable) -> Loan:
         """Renew the leases of a ticket until `release`."""
-        loan = Loan(ticket, ticket.leases, flow, ticket.lending == "kept", self._state.now_ns)
+        loan = Loan(ticket, ticket.leases, flow, ticket.lending in KEPT, self._state.now_ns)
         self._loans[loan.leases[0]] = loan
         self._round.hurry(self._state.now_ns + RENEW_NS)
         return loan
@@ -75,7 +76,7 @@ class Loans:
         if loan.ticket.leases:
             loan.ticket, loan.leases = structs.replace(loan.ticket, leases=()), loan.leases[:1]
             self._reports.draft(loan.leases[0][0]).kept.append(loan.leases[0][1])
-        self.offer(loan, WARM_NS)
+        self.offer(loan, WARM_NS if loan.ticket.lending == "idle" else 2 * loan.ticket.rtt_ms * NS_PER_MS)
 
     def offer(self, loan: Loan, for_ns: int) -> None:
         """Let a request `take` a slot within some time."""
@@ -89,6 +90,11 @@ class Loans:
             if loan in self._timers:
                 self._unlist(loan)
                 self.release(loan, may_keep=False)
+
+    def on_drain(self) -> None:
+        """Give all slots back."""
+        for hub, lease in list(self._loans):
+            self.on_recall(hub, (lease,))
 
     def _unlist(self, loan: Loan) -> None:
         self._timers.cancel(loan)

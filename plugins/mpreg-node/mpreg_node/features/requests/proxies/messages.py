@@ -21,7 +21,7 @@ OUTCOMES_MAX = 1_024
 WAIT_S_MAX = 86_400
 
 FAR_MS, WARM_NS = 10, 30 * NS_PER_S
-"""With such a round trip to an instance's hub, a node has tickets and slots ready for so long after a request."""
+"""With such a round trip to an instance's hub, a node has tickets and a slot ready for so long after a request."""
 
 Outcome: TypeAlias = tuple[str, str, Result, str, Annotated[int, Meta(ge=0, le=1 << 50)], bool]
 """Service, backend, result, message, duration in ns, and whether it is an unbiased sample."""
@@ -29,12 +29,15 @@ Outcome: TypeAlias = tuple[str, str, Result, str, Annotated[int, Meta(ge=0, le=1
 OpenStreams: TypeAlias = tuple[str, str, int, int]
 """The service and the key of a backend, its open streams, and how many of those are quiet."""
 
-Lending: TypeAlias = Literal["", "once", "later", "kept"]
+Lending: TypeAlias = Literal["", "once", "later", "kept", "idle"]
 """What a node may do with the slot of a claim. Unless this is empty, any request of the flow may use it.
 
-It may keep a slot that is `kept` for further requests. With `later`, that holds once the claims which wait at the hub
-have had their turn. With `once`, other nodes want the slots too.
+It may hand a slot that is `kept` from call to call. One that may be `idle` also stays with it during a pause. With
+`later`, a slot may be kept once the claims which wait at the hub have had their turn. With `once`, other nodes want the
+slots too.
 """
+
+KEPT: tuple[Lending, ...] = ("kept", "idle")
 
 
 class PickCall(Struct, array_like=True):

@@ -7,6 +7,7 @@ from typing import Literal
 from mpreg_client.wire import outcomes
 from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_client.wire.selectors import Selector
+from mpreg_core.contracts.events import NodeStateChanged
 from mpreg_core.units import NS_PER_MS
 from mpreg_node.features.requests.capacity.overload_counts import ShedOutcome
 from mpreg_node.features.requests.health.breakers import Result
@@ -48,6 +49,7 @@ class Proxies(Feature):
         self._routed: set[str] = set()  # a name that never had a route is no service, and must not evict a series
         self.timed = (hubs.timers, picks.timers, instances.timers, tickets.timers, *loans.timed, *self.leases.timed)
         self.timed += reports.timed
+        self.events = {NodeStateChanged: lambda *_: loans.on_drain() if state.draining else None}
 
     def open(
         self,

@@ -14,7 +14,7 @@ from msgspec import Struct, field
 
 from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.features.requests.proxies.hubs import CALL_S, Hubs
-from mpreg_node.features.requests.proxies.messages import FAR_MS, PICKS_MAX, WARM_NS, PickCall, Picked, Ticket
+from mpreg_node.features.requests.proxies.messages import FAR_MS, KEPT, PICKS_MAX, WARM_NS, PickCall, Picked, Ticket
 from mpreg_node.features.requests.proxies.picks import Pick, RouteState
 from mpreg_node.features.requests.routing.planner import Planner
 from mpreg_node.features.shared.bounded_cache import BoundedCache
@@ -65,7 +65,7 @@ class Tickets:
     def on_ticket(self, pick: Pick, ticket: Ticket) -> None:
         """Learn from a ticket whether later requests need claims."""
         now_ns, known = self._state.now_ns, self.lends(pick.service)
-        lends = ticket.lending in ("later", "kept") if ticket.leases else known is not False
+        lends = ticket.lending in ("later", *KEPT) if ticket.leases else known is not False
         if ticket.needs_lease:
             self._claimed.keep(now_ns, pick.service, lends, now_ns + CLAIMED_NS)
         if ticket.streams and ticket.leases:
