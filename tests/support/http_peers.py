@@ -1,6 +1,6 @@
 """Both ends of a proxied connection. They parse with h11, so they share no code with the gateway."""
 
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 
 import anyio
@@ -101,7 +101,7 @@ class Application:
     def __init__(self, name):
         self.name, self.url, self.status = name, "", 200
         self.requests, self.connections, self.open = [], 0, 0
-        self.scope = anyio.CancelScope()
+        self.scope, self.threads = anyio.CancelScope(), nullcontext()
 
     async def handle(self, peer, request):
         await peer.finish(request)
@@ -114,12 +114,13 @@ class Application:
             stream._transport.pause_reading()
         peer = Peer(stream, h11.SERVER)
         try:
-            with suppress(*BROKEN):
-                while True:
-                    request = await peer.head()
-                    self.requests.append(request)
-                    if await self.handle(peer, request) == "close":
-                        break
+            async with self.threads:
+                with suppress(*BROKEN):
+                    while True:
+                        request = await peer.head()
+                        self.requests.append(request)
+                        if await self.handle(peer, request) == "close":
+                            break
         finally:
             self.open -= 1
             await anyio.aclose_forcefully(stream)

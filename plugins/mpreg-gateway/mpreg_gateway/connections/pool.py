@@ -4,8 +4,8 @@ Some servers announce keep-alive, and yet close the connection just after a resp
 is lost, and nobody can tell whether it has run. So such a request takes a connection only if that has carried nothing
 yet, or if the server has been seen to keep one open after a response of the same kind.
 
-No connection stays idle for longer than `IDLE_S`, because it blocks a server with one thread. If the server is far, a
-new one is opened ahead to replace it.
+No connection stays idle for longer than `IDLE_S`, because it blocks a server with one thread. If the server is far, and
+has shown that an idle connection does not block it, a new one is opened ahead as a replacement.
 """
 
 from collections.abc import Hashable
@@ -33,14 +33,18 @@ class Idle(NamedTuple):
 
 
 class Pool:
-    """`idle` has the next connection last. `rtt_s` is 0 unless connections may be opened ahead."""
+    """`idle` has the next connection last. `rtt_s` is 0 unless connections may be opened ahead.
+
+    Until the server `is_concurrent`, each of those is a test. After one that has failed, the next is at `retest`.
+    """
 
     def __init__(self, ticket: Ticket, now: float) -> None:
         self.ticket, self.used = ticket, now
         self.idle: list[Idle] = []
         self.proven: set[Hashable] = {None}
         self.witness: Idle | None = None
-        self.rtt_s, self.is_opening = 0.0, False
+        self.rtt_s = self.retest = 0.0
+        self.is_opening = self.is_concurrent = False
 
     def take(self, now: float, *, is_repeatable: bool) -> Stream | None:
         """Return a connection for a request, if there is one. An unproven one may become the `witness`."""
@@ -83,4 +87,6 @@ class Pool:
         """Return True if the next request would soon have to wait for a new connection to a far server."""
         if self.rtt_s < FAR_S or now > self.used + WARM_S or self.is_opening:
             return False
+        if not self.is_concurrent:
+            return self.used >= self.retest
         return not any(now - it.since < self.renewal_s for it in self.idle)

@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Hashable
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from ipaddress import ip_address
 
@@ -13,7 +13,7 @@ from mpreg_applications.egress import EgressFilter
 from mpreg_core.sockets import tcp_state
 from mpreg_gateway.api import GatewayApi
 from mpreg_gateway.connections.dialer import Dialer
-from mpreg_gateway.connections.pool import PROOF_S, Idle, Pool
+from mpreg_gateway.connections.pool import PROOF_S, WARM_S, Idle, Pool
 from mpreg_gateway.connections.streams import SocketStream, Stream, Streams
 from mpreg_node import Ticket
 
@@ -21,6 +21,9 @@ RELAYED_S = 30.0
 """An instance that only its hub could reach is tried directly again after this time, in the background."""
 
 FORGET_S = 10 * RELAYED_S
+
+ACCEPT_S = 0.1
+"""A server that takes longer to notice a connection may be blocked by another."""
 
 
 class Upstreams:
@@ -109,15 +112,29 @@ class Upstreams:
             self._tasks.start_soon(self._add_to, pool)
 
     async def _add_to(self, pool: Pool) -> None:
-        """Open a connection, and close those that it replaces. A server with one thread serves it last."""
+        """Open a connection, and close those that it replaces."""
         try:
             stream = await self.connect(pool.ticket)
-        except ConnectionError:
-            pool.rtt_s = 0.0
+        except ConnectionError:  # another server may come up there
+            pool.rtt_s, pool.is_concurrent = 0.0, False
         else:
-            pool.sweep(now := time.monotonic(), pool.renewal_s)
-            pool.idle.insert(0, Idle(now, stream, None))
+            if pool.is_concurrent or (await self._serves_another(pool) and stream.is_idle()):
+                pool.sweep(now := time.monotonic(), pool.renewal_s)
+                pool.idle.insert(0, Idle(now, stream, None))
+                pool.is_concurrent = True
+            else:
+                stream.close()
+                pool.retest = time.monotonic() + WARM_S
         pool.is_opening = False
+
+    async def _serves_another(self, pool: Pool) -> bool:
+        """Return True if the server soon ends a connection that ends without a request, as that of a TCP check does."""
+        with suppress(OSError), anyio.move_on_after(4 * pool.rtt_s + ACCEPT_S):
+            with closing(await self.connect(pool.ticket)) as other, suppress(ConnectionResetError):
+                await other.send_eof()
+                await other.receive(self._idle_timeout_s)
+            return True
+        return False
 
     def _retry_direct(self, ticket: Ticket) -> None:
         key, now = (ticket.hub, ticket.endpoint), time.monotonic()

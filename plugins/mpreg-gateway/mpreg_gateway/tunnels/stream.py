@@ -36,8 +36,8 @@ EXTRA_CALLS_MAX = 128
 HELD_BYTES_MAX = 8 * WINDOW_BYTES
 """Only a faulty peer sends so much."""
 
-PUSH_S = 60.0
-"""Timeout of a call with bytes, which may wait for a thin link."""
+CALL_S = 60.0
+"""Timeout of a call, which may wait for a thin link. The gateway notices a silent hub sooner."""
 
 CLOSED = TunnelState(error="the other node has closed the tunnel", is_unsent=True)
 
@@ -61,6 +61,7 @@ class TunnelStream(BufferedStream):
         self.peer, self.name, self._link, self._on_close = peer, name, link, on_close
         self.is_stale: Callable[[], bool] | None = None
         self.pushed = 0.0  # when bytes last came
+        self._heard = 0.0  # the last sign of the hub, or the start of the watch
         self._early: dict[int, Push] = {}
         self._queued: list[bytes] = []
         self._sent = self._received = self._calls = self._bytes = 0
@@ -117,8 +118,10 @@ class TunnelStream(BufferedStream):
     def sweep(self, now: float) -> None:
         """Also watch the hub while the gateway reads. That shows a lost hub, and has the drain of each hub wait."""
         super().sweep(now)
-        if self._waiter is not None and self.is_stale is None and not self._is_watching:
-            self._is_watching = True
+        if self._is_watching and self._failure is None and now > max(self._heard, self.pushed) + POLL_S + TRANSIT_S:
+            self._fail(RelayError(f"cannot be reached through {self.peer}: it does not respond"))
+        elif self._waiter is not None and self.is_stale is None and not self._is_watching:
+            self._is_watching, self._heard = True, now
             self._link.access.start_soon(self._watch)
 
     @property
@@ -210,13 +213,14 @@ class TunnelStream(BufferedStream):
 
     async def _call(self, call: Push | Watch) -> TunnelState:
         """Make a call. If it fails, so does the tunnel."""
-        is_first, timeout_s = (call.is_first, PUSH_S) if isinstance(call, Push) else (False, POLL_S + TRANSIT_S)
+        is_first = isinstance(call, Push) and call.is_first
         try:
-            state: TunnelState = await ask(self._link.access, self.peer, GATEWAY_STREAM, call, TunnelState, timeout_s)
+            state: TunnelState = await ask(self._link.access, self.peer, GATEWAY_STREAM, call, TunnelState, CALL_S)
         except MpregError as error:
             kind = StaleError if is_first and error.definite else RelayError
             self._fail(kind(f"cannot be reached through {self.peer}: {error.message}"))
             return TunnelState()
+        self._heard = time.monotonic()
         if state.error:
             self._fail((StaleError if is_first and state.is_unsent else ConnectionError)(state.error))
         return state

@@ -13,6 +13,7 @@ from real_nodes import until
 from mpreg_core import Cluster
 from mpreg_gateway.connections import pool
 from mpreg_gateway.http.http1 import CHUNKED, Body, Reader
+from mpreg_gateway.tunnels import stream
 
 pytestmark = pytest.mark.anyio
 
@@ -79,15 +80,44 @@ async def test_a_far_server_with_one_thread_serves_the_gateway_and_others(site, 
 
 
 @pytest.mark.slow
+@PATHS
+async def test_a_far_server_with_one_thread_gets_no_connection_ahead(site, path, monkeypatch):
+    for name, value in {"FAR_S": 0, "IDLE_S": 0.6}.items():
+        monkeypatch.setattr(pool, name, value)
+    async with site(path) as it:
+        it.app.threads = anyio.Semaphore(1)
+        await it.ask()
+        await until(lambda: it.app.connections >= 3 and not it.app.open)
+        assert (it.app.connections, len(it.app.requests)) == (3, 1)
+
+
+@pytest.mark.slow
 async def test_a_far_server_has_a_connection_ready_during_a_pause_and_not_for_ever(site, monkeypatch):
     for name, value in {"FAR_S": 1e-9, "IDLE_S": 0.6, "WARM_S": 60}.items():
         monkeypatch.setattr(pool, name, value)
     async with site("own") as it:
         await it.ask()
-        await until(lambda: it.app.connections >= 3 and it.app.open == 1)
+        await until(lambda: it.app.connections >= 5 and it.app.open == 1)
         monkeypatch.setattr(pool, "WARM_S", 0)
         await until(lambda: not it.app.open)
         assert len(it.app.requests) == 1
+
+
+@pytest.mark.slow
+async def test_a_tunnel_breaks_only_if_its_hub_is_silent(site, monkeypatch):
+    async def trickle(peer, request):
+        await peer.send(b"HTTP/1.1 200 X\r\nContent-Length: 100\r\n\r\n")
+        for _ in range(40):
+            await anyio.sleep(0.05)
+            await peer.send(b"x")
+        await anyio.sleep_forever()
+
+    monkeypatch.setattr(stream, "TRANSIT_S", 1 - stream.POLL_S)  # the response to each watch is late
+    async with site("hubs") as it:
+        it.app.handle, client = trickle, await it.client()
+        await client.send(b"GET / HTTP/1.1\r\nHost: web.service.mpreg\r\n\r\n")
+        with pytest.raises(h11.RemoteProtocolError, match="received 40 bytes"):
+            await client.read()
 
 
 @pytest.mark.parametrize("seed", range(20))
