@@ -143,7 +143,7 @@ async def test_requests_inherit_the_deadline_while_the_handler_runs(node, kind):
         await it.serve("outer", outer)
         await tries(it, "outer", timeout=0.7)
         await until(lambda: len(seen) == 5)
-        assert 0 < seen.pop("child") <= 0.7
+        assert 0 < round(seen.pop("child"), 6) <= 0.7
         assert min(seen.values()) > 50
         async with it.lock("l", timeout=10):
             pass
