@@ -57,7 +57,7 @@ STAY_NS_MIN, COMPETING_NS, BOUND_NS = 5 * NS_PER_MS, 250 * NS_PER_MS, NS_PER_S
 """How long a request that may go back waits: at least, at most among others, and at most for one instance."""
 
 REST_NS = 100 * NS_PER_MS
-"""A refused request does not try full hubs for this long, so that it can take a slot that frees at its own node."""
+"""After this time, a waiting request again tries the hubs that had no instance for it."""
 
 PASSING_ROUND_TRIPS = 4
 """A far claim that has nearer instances competes for a slot once it has waited so much longer than the others."""
@@ -133,9 +133,9 @@ class Scheduler:
         if error.shed or (backend is not None and search.spillover is not None and attempt.to != HERE):
             keys = (attempt.to, backend.key) if backend is not None else (attempt.to,)
             it = _spillover(pending, keys, is_healthy=backend is None or not backend.is_ejected)
-            it.rest_ns, search.moved = self._state.now_ns + REST_NS, ""
+            search.moved = ""
             if not error.shed:
-                it.resting += keys
+                it.resting, it.rest_ns = it.resting + keys, self._state.now_ns + REST_NS
             elif it.refusal is None or it.refusal.shed == "busy" or error.retry_after_ms < it.refusal.retry_after_ms:
                 it.refusal = error
             if error.shed == "busy" and pending.may_return(backend):
@@ -336,19 +336,12 @@ class Scheduler:
         is_behind = pending.waiter is None and limiter.is_wanted
         if (is_behind and limiter in limiter.queue.freed) or candidate.key in pending.search.exhausted:
             return True
-        if not limiter.refusal:
-            return False
-        return self._is_too_far(pending, limiter) or (
-            not limiter.free_slots and (is_behind or self._is_resting(pending))
-        )
+        return bool(limiter.refusal) and ((is_behind and not limiter.free_slots) or self._is_too_far(pending, limiter))
 
     def _is_too_far(self, pending: PendingRequest, limiter: Limiter) -> bool:
         """Return True if a request has spent half of its time, and a node may need longer than the rest."""
         left_ns, waited_ns = pending.deadline_ns - self._state.now_ns, self._state.now_ns - pending.started_ns
         return limiter.samples > 0 and left_ns < min(waited_ns, 2 * limiter.gap_ns * limiter.slots, LATE_NS)
-
-    def _is_resting(self, pending: PendingRequest) -> bool:
-        return pending.search.spillover is not None and self._state.now_ns < pending.search.spillover.rest_ns
 
     def _expected_wait_ns(self, pending: PendingRequest, full: Sequence[Candidate]) -> float:
         limiters = _limiters((*full, *pending.search.deferred))
@@ -384,7 +377,7 @@ class Scheduler:
             return Wait(limiters, is_bound=True, is_common=not has_room and not search.tried)
         counted = min(limiters, key=lambda it: (it.meter is None, it.waiting))
         limiters.remove(counted)
-        is_special = search.tried or pending.is_retry or search.deferred or self._is_resting(pending)
+        is_special = bool(search.tried or pending.is_retry or search.deferred)
         is_special = is_special or any(it.refusal and self._is_too_far(pending, it) for it in (counted, *limiters))
         return Wait([counted, *limiters], is_common=not (has_room or is_special))
 
