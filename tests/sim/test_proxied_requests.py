@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 from fleets import with_defaults
-from proxied import FarModels
+from proxied import FarModels, proxied
 
 pytestmark = pytest.mark.slow
 
@@ -160,3 +160,25 @@ def test_an_overloaded_region_gets_its_turn_at_a_busy_one(models):
     poisson(models, "r-us", 4, 1, 15, seed=1), poisson(models, "r-eu", 2.2, 1, 15, seed=2)
     models.world.run(15)
     assert sum(it.at == "r-us" and it.instance == far and it.answered_ns > 0 for it in models.calls) >= 5
+
+
+def test_a_stream_that_lasts_passes_the_probe_of_an_ejected_instance(models):
+    models.place("r-us")
+    for _ in range(3):
+        call = proxied(models, "r-us")
+        models.world.command("r-us", lambda core, it=call: core.proxies.end(it.request.id, "refused", "", None, 0))
+    models.world.run(2)
+    models.ask("r-us", 100, 11)
+    assert [it.state for it in models.breakers()] == ["open", "half_open", "recovering"]
+
+
+def test_the_last_instance_to_end_a_stream_does_not_get_a_whole_burst(models):
+    slow, *_ = models.place("r-us", "r-us", *["r-eu"] * 6)
+    models.slots = 4
+    for _ in range(8):
+        it = models.ask("r-us", 0.4)
+        it.cost_s = 30 if it.call.outcome.key == slow else 0.4
+        models.world.run(0.05)
+    models.world.run(1)
+    burst = [models.ask("r-us", 2, 0.02) for _ in range(24)]
+    assert sum(it.instance == slow for it in burst) < len(burst) / 2

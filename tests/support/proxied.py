@@ -1,8 +1,9 @@
 """Requests of a proxy at a simulated node."""
 
-from collections import Counter
+from collections import Counter, defaultdict, deque
 from dataclasses import dataclass
 from itertools import permutations
+from math import inf
 
 from services import Services
 
@@ -22,11 +23,13 @@ class FarModels(Services):
     """Regions that are `rtt_s` apart, whose applications take direct connections of proxies.
 
     `calls` has each request. `running` counts those at each application, and `most` has the highest such count.
+    An application queues the calls beyond its `slots`.
     """
 
     def __init__(self, federation, rtt_s=0.15):
         super().__init__(federation)
         self.rtt_s, self.running, self.most = rtt_s, Counter(), Counter()
+        self.slots, self._queued = inf, defaultdict(deque)
         self.regions = {name: node.settings.region for name, node in self.world.nodes.items()}
         self.world.network.use_round_trips(
             self.regions, dict.fromkeys(permutations(("us", "eu", "ap"), 2), rtt_s * 1e3)
@@ -54,11 +57,19 @@ class FarModels(Services):
             self.world.later(0, lambda: self._end(it, outcome.code))
 
     def _begin(self, it, way_s):
+        if self.running[it.instance] >= self.slots:
+            self._queued[it.instance].append((it, way_s))
+            return
         self.running[it.instance] += 1
         self.most[it.instance] = max(self.most[it.instance], self.running[it.instance])
         self.world.later(way_s, lambda: self._on_first_byte(it))
-        self.world.later(it.cost_s, lambda: self.running.subtract((it.instance,)))
+        self.world.later(it.cost_s, lambda: self._free(it.instance))
         self.world.later(it.cost_s + way_s, lambda: self._end(it, ""))
+
+    def _free(self, instance):
+        self.running[instance] -= 1
+        if self._queued[instance]:
+            self._begin(*self._queued[instance].popleft())
 
     def _on_first_byte(self, it):
         it.answered_ns = self.world.now_ns

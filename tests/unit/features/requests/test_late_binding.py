@@ -1,6 +1,7 @@
 """Requests wait in one queue, and take the first slot that frees. In a simulated federation."""
 
 from collections import Counter
+from itertools import permutations
 from random import Random
 
 import pytest
@@ -156,6 +157,36 @@ def test_slow_calls_stay_at_an_instance_that_can_run_them_all(models, spread):
         models.ask(0.5 * rng.lognormvariate(0, spread), then=rng.expovariate(20))
     assert models.finish() == {"ok": 500}
     assert models.share(near, since=200) > 0.95
+
+
+@pytest.mark.slow
+def test_calls_leave_an_instance_that_has_answered_none(models):
+    _, far = models.add(AT, "l-eu-1", slots=4, is_declared=False)
+    for _ in range(8):
+        models.ask(5, then=0.3)
+    assert models.share(far) == 0.5
+
+
+@pytest.mark.slow
+def test_a_congested_instance_keeps_calls_that_are_shorter_than_the_detour(federation):
+    models = Models(federation)
+    regions = {name: node.settings.region for name, node in models.world.nodes.items()}
+    models.world.network.use_round_trips(regions, dict.fromkeys(permutations(("us", "eu", "ap"), 2), 600))
+    models.world.run(20)
+    near, _ = models.add("r-us", "r-eu", slots=100, is_declared=False)
+    for gap_s in (0.2,) * 15 + (0.01,) * 50:
+        models.ask(0.4, "r-us", then=gap_s)
+    assert (models.finish(), models.share(near)) == ({"ok": 65}, 1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("cost_s", "instances"), [(0.3, 1), (3, 2)])
+def test_a_request_waits_briefly_for_the_full_instance_of_its_key(models, cost_s, instances):
+    models.add(AT, AT)
+    for _ in range(2):
+        models.ask(cost_s, then=0.01, selector=selector_of(None, "user-7", None))
+    models.finish()
+    assert (len({where for _, where in models.began.values()}), models.began[1][0] < 1.1) == (instances, True)
 
 
 @pytest.mark.slow
