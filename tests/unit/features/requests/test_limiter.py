@@ -170,6 +170,23 @@ def test_a_limit_that_does_not_lower_the_latency_is_lifted():
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    ("cost", "rate", "timeout"),
+    [
+        (lambda rng, now: min(2, 0.05 + now / 5), 100, 5),
+        (lambda rng, now: (0.05 if now < 5 else 1.2) * rng.uniform(0.7, 1.3), 200, 2),
+    ],
+    ids=["gradually", "at once"],
+)
+def test_a_handler_that_slows_down_is_not_taken_for_a_queue_at_random_arrivals(cost, rate, timeout):
+    for seed in range(2):
+        model = Model(cost, seed=seed)
+        model.offer(rate, 0, 20, timeout, is_random=True)
+        model.run()
+        assert share(model.calls, "ok") > 0.98
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(("before", "after"), [(0.02, 0.3), (0.3, 0.02)])
 def test_the_limit_follows_a_change_of_the_capacity(before, after):
     model = Model(lambda rng, now: before if now < 10 else after, 4)
