@@ -21,7 +21,7 @@ from mpreg_node.features.requests.lifecycle.frames import FlowKey
 
 
 class Routed(Protocol):
-    """What routing reads of a `PendingRequest`."""
+    """The fields of a `PendingRequest` that routing reads."""
 
     flow: FlowKey
     envelope: RequestEnvelope

@@ -48,13 +48,19 @@ Resume: TypeAlias = Callable[[PendingRequest, Start | Refuse | None], None]
 """Ends a `Wait`. After None, the request must be scheduled again."""
 
 MANY = 32
-"""With so many candidates, waiters share their `Wait`, and a balancer that follows the shares sees few full ones."""
+"""From this number of candidates on, a search avoids work that grows with the full ones.
+
+A new request reuses the `Wait` of those before it, and a balancer that follows the shares sees only one full candidate.
+"""
 
 LATE_NS = NS_PER_S
 """With more time left, no node is too far for a request."""
 
 STAY_NS_MIN, COMPETING_NS, BOUND_NS = 5 * NS_PER_MS, 250 * NS_PER_MS, NS_PER_S
-"""How long a request that may go back waits: at least, at most among others, and at most for one instance."""
+"""A request that may go back to its sender waits here for at least `STAY_NS_MIN`.
+
+It waits up to `COMPETING_NS` if other callers want the slots too, and up to `BOUND_NS` for the instance of its key.
+"""
 
 REST_NS = 100 * NS_PER_MS
 """After this time, a waiting request again tries the hubs that had no instance for it."""
@@ -330,7 +336,7 @@ class Scheduler:
         return candidate.limiter.has_room and not self._is_withheld(pending, candidate)
 
     def _is_withheld(self, pending: PendingRequest, candidate: Candidate) -> bool:
-        """Return True if a slot is for the waiting requests, or if another request is to test the known capacity."""
+        """Return True if a request must leave a candidate to the waiting ones, or would be late there."""
         limiter = candidate.limiter
         assert limiter is not None
         is_behind = pending.waiter is None and limiter.is_wanted

@@ -52,7 +52,7 @@ class Waiter(Struct, eq=False):
 
     @property
     def lane(self) -> Hashable:
-        """What takes turns. So a caller's requests for one kind of instance do not block those for another."""
+        """The unit of fair queueing. A caller's requests for one kind of instance do not block those for another."""
         return self.caller, self.kind
 
 

@@ -35,7 +35,7 @@ from mpreg_node.features.requests.streams.open_attempts import OpenAttempt
 
 
 class EarlierErrors(Struct):
-    """What has gone wrong for a request so far. It decides the error if no attempt succeeds."""
+    """The failures of a request so far. They decide its error if no attempt succeeds."""
 
     in_doubt: str = ""
     """Of the first attempt that may have run a handler. Never cleared."""

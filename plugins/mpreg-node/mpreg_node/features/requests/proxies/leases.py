@@ -1,4 +1,4 @@
-"""What the proxies of other nodes hold at this hub: leases of slots, and the streams that they report.
+"""The leases of slots that the proxies of other nodes hold at this hub, and the streams that they report.
 
 A lease is an attempt that runs for as long as its holder renews it. If the holder keeps the slot after its request,
 the attempt ends, and the limiter counts the slot as lent. The hub recalls such slots when any other request finds the
@@ -28,7 +28,7 @@ LEASE_NS = 5 * NS_PER_S
 """A lease or a report that is not renewed counts for so long."""
 
 CONTESTED_NS, CONTESTED_MAX = 10 * NS_PER_S, 1_024
-"""How long a hub lends no slot of a service for which it has recalled one, and the most such services."""
+"""After a recall, a hub lends no slot of that service for this time. It remembers so many services."""
 
 
 class Lease(Struct, eq=False):

@@ -30,7 +30,7 @@ OpenStreams: TypeAlias = tuple[str, str, int, int]
 """The service and the key of a backend, its open streams, and how many of those are quiet."""
 
 Lending: TypeAlias = Literal["", "once", "later", "kept", "idle"]
-"""What a node may do with the slot of a claim. Unless this is empty, any request of the flow may use it.
+"""The terms on which a node has the slot of a claim. Unless this is empty, any request of the flow may use it.
 
 It may hand a slot that is `kept` from call to call. One that may be `idle` also stays with it during a pause. With
 `later`, a slot may be kept once the claims which wait at the hub have had their turn. With `once`, other nodes want the

@@ -15,7 +15,7 @@ from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Round, TimerQueue
 
 OUTCOMES_NS, STREAMS_NS = 50 * NS_PER_MS, 250 * NS_PER_MS
-"""How long an outcome waits for others, and the interval at which open streams are counted."""
+"""Outcomes are batched for `OUTCOMES_NS`, and open streams are counted every `STREAMS_NS`."""
 
 RENEW_NS = 2 * NS_PER_S
 """Interval at which leases, and unchanged counts of streams, are renewed."""

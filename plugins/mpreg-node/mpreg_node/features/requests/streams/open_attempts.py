@@ -16,7 +16,7 @@ from mpreg_node.features.requests.health.breakers import Backend, Caller, Circui
 from mpreg_node.kernel.timers import TimerQueue
 
 Timing: TypeAlias = Literal["waiting", "provisional", "timed", "idle"]
-"""What is known of the latency. From `waiting`, it moves only to the right."""
+"""The state of the latency. From `waiting`, it moves only to the right."""
 
 SETTLED_NS = 10 * NS_PER_S
 
