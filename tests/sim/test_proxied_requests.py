@@ -91,6 +91,18 @@ def test_other_nodes_keep_one_idle_slot_each_and_leave_half(models, streams, idl
     assert in_flight(models, "l-eu-1") == [(0, idle)]
 
 
+@FIRST_NODES
+@pytest.mark.parametrize("after_s", [0.02, 0.06, 0.1, 0.14])
+def test_a_request_that_ends_while_its_claim_is_answered_leaves_no_lease(models, at, after_s):
+    models.place("l-eu-1", streams=1)
+    models.ask(at, 0.01, 0.55), models.ask("l-eu-1", 0.01, 1), models.ask(at, 0.01, 1)  # slots are contested now
+    call = proxied(models, at)
+    models.world.run(after_s)
+    models.world.command(at, lambda core: core.proxies.end(call.request.id, None, "", None, 0))
+    models.world.run(models.rtt_s)
+    assert in_flight(models, "l-eu-1") == [(0, 0)]
+
+
 def test_a_node_that_drains_gives_its_slot_back(models):
     models.place("l-eu-1", streams=2)
     models.ask("c-1", 0.01, 2)

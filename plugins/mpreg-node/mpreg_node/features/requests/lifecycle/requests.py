@@ -80,7 +80,10 @@ OLDEST_SEEN = 16
 
 
 class Requests(Feature):
-    """The requests in flight at this node. `clients` are those that serve, by the key of their instances."""
+    """The requests in flight at this node. `clients` are those that serve, by the key of their instances.
+
+    `on_ignored_reply` gets the sender and the id of a cancellation that has crossed the reply.
+    """
 
     locating = renamed("locator")
     notes = renamed("log")
@@ -103,6 +106,7 @@ class Requests(Feature):
         self._suggestions = suggestions
         self._id_prefix = f"{state.id}/{state.settings.started_ms:x}/"
         self._number = 0
+        self.on_ignored_reply: Callable[[NodeId, str], None] = lambda source, request_id: None
         self.log = RequestLog(state)
         self.shortcuts = Shortcuts(state, locator, self._on_path_lost)
         self.scheduler = scheduler = Scheduler(state, locator)
@@ -243,6 +247,7 @@ class Requests(Feature):
         """
         pending = self._pending.get(cancel.id)
         if pending is None or pending.previous != source:
+            self.on_ignored_reply(source, cancel.id)
             return
         if pending.stream is not None or pending.deadline_ns > self._state.now_ns + JITTER_NS:
             if pending.envelope.trace and not pending.envelope.credit:  # for `mpreg trace`

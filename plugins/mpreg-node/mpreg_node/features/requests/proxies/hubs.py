@@ -9,6 +9,7 @@ from mpreg_core.errors import InvalidInputError
 from mpreg_core.ids import NodeId
 from mpreg_core.limits import REQUEST_TIMEOUT_S_MAX
 from mpreg_core.units import NS_PER_MS, ns
+from mpreg_node.features.requests.lifecycle.attempt import Attempt
 from mpreg_node.features.requests.lifecycle.request_state import Outcome
 from mpreg_node.features.requests.lifecycle.requests import Requests
 from mpreg_node.features.requests.proxies.messages import PickCall, Picked, Report, decode, encode
@@ -33,6 +34,10 @@ class Hubs:
         timeout_ns = ns(min(call.timeout_s, REQUEST_TIMEOUT_S_MAX))
         answer = partial(self._on_picked, hub, then)
         return self._requests.ask(answer, GATEWAY_PICK, encode(call), timeout_ns, node=hub)
+
+    def cancel(self, hub: NodeId, claim: str) -> None:
+        """Cancel a claim whose response has come, so that the hub ends its lease."""
+        self._requests.dispatcher.cancel(Attempt(claim, 0, to=hub))
 
     def report(self, node: NodeId, report: Report, then: Callable[[bool], None] | None = None) -> None:
         """Send a report. `then` learns whether it has arrived."""

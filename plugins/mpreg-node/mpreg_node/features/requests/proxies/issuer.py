@@ -43,7 +43,14 @@ class Issuer:
         elif call.wants_lease and call.route.path:
             request.id, request.is_surplus = parts.requests.new_id(), call.is_surplus and call.is_far
             claim = request.proxy = Claim(
-                parts, request, LISTENER, call.avoid, asked=asked.id, call=call, leases=self._leases
+                parts,
+                request,
+                LISTENER,
+                call.avoid,
+                sender=asked.previous or "",
+                asked=asked.id,
+                call=call,
+                leases=self._leases,
             )
             request.deadline_ns = min(request.deadline_ns, asked.deadline_ns)
             parts.requests.dispatcher.on_cancel[asked.id] = claim.abandon
@@ -70,8 +77,9 @@ class Issuer:
 
 @dataclass(slots=True, eq=False, kw_only=True)
 class Claim(Carrier):
-    """The request of another node's proxy, which has `asked` for a slot by a `call`. Its attempt becomes a lease."""
+    """The request of another node's proxy. A `sender` has `asked` by a `call`, and the attempt becomes a lease."""
 
+    sender: str
     asked: str
     call: PickCall
     leases: Leases
@@ -97,8 +105,8 @@ class Claim(Carrier):
 
     def _on_claimed(self, picked: Picked) -> None:
         if self.request.state == "ended":
-            return
-        if picked.tickets:
+            self.parts.hubs.cancel(self.pick.to, self.claim)
+        elif picked.tickets:
             self._grant(picked.tickets[0], may_keep=False)
         else:
             self.on_no_ticket(picked)
@@ -108,6 +116,7 @@ class Claim(Carrier):
         parts.requests.release(request, was_served=False)
         attempt = ProxyAttempt(parts.requests.parts.attempts, request.attempts[0], None)
         lease = self.leases.grant(request.path[0], self.pick.service, attempt, may_keep=may_keep)
+        self.leases.answer(lease, (self.sender, self.asked), (self.pick.to, self.claim) if self.pick.to else None)
         ticket = structs.replace(
             parts.picks.passed(ticket, self.pick),
             leases=(*ticket.leases, (parts.state.id, lease.id)),

@@ -8,6 +8,7 @@ A recall takes a round trip. So at most half of an instance's slots may stay idl
 """
 
 from collections.abc import Sequence
+from typing import TypeAlias
 
 from msgspec import Struct
 
@@ -30,9 +31,15 @@ LEASE_NS = 5 * NS_PER_S
 CONTESTED_NS, CONTESTED_MAX = 10 * NS_PER_S, 1_024
 """After a recall, a hub lends no slot of that service for this time. It remembers so many services."""
 
+ClaimId: TypeAlias = tuple[NodeId, str]
+"""The other node, and the id of the request."""
+
 
 class Lease(Struct, eq=False):
-    """A slot of `holder`, with its `attempt` until it is kept. A recall clears its `lending`."""
+    """A slot of `holder`, with its `attempt` until it is kept. A recall clears its `lending`.
+
+    It answers a `claim`, for which this hub may have sent one `onward`.
+    """
 
     holder: NodeId
     id: str
@@ -40,6 +47,8 @@ class Lease(Struct, eq=False):
     attempt: ProxyAttempt | None
     limiter: Limiter | None
     lending: Lending = ""
+    claim: ClaimId = ("", "")
+    onward: ClaimId | None = None
 
 
 class Leases:
@@ -48,13 +57,14 @@ class Leases:
     def __init__(self, state: NodeState, requests: Requests, hubs: Hubs) -> None:
         self._state, self._hubs, self._planner = state, hubs, requests.locator.planner
         self._leases: dict[tuple[NodeId, str], Lease] = {}
+        self._by_claim: dict[ClaimId, Lease] = {}
         self._lendable: dict[str, dict[Lease, None]] = {}
         self._contested: BoundedCache[str, bool] = BoundedCache(CONTESTED_MAX)
         self._streams: dict[Caller, list[tuple[Backend, int, int]]] = {}
         self._timers: TimerQueue[Lease | Caller] = TimerQueue(self._expire)
         self._recalls: TimerQueue[tuple[NodeId, str]] = TimerQueue(self._send_recalls)
         self.timed = (self._timers, self._recalls)
-        requests.scheduler.on_full = self._on_full
+        requests.scheduler.on_full, requests.on_ignored_reply = self._on_full, self._on_ignored
         requests.locator.directory.observers.append(self._on_service)
 
     def grant(self, holder: NodeId, service: str, attempt: ProxyAttempt, *, may_keep: bool) -> Lease:
@@ -68,6 +78,10 @@ class Leases:
         if lease.lending in KEPT:
             self._lendable.setdefault(service, {})[lease] = None
         return lease
+
+    def answer(self, lease: Lease, claim: ClaimId, onward: ClaimId | None) -> None:
+        """Note that a lease answers a claim. It ends if the sender has cancelled that meanwhile."""
+        lease.claim, lease.onward, self._by_claim[claim] = claim, onward, lease
 
     def _lending(self, lease: Lease) -> Lending:
         queue = self._planner.breakers.queues.services.get(lease.service)
@@ -122,8 +136,16 @@ class Leases:
             lease.limiter.lend(1)
             attempt.end(None)
 
+    def _on_ignored(self, sender: NodeId, claim: str) -> None:
+        """End a lease whose holder will never learn of it, and those of the further hubs."""
+        if (lease := self._by_claim.get((sender, claim))) is not None:
+            self._end(lease)
+            if lease.onward is not None:
+                self._hubs.cancel(*lease.onward)
+
     def _end(self, lease: Lease) -> None:
         del self._leases[lease.holder, lease.id]
+        self._by_claim.pop(lease.claim, None)
         self._timers.cancel(lease)
         self._unlist(lease)
         if lease.attempt is not None:
