@@ -69,6 +69,7 @@ class TunnelStream(BufferedStream):
         self._is_peer_full = self._is_watching = self._has_sent_eof = False
         self._failure: OSError | None = None  # of sending
         self._changed: anyio.Event | None = None
+        self._scopes: set[anyio.CancelScope] = set()  # of the calls in flight
 
     def on_reuse(self) -> None:
         """Note that the next bytes begin a request. If the application gets none of them, `receive` says so."""
@@ -114,6 +115,8 @@ class TunnelStream(BufferedStream):
             super().close()
             self._on_close()
             self._notify()
+            for scope in self._scopes:  # a drain would wait for them
+                scope.cancel()
 
     def sweep(self, now: float) -> None:
         """Also watch the hub while the gateway reads. That shows a lost hub, and has the drain of each hub wait."""
@@ -214,12 +217,18 @@ class TunnelStream(BufferedStream):
     async def _call(self, call: Push | Watch) -> TunnelState:
         """Make a call. If it fails, so does the tunnel."""
         is_first = isinstance(call, Push) and call.is_first
+        state = TunnelState()
+        if self not in self._streams.open:
+            return state
+        self._scopes.add(scope := anyio.CancelScope())
         try:
-            state: TunnelState = await ask(self._link.access, self.peer, GATEWAY_STREAM, call, TunnelState, CALL_S)
+            with scope:
+                state = await ask(self._link.access, self.peer, GATEWAY_STREAM, call, TunnelState, CALL_S)
         except MpregError as error:
             kind = StaleError if is_first and error.definite else RelayError
             self._fail(kind(f"cannot be reached through {self.peer}: {error.message}"))
-            return TunnelState()
+        finally:
+            self._scopes.remove(scope)
         self._heard = time.monotonic()
         if state.error:
             self._fail((StaleError if is_first and state.is_unsent else ConnectionError)(state.error))
