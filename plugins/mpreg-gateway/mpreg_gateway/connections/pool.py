@@ -1,17 +1,22 @@
 """The idle connections to one endpoint, and which of them are safe for a request that cannot be repeated.
 
-Some servers announce keep-alive, and yet close the connection just after a response. A request that is sent meanwhile
-is lost, and nobody can tell whether it has run. So such a request takes a connection only if that has carried nothing
-yet, or if the server has been seen to keep one open after a response of the same kind.
+A server closes an idle connection without notice: after its keep-alive time, or even just after a response. A request
+that is sent meanwhile is lost, and nobody can tell whether it has run. So the pool learns the *lifetime* of connections
+after each kind of response, and such a request takes one only if it arrives well within that. Otherwise the connection
+may become a *witness*, which stays idle to show a longer lifetime.
 
-No connection stays idle for longer than `IDLE_S`, because it blocks a server with one thread. If the server is far, and
-has shown that an idle connection does not block it, a new one is opened ahead as a replacement.
+An idle connection blocks a server with one thread, so it is closed after `IDLE_S`. A far server is tested for that. If
+it passes, its newest connection is kept through a pause. If it closes that after each response, one is opened ahead.
+That is the last resort, because some servers spend a thread on a connection that has not had a request yet.
 """
 
 from collections.abc import Hashable
+from math import inf
 from typing import NamedTuple
 
-from mpreg_gateway.connections.streams import SWEEP_S, Stream
+from mpreg_applications.egress import KEEPALIVE_S
+from mpreg_core.sockets import tcp_state
+from mpreg_gateway.connections.streams import SWEEP_S, SocketStream, Stream
 from mpreg_node import Ticket
 
 IDLE_S = 1.5
@@ -23,6 +28,9 @@ PROOF_S = 0.25
 FAR_S, WARM_S = 0.01, 30.0
 """With such a round trip, a pool has a connection ready for so long after its last request."""
 
+MARGIN = 1.5
+"""The last round trips of a lifetime are unsafe: a request and the server's close may cross."""
+
 
 class Idle(NamedTuple):
     """A connection whose last response was of some `kind`. That is None if it has carried none."""
@@ -33,60 +41,84 @@ class Idle(NamedTuple):
 
 
 class Pool:
-    """`idle` has the next connection last. `rtt_s` is 0 unless connections may be opened ahead.
+    """`idle` has the next connection last. `kind` is that of the last response.
 
-    Until the server `is_concurrent`, each of those is a test. After one that has failed, the next is at `retest`.
+    While the pool `is_opening` a connection, it also tests whether the server `is_concurrent`. After a test that has
+    failed, the next is due at `retest`.
     """
 
     def __init__(self, ticket: Ticket, now: float) -> None:
         self.ticket, self.used = ticket, now
         self.idle: list[Idle] = []
-        self.proven: set[Hashable] = {None}
-        self.witness: Idle | None = None
-        self.rtt_s = self.retest = 0.0
+        self.lifetimes: dict[Hashable, float] = {None: inf}
+        self.witnesses: dict[Hashable, Idle] = {}
+        self.kind: Hashable = None
+        self.rtt_s = self.opening_s = self.retest = 0.0
         self.is_opening = self.is_concurrent = False
 
+    @property
+    def may_linger(self) -> bool:
+        """True if a used connection may stay idle for longer than `IDLE_S`."""
+        return self.is_concurrent or self.is_opening
+
+    @property
+    def hangs_up(self) -> bool:
+        """True if the server closes a connection just after a response like the last."""
+        return self.lifetimes.get(self.kind, inf) < PROOF_S
+
     def take(self, now: float, *, is_repeatable: bool) -> Stream | None:
-        """Return a connection for a request, if there is one. An unproven one may become the `witness`."""
+        """Return a connection for a request, if there is one. It may add to the `witnesses`."""
         self.used = now
         while self.idle:
             it = self.idle.pop()
-            if now - it.since < IDLE_S and self.is_open(it, now):
-                if is_repeatable or it.kind in self.proven:
+            if now - it.since < (WARM_S if self.may_linger else IDLE_S) and self.is_open(it, now):
+                lifetime_s = self.lifetimes.get(it.kind, 0)
+                if is_repeatable or lifetime_s >= max(PROOF_S, now - it.since + MARGIN * self.rtt_s):
                     return it.stream
-                if self.witness is None:
-                    self.witness = it
+                if it.kind not in (None, *self.witnesses) and (self.may_linger or lifetime_s < PROOF_S):
+                    self.witnesses[it.kind] = it
                     continue
             it.stream.close()
         return None
 
     def is_open(self, it: Idle, now: float) -> bool:
-        """Return True if the server has not closed a connection, and learn from that."""
-        is_open, is_old = it.stream.is_idle(), now - it.since >= PROOF_S
-        if is_open and is_old:
-            self.proven.add(it.kind)
-        elif not (is_open or is_old or it.kind is None):
-            self.proven.discard(it.kind)
-        return is_open
+        """Return True if the server has not closed a connection, and learn from that. It is called at each sweep."""
+        age_s, known_s = now - it.since, self.lifetimes.get(it.kind, 0)
+        if not it.stream.is_idle():
+            self.lifetimes[it.kind] = min(known_s, age_s - SWEEP_S)
+            return False
+        if age_s >= PROOF_S and age_s > known_s:
+            self.lifetimes[it.kind] = age_s
+        if age_s > KEEPALIVE_S and isinstance(it.stream, SocketStream):  # the server's machine may be gone
+            return tcp_state(it.stream.socket).quiet_s < KEEPALIVE_S + MARGIN * self.rtt_s + SWEEP_S
+        return True
 
-    def sweep(self, now: float, age_s: float = 0) -> None:
-        """Close the connections that have been idle for `IDLE_S`, or for `age_s`."""
+    def on_lost(self) -> None:
+        """Note that the server has closed a connection under a request, so that a lifetime was wrong."""
+        self.lifetimes = {None: min(self.lifetimes[None], IDLE_S) / 2}
+
+    def sweep(self, now: float) -> None:
+        """Close the connections that have been idle for too long."""
         idle, self.idle = self.idle, []
         for it in idle:
-            if self.is_open(it, now) and now - it.since < (age_s or IDLE_S):
+            lingers = self.may_linger and it is idle[-1] and it.kind is not None
+            if self.is_open(it, now) and now - it.since < (WARM_S if lingers else IDLE_S):
                 self.idle.append(it)
             else:
                 it.stream.close()
 
-    @property
-    def renewal_s(self) -> float:
-        """The age from which a connection needs a replacement."""
-        return max(SWEEP_S, IDLE_S - 2 * self.rtt_s - SWEEP_S)
+    def add_ahead(self, stream: Stream, now: float) -> None:
+        """Replace the connection that was opened ahead."""
+        if self.idle and self.idle[0].kind is None:
+            self.idle.pop(0).stream.close()
+        self.idle.insert(0, Idle(now, stream, None))
 
     def needs_another(self, now: float) -> bool:
-        """Return True if the next request would soon have to wait for a new connection to a far server."""
-        if self.rtt_s < FAR_S or now > self.used + WARM_S or self.is_opening:
+        """Return True if a far server is to be tested, or its next request would soon wait for a new connection."""
+        if self.rtt_s < FAR_S or now > self.used + WARM_S or self.is_opening or self.kind not in self.lifetimes:
             return False
         if not self.is_concurrent:
-            return self.used >= self.retest
-        return not any(now - it.since < self.renewal_s for it in self.idle)
+            return self.used >= self.retest and (self.hangs_up or bool(self.idle))
+        usable_s = min(IDLE_S, self.lifetimes[None] - MARGIN * self.rtt_s)
+        renewal_s = max(SWEEP_S, usable_s - self.opening_s - self.rtt_s - SWEEP_S)
+        return self.hangs_up and not any(it.kind is None and now - it.since < renewal_s for it in self.idle)

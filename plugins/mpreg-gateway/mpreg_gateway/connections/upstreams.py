@@ -14,7 +14,8 @@ from mpreg_core.sockets import tcp_state
 from mpreg_gateway.api import GatewayApi
 from mpreg_gateway.connections.dialer import Dialer
 from mpreg_gateway.connections.pool import PROOF_S, WARM_S, Idle, Pool
-from mpreg_gateway.connections.streams import SocketStream, Stream, Streams
+from mpreg_gateway.connections.streams import SWEEP_S, SocketStream, Stream, Streams
+from mpreg_gateway.tunnels.calls import RelayError
 from mpreg_node import Ticket
 
 RELAYED_S = 30.0
@@ -46,10 +47,11 @@ class Upstreams:
             self._retry_direct(ticket)
         if (pool := self._pools.get((ticket.hub, ticket.endpoint))) is None:
             return None
-        now, witness = time.monotonic(), pool.witness
+        now, watched = time.monotonic(), len(pool.witnesses)
         stream = pool.take(now, is_repeatable=is_repeatable)
-        if pool.witness is not witness:
-            self._tasks.start_soon(self._watch, pool)
+        if len(pool.witnesses) > watched:
+            for witness in list(pool.witnesses.values())[watched:]:
+                self._tasks.start_soon(self._watch, pool, witness)
         self._open_ahead(pool, now)
         if stream is not None:
             stream.on_reuse()
@@ -79,18 +81,18 @@ class Upstreams:
             stream.close()
             return
         pool = self._pools.get(key) or self._pools.setdefault(key, Pool(ticket, now))
-        if not pool.idle and kind is not None:  # a server that closes each connection gets none ahead
-            pool.rtt_s = _rtt_s(stream, ticket)
+        if kind is not None:
+            pool.kind, pool.rtt_s = kind, pool.rtt_s or _rtt_s(stream, ticket)
         pool.idle.append(Idle(now, stream, kind))
         pool.used = now
 
     def on_lost(self, ticket: Ticket) -> None:
         """Note that a server has closed a kept connection under a request."""
         if (pool := self._pools.get((ticket.hub, ticket.endpoint))) is not None:
-            pool.proven = {None}
+            pool.on_lost()
 
     def sweep(self, now: float) -> None:
-        """Close the connections that have been idle for too long, and replace those to far servers."""
+        """Close the connections that have been idle for too long, and look after those to far servers."""
         for key, pool in list(self._pools.items()):
             pool.sweep(now)
             self._open_ahead(pool, now)
@@ -98,13 +100,16 @@ class Upstreams:
                 del self._pools[key]
         self._relayed = {key: since for key, since in self._relayed.items() if since > now - FORGET_S}
 
-    async def _watch(self, pool: Pool) -> None:
-        """See whether a server closes a connection. Then close it, because a request may be waiting behind it."""
-        assert pool.witness is not None
-        await anyio.sleep(pool.witness.since + PROOF_S - time.monotonic())
-        pool.is_open(pool.witness, pool.witness.since + 2 * PROOF_S)
-        pool.witness.stream.close()
-        pool.witness = None
+    async def _watch(self, pool: Pool, witness: Idle) -> None:
+        """See when a server closes a connection. Close it early if a request may be waiting behind it."""
+        due = witness.since + 1.01 * PROOF_S
+        while True:
+            await anyio.sleep(max(0, due - time.monotonic()))
+            now = max(due, time.monotonic())
+            if not (pool.is_open(witness, now) and pool.may_linger and now < witness.since + WARM_S):
+                break
+            due = now + SWEEP_S
+        pool.witnesses.pop(witness.kind).stream.close()
 
     def _open_ahead(self, pool: Pool, now: float) -> None:
         if pool.needs_another(now):
@@ -112,27 +117,30 @@ class Upstreams:
             self._tasks.start_soon(self._add_to, pool)
 
     async def _add_to(self, pool: Pool) -> None:
-        """Open a connection, and close those that it replaces."""
+        """Open a connection ahead if the server hangs up, and test the server if that is due."""
+        began, is_ahead = time.monotonic(), pool.hangs_up or not pool.idle
         try:
-            stream = await self.connect(pool.ticket)
+            held = await self.connect(pool.ticket) if is_ahead else pool.idle[-1].stream
         except ConnectionError:  # another server may come up there
-            pool.rtt_s, pool.is_concurrent = 0.0, False
+            pool.is_concurrent = False
         else:
-            if pool.is_concurrent or (await self._serves_another(pool) and stream.is_idle()):
-                pool.sweep(now := time.monotonic(), pool.renewal_s)
-                pool.idle.insert(0, Idle(now, stream, None))
-                pool.is_concurrent = True
-            else:
-                stream.close()
-                pool.retest = time.monotonic() + WARM_S
-        pool.is_opening = False
+            pool.opening_s = time.monotonic() - began
+            pool.is_concurrent = pool.is_concurrent or (await self._serves_another(pool) and held.is_idle())
+            if is_ahead and pool.is_concurrent:
+                pool.add_ahead(held, time.monotonic())
+            elif is_ahead:
+                held.close()
+        pool.is_opening, pool.retest = False, 0 if pool.is_concurrent else time.monotonic() + WARM_S
 
     async def _serves_another(self, pool: Pool) -> bool:
         """Return True if the server soon ends a connection that ends without a request, as that of a TCP check does."""
-        with suppress(OSError), anyio.move_on_after(4 * pool.rtt_s + ACCEPT_S):
-            with closing(await self.connect(pool.ticket)) as other, suppress(ConnectionResetError):
+        with suppress(OSError), anyio.move_on_after(5 * pool.rtt_s + ACCEPT_S):
+            with closing(await self.connect(pool.ticket)) as other:
                 await other.send_eof()
-                await other.receive(self._idle_timeout_s)
+                try:
+                    await other.receive(self._idle_timeout_s)
+                except OSError as error:  # a reset, or an alert of TLS
+                    return not isinstance(error, RelayError | TimeoutError)
             return True
         return False
 

@@ -11,7 +11,8 @@ from http_peers import response
 from real_nodes import until
 
 from mpreg_core import Cluster
-from mpreg_gateway.connections import pool
+from mpreg_gateway.connections import pool, upstreams
+from mpreg_gateway.connections.streams import SWEEP_S
 from mpreg_gateway.http.http1 import CHUNKED, Body, Reader
 from mpreg_gateway.tunnels import stream
 
@@ -81,26 +82,81 @@ async def test_a_far_server_with_one_thread_serves_the_gateway_and_others(site, 
 
 @pytest.mark.slow
 @PATHS
-async def test_a_far_server_with_one_thread_gets_no_connection_ahead(site, path, monkeypatch):
-    for name, value in {"FAR_S": 0, "IDLE_S": 0.6}.items():
+async def test_a_far_server_with_one_thread_is_left_alone_after_its_test(site, path, monkeypatch):
+    for name, value in {"FAR_S": 0, "IDLE_S": 1}.items():
         monkeypatch.setattr(pool, name, value)
     async with site(path) as it:
         it.app.threads = anyio.Semaphore(1)
         await it.ask()
-        await until(lambda: it.app.connections >= 3 and not it.app.open)
-        assert (it.app.connections, len(it.app.requests)) == (3, 1)
+        await until(lambda: it.app.connections >= 2 and not it.app.open)
+        assert (it.app.connections, len(it.app.requests)) == (2, 1)
 
 
 @pytest.mark.slow
-async def test_a_far_server_has_a_connection_ready_during_a_pause_and_not_for_ever(site, monkeypatch):
-    for name, value in {"FAR_S": 1e-9, "IDLE_S": 0.6, "WARM_S": 60}.items():
-        monkeypatch.setattr(pool, name, value)
+@pytest.mark.parametrize("hangs_up", [False, True])
+async def test_a_far_server_has_a_connection_ready_during_a_pause_and_not_for_ever(site, monkeypatch, hangs_up):
+    async def handle(peer, request):
+        await peer.finish(request)
+        await peer.send(response())
+        return "close" * hangs_up
+
+    monkeypatch.setattr(pool, "FAR_S", 1e-9)
+    monkeypatch.setattr(upstreams, "ACCEPT_S", 10)  # a loaded machine may need longer
     async with site("own") as it:
+        it.app.handle = handle
         await it.ask()
-        await until(lambda: it.app.connections >= 5 and it.app.open == 1)
+        if hangs_up:
+            await until(lambda: it.app.connections >= 4 and it.app.open == 1)
+        else:
+            await anyio.sleep(pool.IDLE_S + 2 * SWEEP_S)
+            await it.ask()
+            assert it.app.connections == 2, "the first one, and that of the test"
         monkeypatch.setattr(pool, "WARM_S", 0)
         await until(lambda: not it.app.open)
-        assert len(it.app.requests) == 1
+
+
+@pytest.mark.slow
+async def test_a_post_after_a_pause_takes_a_connection_once_another_has_outlasted_it(site, monkeypatch):
+    monkeypatch.setattr(upstreams, "_rtt_s", lambda *_: 0.1)
+    monkeypatch.setattr(upstreams, "ACCEPT_S", 10)
+    async with site("own") as it:
+        client, counts = await it.client(), []
+        for pause_s in (0, 2, 1):
+            await anyio.sleep(pause_s)
+            assert await post(client) == 200
+            counts.append(it.app.connections)
+        assert counts == [1, 3, 3], "the second is that of the test"
+
+
+class Kept:
+    """A connection that its server closes `after_s` of idleness. `clock` holds the time."""
+
+    def __init__(self, clock, after_s):
+        self.clock, self.ends = clock, clock[0] + after_s
+
+    def is_idle(self):
+        return self.clock[0] < self.ends
+
+    def close(self):
+        pass
+
+
+@pytest.mark.parametrize("is_concurrent", [False, True])
+@pytest.mark.parametrize("keep_alive_s", [0.05, 1, 2, 5])
+def test_no_post_meets_the_end_of_a_keep_alive_time(keep_alive_s, is_concurrent):
+    rng, clock, kept, reused = Random(0), [0.0], pool.Pool(None, 0), 0
+    kept.rtt_s, kept.is_concurrent = 0.15, is_concurrent
+    for step in range(1, 40_000):
+        now = clock[0] = step / 100
+        if step % 25 == 0:
+            kept.sweep(now)
+            kept.witnesses = {kind: it for kind, it in kept.witnesses.items() if kept.is_open(it, now)}
+        if rng.random() < 0.01:
+            if (taken := kept.take(now, is_repeatable=False)) is not None:
+                assert now + kept.rtt_s < taken.ends
+                reused += 1
+            kept.idle.append(pool.Idle(now, Kept(clock, keep_alive_s), "chunks"))
+    assert (reused > 100) == (keep_alive_s >= 1)
 
 
 @pytest.mark.slow
