@@ -40,6 +40,12 @@ def test_a_request_takes_one_round_trip_also_after_a_pause(models, at, streams):
     assert not any(node.core.proxies.parts.tickets.timers for node in models.world.nodes.values())
 
 
+def test_without_keep_alive_no_slot_stays_idle_at_a_far_node(models):
+    models.place("l-eu-1", streams=16)
+    models.ask("r-us", 0.01, 7 * models.rtt_s, keep_alive_s=0)
+    assert (models.calls[0].code, in_flight(models, "l-eu-1")) == ("", [(0, 0)])
+
+
 def test_a_near_hub_lends_nothing(models):
     models.place("l-us-2", streams=1)
     models.ask("l-us-1", 0.01, 1)

@@ -11,10 +11,23 @@ from mpreg_core.units import seconds
 from mpreg_node import Ticket
 
 
-def proxied(services, at, timeout_s=30, *, priority=0, idempotent=False, wait_for_ready=False):
+def proxied(services, at, timeout_s=30, *, priority=0, idempotent=False, wait_for_ready=False, keep_alive_s=30):
     """Open a request for the service of a `Services`. Its `outcome` becomes a ticket or an error."""
     calls, ms = [], round(timeout_s * 1000)
-    given = ("gateway", "pay", "caller", ms, ms, priority, b"", None, idempotent, wait_for_ready, False)
+    given = (
+        "gateway",
+        "pay",
+        "caller",
+        ms,
+        ms,
+        priority,
+        b"",
+        None,
+        idempotent,
+        wait_for_ready,
+        False,
+        keep_alive_s * 1000,
+    )
     services.world.command(at, lambda core: calls.append(core.proxies.open(*given)))
     return calls[0]
 

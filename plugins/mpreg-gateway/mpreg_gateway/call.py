@@ -114,7 +114,14 @@ class Call(Struct, eq=False):
 
 
 def admit(
-    node: NodeApi, client: Client, request: Routed, timeout_ns: int, patience_ns: int, *, is_whole: bool
+    node: NodeApi,
+    client: Client,
+    request: Routed,
+    timeout_ns: int,
+    patience_ns: int,
+    keep_alive_s: float,
+    *,
+    is_whole: bool,
 ) -> ProxiedRequest:
     """Hand a request to the node. Raises `RefusalError`."""
     lines = request.head.lines
@@ -133,6 +140,7 @@ def admit(
             idempotent=may_repeat(request, is_whole=is_whole),
             wait_for_ready=request.wait_for_ready,
             has_upload=not is_whole,
+            keep_alive_s=keep_alive_s,
         )
     except InvalidInputError as error:
         raise RefusalError("malformed", error.message) from None

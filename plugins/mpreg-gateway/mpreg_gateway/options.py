@@ -4,7 +4,7 @@ from ipaddress import ip_network
 
 from msgspec import Struct
 
-TIMEOUT_S_MAX = 86_400
+TIMEOUT_S_MAX, KEEP_ALIVE_S_MAX = 86_400, 300
 
 
 class GatewayOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -18,6 +18,9 @@ class GatewayOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     - `timeout`: the seconds that an application may take to begin its response. Then the client gets 504.
     - `idle_timeout`: the seconds after which a body, a WebSocket or a tunnel is closed if no byte has moved in either
       direction.
+    - `keep_alive`: the seconds for which a connection to a far instance, and one slot of its `streams`, stay ready
+      after a request. With 30, a request after a pause takes one round trip. The connection may occupy a thread of the
+      server.
     - `trusted_proxies`: the addresses or networks, such as `10.0.0.0/24`, of proxies in front of the gateway. Only
       their `X-Forwarded-*`, `X-Real-Ip` and `Forwarded` headers reach applications.
     - `starts_traces`: add a sampled `traceparent` to a request that has no valid one, as 0.2.0 does.
@@ -29,6 +32,7 @@ class GatewayOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     idle_timeout: float = 300.0
     trusted_proxies: tuple[str, ...] = ()
     starts_traces: bool = False
+    keep_alive: float = 0.0
 
     def __post_init__(self) -> None:
         if self.port is not None and not 0 <= self.port <= 65_535:
@@ -36,6 +40,8 @@ class GatewayOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         for name, seconds in (("timeout", self.timeout), ("idle_timeout", self.idle_timeout)):
             if not 0 < seconds <= TIMEOUT_S_MAX:
                 raise ValueError(f"expected {name} above 0 and up to {TIMEOUT_S_MAX} seconds, got {seconds}")
+        if not 0 <= self.keep_alive <= KEEP_ALIVE_S_MAX:
+            raise ValueError(f"expected keep_alive of 0 to {KEEP_ALIVE_S_MAX} seconds, got {self.keep_alive}")
         for text in self.trusted_proxies:
             try:
                 ip_network(text)

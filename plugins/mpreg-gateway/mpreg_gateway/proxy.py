@@ -40,7 +40,7 @@ class Proxy:
     def __init__(
         self, api: GatewayApi, streams: Streams, tasks: TaskGroup, options: GatewayOptions, counts: Counter[CounterKey]
     ) -> None:
-        self.upstreams = Upstreams(api, streams, tasks, options.idle_timeout)
+        self.upstreams = Upstreams(api, streams, tasks, options)
         self._node = api.access.node
         self._options = options
         self._counts = counts
@@ -61,7 +61,9 @@ class Proxy:
         if at_node := self._reserved.pop(client, None):
             at_node.renew(seconds(timeout_ns), idempotent=is_repeatable, has_upload=not is_whole)
         else:
-            at_node = admit(self._node, client, request, timeout_ns, patience_ns, is_whole=is_whole)
+            at_node = admit(
+                self._node, client, request, timeout_ns, patience_ns, self._options.keep_alive, is_whole=is_whole
+            )
         call = Call(
             client, request, body, first, began_ns, timeout_ns, patience_ns, is_repeatable, self._unreported, at_node
         )

@@ -370,6 +370,8 @@ class Federation:
                 overrides[key] = value
         for name in self.listeners_at(host):
             overrides[f"plugins.options.{name}"] = LISTENERS[name] | {"host": host.machine.name}
+            if name == "gateway" and self.plan.seed % 4:
+                overrides["plugins.options.gateway"]["keep_alive"] = 10 ** (self.plan.seed % 4 - 1)
         data = {
             "node": node,
             "federation": federation,

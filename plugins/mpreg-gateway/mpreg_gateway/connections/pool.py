@@ -5,8 +5,8 @@ that is sent meanwhile is lost, and nobody can tell whether it has run. So the p
 after each kind of response, and such a request takes one only if it arrives well within that. Otherwise the connection
 may become a *witness*, which stays idle to show a longer lifetime.
 
-An idle connection blocks a server with one thread, so it is closed after `IDLE_S`. A far server is tested for that. If
-it passes, its newest connection is kept through a pause. If it closes that after each response, one is opened ahead.
+An idle connection may block a thread of its server, so it is closed after `IDLE_S`. With `keep_alive`, a far server is
+tested for a second thread. If it passes, its newest connection is kept. If it hangs up at once, one is opened ahead.
 That is the last resort, because some servers spend a thread on a connection that has not had a request yet.
 """
 
@@ -25,8 +25,8 @@ IDLE_S = 1.5
 PROOF_S = 0.25
 """A server that has kept a connection open for this long after a response is not closing it for that response."""
 
-FAR_S, WARM_S = 0.01, 30.0
-"""With such a round trip, a pool has a connection ready for so long after its last request."""
+FAR_S = 0.01
+"""From this round trip on, a server is far."""
 
 MARGIN = 1.5
 """The last round trips of a lifetime are unsafe: a request and the server's close may cross."""
@@ -47,8 +47,8 @@ class Pool:
     failed, the next is due at `retest`.
     """
 
-    def __init__(self, ticket: Ticket, now: float) -> None:
-        self.ticket, self.used = ticket, now
+    def __init__(self, ticket: Ticket, now: float, keep_alive_s: float) -> None:
+        self.ticket, self.used, self.keep_alive_s = ticket, now, keep_alive_s
         self.idle: list[Idle] = []
         self.lifetimes: dict[Hashable, float] = {None: inf}
         self.witnesses: dict[Hashable, Idle] = {}
@@ -57,9 +57,9 @@ class Pool:
         self.is_opening = self.is_concurrent = False
 
     @property
-    def may_linger(self) -> bool:
-        """True if a used connection may stay idle for longer than `IDLE_S`."""
-        return self.is_concurrent or self.is_opening
+    def linger_s(self) -> float:
+        """The time for which a used connection may stay idle at a server that it does not block, or else 0."""
+        return self.keep_alive_s if self.is_concurrent or self.is_opening else 0
 
     @property
     def hangs_up(self) -> bool:
@@ -71,11 +71,11 @@ class Pool:
         self.used = now
         while self.idle:
             it = self.idle.pop()
-            if now - it.since < (WARM_S if self.may_linger else IDLE_S) and self.is_open(it, now):
+            if now - it.since < max(IDLE_S, self.linger_s) and self.is_open(it, now):
                 lifetime_s = self.lifetimes.get(it.kind, 0)
                 if is_repeatable or lifetime_s >= max(PROOF_S, now - it.since + MARGIN * self.rtt_s):
                     return it.stream
-                if it.kind not in (None, *self.witnesses) and (self.may_linger or lifetime_s < PROOF_S):
+                if it.kind not in (None, *self.witnesses) and (self.linger_s or lifetime_s < PROOF_S):
                     self.witnesses[it.kind] = it
                     continue
             it.stream.close()
@@ -101,8 +101,8 @@ class Pool:
         """Close the connections that have been idle for too long."""
         idle, self.idle = self.idle, []
         for it in idle:
-            lingers = self.may_linger and it is idle[-1] and it.kind is not None
-            if self.is_open(it, now) and now - it.since < (WARM_S if lingers else IDLE_S):
+            lingers = it is idle[-1] and it.kind is not None
+            if self.is_open(it, now) and now - it.since < max(IDLE_S, lingers * self.linger_s):
                 self.idle.append(it)
             else:
                 it.stream.close()
@@ -115,7 +115,8 @@ class Pool:
 
     def needs_another(self, now: float) -> bool:
         """Return True if a far server is to be tested, or its next request would soon wait for a new connection."""
-        if self.rtt_s < FAR_S or now > self.used + WARM_S or self.is_opening or self.kind not in self.lifetimes:
+        is_wanted = self.rtt_s >= FAR_S and now < self.used + self.keep_alive_s
+        if not is_wanted or self.is_opening or self.kind not in self.lifetimes:
             return False
         if not self.is_concurrent:
             return self.used >= self.retest and (self.hangs_up or bool(self.idle))

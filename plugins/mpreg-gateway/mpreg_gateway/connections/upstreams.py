@@ -13,8 +13,9 @@ from mpreg_applications.egress import EgressFilter
 from mpreg_core.sockets import tcp_state
 from mpreg_gateway.api import GatewayApi
 from mpreg_gateway.connections.dialer import Dialer
-from mpreg_gateway.connections.pool import PROOF_S, WARM_S, Idle, Pool
+from mpreg_gateway.connections.pool import PROOF_S, Idle, Pool
 from mpreg_gateway.connections.streams import SWEEP_S, SocketStream, Stream, Streams
+from mpreg_gateway.options import GatewayOptions
 from mpreg_gateway.tunnels.calls import RelayError
 from mpreg_node import Ticket
 
@@ -23,21 +24,21 @@ RELAYED_S = 30.0
 
 FORGET_S = 10 * RELAYED_S
 
-ACCEPT_S = 0.1
-"""A server that takes longer to notice a connection may be blocked by another."""
+ACCEPT_S, RETEST_S = 0.1, 30.0
+"""A server that takes longer to notice a connection may be blocked by another. It is then tested again later."""
 
 
 class Upstreams:
     """Connections by hub and endpoint: the same private address may be another machine in each region."""
 
-    def __init__(self, api: GatewayApi, streams: Streams, tasks: TaskGroup, idle_timeout_s: float) -> None:
+    def __init__(self, api: GatewayApi, streams: Streams, tasks: TaskGroup, options: GatewayOptions) -> None:
         status = api.access.node.status().node
         self._id, self._host = status.id, status.routing.rpartition(":")[0].strip("[]")
         self._api, self._streams = api, streams
         self._tasks = tasks
         self._dialer = Dialer(streams)
         self._egress = EgressFilter(api.networks)
-        self._idle_timeout_s = idle_timeout_s
+        self._idle_timeout_s, self._keep_alive_s = options.idle_timeout, options.keep_alive
         self._pools: dict[tuple[str, str], Pool] = {}
         self._relayed: dict[tuple[str, str], float] = {}  # when the direct path last failed
 
@@ -80,7 +81,7 @@ class Upstreams:
         if not isinstance(stream, SocketStream) and key not in self._relayed:
             stream.close()
             return
-        pool = self._pools.get(key) or self._pools.setdefault(key, Pool(ticket, now))
+        pool = self._pools.get(key) or self._pools.setdefault(key, Pool(ticket, now, self._keep_alive_s))
         if kind is not None:
             pool.kind, pool.rtt_s = kind, pool.rtt_s or _rtt_s(stream, ticket)
         pool.idle.append(Idle(now, stream, kind))
@@ -96,7 +97,7 @@ class Upstreams:
         for key, pool in list(self._pools.items()):
             pool.sweep(now)
             self._open_ahead(pool, now)
-            if now - pool.used > FORGET_S:
+            if now - pool.used > FORGET_S and not pool.idle:
                 del self._pools[key]
         self._relayed = {key: since for key, since in self._relayed.items() if since > now - FORGET_S}
 
@@ -106,7 +107,7 @@ class Upstreams:
         while True:
             await anyio.sleep(max(0, due - time.monotonic()))
             now = max(due, time.monotonic())
-            if not (pool.is_open(witness, now) and pool.may_linger and now < witness.since + WARM_S):
+            if not (pool.is_open(witness, now) and now < witness.since + pool.linger_s):
                 break
             due = now + SWEEP_S
         pool.witnesses.pop(witness.kind).stream.close()
@@ -130,7 +131,7 @@ class Upstreams:
                 pool.add_ahead(held, time.monotonic())
             elif is_ahead:
                 held.close()
-        pool.is_opening, pool.retest = False, 0 if pool.is_concurrent else time.monotonic() + WARM_S
+        pool.is_opening, pool.retest = False, 0 if pool.is_concurrent else time.monotonic() + RETEST_S
 
     async def _serves_another(self, pool: Pool) -> bool:
         """Return True if the server soon ends a connection that ends without a request, as that of a TCP check does."""

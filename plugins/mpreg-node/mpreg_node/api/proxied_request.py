@@ -20,7 +20,8 @@ class ProxiedRequest:
     """One request of the proxy `listener` to an HTTP endpoint of a service, at any hub. Call `end` in any case.
 
     Callers take turns in the queue. The request waits for at most `timeout_s`, and for a slot at most `patience_s`. If
-    it `has_upload`, its body is still arriving. The other arguments are as in `request`. Raises `InvalidInputError`.
+    it `has_upload`, its body is still arriving. The node may keep its slot at a far instance for `keep_alive_s`, for a
+    later request. The other arguments are as in `request`. Raises `InvalidInputError`.
     """
 
     __slots__ = ("_call", "_id", "_node", "is_open")
@@ -43,6 +44,7 @@ class ProxiedRequest:
         idempotent: bool = False,
         wait_for_ready: bool = False,
         has_upload: bool = False,
+        keep_alive_s: float = 0,
     ) -> None:
         assert isinstance(node, RunningNode)
         selector, block = selector_of(tags, key, None) if tags or key else None, headers and encode_headers(headers)
@@ -52,7 +54,7 @@ class ProxiedRequest:
             node.shared_step.run(core)  # requests that have ended free their slots
             self._call = core.proxies.open(
                 listener, service, caller, timeout_ms, patience_ms, priority, block or b"", selector, idempotent,
-                wait_for_ready, has_upload,
+                wait_for_ready, has_upload, round(keep_alive_s * MS_PER_S),
             )  # fmt: skip
         self._node, self._id, self.is_open = node, self._call.request.id, True
 

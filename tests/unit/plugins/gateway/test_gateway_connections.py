@@ -19,6 +19,7 @@ from mpreg_gateway.tunnels import stream
 pytestmark = pytest.mark.anyio
 
 PATHS = pytest.mark.parametrize("path", ["own", "hubs"])
+KEEP_ALIVE = {"keep_alive": 30}
 STREAMED = b"HTTP/1.1 200 X\r\nTransfer-Encoding: chunked\r\n\r\n1\r\nx\r\n0\r\n\r\n"
 
 
@@ -66,7 +67,7 @@ async def test_a_far_server_with_one_thread_serves_the_gateway_and_others(site, 
     with http.server.HTTPServer(("127.0.0.1", 0), Handler) as server:
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         async with site() as it:
-            hub = await it.node("g", "global", "eu", gateway={})
+            hub = await it.node("g", "global", "eu", gateway=KEEP_ALIVE)
             await hub.api.register(
                 Cluster(id="a", services=["web"], endpoints=[f"http://127.0.0.1:{server.server_port}"])
             )
@@ -85,7 +86,7 @@ async def test_a_far_server_with_one_thread_serves_the_gateway_and_others(site, 
 async def test_a_far_server_with_one_thread_is_left_alone_after_its_test(site, path, monkeypatch):
     for name, value in {"FAR_S": 0, "IDLE_S": 1}.items():
         monkeypatch.setattr(pool, name, value)
-    async with site(path) as it:
+    async with site(path, KEEP_ALIVE) as it:
         it.app.threads = anyio.Semaphore(1)
         await it.ask()
         await until(lambda: it.app.connections >= 2 and not it.app.open)
@@ -102,7 +103,7 @@ async def test_a_far_server_has_a_connection_ready_during_a_pause_and_not_for_ev
 
     monkeypatch.setattr(pool, "FAR_S", 1e-9)
     monkeypatch.setattr(upstreams, "ACCEPT_S", 10)  # a loaded machine may need longer
-    async with site("own") as it:
+    async with site("own", {"keep_alive": 4}) as it:
         it.app.handle = handle
         await it.ask()
         if hangs_up:
@@ -111,7 +112,6 @@ async def test_a_far_server_has_a_connection_ready_during_a_pause_and_not_for_ev
             await anyio.sleep(pool.IDLE_S + 2 * SWEEP_S)
             await it.ask()
             assert it.app.connections == 2, "the first one, and that of the test"
-        monkeypatch.setattr(pool, "WARM_S", 0)
         await until(lambda: not it.app.open)
 
 
@@ -119,13 +119,23 @@ async def test_a_far_server_has_a_connection_ready_during_a_pause_and_not_for_ev
 async def test_a_post_after_a_pause_takes_a_connection_once_another_has_outlasted_it(site, monkeypatch):
     monkeypatch.setattr(upstreams, "_rtt_s", lambda *_: 0.1)
     monkeypatch.setattr(upstreams, "ACCEPT_S", 10)
-    async with site("own") as it:
+    async with site("own", KEEP_ALIVE) as it:
         client, counts = await it.client(), []
         for pause_s in (0, 2, 1):
             await anyio.sleep(pause_s)
             assert await post(client) == 200
             counts.append(it.app.connections)
         assert counts == [1, 3, 3], "the second is that of the test"
+
+
+@pytest.mark.slow
+async def test_without_keep_alive_a_far_server_gets_no_further_connection(site, monkeypatch):
+    monkeypatch.setattr(pool, "FAR_S", 0)
+    async with site("own") as it:
+        await it.ask()
+        with anyio.fail_after(10):
+            await until(lambda: not it.app.open)
+        assert it.app.connections == 1
 
 
 class Kept:
@@ -144,7 +154,7 @@ class Kept:
 @pytest.mark.parametrize("is_concurrent", [False, True])
 @pytest.mark.parametrize("keep_alive_s", [0.05, 1, 2, 5])
 def test_no_post_meets_the_end_of_a_keep_alive_time(keep_alive_s, is_concurrent):
-    rng, clock, kept, reused = Random(0), [0.0], pool.Pool(None, 0), 0
+    rng, clock, kept, reused = Random(0), [0.0], pool.Pool(None, 0, 30), 0
     kept.rtt_s, kept.is_concurrent = 0.15, is_concurrent
     for step in range(1, 40_000):
         now = clock[0] = step / 100

@@ -25,6 +25,7 @@ from mpreg_core import ForbiddenError
 from mpreg_gateway import server
 from mpreg_gateway.connections.upstreams import Upstreams
 from mpreg_gateway.http.refusal import STATUS_OF
+from mpreg_gateway.options import GatewayOptions
 from mpreg_gateway.tunnels.calls import Open, Read, TunnelState, ask, encode
 from mpreg_node import ConfigProblems, Ticket
 from mpreg_recorder import ring
@@ -211,7 +212,7 @@ async def test_the_networks_of_the_instances_hub_hold_on_every_path(site, path):
 def test_loopback_at_the_hub_of_another_machine_is_not_called_directly(address, hub_host, is_direct):
     status = SimpleNamespace(node=SimpleNamespace(id="me", routing="192.0.2.1:7000"))
     access = SimpleNamespace(node=SimpleNamespace(status=lambda: status))
-    made = Upstreams(SimpleNamespace(access=access, networks=()), None, None, 1)
+    made = Upstreams(SimpleNamespace(access=access, networks=()), None, None, GatewayOptions())
     assert made._allows(Ticket("web", "web-1", "", "hub", hub_host), address) is is_direct
 
 

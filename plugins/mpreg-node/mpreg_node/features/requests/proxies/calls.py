@@ -113,6 +113,7 @@ class ProxiedCall(Carrier):
     """
 
     has_upload: bool = False
+    keep_alive_ms: int = 0
     on_outcome: Callable[[], None] | None = None
     outcome: Ticket | ReplyFrame | None = None
     attempt: ProxyAttempt | None = None
@@ -282,7 +283,7 @@ class ProxiedCall(Carrier):
 
     def _give_back(self, *, may_keep: bool = False) -> None:
         if self.loan is not None:
-            self.parts.loans.release(self.loan, may_keep=may_keep)
+            self.parts.loans.release(self.loan, self.keep_alive_ms, may_keep=may_keep)
             self.loan = None
 
     # the response

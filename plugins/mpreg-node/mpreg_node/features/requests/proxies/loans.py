@@ -2,8 +2,8 @@
 
 A claim leaves its slot idle for two round trips: until the request has reached the instance, and until the hub has
 learnt of its end. So if the hub is far and allows it, the node keeps the slot, and hands it to a later request.
-It gives the slot back when the hub recalls it, or when no request has needed it for two round trips. The hub may let
-it keep one for longer.
+It gives the slot back when the hub recalls it, or when no request has needed it for two round trips. If the proxy
+asks for it, the hub may let the node keep one for longer.
 """
 
 from collections.abc import Hashable, Sequence
@@ -15,7 +15,7 @@ from mpreg_core.ids import NodeId
 from mpreg_core.units import NEVER_NS, NS_PER_MS
 from mpreg_node.features.requests.proxies.hubs import Hubs
 from mpreg_node.features.requests.proxies.leases import LEASE_NS
-from mpreg_node.features.requests.proxies.messages import KEPT, WARM_NS, Report, Ticket
+from mpreg_node.features.requests.proxies.messages import KEPT, Report, Ticket
 from mpreg_node.features.requests.proxies.reports import RENEW_NS, Reports
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Round, TimerQueue
@@ -65,7 +65,7 @@ class Loans:
                 return loan
         return None
 
-    def release(self, loan: Loan, *, may_keep: bool) -> None:
+    def release(self, loan: Loan, keep_alive_ms: int = 0, *, may_keep: bool) -> None:
         """Keep the slot of an attempt that has ended, or give it back at once."""
         is_kept = may_keep and loan.may_keep and not self._state.draining
         for node, lease in loan.leases[is_kept:]:
@@ -76,7 +76,7 @@ class Loans:
         if loan.ticket.leases:
             loan.ticket, loan.leases = structs.replace(loan.ticket, leases=()), loan.leases[:1]
             self._reports.draft(loan.leases[0][0]).kept.append(loan.leases[0][1])
-        self.offer(loan, WARM_NS if loan.ticket.lending == "idle" else 2 * loan.ticket.rtt_ms * NS_PER_MS)
+        self.offer(loan, max(2 * loan.ticket.rtt_ms, keep_alive_ms * (loan.ticket.lending == "idle")) * NS_PER_MS)
 
     def offer(self, loan: Loan, for_ns: int) -> None:
         """Let a request `take` a slot within some time."""

@@ -21,7 +21,7 @@ OUTCOMES_MAX = 1_024
 WAIT_S_MAX = 86_400
 
 FAR_MS, WARM_NS = 10, 30 * NS_PER_S
-"""With such a round trip to an instance's hub, a node has tickets and a slot ready for so long after a request."""
+"""With such a round trip to an instance's hub, a node has tickets ready for so long after a request."""
 
 Outcome: TypeAlias = tuple[str, str, Result, str, Annotated[int, Meta(ge=0, le=1 << 50)], bool]
 """Service, backend, result, message, duration in ns, and whether it is an unbiased sample."""

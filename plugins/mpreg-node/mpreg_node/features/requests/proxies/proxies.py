@@ -64,6 +64,7 @@ class Proxies(Feature):
         idempotent: bool,
         wait_for_ready: bool,
         has_upload: bool,
+        keep_alive_ms: int,
     ) -> ProxiedCall:
         state, selection = self._state, None if selector is None else Selection.of(selector)
         request = PendingRequest(
@@ -77,7 +78,9 @@ class Proxies(Feature):
             wait_for_ready=wait_for_ready,
             transit_ms=timeout_ms - patience_ms,
         )
-        call = request.proxy = ProxiedCall(self.parts, request, listener, has_upload=has_upload)
+        call = request.proxy = ProxiedCall(
+            self.parts, request, listener, has_upload=has_upload, keep_alive_ms=keep_alive_ms
+        )
         self.calls[request.id] = call
         if state.draining:
             call.outcome = request.refusal(state.id, outcomes.DRAINING, f"{state.id} is draining")
