@@ -92,3 +92,8 @@ def test_every_option_is_explained():
     found = load_plugins()
     specs = [each.spec for each in found.strategies.values()] + list(found.services.values())
     assert [f"{spec.name}: {name}" for spec in specs for name, *_, text in rows(spec.options) if not text] == []
+
+
+def test_each_option_in_seconds_takes_a_duration():
+    rows = [line.split(" | ") for line in (FOLDER / "options.md").read_text().splitlines() if " | the seconds " in line]
+    assert {kind.split(",")[0] for _, kind, *_ in rows} == {"seconds"}, 'declare Meta(extra={"unit": "seconds"})'

@@ -1,8 +1,9 @@
 """The options of `gateway`."""
 
 from ipaddress import ip_network
+from typing import Annotated
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 TIMEOUT_S_MAX, KEEP_ALIVE_S_MAX = 86_400, 300
 
@@ -32,7 +33,7 @@ class GatewayOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     idle_timeout: float = 300.0
     trusted_proxies: tuple[str, ...] = ()
     starts_traces: bool = False
-    keep_alive: float = 0.0
+    keep_alive: Annotated[float, Meta(extra={"unit": "seconds"})] = 0.0
 
     def __post_init__(self) -> None:
         if self.port is not None and not 0 <= self.port <= 65_535:
