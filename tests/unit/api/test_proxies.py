@@ -1,5 +1,6 @@
 """What `LoadBalancer`, `InstanceSearch` and `Attempt` promise to a third party's proxy."""
 
+import time
 from contextlib import asynccontextmanager, closing
 
 import anyio
@@ -7,7 +8,8 @@ import pytest
 from real_nodes import until
 
 from mpreg_core import Cluster, NoRouteError, OverloadedError, RequestTimeoutError
-from mpreg_node import InstanceSearch, LoadBalancer, NoRoom
+from mpreg_core.units import ns
+from mpreg_node import InstanceSearch, LoadBalancer, NoRoom, RouteWaiter
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
@@ -212,3 +214,36 @@ async def test_reports_reach_the_gauge_and_the_breakers_of_a_hub(node):
         balancer.count([("web", "timeout", 1, "", "")])
         assert g.counters()["mpreg_requests_total", (("outcome", "timeout"),)] == 1
         assert not all(balancer.may_retry("web") for _ in range(200))
+
+
+async def test_an_instance_that_refuses_as_overloaded_is_avoided_but_not_ejected(node):
+    async with node("g", "global", "eu") as g:
+        await register(g, "a")
+        balancer = LoadBalancer(g, "proxy")
+        running, refused = balancer.claim("web"), balancer.claim("web")
+        refused.end_overloaded()
+        assert (in_flight(g), balancer.saturated("web")) == (1, (running.pick.key,))
+        for _ in range(30):
+            balancer.begin("web").end_overloaded()
+        assert not balancer.begin("web").pick.is_last_resort
+
+
+async def test_a_pick_by_tags_finds_the_instance_of_another_hub_once_it_is_prepared(far):
+    async with far(tags={"gpu": "a100"}) as (g, r):
+        await register(r, "b", tags={"gpu": "t4"})
+        balancer, at_hub = LoadBalancer(g, "proxy"), LoadBalancer(r, "proxy")
+        await balancer.prepare("web", tags={"gpu": "a100"})
+        with balancer.claim("web", tags={"gpu": "a100"}) as attempt:
+            await at_hub.prepare_picks(attempt.pick.route)
+            assert {it.endpoint for it in at_hub.continue_picks(attempt.pick.route, 4)} == {"http://a.test/"}
+
+
+async def test_a_route_waiter_holds_only_fresh_requests_for_a_service_that_has_responded(node):
+    async with node("g", "global", "eu") as g:
+        waiter, now_ns = RouteWaiter(g), time.monotonic_ns()
+        hour_ago_ns = now_ns - ns(3600)
+        waiter.on_response("web", now_ns)
+        waiter.on_response("old", hour_ago_ns)
+        waiter.sweep()
+        held = [await waiter.wait(name, time.monotonic_ns()) for name in ("web", "old", "other")]
+        assert (held, await waiter.wait("web", hour_ago_ns)) == ([True, False, False], False)
