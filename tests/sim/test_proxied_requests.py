@@ -150,6 +150,18 @@ def test_the_slots_of_a_lost_node_are_free_after_five_seconds(models, fault):
     assert 0 < models.ask("l-eu-1", 0.01, 6).waited_s <= 5
 
 
+@pytest.mark.parametrize("streams", [None, 4])
+def test_a_request_outlasts_a_silence_of_its_hub_that_is_longer_than_one_call(models, streams):
+    models.place("l-eu-1", streams=streams)
+    models.ask("r-us", 0.01, 1, keep_alive_s=0), models.ask("r-us", 0.01, 1, keep_alive_s=0)
+    models.world.pause("l-eu-1")
+    models.world.run(0.8)
+    late = models.ask("r-us", 0.01, 3.2, keep_alive_s=0)
+    models.world.resume("l-eu-1")
+    models.finish()
+    assert (late.code, late.waited_s > 3) == ("", True)
+
+
 @pytest.mark.parametrize("seed", range(4))
 def test_all_proxies_together_keep_a_limit_of_streams(models, seed):
     rng = Random(seed)

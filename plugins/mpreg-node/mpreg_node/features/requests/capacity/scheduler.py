@@ -164,6 +164,7 @@ class Scheduler:
         """Note that a request waits for a route. After that, it may try all candidates again."""
         search = pending.search
         search.holds, search.tried, search.last_failed, search.is_transient = search.holds + 1, (), None, False
+        search.held_ns = search.held_ns or self._state.now_ns
 
     def defer(self, pending: PendingRequest, hub: Candidate, key: str, limiter: Limiter) -> None:
         """Let a proxied request also wait for the instance `key` behind a hub, at which this node has no free slot."""

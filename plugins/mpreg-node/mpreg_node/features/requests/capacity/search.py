@@ -36,6 +36,8 @@ class Search(Struct):
     is_transient: bool = False
     """True if a refusal since the last hold said that the route has only just disappeared."""
     holds: int = 0
+    held_ns: int = 0
+    """When the first hold began."""
     is_known: bool = False
     """True if a known candidate had no route."""
     spillover: Spillover | None = None

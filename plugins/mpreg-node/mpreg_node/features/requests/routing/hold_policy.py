@@ -123,7 +123,8 @@ class HoldPolicy:
         if seen is not None and (pending.search.is_known or now_ns < sum(seen)):
             return True
         if pending.previous is None and flow.node is None:
-            is_early = now_ns < pending.started_ns + GONE_NS
+            since_ns = (pending.search.held_ns or now_ns) if flow.is_proxied else pending.started_ns
+            is_early = now_ns < since_ns + GONE_NS  # a proxy may have waited longer for a ticket
             if (is_early or seen is not None) and self._is_hub_draining():
                 return True  # its clients are moving, and this node may never have called them
             if is_early and (self._has_hub_changed(GONE_NS) or (seen is not None and flow.is_proxied)):
