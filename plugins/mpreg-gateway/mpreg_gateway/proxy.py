@@ -175,7 +175,7 @@ class Proxy:
                 if client.status:
                     self._counts[DIRECT if isinstance(upstream, SocketStream) else RELAYED] += 1
                 if exchange.reusable_after is not None:
-                    self.upstreams.keep(ticket, upstream, exchange.reusable_after)
+                    self.upstreams.keep(ticket, upstream, exchange.reusable_after, exchange.size)
                 else:
                     upstream.close()
             upstream = None

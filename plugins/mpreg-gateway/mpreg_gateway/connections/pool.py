@@ -3,7 +3,7 @@
 A server closes an idle connection without notice: after its keep-alive time, or even just after a response. A request
 that is sent meanwhile is lost, and nobody can tell whether it has run. So the pool learns the *lifetime* of connections
 after each kind of response, and such a request takes one only if it arrives well within that. Otherwise the connection
-may become a *witness*, which stays idle to show a longer lifetime.
+becomes a *witness*, which stays idle just long enough to show whether a like request would be safe.
 
 An idle connection may block a thread of its server, so it is closed after `IDLE_S`. With `keep_alive`, a far server is
 tested for a second thread. If it passes, its newest connection is kept. If it hangs up at once, one is opened ahead.
@@ -31,13 +31,18 @@ FAR_S = 0.01
 MARGIN = 1.5
 """The last round trips of a lifetime are unsafe: a request and the server's close may cross."""
 
+TIMER_S, LARGE_BYTES = 1.0, 128 * 1024
+"""Beyond `IDLE_S`, lifetimes vary. A server may check its timers only once a second, as gunicorn does. And its timer
+starts when it has written a response, which is long before a large one has arrived."""
+
 
 class Idle(NamedTuple):
-    """A connection whose last response was of some `kind`. That is None if it has carried none."""
+    """A connection whose last response was of some `kind` and `size`. The former is None if it has carried none."""
 
     since: float
     stream: Stream
     kind: Hashable
+    size: int = 0
 
 
 class Pool:
@@ -72,14 +77,24 @@ class Pool:
         while self.idle:
             it = self.idle.pop()
             if now - it.since < max(IDLE_S, self.linger_s) and self.is_open(it, now):
-                lifetime_s = self.lifetimes.get(it.kind, 0)
-                if is_repeatable or lifetime_s >= max(PROOF_S, now - it.since + MARGIN * self.rtt_s):
+                if is_repeatable or self.lifetimes.get(it.kind, 0) >= (needed_s := self._needed_s(it, now)):
                     return it.stream
-                if it.kind not in (None, *self.witnesses) and (self.linger_s or lifetime_s < PROOF_S):
+                if it.kind not in (None, *self.witnesses) and needed_s < inf:
                     self.witnesses[it.kind] = it
                     continue
             it.stream.close()
+        self.is_concurrent &= any(it.stream.is_idle() for it in self.witnesses.values())  # it may be another server
         return None
+
+    def _needed_s(self, it: Idle, now: float) -> float:
+        """Return the lifetime with which a connection is safe now."""
+        age_s = now - it.since
+        reserve_s = 0 if age_s < IDLE_S else TIMER_S if it.size < LARGE_BYTES else inf
+        return max(PROOF_S, age_s + MARGIN * self.rtt_s + reserve_s)
+
+    def witness_until(self, it: Idle, now: float) -> float:
+        """Return the time until which a new witness stays. A slightly later request is then safe, too."""
+        return it.since + 1.01 * self._needed_s(it, now) + self.rtt_s / 2
 
     def is_open(self, it: Idle, now: float) -> bool:
         """Return True if the server has not closed a connection, and learn from that. It is called at each sweep."""

@@ -13,8 +13,8 @@ from mpreg_applications.egress import EgressFilter
 from mpreg_core.sockets import tcp_state
 from mpreg_gateway.api import GatewayApi
 from mpreg_gateway.connections.dialer import Dialer
-from mpreg_gateway.connections.pool import PROOF_S, Idle, Pool
-from mpreg_gateway.connections.streams import SWEEP_S, SocketStream, Stream, Streams
+from mpreg_gateway.connections.pool import Idle, Pool
+from mpreg_gateway.connections.streams import SocketStream, Stream, Streams
 from mpreg_gateway.options import GatewayOptions
 from mpreg_gateway.tunnels.calls import RelayError
 from mpreg_node import Ticket
@@ -52,7 +52,7 @@ class Upstreams:
         stream = pool.take(now, is_repeatable=is_repeatable)
         if len(pool.witnesses) > watched:
             for witness in list(pool.witnesses.values())[watched:]:
-                self._tasks.start_soon(self._watch, pool, witness)
+                self._tasks.start_soon(self._watch, pool, witness, pool.witness_until(witness, now))
         self._open_ahead(pool, now)
         if stream is not None:
             stream.on_reuse()
@@ -75,8 +75,8 @@ class Upstreams:
         allows = self._egress.allows if ticket.hub == self._id else partial(self._allows, ticket)
         return await self._dialer.connect(ticket.endpoint, allows, is_raw=is_raw)
 
-    def keep(self, ticket: Ticket, stream: Stream, kind: Hashable) -> None:
-        """Keep a connection after a response of some `kind`, or after none. A needless tunnel is closed."""
+    def keep(self, ticket: Ticket, stream: Stream, kind: Hashable, size: int = 0) -> None:
+        """Keep a connection after a response of some `kind` and `size`, or after none. A needless tunnel is closed."""
         key, now = (ticket.hub, ticket.endpoint), time.monotonic()
         if not isinstance(stream, SocketStream) and key not in self._relayed:
             stream.close()
@@ -84,7 +84,7 @@ class Upstreams:
         pool = self._pools.get(key) or self._pools.setdefault(key, Pool(ticket, now, self._keep_alive_s))
         if kind is not None:
             pool.kind, pool.rtt_s = kind, pool.rtt_s or _rtt_s(stream, ticket)
-        pool.idle.append(Idle(now, stream, kind))
+        pool.idle.append(Idle(now, stream, kind, size))
         pool.used = now
 
     def on_lost(self, ticket: Ticket) -> None:
@@ -101,15 +101,10 @@ class Upstreams:
                 del self._pools[key]
         self._relayed = {key: since for key, since in self._relayed.items() if since > now - FORGET_S}
 
-    async def _watch(self, pool: Pool, witness: Idle) -> None:
-        """See when a server closes a connection. Close it early if a request may be waiting behind it."""
-        due = witness.since + 1.01 * PROOF_S
-        while True:
-            await anyio.sleep(max(0, due - time.monotonic()))
-            now = max(due, time.monotonic())
-            if not (pool.is_open(witness, now) and now < witness.since + pool.linger_s):
-                break
-            due = now + SWEEP_S
+    async def _watch(self, pool: Pool, witness: Idle, until: float) -> None:
+        """See whether a server keeps a connection open until some time, and then close it."""
+        await anyio.sleep(max(0, until - time.monotonic()))
+        pool.is_open(witness, max(until, time.monotonic()))
         pool.witnesses.pop(witness.kind).stream.close()
 
     def _open_ahead(self, pool: Pool, now: float) -> None:

@@ -65,7 +65,7 @@ class Exchange:
 
     `has_response` is true once the instance has sent a byte, and `has_uploaded` once more of the body than `start` is
     consumed. If its connection can take another request, `reusable_after` is the kind of the response.
-    `left_s` is the time until the deadline.
+    `size` counts the bytes of its body. `left_s` is the time until the deadline.
     """
 
     def __init__(
@@ -82,7 +82,7 @@ class Exchange:
         self._is_sent = self._waits_for_client = False
         self.has_response = self.has_uploaded = False
         self.reusable_after: tuple[bool, bool] | None = None
-        self._unsent = b""
+        self._unsent, self.size = b"", 0
 
     async def run(self, start: bytes, progress: Progress) -> None:
         """Send `start`, which is the head and the first part of the body, and relay all else.
@@ -141,7 +141,7 @@ class Exchange:
             if error.code == "client_timeout":
                 raise
             raise ConnectionError(f"sent an invalid response: {error}") from None
-        is_upgrade = response.status == 101
+        is_upgrade, self.size = response.status == 101, len(first)
         progress.on_response(response, has_body=bool(first) or is_upgrade, is_last=body.is_complete and not is_upgrade)
         client.status = response.status
         if is_upgrade:
@@ -167,6 +167,7 @@ class Exchange:
     def _pass_on(self, body: Body, progress: Progress, data: bytes) -> bool:
         """Send bytes of the response's body to the client. Return False at its end, or if the client has no room."""
         self._reader.buffer = data
+        self.size += len(data)
         try:
             part = body.take()
         except RefusalError as error:

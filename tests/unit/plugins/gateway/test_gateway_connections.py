@@ -126,6 +126,20 @@ async def test_a_post_after_a_pause_takes_a_connection_once_another_has_outlaste
             assert await post(client) == 200
             counts.append(it.app.connections)
         assert counts == [1, 3, 3], "the second is that of the test"
+        with anyio.fail_after(10):
+            await until(lambda: it.app.open == 1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("rtt_s", "pause_s"), [(0.2, 0), (0.1, 0.3)])
+async def test_steady_posts_to_a_far_server_come_to_share_a_connection(site, monkeypatch, rtt_s, pause_s):
+    monkeypatch.setattr(upstreams, "_rtt_s", lambda *_: rtt_s)
+    async with site("own") as it:
+        client = await it.client()
+        with anyio.fail_after(20):
+            while len(it.app.requests) < it.app.connections + 3:
+                assert await post(client) == 200
+                await anyio.sleep(pause_s + 0.01)
 
 
 @pytest.mark.slow
@@ -152,21 +166,37 @@ class Kept:
 
 
 @pytest.mark.parametrize("is_concurrent", [False, True])
-@pytest.mark.parametrize("keep_alive_s", [0.05, 1, 2, 5])
-def test_no_post_meets_the_end_of_a_keep_alive_time(keep_alive_s, is_concurrent):
-    rng, clock, kept, reused = Random(0), [0.0], pool.Pool(None, 0, 30), 0
-    kept.rtt_s, kept.is_concurrent = 0.15, is_concurrent
+@pytest.mark.parametrize(("keep_alive_s", "late_s"), [(0.05, 0), (1, 0), (2, 0), (2, 1), (5, 0), (5, 1)])
+def test_no_post_meets_the_end_of_a_keep_alive_time(keep_alive_s, late_s, is_concurrent):
+    """A server's timer may be `late_s`. It starts up to 3 s before a large response has arrived."""
+    rng, clock, kept, reused, until = Random(0), [0.0], pool.Pool(None, 0, 30), 0, 0
+    kept.rtt_s = 0.15
     for step in range(1, 40_000):
-        now = clock[0] = step / 100
+        now, kept.is_concurrent = step / 100, is_concurrent
+        clock[0] = now
         if step % 25 == 0:
             kept.sweep(now)
-            kept.witnesses = {kind: it for kind, it in kept.witnesses.items() if kept.is_open(it, now)}
+        if kept.witnesses and now >= until:
+            kept.is_open(kept.witnesses.pop("chunks"), now)
         if rng.random() < 0.01:
+            had_witness = bool(kept.witnesses)
             if (taken := kept.take(now, is_repeatable=False)) is not None:
                 assert now + kept.rtt_s < taken.ends
                 reused += 1
-            kept.idle.append(pool.Idle(now, Kept(clock, keep_alive_s), "chunks"))
+            elif kept.witnesses and not had_witness:
+                until = kept.witness_until(kept.witnesses["chunks"], now)
+            is_large = keep_alive_s == 5 and rng.random() < 0.3
+            connection = Kept(clock, keep_alive_s + late_s * rng.random() - 3 * rng.random() * is_large)
+            kept.idle.append(pool.Idle(now, connection, "chunks", is_large * 2**20))
     assert (reused > 100) == (keep_alive_s >= 1)
+
+
+def test_a_server_that_has_closed_all_connections_is_tested_again():
+    clock, kept = [0.0], pool.Pool(None, 0, 30)
+    kept.is_concurrent = True
+    kept.idle.append(pool.Idle(0, Kept(clock, 5), "chunks"))
+    clock[0] = 6
+    assert (kept.take(6, is_repeatable=True), kept.linger_s) == (None, 0)
 
 
 @pytest.mark.slow
