@@ -66,7 +66,7 @@ class TunnelStream(BufferedStream):
         self._queued: list[bytes] = []
         self._sent = self._received = self._calls = self._bytes = 0
         self._is_reused = self._is_first_in_flight = False
-        self._is_peer_full = self._is_watching = self._has_sent_eof = False
+        self._is_peer_full = self._is_watching = self._has_sent_eof = self._is_over = False
         self._failure: OSError | None = None  # of sending
         self._changed: anyio.Event | None = None
         self._scopes: set[anyio.CancelScope] = set()  # of the calls in flight
@@ -109,14 +109,14 @@ class TunnelStream(BufferedStream):
 
     def close(self) -> None:
         if self in self._streams.open:
-            if not (self._has_sent_eof and self.is_ended and self._error is None):  # else the other end is done too
-                self._link.access.start_soon(self._send_close)
+            is_peer_done = self._has_sent_eof and self.is_ended and self._error is None
+            self._link.access.start_soon(self._linger, 0 if self._failure else TRANSIT_S, is_peer_done)
+            if self._failure is None:
+                self._has_sent_eof = True
+                self._flush()
             self._failure = self._failure or ConnectionError(CLOSED.error)
             super().close()
-            self._on_close()
             self._notify()
-            for scope in self._scopes:  # a drain would wait for them
-                scope.cancel()
 
     def sweep(self, now: float) -> None:
         """Also watch the hub while the gateway reads. That shows a lost hub, and has the drain of each hub wait."""
@@ -210,15 +210,24 @@ class TunnelStream(BufferedStream):
         await self._call(Watch(self.name, wants_room=False))
         self._is_watching = False
 
-    async def _send_close(self) -> None:
-        with suppress(MpregError):  # the other end closes it when it is idle
-            await ask(self._link.access, self.peer, GATEWAY_STREAM, Close(self.name), TunnelState, TRANSIT_S)
+    async def _linger(self, linger_s: float, is_peer_done: bool) -> None:
+        """Let the bytes in flight arrive, because news of the close could overtake them. Then end all calls."""
+        with anyio.move_on_after(linger_s):
+            while self._calls:
+                await self._wait()
+        self._is_over = True
+        self._on_close()
+        for scope in self._scopes:  # a drain would wait for them
+            scope.cancel()
+        if not is_peer_done:
+            with suppress(MpregError):  # the other end closes it when it is idle
+                await ask(self._link.access, self.peer, GATEWAY_STREAM, Close(self.name), TunnelState, TRANSIT_S)
 
     async def _call(self, call: Push | Watch) -> TunnelState:
         """Make a call. If it fails, so does the tunnel."""
         is_first = isinstance(call, Push) and call.is_first
         state = TunnelState()
-        if self not in self._streams.open:
+        if self._is_over:
             return state
         self._scopes.add(scope := anyio.CancelScope())
         try:

@@ -1,12 +1,15 @@
 """Which connections to an application the gateway keeps, and for which requests."""
 
 import http.server
+import socket
+import struct
 import threading
 from random import Random
 
 import anyio
 import h11
 import pytest
+from anyio.abc import SocketAttribute
 from http_peers import response
 from real_nodes import until
 
@@ -214,6 +217,41 @@ async def test_a_tunnel_breaks_only_if_its_hub_is_silent(site, monkeypatch):
         await client.send(b"GET / HTTP/1.1\r\nHost: web.service.mpreg\r\n\r\n")
         with pytest.raises(h11.RemoteProtocolError, match="received 40 bytes"):
             await client.read()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_talking", [False, True])
+async def test_a_tunnel_delivers_the_bytes_that_came_before_a_reset(site, monkeypatch, is_talking):
+    async def listen(peer, request):
+        await peer.send(b"HTTP/1.1 101 Switching\r\nUpgrade: websocket\r\nConnection: upgrade\r\n\r\n")
+        if is_talking:
+            await is_sent.wait()
+            await anyio.sleep(0.1)
+            await peer.send(b"hello")
+        heard.append(b"".join([data async for data in peer.stream]))
+        return "close"
+
+    async def ask_over_a_thin_link(access, node, service, call, *more):
+        if getattr(call, "data", b"") == b"bye":
+            is_sent.set()
+            await anyio.sleep(0.3)
+        return await ask(access, node, service, call, *more)
+
+    heard, is_sent, ask = [], anyio.Event(), stream.ask
+    monkeypatch.setattr(stream, "ask", ask_over_a_thin_link)
+    async with site("hubs") as it:
+        it.app.handle, client = listen, await it.client()
+        await client.send(
+            b"GET / HTTP/1.1\r\nHost: web.service.mpreg\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n"
+        )
+        await client.head(upgrade=[("upgrade", "websocket")])
+        await client.send(b"bye")
+        await is_sent.wait()
+        raw = client.stream.extra(SocketAttribute.raw_socket)
+        raw.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        await anyio.aclose_forcefully(client.stream)
+        await until(lambda: heard)
+        assert heard == [b"bye"]
 
 
 @pytest.mark.parametrize("seed", range(20))
