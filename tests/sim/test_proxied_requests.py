@@ -6,6 +6,8 @@ import pytest
 from fleets import with_defaults
 from proxied import FarModels, proxied
 
+from mpreg_node.features.requests.proxies import picks
+
 pytestmark = pytest.mark.slow
 
 FIRST_NODES = pytest.mark.parametrize("at", ["r-us", "c-1"])
@@ -160,6 +162,19 @@ def test_a_request_outlasts_a_silence_of_its_hub_that_is_longer_than_one_call(mo
     models.world.resume("l-eu-1")
     models.finish()
     assert (late.code, late.waited_s > 3) == ("", True)
+
+
+@pytest.mark.timeout(20)
+def test_a_request_that_waits_for_an_instance_ends_if_its_hub_has_no_route(models, monkeypatch):
+    models.place("l-eu-1", concurrency=1)
+    models.ask("r-us", 0.01, 1)
+    running = proxied(models, "r-us")
+    waiting = models.ask("r-us", 0.01, 0.4, timeout_s=10)
+    assert (waiting.call.request.state, len(waiting.call.request.search.deferred)) == ("queued", 1)
+    monkeypatch.setattr(picks, "next_hop", lambda *_: "no route")
+    models.world.command("r-us", lambda core: core.proxies.end(running.request.id, "ok", "", "", 0))
+    models.finish()
+    assert waiting.code == "no_route"
 
 
 @pytest.mark.parametrize("seed", range(4))

@@ -193,7 +193,7 @@ class Scheduler:
                 _untry(pending, spillover.resting)
                 spillover.resting = ()
         if search.deferred:
-            self._review_deferred(pending)
+            self._review_deferred(pending, unreachable)
             if free := next((it for it in search.deferred if self._has_room(pending, it)), None):
                 return free
         eligible = self._eligible(pending, unreachable)
@@ -208,13 +208,15 @@ class Scheduler:
         find = self._first_with_room if _view_of(first) is None else self._ask_balancer
         return find(pending, chain((first,), eligible))
 
-    def _review_deferred(self, pending: PendingRequest) -> None:
-        """Forget the deferred instances that have failed, and all after a change of the service.
+    def _review_deferred(self, pending: PendingRequest, unreachable: Sequence[Candidate]) -> None:
+        """Forget the deferred instances that have failed, and all if one is `unreachable` or the service has changed.
 
         A leaf sees no such change. So now and then, one of the waiting requests forgets them and asks the hubs again.
         """
         search, now_ns = pending.search, self._state.now_ns
         search.deferred = tuple(it for it in search.deferred if it.key not in search.tried)
+        if any(it in unreachable for it in search.deferred):
+            self.forget_deferred(pending)
         if pending.waiter is None or now_ns - search.deferred_ns < FRESH_NS:
             return
         has_changed = self._queues.of(pending.waiter.wait.limiters).changed_ns > search.deferred_ns
