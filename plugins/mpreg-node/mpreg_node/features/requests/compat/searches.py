@@ -129,12 +129,13 @@ class NumberedSearches:
     def on_refusal(self, number: int, attempt: int, pick: Pick, full: NoRoom | None) -> None:
         request, near = self.open[number].request, self._attempts.open[attempt].attempt.near
         self._end(attempt)
-        if full is None:
+        if full is None and request.search.deferred:
             self._scheduler.on_no_other(request, pick.key)
             return
-        error = request.refusal(pick.to, outcomes.FULL, full.message, full.retry_after_ms)
         self._scheduler.avoid(request, pick.key)
-        self._scheduler.on_failure(request, near, structs.replace(error, shed="busy" if full.is_busy else "full"))
+        if full is not None:
+            error = request.refusal(pick.to, outcomes.FULL, full.message, full.retry_after_ms)
+            self._scheduler.on_failure(request, near, structs.replace(error, shed="busy" if full.is_busy else "full"))
 
     def _end(self, attempt: int) -> None:
         self._attempts.end(attempt, None, "", 0, False, False)
