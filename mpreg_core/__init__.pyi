@@ -3,6 +3,8 @@
 Type checkers read this file, and `__init__.py` finds in it where each name is. Everything else may move at any time.
 """
 
+from mpreg_core.api.affinity import Affinity as Affinity
+from mpreg_core.api.affinity import affinity_of as affinity_of
 from mpreg_core.api.catalog import NO_TRAFFIC as NO_TRAFFIC
 from mpreg_core.api.catalog import Catalog as Catalog
 from mpreg_core.api.catalog import Concurrency as Concurrency
@@ -75,10 +77,14 @@ from mpreg_core.contracts.access import ANYBODY as ANYBODY
 from mpreg_core.contracts.access import AuthenticationSpec as AuthenticationSpec
 from mpreg_core.contracts.access import Authenticator as Authenticator
 from mpreg_core.contracts.balancer import Balancer as Balancer
+from mpreg_core.contracts.balancer import BalancerCall as BalancerCall
 from mpreg_core.contracts.balancer import BalancerCandidate as BalancerCandidate
 from mpreg_core.contracts.balancer import BalancerContext as BalancerContext
 from mpreg_core.contracts.balancer import BalancerRequest as BalancerRequest
+from mpreg_core.contracts.balancer import CallObserver as CallObserver
+from mpreg_core.contracts.balancer import CallOutcome as CallOutcome
 from mpreg_core.contracts.balancer import CandidateState as CandidateState
+from mpreg_core.contracts.balancer import Refusal as Refusal
 from mpreg_core.contracts.caller import Call as Call
 from mpreg_core.contracts.caller import Caller as Caller
 from mpreg_core.contracts.caller import CallerSpec as CallerSpec

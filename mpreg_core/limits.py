@@ -37,6 +37,8 @@ HEADERS_MAX = 64  # of one request, reply, message or job
 """Refused: `InvalidInputError`."""
 HEADER_BYTES_MAX = 8 * 1024  # of all those headers, as JSON
 """Refused: `InvalidInputError`."""
+PREFIXES_MAX = 64  # in the affinity of one request
+"""Refused: `InvalidInputError`."""
 REQUEST_TIMEOUT_S_MAX = 300.0
 """Refused: `InvalidInputError`."""
 HEDGE_S_MIN = 0.001

@@ -5,7 +5,8 @@ for each service that is in use. A balancer is a pure machine without messages o
 takes all randomness from `context.rng`, and never blocks.
 
 The node keeps health, grants, tags, splits, the failover policy, deadlines and limits. So a balancer can make a request
-slow, but it cannot send it where it may not go. One that raises or stalls is replaced by the default.
+slow, but it cannot send it where it may not go. One that raises is replaced by the default, unless the
+service's policy requires it.
 """
 
 from collections.abc import Mapping, Sequence
@@ -13,10 +14,22 @@ from dataclasses import dataclass
 from random import Random
 from typing import Literal, Protocol
 
+from mpreg_core.api.affinity import Affinity
 from mpreg_core.ids import NodeId, Region
 
 CandidateState = Literal["free", "congested", "full"]
 """`full`: it is at its limit. `congested`: it takes the request, but has more slow calls than it is known to run."""
+
+CallOutcome = Literal["ok", "rejected", "error", "timeout", "cancelled", "unserved"]
+"""`rejected`: the instance blames the request. `cancelled`: its caller has left before an item. `unserved`: no instance
+has responded, because the candidate sent the request back as full, or the way to it broke."""
+
+
+@dataclass(frozen=True, slots=True)
+class Refusal:
+    """A result of `choose`, if the spec says `may_refuse`. The caller gets `forbidden`, with this `reason`."""
+
+    reason: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,6 +45,22 @@ class BalancerContext:
 
 class BalancerRequest(Protocol):
     """A request, a stream, or an HTTP request at the gateway. It is read-only, and valid during one call."""
+
+    @property
+    def id(self) -> str:
+        """Unique at this node, and the same whenever the balancer is asked or told about this request."""
+
+    @property
+    def caller(self) -> str:
+        """The subject of its caller's token or certificate, as the first node verified it. Else an empty string."""
+
+    @property
+    def size(self) -> int:
+        """The bytes of its payload, or at the gateway its `Content-Length`. A body of unknown length adds nothing."""
+
+    @property
+    def affinity(self) -> Affinity | None:
+        """The prefixes of its prompt, if its caller has sent them. Each read parses them anew."""
 
     @property
     def service(self) -> str:
@@ -51,7 +80,7 @@ class BalancerRequest(Protocol):
 
     @property
     def headers(self) -> Mapping[str, str]:
-        """Its headers, with names in lower case."""
+        """Its headers, with names in lower case. Of an HTTP request: `X-Mpreg-Header-*`, and the `http_headers`."""
 
     @property
     def since_ns(self) -> int:
@@ -161,18 +190,55 @@ class Balancer(Protocol):
 
     def choose(
         self, now_ns: int, request: BalancerRequest, candidates: Sequence[BalancerCandidate]
-    ) -> BalancerCandidate | None:
-        """Return one of the `candidates`, or None to let the request wait.
+    ) -> BalancerCandidate | Refusal | None:
+        """Return one of the `candidates`, None to let the request wait, or a `Refusal`.
 
         They are never empty, and are sorted by `level`. For a request with a key, each level is in that key's order of
         preference, which all nodes agree on. If the choice is full, the request waits for it.
 
         The node may ask about a request several times: again when a slot frees, and every 25 ms while one is free.
-        It need not ask while all candidates are full.
+        It need not ask while all candidates are full. So a choice is no call yet: `CallObserver` tells of those.
         """
 
     def rank(self, now_ns: int, request: BalancerRequest) -> float:
         """Return the place of a request that must wait. The lowest goes first, and the highest is refused first.
 
-        Among equal ranks, callers take turns, and the requests of each keep their order.
+        Among equal ranks, callers take turns, and the requests of each keep their order. The node may ask several
+        times, and uses the rank from when the request begins to wait.
         """
+
+
+class BalancerCall(Protocol):
+    """One attempt of a request at a candidate. It is the same object until its end, so it can be the key of a dict."""
+
+    @property
+    def request(self) -> BalancerRequest:
+        """Its request. That has a further call if it is sent back, retried or hedged."""
+
+    @property
+    def candidate_id(self) -> str:
+        """The `id` of its candidate. That need not be the balancer's choice: the node also probes ejected ones."""
+
+    @property
+    def started_ns(self) -> int:
+        """When it started."""
+
+
+class CallObserver(Protocol):
+    """The further methods of a balancer whose spec says `observes_calls`. It needs only those that it uses.
+
+    For each call that this node starts, it gets one `on_start`, at most one `on_first_item`, and one `on_end`, in that
+    order. It hears nothing of the calls from before it was created.
+    """
+
+    def on_start(self, now_ns: int, call: BalancerCall) -> None:
+        """The node has sent a request to a candidate."""
+
+    def on_first_item(self, now_ns: int, call: BalancerCall, latency_ns: int) -> None:
+        """A call has its successful reply, its first item, or the first bytes of its body.
+
+        `latency_ns` includes one round trip to the candidate, and any wait there.
+        """
+
+    def on_end(self, now_ns: int, call: BalancerCall, outcome: CallOutcome) -> None:
+        """A call has ended, and its slot is free."""

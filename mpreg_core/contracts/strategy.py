@@ -12,6 +12,7 @@ from typing import Any, ClassVar, Generic, TypeVar, cast
 
 from msgspec import Struct
 
+from mpreg_core.api.headers import check_headers
 from mpreg_core.compat import LegacySecureTransport, takes_no_context
 from mpreg_core.contracts.balancer import Balancer, BalancerContext
 from mpreg_core.contracts.consensus import ConsensusEngine
@@ -22,6 +23,7 @@ from mpreg_core.contracts.members import Member
 from mpreg_core.contracts.outside import CompanionContext, Outside
 from mpreg_core.contracts.router import Router
 from mpreg_core.contracts.transport import Tls, Transport, TransportContext
+from mpreg_core.errors import InvalidInputError
 from mpreg_core.ids import Family, PoolId, PoolTier
 
 API_MINOR = 0
@@ -156,15 +158,34 @@ class RouterSpec(StrategySpec[OptionsT], Generic[OptionsT, MessageT]):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BalancerSpec(StrategySpec[OptionsT], Generic[OptionsT]):
-    """A balancer.
+    """A balancer, and what it uses. The node does no work for what it does not declare.
 
-    `follows_shares`: while the candidates are free and alike, it gives each its `share`, whatever the request. Only
-    then may shortcuts and the gateway send by those shares without asking it.
+    - `follows_shares`: while the candidates are free and alike, it gives each its `share`, whatever the request. Only
+      then may shortcuts and the gateway send by those shares without asking it. That excludes all of the following.
+    - `observes_calls`: it has some methods of `CallObserver`.
+    - `may_refuse`: `choose` may return a `Refusal`. It is then also asked while all candidates are full, and no request
+      goes to a candidate that it has not returned.
+    - `uses_affinity`: the gateway passes `X-Mpreg-Affinity` on.
+    - `http_headers`: the gateway adds these headers of an HTTP request to the `headers` that balancers see.
     """
 
     family: ClassVar[Family] = "balancer"
     create: Callable[[BalancerContext, OptionsT], Balancer]
     follows_shares: bool = False
+    observes_calls: bool = False
+    may_refuse: bool = False
+    uses_affinity: bool = False
+    http_headers: tuple[str, ...] = ()
+
+    def __post_init__(self) -> None:
+        try:
+            if not isinstance(self.http_headers, tuple | list):
+                raise InvalidInputError(f"expected a tuple of names, got {self.http_headers!r:.80}")
+            check_headers(dict.fromkeys(self.http_headers, ""))
+        except InvalidInputError as error:
+            raise InvalidInputError(f"http_headers of balancer {self.name}: {error.message}") from None
+        if self.follows_shares and (self.observes_calls or self.may_refuse or self.uses_affinity or self.http_headers):
+            raise InvalidInputError(f"balancer {self.name} must see each request: remove `follows_shares`")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,6 +8,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from mpreg_testkit.conformance.balancer_inputs import FakeCall as FakeCall
     from mpreg_testkit.conformance.balancer_inputs import FakeCandidate as FakeCandidate
     from mpreg_testkit.conformance.balancer_inputs import FakeRequest as FakeRequest
     from mpreg_testkit.conformance.balancer_inputs import balancer_context as balancer_context
@@ -46,7 +47,7 @@ if TYPE_CHECKING:
     from mpreg_testkit.sim.world import World as World
 
 _EXPORTS = {
-    "conformance.balancer_inputs": "FakeCandidate FakeRequest balancer_context",
+    "conformance.balancer_inputs": "FakeCall FakeCandidate FakeRequest balancer_context",
     "conformance.kit": "check_strategy",
     "conformance.report": "Figure Finding Report",
     "conformance.subject": "Pool Subject",

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from random import Random
 
-from mpreg_core import NS_PER_S, BalancerContext, CandidateState, Region
+from mpreg_core import NS_PER_S, Affinity, BalancerContext, CandidateState, Region
 
 
 @dataclass(eq=False)
@@ -45,6 +45,19 @@ class FakeRequest:
     since_ns: int = 0
     deadline_ns: int = 30 * NS_PER_S
     expected_wait_ns: float = 0.0
+    id: str = "request"
+    caller: str = ""
+    size: int = 0
+    affinity: Affinity | None = None
+
+
+@dataclass(eq=False)
+class FakeCall:
+    """Implements `BalancerCall`."""
+
+    request: FakeRequest
+    candidate_id: str
+    started_ns: int = 0
 
 
 def balancer_context(seed: int = 1, *, service: str = "service", region: Region = "here") -> BalancerContext:
