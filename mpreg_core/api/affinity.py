@@ -68,9 +68,9 @@ def affinity_of(prompt: str | bytes) -> Affinity:
     return Affinity(len(data), tuple(prefixes))
 
 
-def with_affinity(headers: Mapping[str, str] | None, affinity: Affinity | None) -> Mapping[str, str] | None:
+def with_affinity(headers: Mapping[str, str] | None, affinity: Affinity) -> Mapping[str, str] | None:
     """Return the headers of a request with its affinity. Raises `InvalidInputError`."""
-    if affinity is None or not isinstance(headers, Mapping | None):  # the latter fails when it is encoded
+    if not isinstance(headers, Mapping | None):  # they fail when they are encoded
         return headers
     if not isinstance(affinity, Affinity):
         raise InvalidInputError(f"affinity: expected an Affinity, got {type(affinity).__name__}; use `affinity_of`")

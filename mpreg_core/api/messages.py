@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, Protocol, TypeAlias, T
 
 from msgspec import Struct
 
+from mpreg_core.api.affinity import Affinity
 from mpreg_core.api.headers import NO_HEADERS
 from mpreg_core.api.identity import Principal
 
@@ -226,6 +227,7 @@ class MessagesApi(Protocol):
         headers: Mapping[str, str] | None = None,
         priority: int | None = None,
         wait_for_ready: bool = False,
+        affinity: Affinity | None = None,
     ) -> Any:
         """Send a request to the nearest healthy instance of a service, and return its `Reply`.
 
@@ -233,6 +235,7 @@ class MessagesApi(Protocol):
         after a failure, or after `hedge` seconds. A handler's request ends by the handler's deadline, unless
         `inherit_deadline` is false. Only instances with all `tags` serve it, and one `key` keeps to one instance.
         Under overload, a higher `priority` goes first. With `wait_for_ready`, it waits for an instance to appear.
+        An `affinity` tells the balancer the prefixes of its prompt.
         """
 
     async def serve(

@@ -10,6 +10,7 @@ from typing import Any, Literal, Protocol, TypeAlias
 
 from msgspec import Struct
 
+from mpreg_core.api.affinity import Affinity
 from mpreg_core.api.catalog import Catalog, InstanceStatus, Service
 from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
 from mpreg_core.api.identity import Principal
@@ -344,6 +345,7 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
         headers: Mapping[str, str] | None = None,
         priority: int | None = None,
         wait_for_ready: bool = False,
+        affinity: Affinity | None = None,
         identity: Principal | None = None,
     ) -> Any:
         """Send a request as a client does, perhaps for a caller that this node has authenticated and authorized.
@@ -362,6 +364,7 @@ class NodeApi(MessagesApi, OperationsApi, Protocol):
         :param headers: text for the handler, beside the payload.
         :param priority: from -10 to 10. Under overload, a higher one goes first.
         :param wait_for_ready: if the service has no instance, wait for one until the deadline.
+        :param affinity: the prefixes of its prompt, for the balancer.
         :param identity: the caller that the handler sees.
         :returns: the `Reply`, or with `reply` its payload.
         :raises RequestError: the request failed.

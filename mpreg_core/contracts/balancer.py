@@ -21,8 +21,8 @@ CandidateState = Literal["free", "congested", "full"]
 """`full`: it is at its limit. `congested`: it takes the request, but has more slow calls than it is known to run."""
 
 CallOutcome = Literal["ok", "rejected", "error", "timeout", "cancelled", "unserved"]
-"""`rejected`: the instance blames the request. `cancelled`: its caller has left before an item. `unserved`: no instance
-has responded, because the candidate sent the request back as full, or the way to it broke."""
+"""`rejected`: the instance blames the request. `cancelled`: its caller has left, or its stream takes another path.
+`unserved`: it has no result, as when the candidate has sent the request back as full, or the way to it has broken."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -235,9 +235,9 @@ class CallObserver(Protocol):
         """The node has sent a request to a candidate."""
 
     def on_first_item(self, now_ns: int, call: BalancerCall, latency_ns: int) -> None:
-        """A call has its successful reply, its first item, or the first bytes of its body.
+        """A call has its successful reply, its first item, or the first bytes of a response's body.
 
-        `latency_ns` includes one round trip to the candidate, and any wait there.
+        `latency_ns` includes one round trip to the candidate. It may include a wait there.
         """
 
     def on_end(self, now_ns: int, call: BalancerCall, outcome: CallOutcome) -> None:

@@ -23,6 +23,8 @@ from mpreg_client.runtime.signals import until_stopped as until_stopped
 from mpreg_client.streams.caller import Stream as Stream
 from mpreg_client.values.hooks import register_type as register_type
 from mpreg_client.wire.jobs import JobFailure as JobFailure
+from mpreg_core.api.affinity import Affinity as Affinity
+from mpreg_core.api.affinity import affinity_of as affinity_of
 from mpreg_core.api.catalog import Catalog as Catalog
 from mpreg_core.api.catalog import Concurrency as Concurrency
 from mpreg_core.api.catalog import Instance as Instance

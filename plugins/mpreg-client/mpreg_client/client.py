@@ -85,6 +85,7 @@ from mpreg_client.wire.reasons import Reason, reason_of
 from mpreg_client.wire.retries import Failure, Retry, decide_retry
 from mpreg_client.wire.selectors import selector_of, tags_of
 from mpreg_client.wire.services import WORK
+from mpreg_core.api.affinity import Affinity, with_affinity
 from mpreg_core.api.catalog import Catalog, InstanceStatus
 from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
 from mpreg_core.api.headers import decode_headers, encode_headers
@@ -326,6 +327,7 @@ class Client(Federation):
         headers: Mapping[str, str] | None = None,
         priority: int | None = None,
         wait_for_ready: bool = False,
+        affinity: Affinity | None = None,
     ) -> Any:
         """Send a request to the nearest healthy instance of a service, and wait for the reply.
 
@@ -348,6 +350,7 @@ class Client(Federation):
         :param priority: from -10 to 10. Under overload, a lower one waits longer and is refused first. The default is
             0, or in a handler that of its request. Above 0, a role needs the grant `prioritize`.
         :param wait_for_ready: if there is no healthy instance, wait for one until the deadline.
+        :param affinity: `affinity_of(prompt)`, by which the balancer `prefix` finds the instance that has cached it.
         :returns: a `Reply`, or a value of the type `reply`.
         :raises NoRouteError: there is no healthy instance, or the route broke.
         :raises RequestTimeoutError: no reply arrived before the deadline.
@@ -365,6 +368,8 @@ class Client(Federation):
             assert await client.request("billing.total", {"items": [4]}, reply=int, idempotent=True) == 4
         """
         encoded = request_payload(service, payload, target, timeout, hedge, idempotent=idempotent)
+        if affinity is not None:
+            headers = with_affinity(headers, affinity)
         it = Opening(
             service, payload, timeout, 0, target, idempotent, tags, key, headers, trace, priority, wait_for_ready, hedge
         )

@@ -26,6 +26,7 @@ from mpreg_client.wire.catalog import SERVICES_LISTED
 from mpreg_client.wire.key_prefixes import LEADERS as LEADERS
 from mpreg_client.wire.key_prefixes import LOCKS as LOCKS
 from mpreg_client.wire.load import Load, checked_load
+from mpreg_core.api.affinity import Affinity, with_affinity
 from mpreg_core.api.catalog import Catalog, InstanceStatus, Service
 from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
 from mpreg_core.api.members import MemberSeen
@@ -173,6 +174,7 @@ class Federation(MessagesApi, ABC):
         idempotent: bool = False,
         priority: int | None = None,
         wait_for_ready: bool = False,
+        affinity: Affinity | None = None,
     ) -> "Stream[T]":
         """Call a service whose handler has `yield`. The request is sent when a loop or an `async with` begins.
 
@@ -190,6 +192,7 @@ class Federation(MessagesApi, ABC):
         :param idempotent: the handler may run twice, so the stream is retried if it fails before its first item.
         :param priority: as in `request`.
         :param wait_for_ready: as in `request`. It waits as long as for a slot.
+        :param affinity: as in `request`.
         :returns: the `Stream`.
         :raises ReplyTypeError: an item is not of the type `item`.
 
@@ -207,6 +210,7 @@ class Federation(MessagesApi, ABC):
         _check_wait(timeout)
         routing: RequestOptions = {"target": target, "tags": tags, "key": key, "idempotent": idempotent}
         routing |= {"priority": priority, "wait_for_ready": wait_for_ready}
+        headers = headers if affinity is None else with_affinity(headers, affinity)
         return Stream(self, self._middleware, StreamCall(service, payload, item, timeout, headers, routing))
 
     # interfaces

@@ -1,19 +1,18 @@
 """An HTTP request as a request of the node: its options on the way in, and its response as a result on the way out."""
 
-import re
 import time
 
 from msgspec import Struct
 
 from mpreg_core import InvalidInputError, MpregError, NodeApi
-from mpreg_core.api.headers import HTTP_PREFIX, TRACE_HEADERS, encode_headers, from_http
 from mpreg_core.units import NS_PER_MS, ns, seconds
 from mpreg_gateway.connections.dialer import BaseUrl
+from mpreg_gateway.http.balancer_headers import balancer_headers
 from mpreg_gateway.http.exchange import Client
 from mpreg_gateway.http.http1 import Body, Head
 from mpreg_gateway.http.refusal import RefusalError
 from mpreg_gateway.http.rewrite import Routed
-from mpreg_node import ProxiedRequest, Result
+from mpreg_node import BalancerNeeds, ProxiedRequest, Result
 
 IDEMPOTENT = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"))
 
@@ -27,8 +26,6 @@ SERVICE_ERRORS = {
     "timeout": "timeout",
 }
 """The gateway's errors that count as those of the service, with their codes among requests."""
-
-_FOR_BALANCERS = re.compile("|".join((HTTP_PREFIX, *TRACE_HEADERS)).encode(), re.IGNORECASE)
 
 
 class Call(Struct, eq=False):
@@ -120,11 +117,11 @@ def admit(
     timeout_ns: int,
     patience_ns: int,
     keep_alive_s: float,
+    needs: BalancerNeeds | None,
     *,
     is_whole: bool,
 ) -> ProxiedRequest:
     """Hand a request to the node. Raises `RefusalError`."""
-    lines = request.head.lines
     try:
         return ProxiedRequest(
             node,
@@ -134,13 +131,15 @@ def admit(
             seconds(timeout_ns),
             patience_s=seconds(patience_ns),
             priority=request.priority,
-            headers=_headers_in(lines) if any(map(_FOR_BALANCERS.match, lines)) else None,
+            headers=balancer_headers(request, client.tunnel, needs),
             tags=request.tags,
             key=request.key,
             idempotent=may_repeat(request, is_whole=is_whole),
             wait_for_ready=request.wait_for_ready,
             has_upload=not is_whole,
             keep_alive_s=keep_alive_s,
+            identity=None if client.permit is None else client.permit.access.principal,
+            size=max(0, request.head.length),
         )
     except InvalidInputError as error:
         raise RefusalError("malformed", error.message) from None
@@ -151,21 +150,12 @@ def may_repeat(request: Routed, *, is_whole: bool) -> bool:
     return is_whole and request.head.method in IDEMPOTENT
 
 
-def _headers_in(lines: list[bytes]) -> dict[str, str] | None:
-    """Return the headers for a balancer. Invalid ones are the application's to judge."""
-    fields = (line.decode(errors="replace").partition(":") for line in lines)
-    headers = from_http((name, value.strip()) for name, _, value in fields)
-    try:
-        encode_headers(headers)
-    except InvalidInputError:
-        return None
-    return headers
-
-
 def refusal_of(error: MpregError, *, is_draining: bool) -> RefusalError:
     """Return the error of a request that has found no instance, for its client."""
     if error.code == "overloaded":
         return RefusalError("overloaded", error.message, retry_after_s=error.retry_after_s or 1.0)
+    if error.code == "forbidden":
+        return RefusalError("forbidden", error.message)
     if is_draining:
         return RefusalError("unavailable", "this node is draining: use the gateway of another")
     return RefusalError("unavailable" if error.code == "unavailable" else "no_route", error.message)

@@ -25,7 +25,7 @@ from mpreg_gateway.http.relay import ConnectRelay
 from mpreg_gateway.http.rewrite import Routed
 from mpreg_gateway.options import GatewayOptions
 from mpreg_gateway.tunnels.calls import RelayError, StaleError
-from mpreg_node import CounterKey, ProxiedRequest, Result, Ticket
+from mpreg_node import CounterKey, ProxiedRequest, Result, Ticket, balancer_needs
 
 ATTEMPTS_MAX = 8
 
@@ -56,13 +56,14 @@ class Proxy:
             timeout_ns = min(timeout_ns, request.timeout_ms * NS_PER_MS)
         patience_ns, is_whole = self._patience_ns(client, request, timeout_ns), body.is_complete
         is_repeatable = may_repeat(request, is_whole=is_whole)
-        if request.tags or request.key:  # its `CONNECT` may have a slot at another instance
+        needs = balancer_needs(self._node, request.service)
+        if request.tags or request.key or needs is not None:  # its `CONNECT` may have a slot at another instance
             self.release(client)
         if at_node := self._reserved.pop(client, None):
             at_node.renew(seconds(timeout_ns), idempotent=is_repeatable, has_upload=not is_whole)
         else:
             at_node = admit(
-                self._node, client, request, timeout_ns, patience_ns, self._options.keep_alive, is_whole=is_whole
+                self._node, client, request, timeout_ns, patience_ns, self._options.keep_alive, needs, is_whole=is_whole
             )
         call = Call(
             client, request, body, first, began_ns, timeout_ns, patience_ns, is_repeatable, self._unreported, at_node

@@ -21,6 +21,7 @@ from mpreg_node.api.listeners import Listener as Listener
 from mpreg_node.api.listeners import listening as listening
 from mpreg_node.api.node import Node as Node
 from mpreg_node.api.proxied_request import ProxiedRequest as ProxiedRequest
+from mpreg_node.api.proxied_request import balancer_needs as balancer_needs
 from mpreg_node.api.rpc import answering as answering
 from mpreg_node.api.topology import registry_status as registry_status
 from mpreg_node.api.topology import topology as topology
@@ -32,6 +33,7 @@ from mpreg_node.features.requests.proxies.messages import NoRoom as NoRoom
 from mpreg_node.features.requests.proxies.messages import Ticket as Ticket
 from mpreg_node.features.requests.proxies.picks import Pick as Pick
 from mpreg_node.features.requests.proxies.picks import RouteState as RouteState
+from mpreg_node.features.requests.proxies.proxies import BalancerNeeds as BalancerNeeds
 from mpreg_node.features.spec import Answer as Answer
 from mpreg_node.features.spec import AnyFeatureSpec as AnyFeatureSpec
 from mpreg_node.features.spec import FeatureAccess as FeatureAccess

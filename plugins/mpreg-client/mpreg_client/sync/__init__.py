@@ -53,6 +53,7 @@ from mpreg_client.sync.generators import CallerLeftError, unless_caller_left
 from mpreg_client.sync.thread import ClientThread, default_threads, is_exiting
 from mpreg_client.wire.arguments import check_choice, explains_wrong_calls
 from mpreg_client.wire.services import WatchAnswer, WatchCall
+from mpreg_core.api.affinity import Affinity
 from mpreg_core.api.catalog import InstanceStatus, Service
 from mpreg_core.api.members import Happening
 from mpreg_core.api.messages import Message, Payload, Reply, Request, RequestOptions, T, TypeForm
@@ -299,6 +300,7 @@ class Client(_Blocking):
         idempotent: bool = False,
         priority: int | None = None,
         wait_for_ready: bool = False,
+        affinity: Affinity | None = None,
     ) -> "Stream[T]":
         """Call a service whose handler has `yield`. The request is sent when a loop or a `with` block begins."""
 
@@ -315,6 +317,7 @@ class Client(_Blocking):
                 idempotent=idempotent,
                 priority=priority,
                 wait_for_ready=wait_for_ready,
+                affinity=affinity,
             )
 
         return Stream(self._thread, self._thread.run(stream))

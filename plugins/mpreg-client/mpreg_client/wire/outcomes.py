@@ -71,6 +71,8 @@ DRAINING = Ending(
 )
 NOT_SERVED = Ending("not_found", False, "the chosen node or program no longer serves it")
 NOT_CONNECTED = Ending("unavailable", False, "the endpoint of a registered instance refused the connection")
+REFUSED = Ending("forbidden", False, "the balancer of the service has refused the request")
+NO_BALANCER = Ending("unavailable", False, "the service requires a balancer that is missing at a node, or has failed")
 TOO_OLD = Ending("wire", False, "a hub on the route, or the instance, is too old for the headers, the tags or the key")
 
 # after delivery

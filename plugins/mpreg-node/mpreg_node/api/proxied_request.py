@@ -6,12 +6,14 @@ from typing import get_args
 from mpreg_client.wire.outcomes import error_of
 from mpreg_client.wire.selectors import selector_of
 from mpreg_core.api.headers import encode_headers
+from mpreg_core.api.identity import Principal
 from mpreg_core.api.node import NodeApi
 from mpreg_core.errors import InvalidInputError
 from mpreg_core.units import MS_PER_S
 from mpreg_node.api.running_node import RunningNode
 from mpreg_node.features.requests.health.breakers import Result
 from mpreg_node.features.requests.proxies.messages import Ticket
+from mpreg_node.features.requests.proxies.proxies import BalancerNeeds
 
 RESULTS = (*get_args(Result), None)
 
@@ -21,7 +23,8 @@ class ProxiedRequest:
 
     Callers take turns in the queue. The request waits for at most `timeout_s`, and for a slot at most `patience_s`. If
     it `has_upload`, its body is still arriving. The node may keep its slot at a far instance for `keep_alive_s`, for a
-    later request. The other arguments are as in `request`. Raises `InvalidInputError`.
+    later request. Balancers see the verified `identity`, and the `size` of the body. The other arguments are as in
+    `request`. Raises `InvalidInputError`.
     """
 
     __slots__ = ("_call", "_id", "_node", "is_open")
@@ -45,6 +48,8 @@ class ProxiedRequest:
         wait_for_ready: bool = False,
         has_upload: bool = False,
         keep_alive_s: float = 0,
+        identity: Principal | None = None,
+        size: int = 0,
     ) -> None:
         assert isinstance(node, RunningNode)
         selector, block = selector_of(tags, key, None) if tags or key else None, headers and encode_headers(headers)
@@ -54,7 +59,7 @@ class ProxiedRequest:
             node.shared_step.run(core)  # requests that have ended free their slots
             self._call = core.proxies.open(
                 listener, service, caller, timeout_ms, patience_ms, priority, block or b"", selector, idempotent,
-                wait_for_ready, has_upload, round(keep_alive_s * MS_PER_S),
+                wait_for_ready, has_upload, round(keep_alive_s * MS_PER_S), identity, size,
             )  # fmt: skip
         self._node, self._id, self.is_open = node, self._call.request.id, True
 
@@ -115,6 +120,15 @@ class ProxiedRequest:
         if self.is_open:
             self.is_open, timeout_ms = False, round(timeout_s * MS_PER_S)
             self._node.shared_step.add(lambda core: core.proxies.end(self._id, result, message, code, timeout_ms))
+
+
+def balancer_needs(node: NodeApi, service: str) -> BalancerNeeds | None:
+    """Return what to put into the `headers` of a `ProxiedRequest`, if its balancer must judge each request's own."""
+    assert isinstance(node, RunningNode)
+    if not node.balancers.is_guarded:
+        return None
+    with node.step() as core:
+        return core.proxies.balancer_needs(service)
 
 
 def check_result(result: Result | None) -> None:

@@ -40,6 +40,7 @@ from mpreg_client.wire.services import (
     maintenance_call,
     to_json,
 )
+from mpreg_core.api.affinity import Affinity, with_affinity
 from mpreg_core.api.catalog import Catalog, InstanceStatus
 from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
 from mpreg_core.api.headers import decode_headers, encode_headers
@@ -168,7 +169,7 @@ class RunningNode(Federation, NodeApi):
         self._driver = driver
         self._reload = reload
         self._core = driver.core.itself
-        self._state = self._core.state
+        self._state, self.balancers = self._core.state, self._core.balancers
         self._views = NodeViews(driver.core, plan.transport.spec.name)
         self.name = driver.core.state.id
         engines = [pool["consensus"].options for pool in plan.resolved.pools.values()]
@@ -344,9 +345,12 @@ class RunningNode(Federation, NodeApi):
         headers: Mapping[str, str] | None = None,
         priority: int | None = None,
         wait_for_ready: bool = False,
+        affinity: Affinity | None = None,
         identity: Principal | None = None,
         heard: Callable[[Outcome], None] | None = None,
     ) -> Any:
+        if affinity is not None:
+            headers = with_affinity(headers, affinity)
         it = Opening(
             service, payload, timeout, 0, target, idempotent, tags, key, headers, trace, priority, wait_for_ready, hedge
         )

@@ -10,7 +10,7 @@ from mpreg_core.contracts.members import Member
 from mpreg_core.limits import RECORD_NAMES_BYTES_MAX
 from mpreg_node.kernel.bindings import NodeSettings
 from mpreg_node.kernel.pool_stack import PoolStack
-from mpreg_node.kernel.state import CORE_PROTOCOL, has_protocol
+from mpreg_node.kernel.state import CORE_PROTOCOL, NodeState, has_protocol
 from mpreg_node.wire.directory_rows import name_bytes
 
 METADATA_PROTOCOL = 8
@@ -18,6 +18,9 @@ METADATA_PROTOCOL = 8
 
 BALANCERS_PROTOCOL = 9
 """The version from which they know balancers, priorities and reported load."""
+
+REQUIRED_BALANCERS_PROTOCOL = 10
+"""The version from which they obey `require_balancer`. Older ones ignore the whole policy."""
 
 BINDINGS_PROTOCOL = 9
 """The version from which they know the bindings of queues, and the topics of jobs."""
@@ -36,6 +39,15 @@ def has_tables(member: Member) -> bool:
 def has_older(stack: PoolStack) -> bool:
     """True if a node of a release without tables is present in a pool."""
     return any(entry.member.status in ("alive", "suspect") and not has_tables(entry.member) for entry in stack.table)
+
+
+def nodes_before(state: NodeState, protocol: int) -> list[str]:
+    """Name the present nodes of the federation that speak an earlier protocol, as far as hubs' summaries tell."""
+    members = {
+        it.id for stack in state.lowest_first() for it in stack.table.present() if not has_protocol(it, protocol)
+    }
+    hubs = [it.hub for it in state.summaries().values() if it.is_present and it.protocol_min < protocol]
+    return [*sorted(members), *(f"{it} or a node below it" for it in sorted(hubs) if it != state.id)]
 
 
 def as_cluster(instance: Instance) -> Cluster:

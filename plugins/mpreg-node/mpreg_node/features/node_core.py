@@ -85,7 +85,7 @@ class NodeCore(Kernel):
         self.clock.on_corrected, self.clock.on_polled = future_writes.on_corrected, future_writes.repair
         policy_of = partial(self.replication.policy, SERVICE_POLICY)
         self.balancers = Balancers(state, self._policy_keys, policy_of)
-        self.replication.check_balancer = self.balancers.bind
+        self.replication.check_balancer = self.balancers.check
         splits = Splits(state, self.directory.dimensions, self._policy_keys, policy_of)
         locator = Locator(state, self.directory, self.uplink, splits, self.replication.policy, self.balancers)
         self.directory.instances.follows_shares = self.balancers.follows_shares

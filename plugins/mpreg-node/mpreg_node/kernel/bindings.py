@@ -35,7 +35,11 @@ class StrategyBinding:
     companion: Callable[[CompanionContext], Awaitable[None]] | None = None
     outside: Callable[[], Outside] | None = None
     options: Struct | None = None  # those that `create` uses, if they are known
-    follows_shares: bool = False  # as in `BalancerSpec`
+    follows_shares: bool = False  # this and the following are as in `BalancerSpec`
+    observes_calls: bool = False
+    may_refuse: bool = False
+    uses_affinity: bool = False
+    http_headers: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +73,10 @@ def part_of(chosen: Chosen) -> StrategyBinding:
         outside=bound(getattr(spec, "outside", None)),
         options=chosen.options,
         follows_shares=getattr(spec, "follows_shares", False),
+        observes_calls=getattr(spec, "observes_calls", False),
+        may_refuse=getattr(spec, "may_refuse", False),
+        uses_affinity=getattr(spec, "uses_affinity", False),
+        http_headers=tuple(name.lower() for name in getattr(spec, "http_headers", ())),
     )
 
 

@@ -47,15 +47,16 @@ from mpreg_node.kernel.paths import Paths
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.throttle import EventThrottle
 from mpreg_node.wire.channels import CONTROL_CHANNEL
-from mpreg_node.wire.hub_summary import HubSummary, nodes_below
+from mpreg_node.wire.hub_summary import CORE_PROTOCOL_NAME, HubSummary, nodes_below
 
 IMPOSTOR = "impostor"
 """The reason for which a frame is dropped if its sender is not the owner of the certificate."""
 
-CORE_PROTOCOL = Speaks("transport", "mpreg.core", 2, 10)
+CORE_PROTOCOL = Speaks("transport", CORE_PROTOCOL_NAME, 2, 10)
 """Entry of a member's record: the node replicates tables (2), compares clocks and answers probes (3), resolves
 shortcuts (4), witnesses journals (5), places voters by failure domain (6), knows owners and checks (7), knows
-headers, tags and keys (8), knows balancers, priorities, reported load and bindings (9), and paces transfers (10).
+headers, tags and keys (8), knows balancers, priorities, reported load and bindings (9), and paces transfers and obeys
+required balancers (10).
 
 Older nodes relay this entry, but would drop a new field of the record.
 """

@@ -22,6 +22,8 @@ from mpreg_core.limits import CLUSTER_CAPACITY_MAX, TAG_BYTES_MAX
 from mpreg_core.names import is_id
 from mpreg_node.wire.bloom import Bloom
 
+CORE_PROTOCOL_NAME = "mpreg.core"
+
 NAMES_BYTES = 16_384
 """Size of the Bloom filter. With 10,000 services, its false positive rate is 1 in 200."""
 
@@ -102,7 +104,8 @@ class HubSummary(Struct, frozen=True, array_like=True, kw_only=True):
 
     `ids` are the present nodes. `failed` are those that failed there, and neither left nor recovered. A relayed summary
     has neither. Versions are ordered by `incarnation`, `sequence`, `word`, and then status precedence. `word` counts
-    how often the relaying hub has revised this version.
+    how often the relaying hub has revised this version. `protocol_min` is the lowest version of the core protocol among
+    the hub and the present nodes below it. It is 0 if a hub before 0.5 has written or relayed the summary.
     """
 
     hub: NodeId
@@ -122,6 +125,7 @@ class HubSummary(Struct, frozen=True, array_like=True, kw_only=True):
     word: Annotated[int, Meta(ge=0, le=WORD_MAX)] = 0
     parent: NodeId | None = None  # the hub it is attached to
     failed: tuple[str, ...] = ()
+    protocol_min: Natural = 0
 
     @property
     def is_usable(self) -> bool:
@@ -201,6 +205,11 @@ def nodes_below(hubs: Iterable[HubSummary]) -> tuple[set[NodeId], set[NodeId]]:
 decode_summary = msgpack.Decoder(HubSummary).decode
 
 
+def protocol_of(member: Member) -> int:
+    """Return the version of the core protocol that a member speaks, or 0."""
+    return max((it.wire_max for it in member.speaks if it.strategy == CORE_PROTOCOL_NAME), default=0)
+
+
 def bare_member(member: Member) -> HubSummary:
     """Build a bare summary from a hub's member record."""
     return HubSummary(
@@ -215,4 +224,5 @@ def bare_member(member: Member) -> HubSummary:
         draining=member.draining,
         zone=member.tags.get(ZONE, ""),
         parent=member.parent,
+        protocol_min=protocol_of(member),
     )

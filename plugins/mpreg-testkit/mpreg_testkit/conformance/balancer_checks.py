@@ -3,14 +3,24 @@
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from hashlib import sha256
 from math import inf
 from random import Random
+from typing import get_args
 
-from mpreg_core import NS_PER_MS, NS_PER_S, Balancer, CandidateState, ContractViolationError
+from mpreg_core import (
+    NS_PER_MS,
+    NS_PER_S,
+    Affinity,
+    Balancer,
+    CallOutcome,
+    CandidateState,
+    ContractViolationError,
+    Refusal,
+)
 from mpreg_node.features.requests.balancing.guard import HOLD_NS, check_choice, checked_rank
-from mpreg_testkit.conformance.balancer_inputs import FakeCandidate, FakeRequest, balancer_context
+from mpreg_testkit.conformance.balancer_inputs import FakeCall, FakeCandidate, FakeRequest, balancer_context
 from mpreg_testkit.conformance.extremes import sizes
 from mpreg_testkit.conformance.report import NotApplicableError, NotConformingError
 from mpreg_testkit.conformance.sources import impure_import
@@ -27,6 +37,13 @@ SHARE_REQUESTS, SHARE_TOLERANCE = 2_000, 0.05
 FILL_CASES, GROWTH_CASES, GROWTH_BYTES = 6_000, 3_000, 16 * 1024
 """After the first cases, a cache of a few thousand entries is full. Then a machine grows by less than this."""
 
+INDEX_SHARE = 0.2
+"""A full index of prefixes varies by this share, as its tables are resized. An unbounded one grows by half."""
+
+OPEN_CALLS_MAX = 16
+
+OBSERVER_METHODS = ("on_start", "on_first_item", "on_end")
+
 REGIONS = ("here", "here", "near", "far")
 """By level."""
 
@@ -37,15 +54,16 @@ Case = tuple[int, FakeRequest, tuple[FakeCandidate, ...]]
 
 
 def choices_are_candidates(subject: Subject) -> None:
-    """`choose` returns a candidate or None, also without tags, headers, load, latencies or a known round trip."""
+    """`choose` returns a candidate, None or a declared refusal, also without tags, headers, load or latencies."""
     for seed in subject.seeds:
         with _running(subject, seed) as run:
             for case in run.cases():
                 choice = run.machine.choose(*case)
                 try:
-                    check_choice(choice, case[2])
+                    check_choice(choice, case[2], may_refuse=getattr(subject.spec, "may_refuse", False))
                 except ContractViolationError as error:
-                    raise NotConformingError("one of the candidates or None", f"{choice!r:.80}", seed) from error
+                    got = f"{choice!r:.80}: {error.message}" if isinstance(choice, Refusal) else f"{choice!r:.80}"
+                    raise NotConformingError("one of the candidates or None", got, seed) from error
 
 
 def ranks_are_numbers(subject: Subject) -> None:
@@ -73,7 +91,7 @@ def inputs_stay_unchanged(subject: Subject) -> None:
 
 
 def idle_instances_get_work(subject: Subject) -> None:
-    """If all candidates are idle, it starts a request within 2 s. A node would replace it otherwise."""
+    """If all candidates are idle, it starts or refuses a request within 2 s. Else a node lets it hold none."""
     for seed in subject.seeds:
         with _running(subject, seed) as run:
             for now_ns, request, candidates in run.cases(apart_ns=HOLD_NS, load=_make_idle):
@@ -104,13 +122,25 @@ def shares_are_followed(subject: Subject) -> None:
             raise NotConformingError(f"a candidate to get its share of {it.share:.0%}", f"{got:.0%}", run.seed)
 
 
+def calls_are_observed(subject: Subject) -> None:
+    """With `observes_calls`, it takes any outcome, and calls that it has not chosen or that have no item."""
+    if not getattr(subject.spec, "observes_calls", False):
+        raise NotApplicableError("it does not declare observes_calls")
+    for seed in subject.seeds:
+        with _running(subject, seed) as run:
+            if not any(hasattr(run.machine, it) for it in OBSERVER_METHODS):
+                raise NotConformingError(f"one of the methods {', '.join(OBSERVER_METHODS)}", "none", seed)
+            run.play()
+
+
 def memory_is_bounded(subject: Subject) -> None:
     """Its memory does not grow with the requests, keys and candidates that it has seen."""
     with _running(subject, subject.seeds[0]) as run:
         run.play(FILL_CASES, size=3)
         before = sizes(run.machine)
         run.play(GROWTH_CASES, size=3)
-        if (grown := sizes(run.machine) - before) > GROWTH_BYTES:
+        allowed = GROWTH_BYTES + (INDEX_SHARE * before if getattr(subject.spec, "uses_affinity", False) else 0)
+        if (grown := sizes(run.machine) - before) > allowed:
             raise NotConformingError("it to forget", f"{grown} more bytes after {GROWTH_CASES} more requests", run.seed)
 
 
@@ -156,7 +186,9 @@ class _Run:
 
     machine: Balancer
     seed: int
+    spec: object
     progress: int = 0
+    open_calls: dict[FakeCall, bool] = field(default_factory=dict)  # True once it has had its first item
 
     def cases(
         self,
@@ -167,7 +199,7 @@ class _Run:
         load: Callable[[Random, int, FakeCandidate], None] = _make_busy,
     ) -> Iterator[Case]:
         """Yield inputs. As in a node, a tuple of candidates serves several requests while its counts change."""
-        rng = Random(f"{self.seed}/{self.progress}")
+        rng, details = Random(f"{self.seed}/{self.progress}"), Random(f"{self.seed}/{self.progress}/details")
         for number in range(count):
             self.progress += 1
             now_ns = 10 * NS_PER_S + self.progress * apart_ns
@@ -175,20 +207,55 @@ class _Run:
                 candidates = _candidates(rng, size or rng.choice((1, 2, 3, 12)))
             for it in candidates:
                 load(rng, now_ns, it)
-            yield now_ns, _request(rng, now_ns), candidates
+            yield now_ns, self._with_details(details, _request(rng, now_ns)), candidates
+
+    def _with_details(self, rng: Random, request: FakeRequest) -> FakeRequest:
+        """Add an id, a caller, a size, and what the spec declares."""
+        request.id, request.size = f"hub/{self.progress}", rng.choice((0, 100, 1 << 30))
+        request.caller = rng.choice(("", "alice", f"user-{rng.getrandbits(32):08x}"))
+        for name in getattr(self.spec, "http_headers", ()):
+            if (value := rng.choice((None, "", "here", "far", f"{rng.getrandbits(32):08x}"))) is not None:
+                request.headers = {**request.headers, name.lower(): value}
+        if getattr(self.spec, "uses_affinity", False) and rng.random() < 0.9:
+            count, shared = rng.choice((0, 8, 64, 64)), rng.choice((0, 0, 4))
+            prefixes = ((64 * n + 64, f"{n if n < shared else rng.getrandbits(48):012x}") for n in range(count))
+            request.affinity = Affinity(64 * count + rng.choice((0, 50)), tuple(prefixes))
+        return request
 
     def play(self, count: int = CASES, size: int = 0) -> list[tuple[object, float]]:
-        """Return the id of the choice and the rank for each of some cases."""
-        return [
-            (getattr(self.machine.choose(now_ns, request, candidates), "id", None), self.machine.rank(now_ns, request))
-            for now_ns, request, candidates in self.cases(count, size=size)
-        ]
+        """Return the id of the choice and the rank for each of some cases. An observer hears of their calls."""
+        results: list[tuple[object, float]] = []
+        rng = Random(f"{self.seed}/{self.progress}/calls")
+        for now_ns, request, candidates in self.cases(count, size=size):
+            chosen = getattr(self.machine.choose(now_ns, request, candidates), "id", None)
+            results.append((chosen, self.machine.rank(now_ns, request)))
+            if getattr(self.spec, "observes_calls", False) and (chosen is not None or rng.random() < 0.1):
+                self._observe(rng, FakeCall(request, chosen or candidates[-1].id, now_ns))
+        return results
+
+    def _observe(self, rng: Random, call: FakeCall) -> None:
+        """Start a call, and let some of the open ones go on."""
+        now_ns, self.open_calls[call] = call.started_ns, False
+        self._tell("on_start", now_ns, call)
+        for it, has_item in list(self.open_calls.items()):
+            outcome = rng.choice(get_args(CallOutcome))
+            is_ending = rng.random() < 0.2 or len(self.open_calls) > OPEN_CALLS_MAX
+            if not has_item and (rng.random() < 0.3 or (is_ending and outcome == "ok")):
+                self.open_calls[it] = True
+                self._tell("on_first_item", now_ns, it, max(1, now_ns - it.started_ns))
+            if is_ending:
+                del self.open_calls[it]
+                self._tell("on_end", now_ns, it, outcome)
+
+    def _tell(self, method: str, *arguments: object) -> None:
+        if (function := getattr(self.machine, method, None)) is not None:
+            function(*arguments)
 
 
 @contextmanager
 def _running(subject: Subject, seed: int) -> Iterator[_Run]:
     """Create a machine. Raises `RunawayError` if one of its calls does not return."""
-    run = _Run(subject.create(balancer_context(seed)), seed)
+    run = _Run(subject.create(balancer_context(seed)), seed, subject.spec)
     with watched(run, STUCK_S):
         yield run
 

@@ -125,6 +125,7 @@ CHECKS: Sequence[Check] = (
         balancer.inputs_stay_unchanged,
         balancer.idle_instances_get_work,
         balancer.shares_are_followed,
+        balancer.calls_are_observed,
         balancer.memory_is_bounded,
         balancer.purity,
         machine.determinism,

@@ -1,6 +1,6 @@
 """The replicated keys that configure a service for the whole federation, and their validation."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Annotated, Any, Generic, TypeAlias, TypeVar
 
@@ -16,8 +16,8 @@ from mpreg_node.features.registry.failover import Failover
 
 PolicyT = TypeVar("PolicyT")
 
-CheckBalancer: TypeAlias = Callable[[str, Mapping[str, Any]], object]
-"""Gets the name and the options of a balancer. Raises `InvalidInputError` if this node cannot use them."""
+CheckBalancer: TypeAlias = Callable[["ServicePolicy"], None]
+"""Raises `InvalidInputError` if this node cannot use a policy's balancer, or an older node would ignore its need."""
 
 
 class SplitShare(Struct, frozen=True, forbid_unknown_fields=True):
@@ -31,12 +31,13 @@ class ServicePolicy(Struct, frozen=True, forbid_unknown_fields=True):
     """With `fail_open`, unhealthy instances get requests while no healthy or degraded one is left.
 
     The requests that `split` leaves go to the instances that none of its shares selects. `balancer` is a name, or
-    the name as `strategy` beside its options.
+    the name as `strategy` beside its options. With `require_balancer`, a request fails unless that balancer places it.
     """
 
     fail_open: bool = False
     split: Annotated[tuple[SplitShare, ...], Meta(max_length=SPLIT_SHARES_MAX)] = ()
     balancer: str | dict[str, Any] | None = None
+    require_balancer: bool = False
 
     def __post_init__(self) -> None:
         if (percent := round(sum(it.percent for it in self.split), 9)) > 100:
@@ -48,6 +49,8 @@ class ServicePolicy(Struct, frozen=True, forbid_unknown_fields=True):
         name = self.balancer.get("strategy") if isinstance(self.balancer, dict) else self.balancer
         if self.balancer is not None and not (isinstance(name, str) and name):
             raise ValueError('`balancer` has no name: write "<name>" or {"strategy": "<name>", "<option>": <value>}')
+        if self.require_balancer and self.balancer is None:
+            raise ValueError("`require_balancer` needs a `balancer` in the same policy")
 
     def named_balancer(self) -> tuple[str, dict[str, Any]]:
         """Return the name of the balancer, which is empty if there is none, and its options."""
@@ -79,7 +82,7 @@ SERVICE_POLICY = PolicyKind(
     ServicePolicy,
     "service policy",
     '{"fail_open": <true or false>, "split": [{"tags": {"<name>": "<value>"}, "percent": <0 to 100>}], '
-    '"balancer": "<name>"}',
+    '"balancer": "<name>", "require_balancer": <true or false>}',
 )
 
 
@@ -92,6 +95,6 @@ def check_policy(key: str, value: Json, scope: Scope, check_balancer: CheckBalan
                 raise InvalidInputError(f"expected scope federation for a {kind.name}, got {scope}", where=key)
             if check_balancer is not None and isinstance(policy, ServicePolicy) and policy.balancer:
                 try:
-                    check_balancer(*policy.named_balancer())
+                    check_balancer(policy)
                 except InvalidInputError as error:
                     raise InvalidInputError(error.message, where=key) from error

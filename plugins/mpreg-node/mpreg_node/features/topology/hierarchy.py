@@ -32,6 +32,7 @@ from mpreg_node.wire.hub_summary import (
     decode_summary,
     listed_nodes,
     nodes_below,
+    protocol_of,
 )
 
 HUB = "h"
@@ -213,13 +214,15 @@ class Hierarchy(Feature, Scheduled):
         ids = sorted(alive | present)
         failed.update(entry.member.id for entry in lower.table if entry.member.status == "failed")
         listed = listed_nodes((*ids, *sorted(failed - alive - present)))
+        own, of_children = bare_member(state.own_record(lower.tier)), [hub for hub in hubs if hub.hub in alive]
         return structs.replace(
-            bare_member(state.own_record(lower.tier)),
+            own,
             children=len(children),
             capacity=state.settings.capacity,
             ids=listed[: len(ids)],
             failed=listed[len(ids) :],
-            services=self._services.own([hub for hub in hubs if hub.hub in alive]),
+            services=self._services.own(of_children),
+            protocol_min=min((*(it.protocol_min for it in (own, *of_children)), *map(protocol_of, children))),
         )
 
     # down
@@ -246,7 +249,7 @@ class Hierarchy(Feature, Scheduled):
         """
         held = lower.summaries.get(relayed.hub)
         relayed = relayed.seen_as(lower.table.member(relayed.hub))  # the pool below may know better
-        is_other = held is not None and (relayed.status, relayed.services) != (held.status, held.services)
+        is_other = held is not None and _revisable(relayed) != _revisable(held)
         if held is not None and relayed.version[:2] == held.version[:2] and is_other:
             relayed = structs.replace(relayed, word=min(held.word + 1, WORD_MAX))
         if is_settled and held is not None and relayed.version < held.version and not relayed.is_same(held):
@@ -259,6 +262,11 @@ class Hierarchy(Feature, Scheduled):
 def hub_item(summary: HubSummary, origin: NodeId, born_ms: int) -> Item:
     """A hub's summary as an item."""
     return make_item(f"{HUB}/{summary.hub}", msgpack.encode(summary), origin, born_ms, NORMAL)
+
+
+def _revisable(it: HubSummary) -> tuple[object, ...]:
+    """Return the fields in which two relayed copies of one version may differ."""
+    return it.status, it.services, it.protocol_min
 
 
 def _forget_gone(stack: PoolStack, new: HubSummary) -> None:

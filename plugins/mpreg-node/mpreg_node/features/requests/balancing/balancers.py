@@ -5,6 +5,7 @@ it has swapped to, else the configured one. mpreg's own services always have the
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
 from typing import Any, TypeAlias
 
 from msgspec import Struct, ValidationError, convert
@@ -12,23 +13,30 @@ from msgspec import Struct, ValidationError, convert
 from mpreg_balancer_nearest.plugin import SPEC
 from mpreg_core.contracts.balancer import Balancer, BalancerContext
 from mpreg_core.contracts.events import StateChanged, StrategyFailed
+from mpreg_core.contracts.members import Member
 from mpreg_core.errors import InvalidInputError, PluginError, UnknownStrategyError, in_words
 from mpreg_core.ids import Family, PoolTier
 from mpreg_core.names import BODY, INTERNAL, PARTS
+from mpreg_node.compat.peers import REQUIRED_BALANCERS_PROTOCOL, nodes_before
 from mpreg_node.config.decode import field_types
 from mpreg_node.config.quantities import with_plain_numbers
 from mpreg_node.config.redact import secrets_in
 from mpreg_node.features.registry.policies import SERVICE_POLICY, ServicePolicy
+from mpreg_node.features.requests.balancing.calls import CallView, ObservedCall
 from mpreg_node.features.requests.balancing.guard import BalancerGuard, GuardedCalls, SelectedBalancer, default_balancer
+from mpreg_node.features.requests.balancing.views import RequestView, Routed
 from mpreg_node.kernel.bindings import Chosen, NodeBindings, StrategyBinding, part_of
 from mpreg_node.kernel.feature import Feature, Problem
 from mpreg_node.kernel.pool_stack import PoolStack
-from mpreg_node.kernel.state import NodeState
+from mpreg_node.kernel.state import NodeState, has_protocol
 
 BalancerRunner: TypeAlias = Balancer
 """A balancer that keeps the contract and never raises: the default itself, or another one behind a guard."""
 
 DEFAULT = part_of(Chosen(SPEC, SPEC.options(), "mpreg-balancer-nearest"))
+
+NONE = "none"
+"""Stands for the balancer at work if a required one is missing or has failed."""
 
 
 class ServiceBalancer(Struct, frozen=True):
@@ -44,7 +52,9 @@ class Balancers(Feature):
 
     - `observers` get a service whose balancer has changed, or None for all.
     - `find` returns an installed strategy. Without it, only the default can be selected by name.
-    - `on_guarded` is told whether any balancer but the default is selected, before that one runs.
+    - `on_guarded` is told whether it `is_guarded`: any balancer but the default is selected. That is before
+      that one runs.
+    - `has_gates` and `has_observers` say whether any service has such a balancer. Other nodes skip that work.
     """
 
     def __init__(
@@ -62,6 +72,7 @@ class Balancers(Feature):
         self._unusable: dict[str, tuple[str, str]] = {}  # the policy or pool that names it -> the balancer, and why
         self._runners: dict[str, BalancerRunner] = {}
         self.calls = GuardedCalls()
+        self.has_gates = self.has_observers = self.is_guarded = False
         self.observers: list[Callable[[str | None], None]] = []
         self.find: Callable[[Family, str], Any] | None = None
         self.on_guarded: Callable[[bool], object] = lambda is_guarded: None
@@ -83,20 +94,39 @@ class Balancers(Feature):
 
     def follows_shares(self, service: str) -> bool:
         """As in `BalancerSpec`. It creates no runner, and a failure of the balancer does not change it."""
-        return self._selected(service).binding.follows_shares
+        selected = self.selected(service)
+        return selected.binding.follows_shares and not selected.is_required
+
+    def observe(self, request: Routed, candidate_id: str) -> ObservedCall | None:
+        """Tell a balancer that `observes_calls` of an attempt that has begun."""
+        service = request.flow.service
+        if not self.selected(service).binding.observes_calls or not isinstance(it := self.of(service), BalancerGuard):
+            return None
+        view = RequestView(request)
+        request.size = view.size  # a stream drops its payload
+        call = ObservedCall(it, CallView(view, candidate_id, self._state.now_ns))
+        it.tell("on_start", call.view)
+        return call
+
+    def why_too_old(self, service: str, member: Member) -> str:
+        """Say why a next hop must not get the requests of a service. Empty if it may."""
+        if not self.selected(service).is_required or has_protocol(member, REQUIRED_BALANCERS_PROTOCOL):
+            return ""
+        return f"the node {member.id} runs a release before 0.5, which has no required balancers: update it"
 
     def forget(self, service: str) -> None:
         """Drop the runner of a service that is no longer in use."""
         self._runners.pop(service, None)
 
-    def _selected(self, service: str) -> SelectedBalancer:
+    def selected(self, service: str) -> SelectedBalancer:
+        """Return the balancer that is selected for a service, whether or not it works."""
         if service.startswith((PARTS, INTERNAL)):
             return self._default
         return self._of_policies.get(service.removeprefix(BODY), self._of_node)
 
     def _create(self, service: str) -> BalancerRunner:
-        selected = self._selected(service)
-        if selected.is_default or selected.has_failed(service.removeprefix(BODY)):
+        selected = self.selected(service)
+        if selected.is_default:
             return default_balancer(self.context(service, is_default=True))
         return BalancerGuard(self._state, self.calls, selected, self.context(service))
 
@@ -136,12 +166,19 @@ class Balancers(Feature):
         """Select the node's balancer again, because its configuration or its pools have changed."""
         of_pools = [self.of_pool(tier) for tier in (self._state.lower, self._state.upper) if tier is not None]
         binding = next((it for it in of_pools if it.strategy != SPEC.name), DEFAULT)
-        if not self._of_node.is_same(binding):
-            self._runners = {
-                name: it for name, it in self._runners.items() if self._selected(name) is not self._of_node
-            }
+        if not self._of_node.is_same(SelectedBalancer(binding)):
+            self._runners = {name: it for name, it in self._runners.items() if self.selected(name) is not self._of_node}
             self._of_node = SelectedBalancer(binding)
             self._announce(None)
+
+    def check(self, policy: ServicePolicy) -> None:
+        """Implements `CheckBalancer`."""
+        self.bind(*policy.named_balancer())
+        if policy.require_balancer and (older := nodes_before(self._state, REQUIRED_BALANCERS_PROTOCOL)):
+            raise InvalidInputError(
+                f"`require_balancer` needs release 0.5 at all nodes, but {older[0]} is older, and would ignore the "
+                "policy: update it first"
+            )
 
     def bind(self, name: str, options: Mapping[str, Any]) -> StrategyBinding:
         """Return an installed balancer with its options. Raises `InvalidInputError`."""
@@ -185,10 +222,10 @@ class Balancers(Feature):
     def _read(self, key: str) -> None:
         service = key.removeprefix(SERVICE_POLICY.prefix)
         policy, before = self._policy_of(service) or ServicePolicy(), self._of_policies.get(service)
-        binding = self._usable(key, *policy.named_balancer())
-        if binding is not None and (before is None or not before.is_same(binding)):
-            self._of_policies[service] = SelectedBalancer(binding)
-        elif binding is None and before is not None:
+        selected = self._named_by(key, policy)
+        if selected is not None and (before is None or not before.is_same(selected)):
+            self._of_policies[service] = selected
+        elif selected is None and before is not None:
             del self._of_policies[service]
         else:
             return
@@ -198,8 +235,21 @@ class Balancers(Feature):
             self.forget(name)
             self._announce(name)
 
+    def _named_by(self, key: str, policy: ServicePolicy) -> SelectedBalancer | None:
+        """Return the balancer of a policy. A required one that cannot be used here is selected too, as retired."""
+        name, options = policy.named_balancer()
+        is_required = policy.require_balancer and name != SPEC.name
+        if (binding := self._usable(key, name, options)) is not None:
+            return SelectedBalancer(binding, is_required)
+        missing = replace(DEFAULT, strategy=name, options=None)
+        return SelectedBalancer(missing, is_required, is_retired=True) if is_required else None
+
     def _announce(self, service: str | None) -> None:
-        self.on_guarded(not self._of_node.is_default or not all(it.is_default for it in self._of_policies.values()))
+        in_use = (self._of_node, *self._of_policies.values())
+        self.has_gates = any(it.is_gate for it in in_use)
+        self.has_observers = any(it.binding.observes_calls for it in in_use)
+        self.is_guarded = not all(it.is_default for it in in_use)
+        self.on_guarded(self.is_guarded)
         for observer in self.observers:
             observer(service)
 
@@ -213,9 +263,9 @@ class Balancers(Feature):
         }
         found = []
         for service in (*sorted({*self._of_policies, *self._of_node.failures, *lacking}), "*"):
-            selected = self._selected(service)
+            selected = self.selected(service)
             name = selected.binding.strategy
-            running = SPEC.name if selected.has_failed(service) else name
+            running = name if not selected.has_failed(service) else NONE if selected.is_required else SPEC.name
             found.append(ServiceBalancer(service, running, lacking.get(service, name)))
         return found
 
@@ -223,14 +273,19 @@ class Balancers(Feature):
         """Return one warning about the balancers that have failed, and one about those that cannot be used here."""
         node = self._state.id
         failed = [
-            f"balancer {it.binding.strategy} failed at {node} for service {service}, and {SPEC.name} replaces it: {why}"
+            f"balancer {it.binding.strategy} failed at {node} for service {service}, and {consequence}: {why}"
             for it in (self._of_node, *self._of_policies.values())
-            for service, why in it.failures.items()
+            for service, (why, consequence, _) in it.failures.items()
         ]
         unusable = [
             f"{node} cannot use balancer {name}, which {named_by} names: {why}"
             for named_by, (name, why) in self._unusable.items()
         ]
+        if required := [service for service, it in self._of_policies.items() if it.is_required]:
+            unusable += (
+                f"{it} runs a release before 0.5, and ignores the balancer that service {required[0]} requires"
+                for it in nodes_before(self._state, REQUIRED_BALANCERS_PROTOCOL)[:1]
+            )
         return [
             Problem(kind, node, texts[0] + (f" (and {len(texts) - 1} more)" if texts[1:] else ""))
             for kind, texts in (("balancer_failed", failed), ("balancer_missing", unusable))

@@ -1,6 +1,9 @@
 """Guard around a plugin's balancer: if it raises, breaks its contract or stalls, the default serves in its place.
 
-A balancer can stall in two ways. It may hold requests while all instances are idle, which the guard sees itself. Or a
+If its service requires it, the request fails instead, and the balancer is asked about the next one.
+
+A balancer can stall in two ways. It may hold requests while all instances are idle, which the guard sees itself. The
+default then places those that it would hold, so that one caller's request does not switch it off for all. Or a
 call may not return, which only `runtime/balancer_watchdog.py` can see. That one names the call in
 `NodeState.interrupted_call`, so a replay fails the same call without making it.
 """
@@ -8,10 +11,10 @@ call may not return, which only `runtime/balancer_watchdog.py` can see. That one
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from math import isnan
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from mpreg_balancer_nearest.plugin import SPEC
-from mpreg_core.contracts.balancer import Balancer, BalancerCandidate, BalancerContext, BalancerRequest
+from mpreg_core.contracts.balancer import Balancer, BalancerCandidate, BalancerContext, BalancerRequest, Refusal
 from mpreg_core.contracts.events import StrategyFailed
 from mpreg_core.errors import ContractViolationError, PluginError, in_words, place_of
 from mpreg_core.units import NS_PER_MS, NS_PER_S
@@ -46,27 +49,49 @@ class GuardedCalls:
     is_creating: bool = False
 
 
+class Unavailable(Refusal):
+    """The result of `choose` if a required balancer has given none."""
+
+    __slots__ = ()
+
+
+class Failure(NamedTuple):
+    """Why a balancer has failed for a service, and what followed. Unless that `is_final`, it is still asked."""
+
+    why: str
+    consequence: str
+    is_final: bool
+
+
 @dataclass(slots=True)
 class SelectedBalancer:
-    """A balancer that a tier or a policy names. `failures`: service -> why the default has replaced it there.
+    """A balancer that a tier or a policy names, and its `failures` by service.
 
-    If it `is_retired`, the default has replaced it for all services.
+    If it `is_retired`, it is no longer asked for any service.
     """
 
     binding: StrategyBinding
-    failures: dict[str, str] = field(default_factory=dict)
+    is_required: bool = False
+    failures: dict[str, Failure] = field(default_factory=dict)
     is_retired: bool = False
 
     @property
     def is_default(self) -> bool:
         return self.binding.strategy == SPEC.name
 
-    def is_same(self, other: StrategyBinding) -> bool:
+    @property
+    def is_gate(self) -> bool:
+        """True if no request may go to a candidate that it has not returned."""
+        return self.is_required or self.binding.may_refuse
+
+    def is_same(self, other: "SelectedBalancer") -> bool:
         """True if that is this balancer with these options."""
-        return (self.binding.strategy, self.binding.options) == (other.strategy, other.options)
+        ours, theirs = ((it.binding.strategy, it.binding.options, it.is_required) for it in (self, other))
+        return ours == theirs
 
     def has_failed(self, service: str) -> bool:
-        return self.is_retired or service in self.failures
+        """True if it is no longer asked about a service."""
+        return self.is_retired or (service in self.failures and self.failures[service].is_final)
 
 
 def default_balancer(context: BalancerContext) -> Balancer:
@@ -75,18 +100,20 @@ def default_balancer(context: BalancerContext) -> Balancer:
 
 
 class BalancerGuard:
-    """Implements `Balancer` by a plugin's machine. The call in which that fails is answered by the default."""
+    """Implements `Balancer` by a plugin's machine. If that fails in a call, the guard gives the result."""
 
     def __init__(
         self, state: NodeState, calls: GuardedCalls, selected: SelectedBalancer, context: BalancerContext
     ) -> None:
-        self._state = state
+        self.state = state
         self._calls = calls
         self._selected = selected
         self._service = context.service
         self._machine = self._default = default_balancer(context)
         self._held_ns = 0
         self._last_hold_ns: int | None = None
+        if selected.has_failed(self._service):
+            return
         calls.is_creating = True
         try:
             self._machine = self._call(selected.binding.create, context)
@@ -97,18 +124,33 @@ class BalancerGuard:
 
     def choose(
         self, now_ns: int, request: BalancerRequest, candidates: Sequence[BalancerCandidate]
-    ) -> BalancerCandidate | None:
-        """Return one of the candidates, or None."""
-        if not self._selected.has_failed(self._service):
+    ) -> BalancerCandidate | Refusal | None:
+        """Return one of the candidates, a refusal, or None."""
+        selected = self._selected
+        if not selected.has_failed(self._service):
             try:
                 choice = self._call(self._machine.choose, now_ns, request, tuple(candidates))
-                check_choice(choice, candidates)
-                self._check_progress(now_ns, choice, candidates)
+                check_choice(choice, candidates, may_refuse=selected.binding.may_refuse)
             except FAULTS as error:
                 self._fail("choose", error)
             else:
-                return choice
+                if isinstance(choice, Refusal):
+                    reason = choice.reason.encode(errors="replace").decode()
+                    return Refusal(f"balancer {selected.binding.strategy} refused the request: {reason}")
+                if selected.is_required or not self._has_stalled(now_ns, choice, candidates):
+                    return choice
+        if selected.is_required:
+            return unavailable(self.state.id, selected)
         return self._default.choose(now_ns, request, candidates)
+
+    def tell(self, method: str, *arguments: object) -> None:
+        """Call a method of `CallObserver`, if the balancer has it."""
+        if not self._selected.has_failed(self._service):
+            try:
+                if (function := getattr(self._machine, method, None)) is not None:
+                    self._call(function, self.state.now_ns, *arguments)
+            except FAULTS as error:
+                self._fail(method, error)
 
     def rank(self, now_ns: int, request: BalancerRequest) -> float:
         """Return a number that can be ordered."""
@@ -122,30 +164,36 @@ class BalancerGuard:
     def _call(self, method: Callable[..., ResultT], *arguments: object) -> ResultT:
         calls = self._calls
         calls.count += 1
-        if calls.count == self._state.interrupted_call:  # in a replay
+        if calls.count == self.state.interrupted_call:  # in a replay
             raise BalancerInterrupt
         try:
             calls.running = calls.count
             return method(*arguments)
         finally:
             calls.running = 0
-            if calls.count == self._state.interrupted_call:  # also if the balancer has caught the interrupt
+            if calls.count == self.state.interrupted_call:  # also if the balancer has caught the interrupt
                 raise BalancerInterrupt
 
-    def _check_progress(
+    def _has_stalled(
         self, now_ns: int, choice: BalancerCandidate | None, candidates: Sequence[BalancerCandidate]
-    ) -> None:
+    ) -> bool:
+        """Return True if the balancer holds a request, but has lost the right to."""
         last_ns, self._last_hold_ns = self._last_hold_ns, None
         if choice is not None:
             self._held_ns = 0
-        elif all(it.state == "free" and not it.in_flight for it in candidates):
+            return False
+        if self._service not in self._selected.failures and all(
+            it.state == "free" and not it.in_flight for it in candidates
+        ):
             self._last_hold_ns = now_ns
             self._held_ns += 0 if last_ns is None else min(now_ns - last_ns, GAP_NS)
             if self._held_ns >= HOLD_NS:
-                raise ContractViolationError(f"it held requests for {HOLD_NS // NS_PER_S} s with all instances idle")
+                why = f"choose: it held requests for {HOLD_NS // NS_PER_S} s with all instances idle"
+                self._report(Failure(why, f"{SPEC.name} places the requests that it would hold", is_final=False))
+        return self._service in self._selected.failures
 
     def _fail(self, method: str, error: BaseException) -> None:
-        selected, name = self._selected, self._selected.binding.strategy
+        selected = self._selected
         if isinstance(error, BalancerInterrupt):
             why = f"{method} blocked the node, and was interrupted"
             selected.is_retired = True  # each further service would block the node again
@@ -153,17 +201,39 @@ class BalancerGuard:
             why = f"{method}: {error.message:.200}"
         else:
             why = f"{method} raised {in_words(error):.120} ({place_of(error)})"
-        selected.failures[self._service] = why
+        if not selected.is_required:
+            self._machine = self._default
+            self._report(Failure(why, f"{SPEC.name} replaces it", is_final=True))
+        elif selected.is_retired or method == "create":
+            self._report(Failure(why, "all requests fail", is_final=True))
+        else:
+            self._report(Failure(why, "a request fails if `choose` does", is_final=False))
+
+    def _report(self, failure: Failure) -> None:
+        """Count a failure. Only the first of a kind is logged, because a caller may cause one with each request."""
+        selected, name = self._selected, self._selected.binding.strategy
+        before, selected.failures[self._service] = selected.failures.get(self._service), failure
         selected.is_retired |= len(selected.failures) >= RETIRE_AFTER
-        self._machine = self._default
-        self._state.count("mpreg_plugin_errors_total", pool="", plugin=name)
-        text = f"service {self._service}: {why}; {SPEC.name} replaces it"
-        self._state.emit(None, StrategyFailed("balancer", name, text, True))
+        self.state.count("mpreg_plugin_errors_total", pool="", plugin=name)
+        if before is None or before.is_final != failure.is_final:
+            text = f"service {self._service}: {failure.why}; {failure.consequence}"
+            self.state.emit(None, StrategyFailed("balancer", name, text, True))
 
 
-def check_choice(choice: object, candidates: Sequence[BalancerCandidate]) -> None:
+def unavailable(node: str, required: SelectedBalancer) -> Unavailable:
+    """Return the refusal of a required balancer that gives no result. Its own error is for operators only."""
+    name = required.binding.strategy
+    return Unavailable(f"the service requires balancer {name}, which is missing or fails at {node}; see `mpreg doctor`")
+
+
+def check_choice(choice: object, candidates: Sequence[BalancerCandidate], *, may_refuse: bool = False) -> None:
     """Raise `ContractViolationError` unless this is a valid result of `choose`."""
-    if choice is not None and not any(it is choice for it in candidates):
+    if isinstance(choice, Refusal):
+        if not may_refuse:
+            raise ContractViolationError("it returned a Refusal, but its spec lacks may_refuse=True")
+        if not isinstance(choice.reason, str):
+            raise ContractViolationError(f"expected a string as the reason, got {type(choice.reason).__name__}")
+    elif choice is not None and not any(it is choice for it in candidates):
         got = "a candidate that it was not given" if type(choice) is type(candidates[0]) else type(choice).__name__
         raise ContractViolationError(f"expected one of the candidates or None, got {got}")
 

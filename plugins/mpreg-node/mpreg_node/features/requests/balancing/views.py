@@ -9,6 +9,7 @@ from msgspec import Struct
 
 from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_client.wire.parts import service_of
+from mpreg_core.api.affinity import HEADER, Affinity
 from mpreg_core.api.headers import NO_HEADERS, decode_headers
 from mpreg_core.contracts.balancer import CandidateState
 from mpreg_core.errors import InvalidInputError
@@ -23,12 +24,14 @@ from mpreg_node.features.requests.lifecycle.frames import FlowKey
 class Routed(Protocol):
     """The fields of a `PendingRequest` that routing reads."""
 
+    id: str
     flow: FlowKey
     envelope: RequestEnvelope
     path: tuple[NodeId, ...]
     started_ns: int
     deadline_ns: int
     queued_ms: int
+    size: int
 
 
 class RequestView(Struct, frozen=True, eq=False):
@@ -37,9 +40,26 @@ class RequestView(Struct, frozen=True, eq=False):
     _request: Routed
     _expected_wait_ns: Callable[[], float] = float
 
+    id = property(attrgetter("_request.id"))
     key = property(attrgetter("_request.flow.key"))
     priority = property(attrgetter("_request.envelope.priority"))
     deadline_ns = property(attrgetter("_request.deadline_ns"))
+
+    @property
+    def caller(self) -> str:
+        identity = self._request.envelope.identity
+        return "" if identity is None else identity.subject
+
+    @property
+    def size(self) -> int:
+        return self._request.size or len(self._request.envelope.payload)
+
+    @property
+    def affinity(self) -> Affinity | None:
+        try:
+            return Affinity.parse(text) if (text := self.headers.get(HEADER)) else None
+        except InvalidInputError:
+            return None
 
     @property
     def service(self) -> str:
@@ -120,3 +140,11 @@ class CandidateView(Struct, frozen=True, eq=False):
     @property
     def has_erred(self) -> bool:
         return self._backend.service.has_erred(self._backend)
+
+
+class SoleView(CandidateView, frozen=True, eq=False):
+    """A candidate that the node has picked, and shows to a balancer alone. The node sees to its room itself."""
+
+    @property
+    def state(self) -> CandidateState:
+        return "free"

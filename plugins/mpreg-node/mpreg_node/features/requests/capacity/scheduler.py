@@ -21,8 +21,10 @@ from msgspec import structs
 from mpreg_client.calls.states import TRANSITIONS
 from mpreg_client.wire import outcomes
 from mpreg_client.wire.reasons import Reason
+from mpreg_core.contracts import balancer
 from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.compat.peers import BALANCERS_PROTOCOL
+from mpreg_node.features.requests.balancing.gate import Gate
 from mpreg_node.features.requests.balancing.views import CandidateView, RequestView
 from mpreg_node.features.requests.capacity.limiter import Limiter
 from mpreg_node.features.requests.capacity.load_shedding import SHORT_NS
@@ -42,7 +44,7 @@ Start: TypeAlias = Candidate
 """The request is to start an attempt there at once."""
 
 Refuse: TypeAlias = ReplyFrame
-"""The request has no candidate, or would find no slot in time."""
+"""The request has no candidate, would find no slot in time, or is refused by its balancer."""
 
 Resume: TypeAlias = Callable[[PendingRequest, Start | Refuse | None], None]
 """Ends a `Wait`. After None, the request must be scheduled again."""
@@ -78,6 +80,7 @@ class Scheduler:
     def __init__(self, state: NodeState, locator: Locator) -> None:
         self._state, self._locator = state, locator
         self._balancers, self._queues = locator.planner.balancers, locator.planner.breakers.queues
+        self.gate = Gate(state, locator.directory, self._balancers)
         self.recalls = Recalls(state, locator.directory, self._queues)
         self.notices = RoomNotices(state, locator.planner.breakers)
         self.on_full: Callable[[PendingRequest, Sequence[Limiter]], None] = _ignore
@@ -92,8 +95,10 @@ class Scheduler:
             if first is None or pending.is_retry or search.tried or search.spillover or first.key in pending.path:
                 if first is not None and self._is_senders_own(pending, first):
                     return pending.refusal(self._state.id, outcomes.NO_WAY, Reason.RETURNED.value)
-            elif not first.needs_placement and (
-                (load := first.subset or first.backend) is None or load.active < load.room
+            elif (
+                not first.needs_placement
+                and ((load := first.subset or first.backend) is None or load.active < load.room)
+                and (not self._balancers.has_gates or self.gate.admits(pending, first))
             ):
                 return first
         found: Start | Wait | Refuse | None = self._known_wait(pending) or self._search(pending, unreachable)
@@ -105,12 +110,16 @@ class Scheduler:
 
     def best(self, pending: PendingRequest, unreachable: Sequence[Candidate]) -> Candidate | None:
         """Return the candidate of a new request that cannot wait. It may have no room."""
+        if pending.previous is not None and self.gate.applies(pending):  # its ticket only says that it must be claimed
+            return next(self._eligible(pending, unreachable), None)
         first = None if unreachable or pending.search.tried else self._locator.first(pending.flow, pending)
-        if first is not None and first.has_room and first.key not in pending.path:
+        if first is not None and first.has_room and first.key not in pending.path and self.gate.admits(pending, first):
             return first
         found = self._search(pending, unreachable)
         pending.search.spillover = None
-        return found if isinstance(found, Candidate) else next(self._eligible(pending, unreachable), None)
+        if isinstance(found, Candidate):
+            return found
+        return next((it for it in self._eligible(pending, unreachable) if self.gate.admits(pending, it)), None)
 
     # what came of a decision
 
@@ -134,8 +143,8 @@ class Scheduler:
         """Learn from an attempt that has ended. Its backend may be full, or have no route for the surplus of others."""
         search, backend = pending.search, attempt.backend
         search.last_failed, search.is_transient = attempt, search.is_transient or error.is_transient
-        if attempt.shortcut is not None or error.delivered:  # after a shortcut, the tree learns
-            return
+        if attempt.shortcut is not None or error.delivered or error.code == outcomes.REFUSED.code:
+            return  # after a shortcut, the tree learns
         if error.shed or (backend is not None and search.spillover is not None and attempt.to != HERE):
             keys = (attempt.to, backend.key) if backend is not None else (attempt.to,)
             it = _spillover(pending, keys, is_healthy=backend is None or not backend.is_ejected)
@@ -184,8 +193,8 @@ class Scheduler:
 
     # the choice of a candidate
 
-    def _search(self, pending: PendingRequest, unreachable: Sequence[Candidate]) -> Start | Wait | None:
-        """Return where a request may start now, what it has to wait for, or None if it has no candidate."""
+    def _search(self, pending: PendingRequest, unreachable: Sequence[Candidate]) -> Start | Wait | Refuse | None:
+        """Return where a request may start now, its wait or its balancer's refusal. None if it has no candidate."""
         search = pending.search
         if (spillover := search.spillover) is not None:
             spillover.insists, pending.flow = False, self._locator.splits.renew(pending.flow)
@@ -205,8 +214,16 @@ class Scheduler:
             if _view_of(first) and isinstance(found := self._ask_balancer(pending, iter(few)), Candidate):
                 return found
             eligible = islice(self._eligible(pending, unreachable), 1, None)
-        find = self._first_with_room if _view_of(first) is None else self._ask_balancer
-        return find(pending, chain((first,), eligible))
+        if _view_of(first) is None:
+            return self._first_with_room(pending, chain((first,), eligible))
+        if not isinstance(placed := self._ask_balancer(pending, chain((first,), eligible)), Refuse):
+            return placed
+        unseen = (
+            it
+            for it in self._eligible(pending, unreachable)
+            if _view_of(it) is None or it.plan is not first.plan or not it.is_known
+        )
+        return self._first_with_room(pending, unseen, placed)
 
     def _review_deferred(self, pending: PendingRequest, unreachable: Sequence[Candidate]) -> None:
         """Forget the deferred instances that have failed, and all if one is `unreachable` or the service has changed.
@@ -258,31 +275,47 @@ class Scheduler:
         is_first = not (search.tried or search.spillover or pending.is_retry or candidate.is_last_resort)
         return is_first and candidate.flow.node == pending.previous and self._state.lower == "local"
 
-    def _first_with_room(self, pending: PendingRequest, candidates: Iterator[Candidate]) -> Start | Wait | None:
-        """Choose among last resorts, or the routes to a target."""
+    def _first_with_room(
+        self, pending: PendingRequest, candidates: Iterator[Candidate], refusal: Refuse | None = None
+    ) -> Start | Wait | Refuse | None:
+        """Choose among last resorts, the routes to a target, or what is left after a balancer's `refusal`.
+
+        A leaf passes its own refused request on, because only its hub knows all instances.
+        """
         full: list[Candidate] = []
+        is_held, may_pass_on = False, self._state.upper == "local" and pending.flow.is_open
         for it in candidates:
-            if it.limiter is None:
-                if not full:
+            if isinstance(admitted := self.gate.ask(pending, it), Refuse):
+                refusal = refusal or admitted
+            elif it.limiter is None:
+                if not full and (refusal is None or may_pass_on):
                     return it
+            elif admitted is None:
+                is_held = True
+                full.append(it)
             elif self._has_room(pending, it):
                 return it
             else:
                 full.append(it)
                 _spillover(pending, (it.key,), is_healthy=not it.is_last_resort)
-        return self._wait(pending, full)
+        return self._wait(pending, full, has_room=is_held) if full or refusal is None else refusal
 
-    def _ask_balancer(self, pending: PendingRequest, candidates: Iterator[Candidate]) -> Start | Wait | None:
+    def _ask_balancer(self, pending: PendingRequest, candidates: Iterator[Candidate]) -> Start | Wait | Refuse | None:
         offered, probes = self._offer(pending, candidates)
         views, now_ns = tuple(offered), self._state.now_ns
         full = [it for view, it in offered.items() if view.state == "full"]
         nearest = [view for view in views if view.level == views[0].level]
         if is_crowded := all(view.state != "free" for view in nearest):
             _spillover(pending, tuple(offered[view].key for view in nearest), is_healthy=True)
-        if len(full) == len(views) and (probes or not pending.flow.key):
-            return probes[0] if probes else self._wait(pending, full)
+        if len(full) == len(views):
+            if probe := next((it for it in probes if self.gate.admits(pending, it)), None):
+                return probe
+            if not (views and (pending.flow.key or self.gate.applies(pending))):
+                return self._wait(pending, full)
         request = RequestView(pending, partial(self._expected_wait_ns, pending, full))
         choice = self._balancers.of(pending.flow.service).choose(now_ns, request, views)
+        if isinstance(choice, balancer.Refusal):
+            return self.gate.reply(pending, choice)
         if not isinstance(choice, CandidateView):
             return self._wait(pending, list(offered.values()), has_room=len(full) < len(views))
         chosen = offered[choice]
@@ -303,7 +336,8 @@ class Scheduler:
         if not (plan and choice and backend) or (other := plan.overrule(choice, pending, self._state.now_ns)) is choice:
             return chosen
         backend.on_skipped()
-        return next((it for view, it in offered.items() if it.choice is other and view.state != "full"), chosen)
+        others = (it for view, it in offered.items() if it.choice is other and view.state != "full")
+        return next((it for it in others if self.gate.admits(pending, it)), chosen)
 
     def _offer(
         self, pending: PendingRequest, candidates: Iterator[Candidate]
@@ -376,11 +410,13 @@ class Scheduler:
         if not (limiters := _limiters(candidates)):
             return None
         is_alone = len(limiters) == 1 and not (pending.may_spill or pending.shares_slots_with(candidates[0].backend))
-        if not has_room and all(
-            it.has_refused and it.has_slot and (is_alone or it.refusal == "full") for it in limiters
+        if (
+            not has_room
+            and all(it.has_refused and it.has_slot and (is_alone or it.refusal == "full") for it in limiters)
+            and (admitted := _limiters([it for it in candidates if self.gate.admits(pending, it)]))
         ):
             _spillover(pending, (), is_healthy=False).insists = True
-            least = min(limiters, key=attrgetter("taken"))
+            least = min(admitted, key=attrgetter("taken"))
             return next(it for it in candidates if it.limiter is least)
         if is_bound and not search.deferred:
             return Wait(limiters, is_bound=True, is_common=not has_room and not search.tried)
@@ -395,7 +431,7 @@ class Scheduler:
         queue = self._queues.services.get(pending.flow.service)
         if queue is None or not queue.length or pending.is_retry or pending.flow.key or not pending.search.is_new:
             return None
-        wait = queue.waiters.waits.get(_lane_of(pending)[1])
+        wait = None if self.gate.applies(pending) else queue.waiters.waits.get(_lane_of(pending)[1])
         return wait if wait is not None and wait.is_common and len(wait.limiters) >= MANY else None
 
     def _queue(

@@ -70,14 +70,17 @@ class NumberedAttempts:
         request = self._request(listener, service, selector, ())
         request.flow = self._locator.splits.assign(request.flow)
         first = None if self._state.draining else self._locator.first(request.flow, request)
-        if first is None or not first.has_room or isinstance(pick := self._picks.of(first, request, listener), str):
+        if first is None or not first.has_room or not self._parts.requests.scheduler.gate.admits(request, first):
+            return request.flow
+        if isinstance(pick := self._picks.of(first, request, listener), str):
             return request.flow
         return self.add(listener, pick, first, pick.service, is_first=True, is_started=True), pick
 
     def _request(self, listener: str, service: str, it: Selector | None, avoid: tuple[str, ...]) -> PendingRequest:
         flow = FlowKey(self._picks.spelled(service), selection=Selection.of(it) if it else None, is_proxied=True)
         envelope, state = RequestEnvelope(b"", 0, listener), self._state
-        return PendingRequest("", flow, envelope, (state.id,), state.now_ns, NEVER_NS, search=Search(avoid))
+        request_id = self._parts.requests.new_id()
+        return PendingRequest(request_id, flow, envelope, (state.id,), state.now_ns, NEVER_NS, search=Search(avoid))
 
     def add(self, listener: str, pick: Pick, at: Candidate, demand: str, *, is_first: bool, is_started: bool) -> int:
         """Add an attempt, and return its number. One at a hub gets its slot from `claim_remote`."""

@@ -12,6 +12,7 @@ from mpreg_client.wire.reasons import Reason
 from mpreg_client.wire.retries import FAULTS
 from mpreg_core.ids import NodeId, PoolId
 from mpreg_core.names import Endpoint
+from mpreg_node.features.requests.balancing.calls import ObservedCall
 from mpreg_node.features.requests.capacity.limiter import Limiter
 from mpreg_node.features.requests.capacity.subset_loads import SubsetLoad
 from mpreg_node.features.requests.health.breakers import Backend, Caller, Judge, Result
@@ -66,6 +67,7 @@ class Attempt(Struct):
     subset: SubsetLoad | None = None
     is_late: bool = False
     """True if its caller has left because its time was up."""
+    observed: ObservedCall | None = None
 
     @property
     def limiter(self) -> Limiter | None:
@@ -119,6 +121,8 @@ class Attempt(Struct):
             self.shortcut[1].release(self.is_accepted)
         elif self.subset is not None:
             self.subset.end(self.sent_ns, is_ok=result == "ok")
+        if self.observed is not None:
+            self.observed.end(result, self.sent_ns)
 
     def limit_probe(self, deadline_ns: int) -> None:
         """Give the probe of a half-open backend half of the time left, if another backend needs under a quarter."""

@@ -62,6 +62,7 @@ class Dispatcher:
         self._dispatch_again = dispatch_again
         self._state = state
         self._locator = locator
+        self._balancers = locator.planner.balancers
         self._split_services = locator.splits.services
         self._clients = clients
         self._shortcuts = shortcuts
@@ -124,7 +125,7 @@ class Dispatcher:
                 return NoRoute(attempt)
         elif candidate.target is None:
             if headers and (client := self._old_client(candidate)) and needs_support(headers):
-                return self._pass_over(pending, candidate, f"the instance {client}", "headers")
+                return self._pass_over(pending, candidate, outcomes.too_old(f"the instance {client}", "headers"))
             attempt = self._run(pending, candidate)
         else:
             hop = next_hop(self._state, pending.flow, candidate, frozenset(pending.path + pending.search.tried))
@@ -132,9 +133,15 @@ class Dispatcher:
                 self._scheduler.on_no_route(pending, candidate)
                 return NoRoute(hop or outcomes.NO_WAY.when)
             if (headers or pending.flow.selection) and not has_metadata(hop.member) and pending.metadata:
-                return self._pass_over(pending, candidate, f"the node {hop.member.id}", pending.metadata)
+                return self._pass_over(
+                    pending, candidate, outcomes.too_old(f"the node {hop.member.id}", pending.metadata)
+                )
+            if self._balancers.has_gates and (why := self._balancers.why_too_old(pending.flow.service, hop.member)):
+                return self._pass_over(pending, candidate, why)
             attempt = self._take_shortcut(pending, candidate, hop) or self._forward(pending, candidate, hop)
         attempt.begin()
+        if self._balancers.has_observers and attempt.backend is not None:
+            attempt.observed = self._balancers.observe(pending, attempt.backend.name)
         pending.attempts += (attempt,)
         pending.state = TRANSITIONS[pending.state]["send"]
         if pending.search.spillover is not None:
@@ -146,9 +153,9 @@ class Dispatcher:
             self._set_timer(pending)
         return None
 
-    def _pass_over(self, pending: PendingRequest, candidate: Candidate, peer: str, feature: str) -> NoRoute:
+    def _pass_over(self, pending: PendingRequest, candidate: Candidate, why: str) -> NoRoute:
         """Note that a candidate is too old for a request, or lies behind a node that is."""
-        pending.errors.old_peer = outcomes.too_old(peer, feature)
+        pending.errors.old_peer = why
         self._scheduler.avoid(pending, candidate.key)
         return NoRoute(outcomes.TOO_OLD.when)
 

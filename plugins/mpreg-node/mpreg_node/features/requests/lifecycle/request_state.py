@@ -135,6 +135,8 @@ class PendingRequest(Struct):
     stream: StreamTimes | None = None
     """Set from the state `open` on."""
     proxy: Proxy | None = None
+    size: int = 0
+    """The bytes of a body that is not in the `envelope`."""
     is_surplus: bool = False
     """True for a far claim that has nearer instances. Its slot would be idle for two round trips."""
 

@@ -70,6 +70,8 @@ class ProxyAttempt(Struct, eq=False):
         for it in (self.far, self.near):
             if it is not None and it.opened is not None:
                 it.opened.on_item()
+        if self.near.observed is not None:
+            self.near.observed.on_item(self.near.sent_ns)
 
     @property
     def is_idle(self) -> bool:

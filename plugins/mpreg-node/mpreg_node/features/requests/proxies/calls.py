@@ -74,7 +74,16 @@ class Carrier:
         choice = None if self.candidate is None else self.candidate.choice
         view = None if choice is None else choice.view
         is_surplus = route.may_spill and (self.request.is_surplus or (view is not None and not view.share))
-        return PickCall(route, 1, avoid, timeout_s, wants_lease=True, may_keep=may_keep, is_surplus=is_surplus)
+        return PickCall(
+            route,
+            1,
+            avoid,
+            timeout_s,
+            wants_lease=True,
+            may_keep=may_keep,
+            is_surplus=is_surplus,
+            size=self.request.size,
+        )
 
     def on_no_ticket(self, picked: Picked) -> None:
         """Fail the attempt, as if the next hub had refused an ordinary request."""
@@ -82,11 +91,12 @@ class Carrier:
         self.parts.requests.scheduler.avoid(request, self.pick.key)
         if full is None:
             self.avoid += (self.pick.key,)
-            error = request.refusal(hub, outcomes.NO_WAY, picked.reason)
+            error = request.refusal(hub, outcomes.REFUSED if picked.is_refused else outcomes.NO_WAY, picked.reason)
         else:
             error = request.refusal(hub, outcomes.FULL, full.message, full.retry_after_ms)
             error = structs.replace(error, shed="busy" if full.is_busy else "full")
-        self.parts.requests.on_proxy_failure(request, error, "timeout" if picked.is_timeout else None, is_of_route=True)
+        result: Result | None = "timeout" if picked.is_timeout else None
+        self.parts.requests.on_proxy_failure(request, error, result, is_of_route=not picked.is_refused)
 
     def abandon(self) -> None:
         """End a request that has no ticket."""
@@ -301,13 +311,27 @@ class ProxiedCall(Carrier):
         self.attempt.on_body()
         if not (self.has_body or self.attempt.is_idle):
             self.answered_ns = self.parts.state.now_ns
+        if self.loan is not None:
+            self._tell_hubs(self.loan, has_item=True)
         self.has_body = True
+
+    def _tell_hubs(self, loan: Loan, result: Result | None = None, *, has_item: bool) -> None:
+        """Report the first item or the result of a call to the hubs whose balancers observe it."""
+        if not loan.ticket.is_observed or self.attempt is None:
+            return
+        for node, lease in loan.ticket.leases:
+            if has_item and not self.has_body:
+                self.parts.reports.draft(node).latencies[lease] = self.parts.state.now_ns - self.attempt.near.sent_ns
+            if result is not None:
+                self.parts.reports.draft(node).results[lease] = result
 
     def fail(self, message: str, result: Result | None, *, delivered: bool) -> None:
         """End an attempt that got no response. The request is retried if that is safe."""
         request, attempt, ticket, requests = self.request, self.attempt, self.ticket, self.parts.requests
         assert attempt is not None
         assert ticket is not None
+        if self.loan is not None:
+            self._tell_hubs(self.loan, result, has_item=False)
         self._give_back()
         self.attempt, self.outcome, self.has_failed, self.avoid = None, None, True, (*self.avoid, ticket.key)
         requests.scheduler.avoid(request, ticket.key)
@@ -321,6 +345,7 @@ class ProxiedCall(Carrier):
         """End the request, and offer its slot to others. A caller that has abandoned it may have had a `timeout_ms`."""
         attempt = self.attempt
         if self.loan is not None:
+            self._tell_hubs(self.loan, result, has_item=result == "ok")
             self._give_back(may_keep=result in ("ok", "rejected"))
         if attempt is None or self.outcome is None:
             if self.stock is not None:

@@ -7,7 +7,7 @@ from typing import Any
 
 from msgspec import Struct, structs
 
-from mpreg_client.wire.outcomes import FULL
+from mpreg_client.wire.outcomes import FULL, REFUSED
 from mpreg_client.wire.services import GATEWAY_PICK, GATEWAY_REPORT
 from mpreg_core.errors import ForbiddenError, InvalidInputError
 from mpreg_core.units import ns
@@ -41,7 +41,7 @@ class Issuer:
         if isinstance(request := parts.picks.request_of(call.route, call.avoid), str):
             _answer(parts, asked.id, Picked([], request))
         elif call.wants_lease and call.route.path:
-            request.id, request.is_surplus = parts.requests.new_id(), call.is_surplus and call.is_far
+            request.is_surplus, request.size = call.is_surplus and call.is_far, call.size
             claim = request.proxy = Claim(
                 parts,
                 request,
@@ -101,7 +101,7 @@ class Claim(Carrier):
 
     def finish(self, error: ReplyFrame) -> None:
         full = NoRoom(error.message, error.retry_after_ms, error.shed == "busy") if error.code == FULL.code else None
-        _answer(self.parts, self.asked, Picked([], error.message, no_room=full))
+        _answer(self.parts, self.asked, Picked([], error.message, no_room=full, is_refused=error.code == REFUSED.code))
 
     def _on_claimed(self, picked: Picked) -> None:
         if self.request.state == "ended":
@@ -116,11 +116,13 @@ class Claim(Carrier):
         parts.requests.release(request, was_served=False)
         attempt = ProxyAttempt(parts.requests.parts.attempts, request.attempts[0], None)
         lease = self.leases.grant(request.path[0], self.pick.service, attempt, may_keep=may_keep)
+        lease.rtt_ms = self.call.rtt_ms
         self.leases.answer(lease, (self.sender, self.asked), (self.pick.to, self.claim) if self.pick.to else None)
         ticket = structs.replace(
             parts.picks.passed(ticket, self.pick),
             leases=(*ticket.leases, (parts.state.id, lease.id)),
             lending=ticket.lending or lease.lending,
+            is_observed=ticket.is_observed or attempt.near.observed is not None,
         )
         _answer(parts, self.asked, Picked([ticket]))
 

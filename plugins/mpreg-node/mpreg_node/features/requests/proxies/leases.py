@@ -13,7 +13,7 @@ from typing import TypeAlias
 from msgspec import Struct
 
 from mpreg_core.ids import NodeId
-from mpreg_core.units import NS_PER_S
+from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.features.requests.capacity.limiter import Limiter
 from mpreg_node.features.requests.health.breakers import Backend, Caller
 from mpreg_node.features.requests.lifecycle.request_state import PendingRequest
@@ -38,7 +38,7 @@ ClaimId: TypeAlias = tuple[NodeId, str]
 class Lease(Struct, eq=False):
     """A slot of `holder`, with its `attempt` until it is kept. A recall clears its `lending`.
 
-    It answers a `claim`, for which this hub may have sent one `onward`.
+    It answers a `claim`, for which this hub may have sent one `onward`. `rtt_ms` is the holder's round trip.
     """
 
     holder: NodeId
@@ -49,6 +49,7 @@ class Lease(Struct, eq=False):
     lending: Lending = ""
     claim: ClaimId = ("", "")
     onward: ClaimId | None = None
+    rtt_ms: int = 0
 
 
 class Leases:
@@ -101,6 +102,8 @@ class Leases:
         self._record(origin, listener, report.outcomes)
         if report.streams is not None:
             self._count((origin, listener), report.streams)
+        for name in (*report.latencies, *report.results):
+            self._observe(self._leases.get((origin, name)), report)
         for name in (*report.held, *report.kept):
             if (lease := self._leases.get((origin, name))) is not None:
                 self._timers.set(lease, self._state.now_ns + LEASE_NS)
@@ -112,6 +115,13 @@ class Leases:
         for name in report.ended:
             if (lease := self._leases.get((origin, name))) is not None:
                 self._end(lease)
+
+    def _observe(self, lease: Lease | None, report: Report) -> None:
+        """Tell the balancer what the holder has seen of a call. The latency is that from this hub."""
+        if lease is not None and lease.attempt is not None and (call := lease.attempt.near.observed) is not None:
+            if lease.id in report.latencies:
+                call.on_item(self._state.now_ns - report.latencies[lease.id] + lease.rtt_ms * NS_PER_MS)
+            call.reported = report.results.get(lease.id)
 
     def _record(self, origin: NodeId, listener: str, outcomes: Sequence[Outcome]) -> None:
         breakers = self._planner.breakers

@@ -45,7 +45,7 @@ class PickCall(Struct, array_like=True):
 
     With `wants_lease`, it is a claim: the route is that of one request, which may wait there, and its ticket holds a
     slot at each hub. If the proxy's node `may_keep` that slot, it obeys a recall. `rtt_ms` is that node's round
-    trip to the receiver. `is_surplus` is as in `PendingRequest`.
+    trip to the receiver. `is_surplus` and `size` are as in `PendingRequest`.
     """
 
     route: RequestFrame
@@ -56,6 +56,7 @@ class PickCall(Struct, array_like=True):
     may_keep: bool = False
     rtt_ms: Natural = 0
     is_surplus: bool = False
+    size: Natural = 0
 
     @property
     def is_far(self) -> bool:
@@ -84,6 +85,7 @@ class Ticket(Struct, frozen=True, array_like=True):
     leases: tuple[tuple[str, str], ...] = ()  # a node and an id, the instance's hub first
     rtt_ms: Natural = 0
     lending: Lending = ""
+    is_observed: bool = False  # the balancer of a hub with a lease wants the latency and the result
 
 
 class NoRoom(Struct, frozen=True, array_like=True):
@@ -95,19 +97,24 @@ class NoRoom(Struct, frozen=True, array_like=True):
 
 
 class Picked(Struct, array_like=True):
-    """The tickets in the order of their picks, or the `reason` why there is none. `is_timeout`: the hub was silent."""
+    """The tickets in the order of their picks, or the `reason` why there is none.
+
+    `is_timeout`: the hub was silent. `is_refused`: a balancer has refused the request.
+    """
 
     tickets: list[Ticket]
     reason: str = ""
     is_timeout: bool = False
     no_room: NoRoom | None = None
+    is_refused: bool = False
 
 
 class Report(Struct, array_like=True):
     """Outcomes of requests whose tickets passed the receiver, and perhaps all such `streams` that are open now.
 
     The sender renews the leases that it has `held`, and frees the `ended` ones. It has `kept` the slots of others after
-    their requests. A hub sends a report with the leases that it has `recalled`.
+    their requests. A hub sends a report with the leases that it has `recalled`. For leases whose ticket
+    `is_observed`, `latencies` has the time to the first item in ns, and `results` what came of the call.
     """
 
     outcomes: Annotated[list[Outcome], Meta(max_length=OUTCOMES_MAX)] = []
@@ -116,6 +123,8 @@ class Report(Struct, array_like=True):
     ended: list[str] = []
     kept: list[str] = []
     recalled: list[str] = []
+    latencies: dict[str, Natural] = {}
+    results: dict[str, Result] = {}
 
 
 def encode(message: Struct | None) -> bytes:

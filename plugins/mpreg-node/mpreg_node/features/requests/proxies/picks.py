@@ -55,6 +55,7 @@ class Picks:
 
     def __init__(self, state: NodeState, requests: Requests) -> None:
         self._state, self._locator, self._scheduler = state, requests.locator, requests.scheduler
+        self._balancers, self._new_id = requests.locator.planner.balancers, requests.new_id
         self.timers: TimerQueue[Backend] = TimerQueue(self._release_probes)
         self._names: dict[str, str] = {}  # the services with capital letters, by their lower case
         self._names_version = self._names_due_ns = -1
@@ -79,10 +80,13 @@ class Picks:
             return ""
         if flow.selection is not None and flow.selection.feature and not has_metadata(hop.member):
             return too_old(f"the node {to}", flow.selection.feature)
+        if self._balancers.has_gates and (why := self._balancers.why_too_old(flow.service, hop.member)):
+            return why
         route = RequestFrame.of(
             listener, hop.flow, RequestEnvelope(b"", 0, listener), request.path, hops_left=request.hops_left
         )
         is_abroad = candidate.region not in ("", self._state.settings.region)
+        is_custom = is_custom if is_tracked else not self._balancers.follows_shares(flow.service)
         needs_lease = is_custom or (request.search.spillover is not None and _is_slow_surplus(backend))
         return Pick(flow.service, candidate.key or to, is_tracked, "", to, route, 0, is_last, is_abroad, 0, needs_lease)
 
@@ -153,7 +157,7 @@ class Picks:
         if here in route.path or route.hops_left <= 0:
             return f"routing loop at {here}"
         return PendingRequest(
-            "",
+            self._new_id(),
             structs.replace(route.flow(), service=self.spelled(route.service), is_proxied=True),
             route.envelope(),
             path=(*route.path, here),

@@ -2,11 +2,12 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from mpreg_client.wire import outcomes
 from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_client.wire.selectors import Selector
+from mpreg_core.api.identity import Principal
 from mpreg_core.contracts.events import NodeStateChanged
 from mpreg_core.units import NS_PER_MS
 from mpreg_node.features.requests.capacity.overload_counts import ShedOutcome
@@ -31,6 +32,13 @@ from mpreg_node.kernel.state import NodeState
 ROUTED_MAX = 10_000
 
 FULL = outcomes.FULL.code
+
+
+class BalancerNeeds(NamedTuple):
+    """What the balancer of a service wants of each HTTP request, as in `BalancerSpec`. The names are in lower case."""
+
+    http_headers: tuple[str, ...]
+    uses_affinity: bool
 
 
 class Proxies(Feature):
@@ -65,18 +73,21 @@ class Proxies(Feature):
         wait_for_ready: bool,
         has_upload: bool,
         keep_alive_ms: int,
+        identity: Principal | None = None,
+        size: int = 0,
     ) -> ProxiedCall:
         state, selection = self._state, None if selector is None else Selection.of(selector)
         request = PendingRequest(
             self._requests.new_id(),
             FlowKey(self.parts.picks.spelled(service), selection=selection, is_proxied=True),
-            RequestEnvelope(b"", patience_ms, caller, headers=headers, priority=priority),
+            RequestEnvelope(b"", patience_ms, caller, identity=identity, headers=headers, priority=priority),
             (state.id,),
             state.now_ns,
             state.now_ns + timeout_ms * NS_PER_MS,
             idempotent,
             wait_for_ready=wait_for_ready,
             transit_ms=timeout_ms - patience_ms,
+            size=size,
         )
         call = request.proxy = ProxiedCall(
             self.parts, request, listener, has_upload=has_upload, keep_alive_ms=keep_alive_ms
@@ -87,6 +98,11 @@ class Proxies(Feature):
         else:
             self._requests.admit(request)
         return call
+
+    def balancer_needs(self, service: str) -> BalancerNeeds | None:
+        it = self._requests.locator.planner.balancers.selected(self.parts.picks.spelled(service))
+        needs = BalancerNeeds(it.binding.http_headers, it.binding.uses_affinity)
+        return needs if it.is_gate or any(needs) else None
 
     def wait(self, answer: Callable[[object], None], request_id: str) -> None:
         if (call := self.calls[request_id]).outcome is None:

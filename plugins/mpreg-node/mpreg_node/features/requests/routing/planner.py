@@ -102,7 +102,7 @@ class Planner:
         self._state = state
         self._directory = directory
         directory.observers.append(self._on_service)
-        self.breakers = CircuitBreakers(state, self._on_breaker, balancers.forget)
+        self.breakers = CircuitBreakers(state, self._on_breaker, self._on_unused)
         self._plans: dict[str, dict[Demand, BalancerPlan]] = {}
         self._prune_ns = 0
         self._starts: BoundedCache[str, SlowStart] = BoundedCache(PLANS_MAX)
@@ -187,6 +187,13 @@ class Planner:
         for backend in list(health.backends.values()) if health is not None else ():
             if not self._directory.has_backend(service, backend.key):
                 self.breakers.forget(backend)
+        if health is None and self.balancers.has_observers:
+            self._on_unused(service)
+
+    def _on_unused(self, service: str) -> None:
+        """Drop the balancer of an idle service. One that learns from calls stays while the service has instances."""
+        if not (self.balancers.selected(service).binding.observes_calls and self._directory.groups(service)):
+            self.balancers.forget(service)
 
     def _on_breaker(self, backend: Backend) -> None:
         self._drop(backend.service.name)
@@ -237,7 +244,8 @@ class Planner:
         if selection.key and not is_leaf:
             _level_regions(choices)
         has_other_plans = (selection.subset is not None or demand.is_confined) and not is_leaf
-        if len(choices) > 1 or has_other_plans or any(self._has_limit(service, it) for it in choices):
+        is_asked = not (is_leaf or self.balancers.follows_shares(service))
+        if len(choices) > 1 or has_other_plans or is_asked or any(self._has_limit(service, it) for it in choices):
             for choice in choices:
                 self._attach_backend(service, choice, is_used=is_used)
             if is_used and (selection.tags or selection.subset):

@@ -6,6 +6,7 @@ It waits briefly if a route is expected (`hold_policy.py`), until its deadline i
 
 from collections.abc import Callable
 
+from mpreg_client.wire.outcomes import REFUSED
 from mpreg_client.wire.reasons import Reason
 from mpreg_core.backoff import Backoff
 from mpreg_core.errors import InvalidInputError
@@ -63,7 +64,7 @@ class RouteWaits:
 def _is_final(pending: PendingRequest, refusal: ReplyFrame) -> bool:
     """Return True if no new route would help a request, or if its sender is to decide."""
     is_senders = pending.route or pending.is_from_shortcut or (pending.may_spill and pending.queued_ms > 0)
-    if is_senders or refusal.reason is Reason.RETURNED or refusal.code == InvalidInputError.code:
+    if is_senders or refusal.reason is Reason.RETURNED or refusal.code in (InvalidInputError.code, REFUSED.code):
         return True
     if refusal.reason is Reason.DRAINING and (pending.previous is not None or pending.flow.node is not None):
         return True

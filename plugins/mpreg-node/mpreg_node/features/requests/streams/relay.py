@@ -91,6 +91,8 @@ class PartRelay:
                 stream.first_item_ns, stream.opened = stream.heard_ns, attempt.opened
         if has_items and attempt.opened is not None:
             attempt.opened.on_item()
+            if attempt.observed is not None:
+                attempt.observed.on_item(attempt.sent_ns)
         if attempt.shortcut is not None:
             attempt.shortcut[1].path.is_heard = True
         self._to_caller(pending, payload, has_items)

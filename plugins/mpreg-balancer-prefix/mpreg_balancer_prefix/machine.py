@@ -1,0 +1,245 @@
+"""The balancer `prefix`: the earliest expected first item, by wait, round trip and uncached work.
+
+It weighs a cached prefix against load as Preble does (Srivatsa et al., ICLR 2025). But it binds late, as SkyWalker does
+(Xia et al. 2026): a request takes a free slot, and waits for a full candidate no longer than that saves.
+
+Nodes do not share what they know. So all of them send an unknown prefix to the same node of a locality, by rendezvous
+hashing. If another node has seen it before, that one knows its instance.
+"""
+
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from hashlib import blake2b
+from math import inf, log
+
+from mpreg_balancer_prefix.costs import CostModel
+from mpreg_balancer_prefix.index import Cache, Lookup, Match, PrefixIndex
+from mpreg_core import (
+    NS_PER_MS,
+    NS_PER_S,
+    Affinity,
+    BalancerCall,
+    BalancerCandidate,
+    BalancerContext,
+    BalancerRequest,
+    CallOutcome,
+)
+
+NO_AFFINITY = Affinity(0)
+
+TIE_SHARE, TIE_NS = 0.05, 5 * NS_PER_MS
+"""Two estimates that differ by less than the sum of these are equal."""
+
+LOAD_FACTOR, LOAD_SLACK = 1.25, 8
+"""A candidate gets no more than this multiple of its share of the calls, plus the slack (Mirrokni et al. 2018)."""
+
+UNKNOWN_RTT_NS = 100 * NS_PER_MS
+
+RATIOS_MAX, RATIOS_NS = 8, 30 * NS_PER_S
+"""A candidate is as slow as three quarters of so many calls show. It gets calls again once they are this old."""
+
+HOLD_SMOOTHING = 0.05
+
+REQUESTS_MAX, CANDIDATES_MAX = 2_048, 2_048
+"""The least recently used beyond these are forgotten."""
+
+
+@dataclass(slots=True)
+class Asked:
+    """A request that has not started. `passed_ns` is when it first passed up a free slot."""
+
+    affinity: Affinity
+    passed_ns: int | None = None
+
+
+@dataclass(slots=True)
+class Known:
+    """What is known of a candidate. `ahead` is the uncached cost of its calls that have no item yet.
+
+    `claims_ns` are the times before its last calls were sent, and `ratios` their latencies over the expected ones.
+    """
+
+    cache: Cache
+    rtt_ns: float = 0.0
+    capacity: float = 1.0
+    ramp: float = 0.0
+    ahead: float = 0.0
+    claims_ns: deque[int] = field(default_factory=lambda: deque(maxlen=RATIOS_MAX))
+    ratios: deque[float] = field(default_factory=lambda: deque(maxlen=RATIOS_MAX))
+    slowness: float = 1.0
+    timed_ns: int = 0
+
+
+@dataclass(slots=True)
+class Started:
+    """A call without an item, with the `match` and the cost `ahead` that it found. `new` are its new hashes."""
+
+    known: Known
+    cache: Cache
+    cost: int
+    uncached: float
+    match: Match | None
+    ahead: float
+    new: list[str]
+
+
+class PrefixBalancer:
+    """Implements `Balancer` and `CallObserver`."""
+
+    def __init__(self, context: BalancerContext) -> None:
+        self._node, self._rng = context.node, context.rng
+        self._index, self._costs = PrefixIndex(), CostModel()
+        self._asked: OrderedDict[str, Asked] = OrderedDict()
+        self._known: OrderedDict[str, Known] = OrderedDict()
+        self._started: dict[BalancerCall, Started] = {}
+        self._hold_ns = 0.0  # the mean time for which a call has its slot
+
+    def rank(self, now_ns: int, request: BalancerRequest) -> float:
+        """A higher priority goes first."""
+        return -request.priority
+
+    def choose(
+        self, now_ns: int, request: BalancerRequest, candidates: Sequence[BalancerCandidate]
+    ) -> BalancerCandidate | None:
+        """Return the best candidate with room, unless waiting for a full one is expected to be faster."""
+        asked = self._asked[request.id] = self._asked.get(request.id) or Asked(request.affinity or NO_AFFINITY)
+        if len(self._asked) > REQUESTS_MAX:
+            self._asked.popitem(last=False)
+        found = self._index.look_up(asked.affinity)
+        delays = {it: self._delay_ns(now_ns, it, asked.affinity.cost, found) for it in candidates}
+        if not (usable := _within_bound(candidates)):
+            return None
+        least_ns = min(map(delays.__getitem__, usable))
+        better = sorted(
+            (it for it in candidates if it.state == "full" and delays[it] < least_ns), key=delays.__getitem__
+        )
+        if better and (awaited := self._awaited(now_ns, request, asked, {it: least_ns - delays[it] for it in better})):
+            return awaited[0] if len(awaited) == 1 else None
+        tied = [it for it in usable if delays[it] <= least_ns * (1 + TIE_SHARE) + TIE_NS]
+        return self._among_equals(request, [it for it in tied if it.level == tied[0].level], candidates, found)
+
+    def _delay_ns(self, now_ns: int, it: BalancerCandidate, cost: int, found: Lookup) -> float:
+        """Return the expected time from a start at a candidate to the first item. All have a common prefix."""
+        known = self._know(it.id)
+        if it.ramp < known.ramp and not it.rtt_ns:  # slow start has begun anew, so the instance has restarted
+            known.cache.is_lost, known.cache = True, Cache(it.id)
+        known.rtt_ns = min(UNKNOWN_RTT_NS, it.latency_ns or inf) if it.rtt_ns == inf else it.rtt_ns
+        known.ramp, known.capacity = it.ramp, it.capacity or 1.0
+        cached = max(found.common, self._costs.cached(found.matches.get(it.id)))
+        delay_ns = self._costs.latency_ns(cost - cached, known.ahead / known.capacity)
+        if now_ns - known.timed_ns < RATIOS_NS:
+            delay_ns *= known.slowness
+        if it.state == "congested":
+            delay_ns += (1 + it.unanswered) * max(it.latency_ns, now_ns - it.progress_ns) / it.weight * known.capacity
+        return delay_ns + known.rtt_ns + min(known.claims_ns, default=0)
+
+    def _awaited(
+        self, now_ns: int, request: BalancerRequest, asked: Asked, savings: dict[BalancerCandidate, float]
+    ) -> list[BalancerCandidate]:
+        """Return the full candidates that are worth waiting for. `savings` has the largest first.
+
+        A request begins to wait if it expects a slot within the time that it saves, and then waits that long at most.
+        """
+        if 2 * now_ns > request.since_ns + request.deadline_ns:
+            return []
+        if asked.passed_ns is not None:
+            return [it for it, saving_ns in savings.items() if saving_ns > now_ns - asked.passed_ns]
+        slots = waiting = 0
+        for it, saving_ns in savings.items():
+            slots, waiting = slots + max(1, it.in_flight), waiting + it.waiting
+            if PATIENCE * saving_ns > (1 + waiting) * self._hold_ns / slots:
+                asked.passed_ns = now_ns
+                return list(savings)
+        return []
+
+    def _among_equals(
+        self,
+        request: BalancerRequest,
+        tied: Sequence[BalancerCandidate],
+        candidates: Sequence[BalancerCandidate],
+        found: Lookup,
+    ) -> BalancerCandidate:
+        """Decide by the key, by the longest prefix, by the node for an unknown one, and then by load."""
+        if len(tied) == 1 or request.key:
+            return tied[0]
+        if found.unknown:
+            home = self._home(found.unknown, [it for it in candidates if it.level == tied[0].level])
+            tied = [it for it in tied if self._node_of(it) == home] or tied
+        loads = {it: it.in_flight / (it.weight * it.ramp) for it in tied}
+        loads |= dict.fromkeys((it for it in tied if it.has_erred), max(loads.values()))  # it may fail fast
+        least = min(loads.values())
+        idlest = [it for it in tied if loads[it] == least]
+        return self._rng.choices(idlest, [it.weight * it.ramp for it in idlest])[0]
+
+    def _home(self, prefix: str, peers: Sequence[BalancerCandidate]) -> str:
+        """Return the node that all nodes of a locality pick for a prefix, in proportion to its capacity."""
+        capacities = defaultdict[str, float](float)
+        for it in peers:
+            capacities[self._node_of(it)] += it.capacity
+
+        def score(node: str) -> float:
+            drawn = int.from_bytes(blake2b(f"{prefix} {node}".encode(), digest_size=6).digest())
+            return capacities[node] / -log((drawn + 0.5) / 2**48)
+
+        return max(capacities, key=score)
+
+    def _node_of(self, it: BalancerCandidate) -> str:
+        return it.id if it.rtt_ns else self._node
+
+    def _know(self, candidate_id: str) -> Known:
+        known = self._known[candidate_id] = self._known.get(candidate_id) or Known(Cache(candidate_id))
+        self._known.move_to_end(candidate_id)
+        if len(self._known) > CANDIDATES_MAX:
+            self._known.popitem(last=False)[1].cache.is_lost = True
+        return known
+
+    # the calls
+
+    def on_start(self, now_ns: int, call: BalancerCall) -> None:
+        """Count the prefixes as cached at once, so that a request which follows closely finds them."""
+        asked, known = self._asked.pop(call.request.id, None), self._know(call.candidate_id)
+        affinity = asked.affinity if asked else call.request.affinity or NO_AFFINITY
+        match = self._index.look_up(affinity).matches.get(call.candidate_id)
+        uncached, ahead = affinity.cost - self._costs.cached(match), known.ahead / known.capacity
+        known.cache.written += uncached / known.capacity
+        known.ahead += uncached
+        new = self._index.add(affinity, known.cache)
+        self._started[call] = Started(known, known.cache, affinity.cost, uncached, match, ahead, new)
+
+    def on_first_item(self, now_ns: int, call: BalancerCall, latency_ns: int) -> None:
+        it = self._started.pop(call)
+        known, took_ns = it.known, max(0.0, latency_ns - it.known.rtt_ns)
+        known.ahead = max(0.0, known.ahead - it.uncached)
+        known.claims_ns.append(max(0, now_ns - call.started_ns - latency_ns))
+        if 2 * it.uncached >= it.cost:  # else an eviction would look like slowness
+            known.ratios.append((took_ns + TIE_NS) / (self._costs.latency_ns(it.uncached, it.ahead) + TIE_NS))
+            is_known = len(known.ratios) == RATIOS_MAX
+            known.slowness, known.timed_ns = (
+                max(1.0, sorted(known.ratios)[RATIOS_MAX // 4]) if is_known else 1.0,
+                now_ns,
+            )
+        self._costs.learn(it.cost, it.match, it.ahead, took_ns)
+
+    def on_end(self, now_ns: int, call: BalancerCall, outcome: CallOutcome) -> None:
+        if (it := self._started.pop(call, None)) is not None:
+            it.known.ahead = max(0.0, it.known.ahead - it.uncached)
+            self._index.remove(it.new, it.cache)
+        elif outcome == "ok":
+            held_ns = now_ns - call.started_ns
+            self._hold_ns += (held_ns - self._hold_ns) * (HOLD_SMOOTHING if self._hold_ns else 1)
+
+
+PATIENCE = 1.0
+
+
+def _within_bound(candidates: Sequence[BalancerCandidate]) -> list[BalancerCandidate]:
+    """Return those with room, except any that has far more than its share of the calls of its level."""
+    usable = [it for it in candidates if it.state != "full"]
+    calls, weights = Counter[int](), dict.fromkeys((it.level for it in usable), 0.0)
+    for it in usable:
+        calls[it.level] += it.in_flight
+        weights[it.level] += it.weight
+    return [
+        it for it in usable if it.in_flight < LOAD_FACTOR * calls[it.level] * it.weight / weights[it.level] + LOAD_SLACK
+    ]
