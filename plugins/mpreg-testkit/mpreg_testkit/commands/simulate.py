@@ -10,7 +10,7 @@ import typer
 
 from mpreg_cli.program.exits import DONE, NO, REFUSED, USAGE, fail, say
 from mpreg_cli.program.options import OutputOption, wants_json
-from mpreg_cli.program.text import to_json
+from mpreg_cli.program.text import clean, to_json
 from mpreg_client.compat.switches import is_on
 from mpreg_testkit.commands.simulate_output import progress, write_report
 
@@ -77,7 +77,11 @@ def command(
     output: OutputOption = None,
     trace: Annotated[
         Path | None,
-        typer.Option(metavar="FILE", help="Replay this CSV of arrivals and costs, without faults.", show_default=False),
+        typer.Option(
+            metavar="FILE",
+            help="Replay these arrivals and costs (CSV or JSON Lines), without faults.",
+            show_default=False,
+        ),
     ] = None,
     setup: Annotated[
         Path | None,
@@ -127,7 +131,7 @@ def command(
         if is_faults_file(faults):
             in_file, warnings = read_faults_file(Path(faults))
             for warning in warnings:
-                say(f"warning: {warning}")
+                say(f"warning: {clean(warning)}")
         seed, duration = in_file.seed if seed is None else seed, duration or in_file.duration
         faults = ",".join(in_file.faults) or "none"
         measured, options = _latency(latency, matrix)
@@ -176,11 +180,16 @@ def _exits() -> Iterator[None]:
     try:
         yield
     except InvalidInputError as error:
-        fail(str(error), USAGE)
+        fail(_message(error), USAGE)
     except (ConfigError, PluginError) as error:
-        fail(str(error), REFUSED)
+        fail(_message(error), REFUSED)
     except (RunawayError, UnavailableError) as error:
-        fail(str(error), NO)
+        fail(_message(error), NO)
+
+
+def _message(error: Exception) -> str:
+    """An error may quote a file, and has a line for each problem."""
+    return "\n".join(map(clean, str(error).split("\n")))
 
 
 class Wanted(NamedTuple):

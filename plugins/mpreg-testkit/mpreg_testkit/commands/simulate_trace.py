@@ -10,7 +10,7 @@ from pathlib import Path
 from msgspec import structs
 
 from mpreg_cli.program.exits import fail, say
-from mpreg_cli.program.text import facts, table, to_json
+from mpreg_cli.program.text import clean, facts, table, to_json
 from mpreg_core import InvalidInputError
 from mpreg_node.plugins.discovery import load_plugins
 from mpreg_node.plugins.resolve import parse_selection
@@ -51,7 +51,7 @@ class TraceCommand:
         """Simulate and print. Raises `InvalidInputError`, `ConfigError`, `PluginError`, and what `Replay` raises."""
         setup, requests = self._inputs()
         for warning in self._warnings(setup, requests):
-            say(f"warning: {warning}")
+            _warn(warning)
         runs = self._replays(setup, requests) | {IDEAL: ideal_queue(requests, setup.each_instance(), setup.timeout)}
         found = [figures(name, results) for name, results in runs.items()]
         load = demand_of(requests) / capacity_of(setup.each_instance())
@@ -76,12 +76,12 @@ class TraceCommand:
                 expected = f"a site of the matrix ({', '.join(self.latency.sites):.300})"
                 got = f"the region {region!r}: change it in the file of --setup"
                 raise InvalidInputError(f"expected {expected}, got {got}", where="--latency")
-        requests = read_trace(self.trace, setup)
+        requests = read_trace(self.trace, setup, _warn)
         if self.duration_s is not None:
             requests = [it for it in requests if it.arrival_s <= self.duration_s]
         if not setup.instances:
             setup = setup.sized_for(demand_of(requests))
-            say("warning: the instances are made up to fit the trace; describe yours with --setup FILE")
+            _warn("the instances are made up to fit the trace; describe yours with --setup FILE")
         if self.load is not None:
             requests = _at_load(requests, _share(self.load) * capacity_of(setup.each_instance()))
         if (days := requests[-1].arrival_s / DAY_S) > DAYS_MAX:
@@ -112,7 +112,7 @@ class TraceCommand:
             with progress(name, has_lines=True) as on_progress:
                 runs[name] = replay.play(on_progress)
             for strategy, error in replay.failures.items():  # the figures would be those of its replacement
-                fail(f"{name}: {strategy} failed, so the run has no figures: {error}")
+                fail(clean(f"{name}: {strategy} failed, so the run has no figures: {error}"))
         return runs
 
     def _about(self, setup: Setup, requests: Sequence[Request], load: float) -> dict[str, str]:
@@ -140,6 +140,10 @@ class TraceCommand:
         pairs += [(flag, it) for flag, specs in zip(("plugins", "compare"), self.sides, strict=False) for it in specs]
         words = (word for flag, value in pairs if value is not None for word in (f"--{flag}", str(value)))
         return shlex.join(("mpreg", "simulate", *words, *self.latency_options))
+
+
+def _warn(text: str) -> None:
+    say(f"warning: {clean(text)}")
 
 
 def _overridden(setup: Setup, specs: Sequence[str]) -> Setup:

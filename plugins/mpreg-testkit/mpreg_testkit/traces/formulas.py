@@ -1,6 +1,7 @@
-"""A time as a weighted sum of columns, such as `0.2ms * prompt + 8ms * tokens + 20ms`."""
+"""A time as a weighted sum of columns, such as `0.2ms * prompt + 8ms * tokens + 20ms`, or as a difference."""
 
 import re
+from contextlib import suppress
 from typing import NamedTuple
 
 from mpreg_node.config.quantities import parse_quantity
@@ -9,6 +10,7 @@ _UNIT_IN_NAME = re.compile(
     r"(?:^|[\W_])(ns|[uµμ]s|ms|msec|millis|micros|nanos|s|secs?|seconds|minutes|hours)(?:econds)?\W*$", re.IGNORECASE
 )
 _SHORT_UNITS = {"millis": "ms", "micros": "us", "nanos": "ns"}
+_MINUS = "[-\N{MINUS SIGN}\N{EN DASH}]"
 
 
 class Term(NamedTuple):
@@ -26,6 +28,24 @@ class Term(NamedTuple):
 def terms_of(formula: str) -> list[Term]:
     """Parse a sum. A column without a factor has the unit at the end of its name. Raises `ValueError`."""
     return [_term(text, formula) for text in formula.split("+")]
+
+
+def differences_of(formula: str) -> list[list[Term]]:
+    """Return the readings of an arrival: each has a column, and the terms to subtract from it. Raises `ValueError`.
+
+    A column's name may contain a minus sign, so the file decides. The last reading is the likeliest.
+    """
+    readings: list[list[Term]] = []
+    spaced = re.split(rf"\s{_MINUS}\s", formula)
+    for parts in ([formula], re.split(_MINUS, formula), spaced):
+        with suppress(ValueError):
+            terms = [_term(it, formula) for it in parts]
+            if terms[0].column and terms[0].unit_s != 0 and "+" not in formula:
+                readings.append(terms)
+    if not readings:
+        expected = "a column for `arrival`, as in `time`, `1ms * time` or `end - duration`"
+        raise ValueError(f"expected {expected}, got {formula!r:.80}")
+    return readings
 
 
 def _term(text: str, formula: str) -> Term:

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from math import isfinite
 from typing import Literal, TypeAlias
 
-from mpreg_testkit.traces.sheet import Column, shown
+from mpreg_testkit.traces.columns import Column, shown
 
 Mark: TypeAlias = Literal["point", "comma"]
 

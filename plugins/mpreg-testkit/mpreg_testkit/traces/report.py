@@ -1,10 +1,11 @@
 """The results of a trace as figures, as a table, and as a page with plots."""
 
+import html
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from html import escape
 from typing import Any
 
+from mpreg_cli.program.text import clean
 from mpreg_testkit.sim.comparison import Row
 from mpreg_testkit.sim.plots import Point, bars, legend, lines, shares
 from mpreg_testkit.sim.report import plain_page, quantile
@@ -80,7 +81,7 @@ def page(
 
     parts = [
         "<h1>Replay of a trace</h1><p>",
-        "<br>".join(f'<span class="dim">{escape(label)}:</span> {escape(text)}' for label, text in about.items()),
+        "<br>".join(f'<span class="dim">{_escaped(label)}:</span> {_escaped(text)}' for label, text in about.items()),
         '</p><table style="table-layout: auto">',
         f"{_html_row(cells[0], 'th')}{''.join(_html_row(row, 'td') for row in cells[1:])}</table>",
         "<h2>Latency distribution</h2>" + names + shares([_latencies_ms(it) for it in runs.values()], "ms"),
@@ -89,14 +90,18 @@ def page(
         "<h2>Latency, p50</h2>" + over_time("request_ms_p50", "ms"),
         "<h2>Latency, p99</h2>" + over_time("request_ms_p99", "ms"),
         "<h2>Requests that left their region</h2>" + over_time("left_region_share", "%", 100),
-        *(f"<h2>Busiest instances: {escape(name)}</h2>{_busiest(results)}" for name, results in runs.items()),
-        f"<h2>Reproduce</h2><p><code>{escape(command)}</code></p>",
+        *(f"<h2>Busiest instances: {_escaped(name)}</h2>{_busiest(results)}" for name, results in runs.items()),
+        f"<h2>Reproduce</h2><p><code>{_escaped(command)}</code></p>",
     ]
     return plain_page("".join(parts))
 
 
+def _escaped(text: str) -> str:
+    return html.escape(clean(text))
+
+
 def _html_row(cells: Sequence[str], tag: str) -> str:
-    return "<tr>" + "".join(f"<{tag}>{escape(it)}</{tag}>" for it in cells) + "</tr>"
+    return "<tr>" + "".join(f"<{tag}>{_escaped(it)}</{tag}>" for it in cells) + "</tr>"
 
 
 def _window_count(results: Sequence[Result]) -> int:

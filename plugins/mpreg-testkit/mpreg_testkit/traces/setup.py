@@ -7,13 +7,14 @@ from typing import Annotated, Any, Literal
 
 from msgspec import Meta, Struct, structs
 
+from mpreg_cli.program.text import clean
 from mpreg_client.wire.selectors import tags_of
 from mpreg_core import InvalidInputError
 from mpreg_node.config.decode import Decoder
 from mpreg_node.config.yaml import read_file
 from mpreg_node.features.registry.policies import FAILOVER, SERVICE_POLICY
 from mpreg_testkit.sim.latency import RTT_MS_MAX, LatencyMatrix, region_of
-from mpreg_testkit.traces.formulas import terms_of
+from mpreg_testkit.traces.formulas import differences_of, terms_of
 from mpreg_testkit.traces.model import Instance
 
 INSTANCES_MAX, HUBS_MAX = 2_000, 50
@@ -26,7 +27,8 @@ SIZED_LOAD = 0.85
 class Columns(Struct, frozen=True, kw_only=True):
     """The names of a trace's columns. `cost` and `first_item` may be sums, such as `8ms * tokens + 20ms`.
 
-    `decimal` and `dates` are needed only if the file has two readings.
+    `arrival` may be a difference, such as `end - duration`. `decimal` and `dates` are needed only if the
+    file has two readings.
     """
 
     arrival: str = "arrival"
@@ -39,9 +41,9 @@ class Columns(Struct, frozen=True, kw_only=True):
     dates: Literal["day-first", "month-first"] | None = None
 
     def __post_init__(self) -> None:
-        arrival, *_ = map(terms_of, (self.arrival, self.cost, self.first_item or self.cost))
-        if len(arrival) > 1 or not arrival[0].column or arrival[0].unit_s == 0:
-            raise ValueError(f"expected one column for `arrival`, as in `time` or `1ms * time`, got {self.arrival!r}")
+        differences_of(self.arrival)
+        for formula in (self.cost, self.first_item or self.cost):
+            terms_of(formula)
 
 
 class InstanceGroup(Struct, frozen=True, kw_only=True):
@@ -123,5 +125,5 @@ def read_setup(path: Path) -> Setup:
             except InvalidInputError as error:
                 decoder.problem((key,), str(error))
     if setup is None or decoder.problems:
-        raise InvalidInputError("\n".join(map(str, decoder.problems)))
+        raise InvalidInputError("\n".join(clean(str(it)) for it in decoder.problems))
     return setup

@@ -9,10 +9,13 @@ from datetime import UTC, date, datetime, time
 from functools import lru_cache, partial
 from itertools import pairwise
 
-from mpreg_testkit.traces.sheet import Column, shown
+from mpreg_testkit.traces.columns import Column, shown
 
 MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 HALF_DAY_S = 43_200
+
+CHARACTERS_MAX = 200
+"""A longer cell is no timestamp. `_STAMP` takes quadratic time on a run of spaces."""
 
 _STAMP = re.compile(
     r"\[?(?:(?P<date>.{6,40}?)(?:,?\s+|[T:_]))?(?P<hour>\d\d?):(?P<minute>\d\d)(?P<second>:\d\d(?:[.,]\d+)?)?"
@@ -70,7 +73,7 @@ def _form(moment: datetime) -> str:
 
 def _moment(cell: str, *, is_day_first: bool) -> datetime:
     """Return a cell's value. A time without a date is on `date.min`."""
-    match = _STAMP.fullmatch(cell.upper())
+    match = _STAMP.fullmatch(cell.upper()) if len(cell) <= CHARACTERS_MAX else None
     with suppress(ValueError, OverflowError):
         if match and (match["date"] or match["second"]):  # 15:46 may be minutes and seconds
             hour = int(match["hour"])

@@ -1,5 +1,7 @@
 """A trace is read as a spreadsheet saves it, or refused with its line."""
 
+import gzip
+import json
 import re
 
 import pytest
@@ -101,3 +103,85 @@ def test_a_bad_setup_is_refused_with_its_line(tmp_path, line):
     (file := tmp_path / "setup.yaml").write_text(f"timeout: 5s\n{line}\n")
     with pytest.raises(InvalidInputError, match=r"setup\.yaml:2"):
         read_setup(file)
+
+
+def json_lines(*rows):
+    return "".join(f"{json.dumps(it)}\n" for it in rows)
+
+
+LINES = json_lines({"arrival": 1, "cost": 0.5}, {"cost": 1.2e3, "arrival": 3})
+
+
+@pytest.mark.parametrize(
+    ("text", "columns"),
+    [
+        (LINES, {}),
+        (LINES, {"decimal": "comma"}),
+        (f"# exported\n\n{LINES}".replace("\n", "\r\n").encode("utf-16"), {}),
+        (gzip.compress(LINES.encode()), {}),
+        (gzip.compress(b"arrival,cost\n1,0.5\n") + gzip.compress(b"arrival,cost\n3,1200\n"), {}),
+        (json_lines({"Arrival": "1", "a": {"ms": 500}}, {"Arrival": 3, "a": {"ms": 1200000}}), {"cost": "a.ms"}),
+        ('{"exported": 1}\narrival,cost\n1,0.5\n3,1200', {}),
+        ("end,cost\n1203,1200\n1.5,0.5", {"arrival": "end - cost"}),
+        ("end,cost\n1203,1200\n1.5,0.5", {"arrival": "end-cost"}),
+        ("t,a-b\n1500,500\n1203000,1200000", {"arrival": "1ms * t - 1ms * a-b", "cost": "1ms * a-b"}),
+        ("end,cost\n2024-01-01 10:00:01.5,0.5\n2024-01-01 10:20:03,1200", {"arrival": "end - cost"}),
+        ("end - cost,end,cost\n1,0,0.5\n3,0,1200", {"arrival": "end - cost"}),
+        ("arrival,cost,x\n1,0.5,-\n3,1200,-", dict.fromkeys(("first_item", "region", "priority", "key"), "x")),
+    ],
+    ids=lambda it: "" if isinstance(it, bytes) else None,
+)
+def test_each_published_form_gives_the_same_requests(read, text, columns):
+    assert read(text, **columns) == [Request(0, 0.5, 0.5, "us"), Request(2, 1200, 1200, "sao-paulo")]
+
+
+@pytest.mark.parametrize(
+    "text", ["arrival,cost\n0,-\n1,2\n-,1", "\n" + json_lines(*({"arrival": 1, "cost": it} for it in (None, 2, "-")))]
+)
+def test_a_row_without_a_time_is_left_out_with_a_warning(tmp_path, text):
+    (file := tmp_path / "trace").write_text(text)
+    warnings = []
+    assert read_trace(file, Setup(), warnings.append) == [Request(0, 2, 2, "main")]
+    assert warnings == ["2 of 3 rows lack an arrival or a cost, and are left out; the first is in line 2, column cost"]
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        (LINES + '{"arrival": 4, "co', "line 3: expected one whole JSON object"),
+        (LINES + "[4, 1]", "line 3: expected one whole JSON object"),
+        (LINES + '{"a":' * 100_000, "line 3: expected one whole JSON object"),
+        (LINES + '{"arrival": 4}', "line 3, column cost: expected a number such as 12.5, got an empty cell"),
+        (LINES + '{"arrival": 4, "cost": NaN}', "line 3, column cost"),
+        ('{"time": 1, "took": 1}', "expected a column 'arrival', got 'time', 'took'"),
+        (json.dumps([{"arrival": 1, "cost": 1}], indent=1), "got one JSON document"),
+        ("arrival,cost\n1,-", "line 2, column cost: expected a row with an arrival and a cost"),
+        (f"arrival,cost\n10:00{' ' * 100_000}x,1", "line 2, column arrival: expected a timestamp"),
+        (gzip.compress(LINES.encode())[:-9], "expected a whole gzip file"),
+        (gzip.compress(b"PK\3\4\0\0\0\0\1"), "got a binary file"),
+    ],
+    ids=lambda it: "" if isinstance(it, bytes) else it[-30:],
+)
+def test_a_bad_published_file_is_refused(read, text, message):
+    with pytest.raises(InvalidInputError, match=re.escape(message)):
+        read(text)
+
+
+@pytest.mark.parametrize(
+    ("raw", "message"),
+    [
+        (b"arrival,cost\r\n0,1\r\n0,1" + b"," * 200, "line 3: expected at most .* in a line"),
+        (("arrival,cost\n0,1" + "," * 200).encode("utf-16"), "line 2: expected at most .* in a line"),
+        (gzip.compress(LINES.encode() + b"{" * 200), "line 3: expected at most .* in a line"),
+        (b"arrival,cost\n0,1" + b',"\n"' * 50, "line 2: expected a row of CSV.*more than 100 characters"),
+        (gzip.compress(b"arrival,cost\n" + b"0,1\n" * 300), "after unpacking"),
+    ],
+    ids=["csv", "utf-16", "json", "quoted line ends", "gzip"],
+)
+def test_lines_rows_and_unpacked_files_are_bounded(read, monkeypatch, raw, message):
+    monkeypatch.setattr("mpreg_testkit.traces.files.FILE_BYTES_MAX", 1_000)
+    monkeypatch.setattr("mpreg_testkit.traces.files.LINE_BYTES_MAX", 100)
+    monkeypatch.setattr("mpreg_testkit.sim.csv_rows.ROW_CHARACTERS_MAX", 100)
+    with pytest.raises(InvalidInputError, match=message):
+        read(raw)
+    assert len(read("arrival,cost\n" + "0,1\n" * 200)) == 200

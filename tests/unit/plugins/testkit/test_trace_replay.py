@@ -135,3 +135,21 @@ def test_wrong_use_is_explained(simulate, words, message):
 def test_a_misspelt_strategy_is_reported_with_its_flag(simulate, trace, flag):
     done = simulate(f"{trace} {flag} balancer=neerest")
     assert (done.exit_code, f"{flag} balancer=neerest: unknown balancer" in done.stderr) == (78, True)
+
+
+@pytest.mark.parametrize(
+    ("setup", "trace"),
+    [
+        ('"\\e[2J\\nx": 1', ""),
+        ('columns: {cost: "\\e[2J"}', "arrival,\x1b[2J\n1,x"),
+        ('columns: {cost: "\\e[2J"}\ncallers: [us]', "arrival,\x1b[2J\n1,-\n1e9,1\n0,1"),
+        ("", "arrival,cost\n1,\x1b[2J"),
+        ("", '{"\\u001b[2J": 1}'),
+    ],
+)
+def test_an_error_escapes_the_text_of_a_file(simulate, setup, trace):
+    Path("s.yaml").write_text(setup)
+    Path("t.csv").write_text(trace)
+    done = simulate("--trace t.csv --setup s.yaml")
+    assert (done.exit_code, "\\x1b[2J" in done.stderr) == (2, True)
+    assert all(it.isprintable() and it.startswith(("mpreg: ", "warning: ")) for it in done.stderr.splitlines())
