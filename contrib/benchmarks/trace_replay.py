@@ -7,7 +7,7 @@ It needs `haproxy`. The default columns are those of AzureLLMInferenceTrace_conv
 (CC BY 4.0): a request takes 0.2 ms for each context token, and 8 ms for each generated one.
 
 Six servers have four slots each, and two of them are half as fast. The arrivals of a slice are scaled to the load, and
-a caller gives up after 20 s. HAProxy and the ideal queue always know the slots, and refuse after a wait of 8 s.
+a caller gives up after 20 s. HAProxy and the ideal queue always know the slots. HAProxy refuses after a wait of 8 s.
 
 Layouts, all on loopback:
   one      one hub

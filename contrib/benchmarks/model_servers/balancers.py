@@ -10,8 +10,10 @@ from three_nodes.hubs import Hubs, Place, Setup
 from three_nodes.trio import START_S, Servers, free_ports, program
 
 from model_servers.cases import HOME, SLOTS, TIMEOUT_S, Case
-from mpreg_testkit.traces.ideal import WAIT_SHARE
 from mpreg_testkit.traces.replay import hubs_of
+
+WAIT_SHARE = 0.4
+"""HAProxy refuses a request that has waited this share of its timeout, or all would time out under overload."""
 
 HAPROXY = """\
 global

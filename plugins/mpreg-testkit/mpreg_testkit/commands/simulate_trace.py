@@ -19,11 +19,11 @@ from mpreg_testkit.installed import installed_parts
 from mpreg_testkit.sim.comparison import side_by_side
 from mpreg_testkit.sim.latency import LatencyMatrix
 from mpreg_testkit.traces.formulas import terms_of
-from mpreg_testkit.traces.ideal import WAIT_SHARE, ideal_queue
+from mpreg_testkit.traces.ideal import ideal_queue
 from mpreg_testkit.traces.model import Request, Result, capacity_of, demand_of, spread_over
 from mpreg_testkit.traces.reader import DAY_S, read_trace
 from mpreg_testkit.traces.replay import Replay
-from mpreg_testkit.traces.report import figures, page, rows_of
+from mpreg_testkit.traces.report import GROUPS_MAX, figures, page, rows_of
 from mpreg_testkit.traces.setup import Setup, read_setup
 
 IDEAL = "ideal queue"
@@ -96,6 +96,8 @@ class TraceCommand:
                 f"{len(requests):,} requests have only {times:,} different arrivals, so they come in bursts; "
                 "if the times were rounded, save them with fractions of a second"
             )
+        if setup.columns.prefixes and not setup.has_caches:
+            yield "the trace has prefixes, but no instance has a cache; give its size in blocks, as in `cache: 1000`"
         longest_s = setup.timeout * max(it.speed for it in setup.instances)
         if late := sum(it.cost_s > longest_s for it in requests):
             yield (
@@ -124,8 +126,18 @@ class TraceCommand:
             "instances": f"{len(instances):,} with {sum(it.slots for it in instances):,} slots in all",
             "load": f"{100 * load:,.1f} % of their capacity" if load else "-",
             "latency": f"until the {'first item' if setup.columns.first_item else 'reply'}",
-            "timeout": f"{setup.timeout:g} s; the ideal queue refuses after a wait of {WAIT_SHARE * setup.timeout:g} s",
+            "timeout": f"{setup.timeout:g} s",
         }
+        if setup.uses_gateway:
+            about["calls"] = "streamed through the gateway"
+        if setup.has_caches:
+            blocks = sum(len(it.prefixes) for it in requests) / len(requests)
+            about["caches"] = f"{sum(it.cache for it in instances):,} blocks in all; a mean prompt has {blocks:,.1f}"
+            about["load"] += ", before any cache hits" if load else ""
+        if setup.columns.group:
+            groups = len({it.group for it in requests})
+            shown = f"; the table has the {GROUPS_MAX} largest, and JSON all" if groups > GROUPS_MAX else ""
+            about["groups"] = f"{groups:,} by {setup.columns.group}{shown}"
         if len(setup.regions) > 1:
             callers = Counter(it.region for it in requests).most_common()
             about["callers"] = ", ".join(

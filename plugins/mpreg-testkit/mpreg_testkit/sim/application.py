@@ -31,6 +31,10 @@ class Application:
         if self._running.pop(call, None) is not None:
             self._start_waiting()
 
+    def runs(self, action: Invoke) -> bool:
+        """True while a call holds a slot."""
+        return self._running.get(action.call) is action
+
     def _start_waiting(self) -> None:
         while self._waiting and len(self._running) < self._slots:
             call, (action, done) = self._waiting.popitem(last=False)
@@ -38,6 +42,6 @@ class Application:
             self._later(self._duration_s(action), partial(self._finish, action, done))
 
     def _finish(self, action: Invoke, done: Done) -> None:
-        if self._running.get(action.call) is action:
+        if self.runs(action):
             self.abandon(action.call)
             done()

@@ -1,25 +1,30 @@
 """Reads the requests of a trace from CSV or JSON Lines. A row is understood, or reported with its line."""
 
 import csv
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache, partial
-from itertools import cycle, pairwise, repeat
+from itertools import cycle, pairwise
 from math import isnan, nan
 from pathlib import Path
+from typing import TypeVar
 
 from mpreg_core import InvalidInputError
-from mpreg_core.limits import PRIORITY_MAX
+from mpreg_core.limits import NAME_CHARACTERS_MAX, PRIORITY_MAX
 from mpreg_node.config.quantities import parse_quantity
 from mpreg_testkit.sim.latency import region_of
+from mpreg_testkit.traces.blocks import Blocks
 from mpreg_testkit.traces.columns import MISSING, shown
+from mpreg_testkit.traces.envelopes import envelope_of
 from mpreg_testkit.traces.files import text_of
 from mpreg_testkit.traces.formulas import Term, differences_of, terms_of
 from mpreg_testkit.traces.json_lines import is_json, read_fields
-from mpreg_testkit.traces.model import Request
+from mpreg_testkit.traces.model import Pairs, Request
 from mpreg_testkit.traces.numbers import Mark, decimal_mark, is_number, number
 from mpreg_testkit.traces.setup import Setup
 from mpreg_testkit.traces.sheet import read_columns
 from mpreg_testkit.traces.timestamps import seconds_of
+
+T = TypeVar("T")
 
 DAY_S = 86_400
 
@@ -49,38 +54,71 @@ class _Reader:
     def __init__(self, text: str, setup: Setup, warn: Callable[[str], None]) -> None:
         self._setup, names = setup, setup.columns
         readings, self._cost = differences_of(names.arrival), terms_of(names.cost)
-        self._first_item = terms_of(names.first_item) if names.first_item else []
-        numeric = _named(*self._cost, *self._first_item, names.priority)
-        choices = [_named(*it, *numeric, names.region, names.key) for it in readings]
+        self._first_item, self._prefill = (terms_of(it) if it else [] for it in (names.first_item, names.prefill))
+        numeric = _named(*self._cost, *self._first_item, *self._prefill, names.priority)
+        texts = (names.region, names.key, names.caller, names.prefixes, names.group)
+        choices = [_named(*it, *numeric, *texts, *names.headers.values(), *names.tags.values()) for it in readings]
         self._columns, delimiter = (read_fields(text, choices), "") if is_json(text) else read_columns(text, choices)
         self._arrival, *self._earlier = next(it for it in readings if self._columns.keys() >= set(_named(*it)))
         self._leave_out_missing(warn)
-        numbers = [self._columns[it] for it in _named(self._arrival, *self._earlier, *numeric)]
+        numbers = [self._columns[it] for it in _named(self._arrival, *self._earlier, *numeric) if it != names.prefixes]
         self._mark: Mark = (names.decimal or decimal_mark(numbers, delimiter)) if delimiter else "point"
         self._lines = self._columns[self._arrival.column].lines
+        self._prefixes = self._optional(names.prefixes, Blocks().of, ())
 
     def requests(self) -> list[Request]:
-        setup, names, columns = self._setup, self._setup.columns, self._columns
+        setup, names = self._setup, self._setup.columns
         arrivals, costs = self._arrivals(), self._sum(self._cost)
-        first_items = self._sum_or(self._first_item, costs)
         self._check_within_days(costs, "a cost", "cost: 1ms * NAME")
-        for line, cost_s, first_s in zip(self._lines, costs, first_items, strict=True):
-            if round(first_s - cost_s, 9) > 0:
-                got = f"{first_s:g} s: correct the row, or the units of the columns"
-                raise ValueError(f"line {line}: expected the first item within the cost of {cost_s:g} s, got {got}")
-        regions = columns[names.region].read(cache(self._region)) if names.region else repeat("")
-        priorities = columns[names.priority].read(self._priority) if names.priority else repeat(0)
-        keys = columns[names.key].read(_text) if names.key else repeat("")
-        rows = sorted(zip(arrivals, costs, first_items, regions, priorities, keys, strict=False), key=lambda it: it[0])
-        callers = cycle(setup.callers or setup.regions)
+        first_items = self._part(self._first_item, "the first item", costs, "the cost")
+        prefills = self._part(self._prefill, "the prefill", first_items, "the first item's time")
+        rows = list(
+            map(
+                Request,
+                arrivals,
+                costs,
+                first_items,
+                self._optional(names.region, cache(self._region), ""),
+                self._optional(names.priority, self._priority, 0),
+                self._optional(names.key, _text, ""),
+                self._optional(names.caller, _caller, ""),
+                self._pairs(names.headers),
+                self._pairs(names.tags),
+                self._prefixes,
+                (it if blocks else 0.0 for it, blocks in zip(prefills, self._prefixes, strict=True)),
+                self._optional(names.group, lambda cell: cell or MISSING, ""),
+            )
+        )
+        if names.headers or names.tags:
+            self._check_envelopes(rows)
+        rows.sort(key=lambda it: it.arrival_s)
+        callers, first_s = cycle(setup.callers or setup.regions), rows[0].arrival_s
         return [
-            Request(round(arrival_s - rows[0][0], 6), cost_s, first_s, region or next(callers), priority, key)
-            for arrival_s, cost_s, first_s, region, priority, key in rows
+            it._replace(arrival_s=round(it.arrival_s - first_s, 6), region=it.region or next(callers)) for it in rows
         ]
+
+    def _optional(self, name: str, parse: Callable[[str], T], default: T) -> list[T]:
+        return self._columns[name].read(parse) if name else [default] * len(self._lines)
+
+    def _pairs(self, names: Mapping[str, str]) -> Iterator[Pairs]:
+        """Yield the headers or the tags of each row, without those that have no value."""
+        columns = {name: self._columns[column].cells for name, column in names.items()}
+        for row in range(len(self._lines)):
+            yield tuple((name, cells[row]) for name, cells in columns.items() if _text(cells[row]))
+
+    def _check_envelopes(self, requests: Sequence[Request]) -> None:
+        for line, request in zip(self._lines, requests, strict=True):
+            try:
+                envelope_of(request)
+            except InvalidInputError as error:
+                raise ValueError(f"line {line}: {error}") from None
 
     def _leave_out_missing(self, warn: Callable[[str], None]) -> None:
         """A log has no time for a request that reached no instance."""
-        needed = [self._columns[it] for it in _named(self._arrival, *self._earlier, *self._cost)]
+        names = _named(
+            self._arrival, *self._earlier, *(it for it in self._cost if it.column != self._setup.columns.prefixes)
+        )
+        needed = [self._columns[it] for it in names]
         are_kept = [MISSING not in row for row in zip(*(it.cells for it in needed), strict=True)]
         if all(are_kept):
             return
@@ -125,20 +163,26 @@ class _Reader:
         self._check_within_days(durations, "a duration", "arrival: END - 1ms * NAME")
         return [end_s - it for end_s, it in zip(arrivals, durations, strict=True)]
 
-    def _sum_or(self, terms: Sequence[Term], defaults: list[float]) -> list[float]:
-        """Return a time that a setup or a row need not have."""
+    def _part(self, terms: Sequence[Term], what: str, wholes: list[float], whole: str) -> list[float]:
+        """Return a part of each of the `wholes`. It is all of it, if the setup or the row does not say."""
         if not terms:
-            return defaults
-        return [default if isnan(it) else it for it, default in zip(self._sum(terms), defaults, strict=True)]
+            return wholes
+        parts = [whole_s if isnan(it) else it for it, whole_s in zip(self._sum(terms), wholes, strict=True)]
+        for line, part_s, whole_s in zip(self._lines, parts, wholes, strict=True):
+            if round(part_s - whole_s, 9) > 0:
+                got = f"{part_s:g} s: correct the row, or the units of the columns"
+                raise ValueError(f"line {line}: expected {what} within {whole} of {whole_s:g} s, got {got}")
+        return parts
 
     def _sum(self, terms: Sequence[Term]) -> list[float]:
-        parts = [
-            self._columns[it.column].read(partial(self._duration_s, it.unit_s))
-            if it.column
-            else [it.unit_s or 0.0] * len(self._lines)
-            for it in terms
-        ]
-        return [sum(row) for row in zip(*parts, strict=True)]
+        return [sum(row) for row in zip(*map(self._times, terms), strict=True)]
+
+    def _times(self, term: Term) -> list[float]:
+        if not term.column:
+            return [term.unit_s or 0.0] * len(self._lines)
+        if term.column == self._setup.columns.prefixes:
+            return [len(it) * (1.0 if term.unit_s is None else term.unit_s) for it in self._prefixes]
+        return self._columns[term.column].read(partial(self._duration_s, term.unit_s))
 
     def _duration_s(self, unit_s: float | None, cell: str) -> float:
         """A cell may bring its own unit, as in `120ms`, if its column has none."""
@@ -175,3 +219,9 @@ def _named(*parts: Term | str) -> list[str]:
 
 def _text(cell: str) -> str:
     return "" if cell == MISSING else cell
+
+
+def _caller(cell: str) -> str:
+    if len(cell) > NAME_CHARACTERS_MAX:
+        raise ValueError(f"expected a name of at most {NAME_CHARACTERS_MAX} characters, got {len(cell)}: shorten it")
+    return _text(cell)

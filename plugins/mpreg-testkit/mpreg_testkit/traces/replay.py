@@ -1,27 +1,22 @@
-"""Replays a trace through real nodes and balancers, as unary calls. Callers do not wait for each other, or retry."""
+"""Replays a trace through real nodes and balancers. Callers do not wait for each other, or retry."""
 
 from collections.abc import Callable, Iterator, Sequence
-from functools import partial
 from itertools import cycle
 from typing import NamedTuple
 
 from mpreg_client.wire.key_prefixes import FAILOVER_POLICIES, SERVICE_POLICIES
-from mpreg_client.wire.selectors import selector_of
 from mpreg_core import Cluster, NodeId, StrategyFailed, Tier, UnavailableError, ns, seconds
-from mpreg_node.features.node_core import NodeCore
-from mpreg_node.features.requests.lifecycle.request_state import Outcome
-from mpreg_node.kernel.actions import Invoke
 from mpreg_node.kernel.bindings import PartsOf
-from mpreg_testkit.sim.application import Application
 from mpreg_testkit.sim.fleet import Fleet
 from mpreg_testkit.sim.latency import LatencyMatrix
 from mpreg_testkit.sim.scenario import FORM_S, SLACK_S, rare_collections
 from mpreg_testkit.sim.stretch import warm_up
 from mpreg_testkit.sim.watchdog import watched
+from mpreg_testkit.traces.envelopes import SERVICE
+from mpreg_testkit.traces.gateway_calls import GatewayCalls
 from mpreg_testkit.traces.model import Instance, Request, Result
 from mpreg_testkit.traces.setup import Setup
-
-SERVICE = "traced"
+from mpreg_testkit.traces.unary_calls import UnaryCalls
 
 UNUSED_FEATURES = ("operations",)
 """Findings and their gossip only inform operators. The other built-in features cost little while they are idle."""
@@ -54,7 +49,7 @@ def hubs_of(setup: Setup) -> Iterator[Hub]:
 
 
 class Replay:
-    """One run of a trace. A request's payload is its index. `failures` has the first error of each strategy."""
+    """One run of a trace. `failures` has the first error of each strategy."""
 
     def __init__(
         self,
@@ -69,12 +64,12 @@ class Replay:
         self._setup = setup
         self._fleet = Fleet(parts, seed, latency=latency or setup.latency(), without=UNUSED_FEATURES)
         self._world = self._fleet.world
-        self._served_by: dict[int, Instance] = {}
-        self._results: dict[int, Result] = {}
+        way = GatewayCalls if setup.uses_gateway else UnaryCalls
+        self._calls: GatewayCalls | UnaryCalls = way(self._world, requests, setup.timeout)
 
     def play(self, on_progress: Callable[[float], None] = lambda share: None) -> list[Result]:
         """Return the result of each request. Raises `RunawayError`, or `UnavailableError` if no federation forms."""
-        world, requests = self._world, self._requests
+        world, requests, results = self._world, self._requests, self._calls.results
         with rare_collections(), watched(world):
             hubs = self._form()
             entries = {it: cycle([hub.id for hub in hubs if hub.region == it]) for it in self._setup.regions}
@@ -87,10 +82,10 @@ class Replay:
                 hub = next(entries[request.region])
                 world.nodes[hub].steps = 0  # a burst of the trace is no strategy that loops
                 world.progress += 1
-                world.command(hub, partial(self._ask, row))
-            world.run_until(lambda: len(self._results) == len(requests), self._setup.timeout + SLACK_S)
+                self._calls.send(hub, row)
+            world.run_until(lambda: len(results) == len(requests), self._setup.timeout + SLACK_S)
             self._take_events()
-        return [self._results.get(row) or Result(it, "no_outcome") for row, it in enumerate(requests)]
+        return [results.get(row) or Result(it, "no_outcome") for row, it in enumerate(requests)]
 
     def _form(self) -> list[Hub]:
         fleet, setup, hubs = self._fleet, self._setup, list(hubs_of(self._setup))
@@ -108,39 +103,18 @@ class Replay:
         return hubs
 
     def _register(self, it: Instance) -> None:
-        world, hub, endpoint = self._world, f"{it.region}-hub-{it.hub}", f"http://{it.id}"
-        world.nodes[hub].applications[endpoint] = Application(it.slots, partial(self._begin, it), world.later)
+        hub, endpoint, slots = f"{it.region}-hub-{it.hub}", f"http://{it.id}", it.slots if it.declared else None
+        self._calls.serve(hub, endpoint, it)
         cluster = Cluster(
             id=it.id,
             services=(SERVICE,),
             endpoints=(endpoint,),
             capacity=it.weight,
             tags=dict(it.tags),
-            concurrency=it.slots if it.declared else None,
+            concurrency=None if self._setup.uses_gateway else slots,
+            streams=slots if self._setup.uses_gateway else None,
         )
-        world.command(hub, lambda core: core.registrations.register(cluster))
-
-    def _ask(self, row: int, core: NodeCore) -> None:
-        request, timeout_ns = self._requests[row], ns(self._setup.timeout)
-        selector = selector_of(None, request.key or None, None)
-        core.requests.ask(
-            partial(self._end, row), SERVICE, b"%d" % row, timeout_ns, selector=selector, priority=request.priority
-        )
-
-    def _begin(self, instance: Instance, action: Invoke) -> float:
-        """Note where a request runs, and return how long it takes there."""
-        row = int(action.payload)
-        self._served_by[row] = instance
-        return self._requests[row].cost_s / instance.speed
-
-    def _end(self, row: int, outcome: Outcome) -> None:
-        request = self._requests[row]
-        if outcome.reply.code:
-            self._results[row] = Result(request, outcome.reply.code)
-        else:
-            instance = self._served_by.pop(row)
-            rest_s = (request.cost_s - request.first_item_s) / instance.speed
-            self._results[row] = Result(request, "", seconds(outcome.duration_ns) - rest_s, instance)
+        self._world.command(hub, lambda core: core.registrations.register(cluster))
 
     def _take_events(self) -> None:
         for node in self._world.nodes.values():

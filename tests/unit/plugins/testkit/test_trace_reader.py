@@ -91,13 +91,61 @@ def test_the_optional_columns_are_read_and_checked(read):
             read(head + row, **columns)
 
 
+def test_a_row_has_its_caller_headers_tags_and_group_unless_they_are_missing(read):
+    columns = {"caller": "who", "group": "who", "headers": {"x-plan": "plan"}, "tags": {"zone": "z"}}
+    head = "arrival,cost,who,plan,z\n"
+    assert [
+        (it.caller, it.headers, it.tags, it.group) for it in read(head + "0,1,ann,gold,b\n1,1,-,-,", **columns)
+    ] == [
+        ("ann", (("x-plan", "gold"),), (("zone", "b"),), "ann"),
+        ("", (), (), "-"),
+    ]
+    for row in (f"0,1,{'a' * 300},,", "0,1,,a\x1bb,", f"0,1,,{'a' * 9000},", f"0,1,,,{'a' * 300}"):
+        with pytest.raises(InvalidInputError, match="line 2"):
+            read(head + row, **columns)
+
+
+@pytest.mark.parametrize("form", ["[{}, {}]", "['{}', '{}']", '[""a {}"", ""a {}""]', "[{} {}]", "{},{}", "{}|{}"])
+def test_prompts_share_a_block_only_if_they_share_all_before_it(read, form):
+    cells = [*(form.format(*it) for it in ((5, 6), (5, 7), (8, 6))), "-"]
+    text = "arrival,ids\n" + "".join(f'0,"{it}"\n' for it in cells)
+    requests = read(text, prefixes="ids", cost="2s * ids + 1s", prefill="1s * ids")
+    assert [(it.prefixes, it.cost_s, it.prefill_s) for it in requests] == [
+        ((0, 1), 5, 2),
+        ((0, 2), 5, 2),
+        ((3, 4), 5, 2),
+        ((), 1, 0),
+    ]
+
+
+@pytest.mark.parametrize("cells", ["0,[1 2", "0,[1 ... 9]", "0,[[1]]", "0,[null]", "2,[1]"])
+def test_a_bad_prompt_is_refused(read, cells):
+    with pytest.raises(InvalidInputError, match="line 2"):
+        read(f"arrival,cost,p,ids\n0,1,{cells}", prefixes="ids", prefill="p")
+
+
+@pytest.mark.parametrize("columns", ["{first_item: f}", "{prefixes: ids}"])
+def test_a_cache_needs_prefixes_and_a_time_to_save(tmp_path, columns):
+    (file := tmp_path / "setup.yaml").write_text(f"columns: {columns}\ninstances: [{{cache: 5}}]")
+    with pytest.raises(InvalidInputError, match="expected a trace that can use a `cache`"):
+        read_setup(file)
+
+
 def test_a_missing_column_shows_the_header(read):
     with pytest.raises(InvalidInputError, match="line 2: expected a column 'arrival', got 'time', 'took'"):
         read("Requests\ntime;took\n1,5;2,5")
 
 
 @pytest.mark.parametrize(
-    "line", ["instances: [{slot: 4}]", "columns: {cost: a * b}", "columns: {arrival: 5}", "policy: {splt: []}"]
+    "line",
+    [
+        "instances: [{slot: 4}]",
+        "columns: {cost: a * b}",
+        "columns: {arrival: 5}",
+        "policy: {splt: []}",
+        "columns: {headers: {a b: c}}",
+        "columns: {tags: {zone: ''}}",
+    ],
 )
 def test_a_bad_setup_is_refused_with_its_line(tmp_path, line):
     (file := tmp_path / "setup.yaml").write_text(f"timeout: 5s\n{line}\n")
