@@ -18,6 +18,9 @@ from mpreg_testkit.traces.envelopes import SERVICE, envelope_of
 from mpreg_testkit.traces.model import Instance, Request, Result, Work
 from mpreg_testkit.traces.server import Server
 
+CLIENT = "client"
+"""All callers at a hub share one address. So they do not take turns, unless a balancer makes them."""
+
 PROGRESS_S = 2.0
 """The gateway tells the node this often that a response still moves."""
 
@@ -55,7 +58,7 @@ class GatewayCalls:
         call = core.proxies.open(
             "gateway",
             SERVICE,
-            request.caller,
+            CLIENT,
             self._timeout_ms,
             self._timeout_ms,
             request.priority,
@@ -65,6 +68,8 @@ class GatewayCalls:
             wait_for_ready=False,
             has_upload=False,
             keep_alive_ms=0,
+            identity=it.identity,
+            size=it.size,
         )
         self._open[row] = _Call(hub, call, self._world.now_ns)
         core.proxies.wait(lambda _: self._world.later(0, partial(self._forward, row)), call.request.id)
