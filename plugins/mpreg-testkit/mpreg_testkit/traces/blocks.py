@@ -5,6 +5,9 @@ import re
 
 from mpreg_testkit.traces.columns import MISSING, shown
 
+BLOCKS_MAX = 10_000_000
+"""A trace with more different blocks is refused. They would take gigabytes."""
+
 _NAME = re.compile(r"""[^\s,;|\[\]"']+""")
 _decode = json.JSONDecoder(parse_int=str, parse_float=str).decode
 
@@ -18,7 +21,10 @@ class Blocks:
     def of(self, cell: str) -> tuple[int, ...]:
         """Return the blocks of a prompt. Raises `ValueError`."""
         numbers, last = self._numbers, -1
-        return tuple(last := numbers.setdefault((last, name), len(numbers)) for name in _names(cell))
+        blocks = tuple(last := numbers.setdefault((last, name), len(numbers)) for name in _names(cell))
+        if len(numbers) > BLOCKS_MAX:
+            raise ValueError(f"expected at most {BLOCKS_MAX:,} different blocks, got more: take a part of the trace")
+        return blocks
 
 
 def _names(cell: str) -> list[str]:

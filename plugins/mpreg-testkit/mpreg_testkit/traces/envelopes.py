@@ -26,9 +26,10 @@ class Envelope(NamedTuple):
 def envelope_of(request: Request) -> Envelope:
     """Raises `InvalidInputError` for headers or tags that no request can have."""
     prompt = b"".join(b"%0*d" % (BLOCK_BYTES, it) for it in request.prefixes)
+    headers = dict(request.headers)
     return Envelope(
         Principal(request.caller) if request.caller else None,
-        encode_headers(with_affinity(dict(request.headers), affinity_of(prompt) if prompt else None)),
+        encode_headers(with_affinity(headers, affinity_of(prompt)) if prompt else headers),
         selector_of(dict(request.tags), request.key or None, None),
         len(prompt),
     )

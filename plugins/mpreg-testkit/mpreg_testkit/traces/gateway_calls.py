@@ -106,7 +106,9 @@ class GatewayCalls:
     def _end(self, row: int, verdict: Verdict | None, code: str) -> None:
         if (call := self._open.pop(row, None)) is None:
             return
-        self.results[row] = Result(self._requests[row], code) if code or call.success is None else call.success
+        result = Result(self._requests[row], code) if code else call.success
+        assert result is not None  # the first item comes before the last
+        self.results[row] = result
         if call.at_node.has_body:  # an instance that responds is not to blame if its caller leaves
             verdict = "ok"
         timeout_ms = self._timeout_ms if verdict == "abandoned" else 0

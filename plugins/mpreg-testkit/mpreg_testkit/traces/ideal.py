@@ -31,7 +31,12 @@ class _Queue:
         self._requests, self._instances, self._timeout_s = requests, instances, timeout_s
         self._results: dict[int, Result] = {}
         self._slots = [it.slots for it in instances]
-        self._free = set(range(len(instances)))
+        kinds: dict[object, list[int]] = {}
+        self._peers: list[list[int]] = []  # a heap of the free instances that are alike, of which only the first counts
+        for number, it in enumerate(instances):
+            self._peers.append(kinds.setdefault(number if it.cache else (it.region, it.speed, *it.tags.items()), []))
+            self._peers[number].append(number)
+        self._kinds = list(kinds.values())
         self._caches = {number: PrefixCache(it.cache) for number, it in enumerate(instances) if it.cache}
         regions = {region: place for place, region in enumerate(dict.fromkeys(it.region for it in instances))}
         self._places = [(regions[it.region], number) for number, it in enumerate(instances)]
@@ -78,7 +83,8 @@ class _Queue:
         if waited_s + self._least_s(request) > self._timeout_s:
             self._results[row] = Result(request, "overloaded")
             return True
-        works = ((number, self._work(request, number)) for number in self._free & allowed)
+        free = (it[0] for it in self._kinds if it)
+        works = ((number, self._work(request, number)) for number in free if number in allowed)
         in_time = {number: it for number, it in works if waited_s + it.cost_s <= self._timeout_s}
         if not in_time:
             return False
@@ -104,7 +110,7 @@ class _Queue:
     def _saving_s(self, request: Request, work: Work, allowed: Collection[int]) -> float:
         """Return the most that a full instance with a longer prefix saves, against `work` at a free one."""
         saving_s = 0.0
-        for number in self._caches.keys() & allowed - self._free:
+        for number in (it for it in self._caches if it in allowed and not self._slots[it]):
             if (there := self._work(request, number)).cached > work.cached:
                 unaided = work_of(request, self._instances[number], work.cached)
                 saving_s = max(saving_s, min(work.first_item_s, unaided.first_item_s) - there.first_item_s)
@@ -117,14 +123,15 @@ class _Queue:
         self._results[row] = Result(request, "", first_s, self._instances[number], work.cached)
         self._slots[number] -= 1
         if not self._slots[number]:
-            self._free.remove(number)
+            heappop(self._peers[number])
         if number in self._caches:
             self._at(request.arrival_s + first_s, number, partial(self._caches[number].add, request.prefixes))
         self._at(request.arrival_s + last_s, number, partial(self._on_end, number))
 
     def _on_end(self, number: int) -> None:
+        if not self._slots[number]:
+            heappush(self._peers[number], number)
         self._slots[number] += 1
-        self._free.add(number)
         at = 0
         while self._slots[number] and at < len(self._waiting):
             row = self._waiting[at][1]

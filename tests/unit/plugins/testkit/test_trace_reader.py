@@ -118,8 +118,9 @@ def test_prompts_share_a_block_only_if_they_share_all_before_it(read, form):
     ]
 
 
-@pytest.mark.parametrize("cells", ["0,[1 2", "0,[1 ... 9]", "0,[[1]]", "0,[null]", "2,[1]"])
-def test_a_bad_prompt_is_refused(read, cells):
+@pytest.mark.parametrize("cells", ["0,[1 2", "0,[1 ... 9]", "0,[[1]]", "0,[null]", "2,[1]", "0,1 2 3 4"])
+def test_a_bad_prompt_is_refused(read, monkeypatch, cells):
+    monkeypatch.setattr("mpreg_testkit.traces.blocks.BLOCKS_MAX", 3)
     with pytest.raises(InvalidInputError, match="line 2"):
         read(f"arrival,cost,p,ids\n0,1,{cells}", prefixes="ids", prefill="p")
 
