@@ -131,7 +131,7 @@ def command(
         if is_faults_file(faults):
             in_file, warnings = read_faults_file(Path(faults))
             for warning in warnings:
-                say(f"warning: {clean(warning)}")
+                say(f"warning: {clean(str(warning))}")
         seed, duration = in_file.seed if seed is None else seed, duration or in_file.duration
         faults = ",".join(in_file.faults) or "none"
         measured, options = _latency(latency, matrix)

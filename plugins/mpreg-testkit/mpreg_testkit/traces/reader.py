@@ -64,7 +64,7 @@ class _Reader:
         numbers = [self._columns[it] for it in _named(self._arrival, *self._earlier, *numeric) if it != names.prefixes]
         self._mark: Mark = (names.decimal or decimal_mark(numbers, delimiter)) if delimiter else "point"
         self._lines = self._columns[self._arrival.column].lines
-        self._prefixes = self._optional(names.prefixes, Blocks().of, ())
+        self._prefixes: list[tuple[int, ...]] = self._optional(names.prefixes, Blocks().of, ())
 
     def requests(self) -> list[Request]:
         setup, names = self._setup, self._setup.columns
