@@ -59,13 +59,17 @@ class CostModel:
         """Return the cost that a match is expected to save."""
         return 0.0 if match is None else match.cost * min(1.0, max(0.0, self._kept.get(_bucket(match), 1.0)))
 
+    def work_ns(self, cost: float) -> float:
+        """Return the time that some more uncached cost takes."""
+        return self._own.slope * cost
+
     def latency_ns(self, uncached: float, ahead: float) -> float:
         """Return the expected latency of a call that has some uncached cost `ahead` of it."""
         return max(0.0, self._own.at(uncached)) + self._ahead.slope * ahead
 
     def learn(self, cost: int, match: Match | None, ahead: float, latency_ns: float) -> None:
         own_ns = latency_ns - self._ahead.slope * ahead
-        if match is not None and 2 * match.cost > cost and (saving_ns := self._own.slope * match.cost):
+        if match is not None and 2 * match.cost > cost and (saving_ns := self.work_ns(match.cost)):
             saved = min(1.5, max(-0.5, (self._own.at(cost) - own_ns) / saving_ns))
             kept = self._kept.get(_bucket(match), 1.0)
             self._kept[_bucket(match)] = kept + SMOOTHING * (saved - kept)

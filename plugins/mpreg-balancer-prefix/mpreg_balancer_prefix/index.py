@@ -38,9 +38,10 @@ class Prefix:
 
 
 class Match(NamedTuple):
-    """The `cost` of the longest prefix in a cache, and its `age`: the cost that the cache has taken in since."""
+    """The `cost` and the hash of the longest prefix in a cache. Its `age` is the cost that has come in since."""
 
     cost: int
+    name: str
     age: float
 
 
@@ -68,7 +69,7 @@ class PrefixIndex:
                 continue
             for cache, used in prefix.copies.items():
                 if cache.candidate_id not in matches and not cache.is_lost:
-                    matches[cache.candidate_id] = Match(cost, cache.written - used)
+                    matches[cache.candidate_id] = Match(cost, name, cache.written - used)
             if not common and prefix.forks >= FORKS_MIN and self._uses(prefix).bit_count() >= COMMON_MIN:
                 common = cost
         return Lookup(matches, common, unknown)

@@ -8,7 +8,7 @@ hashing. If another node has seen it before, that one knows its instance.
 """
 
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from math import inf, log
@@ -39,6 +39,12 @@ UNKNOWN_RTT_NS = 100 * NS_PER_MS
 RATIOS_MAX, RATIOS_NS = 8, 30 * NS_PER_S
 """A candidate is as slow as three quarters of so many calls show. It gets calls again once they are this old."""
 
+AHEAD_SHARE = 0.5
+"""The work ahead of a request counts less than its own, which also delays the requests behind it."""
+
+CHANCE_MIN = 0.25
+"""A request begins to wait only if so many slots are expected to free meanwhile."""
+
 HOLD_SMOOTHING = 0.05
 
 REQUESTS_MAX, CANDIDATES_MAX = 2_048, 2_048
@@ -54,8 +60,21 @@ class Asked:
 
 
 @dataclass(slots=True)
+class Started:
+    """A call whose first item is `due_ns`, the `match` and the cost `ahead` that it found, and its `new` hashes."""
+
+    cache: Cache
+    cost: int
+    uncached: float
+    match: Match | None
+    ahead: float
+    new: list[str]
+    due_ns: float
+
+
+@dataclass(slots=True)
 class Known:
-    """What is known of a candidate. `ahead` is the uncached cost of its calls that have no item yet.
+    """What is known of a candidate. `started` are its calls without an item, and `uncached` is their sum.
 
     `claims_ns` are the times before its last calls were sent, and `ratios` their latencies over the expected ones.
     """
@@ -64,24 +83,18 @@ class Known:
     rtt_ns: float = 0.0
     capacity: float = 1.0
     ramp: float = 0.0
-    ahead: float = 0.0
+    started: dict[BalancerCall, Started] = field(default_factory=dict)
+    uncached: float = 0.0
     claims_ns: deque[int] = field(default_factory=lambda: deque(maxlen=RATIOS_MAX))
     ratios: deque[float] = field(default_factory=lambda: deque(maxlen=RATIOS_MAX))
     slowness: float = 1.0
     timed_ns: int = 0
 
-
-@dataclass(slots=True)
-class Started:
-    """A call without an item, with the `match` and the cost `ahead` that it found. `new` are its new hashes."""
-
-    known: Known
-    cache: Cache
-    cost: int
-    uncached: float
-    match: Match | None
-    ahead: float
-    new: list[str]
+    def take(self, call: BalancerCall) -> Started | None:
+        """Remove a call from the `started` ones."""
+        if (it := self.started.pop(call, None)) is not None:
+            self.uncached = self.uncached - it.uncached if self.started else 0.0
+        return it
 
 
 class PrefixBalancer:
@@ -92,7 +105,6 @@ class PrefixBalancer:
         self._index, self._costs = PrefixIndex(), CostModel()
         self._asked: OrderedDict[str, Asked] = OrderedDict()
         self._known: OrderedDict[str, Known] = OrderedDict()
-        self._started: dict[BalancerCall, Started] = {}
         self._hold_ns = 0.0  # the mean time for which a call has its slot
 
     def rank(self, now_ns: int, request: BalancerRequest) -> float:
@@ -110,14 +122,26 @@ class PrefixBalancer:
         delays = {it: self._delay_ns(now_ns, it, asked.affinity.cost, found) for it in candidates}
         if not (usable := _within_bound(candidates)):
             return None
-        least_ns = min(map(delays.__getitem__, usable))
-        better = sorted(
-            (it for it in candidates if it.state == "full" and delays[it] < least_ns), key=delays.__getitem__
-        )
-        if better and (awaited := self._awaited(now_ns, request, asked, {it: least_ns - delays[it] for it in better})):
+        best = min(usable, key=delays.__getitem__)
+        least_ns = delays[best]
+        better = [it for it in candidates if it.state == "full" and delays[it] < least_ns]
+        savings = {it: least_ns - delays[it] for it in better}
+        has_time = 2 * now_ns < request.since_ns + request.deadline_ns
+        if has_time and savings and (awaited := self._awaited(now_ns, request, asked, best, savings)):
             return awaited[0] if len(awaited) == 1 else None
         tied = [it for it in usable if delays[it] <= least_ns * (1 + TIE_SHARE) + TIE_NS]
-        return self._among_equals(request, [it for it in tied if it.level == tied[0].level], candidates, found)
+        choice = self._among_equals(request, [it for it in tied if it.level == tied[0].level], candidates, found)
+        return None if has_time and self._is_early(now_ns, choice, found) else choice
+
+    def _is_early(self, now_ns: int, it: BalancerCandidate, found: Lookup) -> bool:
+        """Return True if a candidate is still taking in a prefix for another call, and waiting halves that time."""
+        if (match := found.matches.get(it.id)) is None:
+            return False
+        writer = next((each for each in self._know(it.id).started.values() if match.name in each.new), None)
+        if writer is None:
+            return False
+        saving_ns = self._costs.work_ns(self._costs.cached(match) - max(found.common, writer.cost - writer.uncached))
+        return saving_ns > 2 * max(TIE_NS, abs(writer.due_ns - now_ns))
 
     def _delay_ns(self, now_ns: int, it: BalancerCandidate, cost: int, found: Lookup) -> float:
         """Return the expected time from a start at a candidate to the first item. All have a common prefix."""
@@ -127,7 +151,7 @@ class PrefixBalancer:
         known.rtt_ns = min(UNKNOWN_RTT_NS, it.latency_ns or inf) if it.rtt_ns == inf else it.rtt_ns
         known.ramp, known.capacity = it.ramp, it.capacity or 1.0
         cached = max(found.common, self._costs.cached(found.matches.get(it.id)))
-        delay_ns = self._costs.latency_ns(cost - cached, known.ahead / known.capacity)
+        delay_ns = self._costs.latency_ns(cost - cached, AHEAD_SHARE * known.uncached / known.capacity)
         if now_ns - known.timed_ns < RATIOS_NS:
             delay_ns *= known.slowness
         if it.state == "congested":
@@ -135,23 +159,31 @@ class PrefixBalancer:
         return delay_ns + known.rtt_ns + min(known.claims_ns, default=0)
 
     def _awaited(
-        self, now_ns: int, request: BalancerRequest, asked: Asked, savings: dict[BalancerCandidate, float]
+        self,
+        now_ns: int,
+        request: BalancerRequest,
+        asked: Asked,
+        free: BalancerCandidate,
+        savings: Mapping[BalancerCandidate, float],
     ) -> list[BalancerCandidate]:
-        """Return the full candidates that are worth waiting for. `savings` has the largest first.
+        """Return the full candidates that are worth waiting for, given the time that each saves over a `free` one.
 
-        A request begins to wait if it expects a slot within the time that it saves, and then waits that long at most.
+        Against a farther one, all of the request's wait counts. Against a peer, only that for which it has passed up
+        a slot does, because under a backlog another request takes that slot (Zaharia et al. 2010, "Delay Scheduling").
         """
-        if 2 * now_ns > request.since_ns + request.deadline_ns:
-            return []
-        if asked.passed_ns is not None:
-            return [it for it, saving_ns in savings.items() if saving_ns > now_ns - asked.passed_ns]
-        slots = waiting = 0
-        for it, saving_ns in savings.items():
-            slots, waiting = slots + max(1, it.in_flight), waiting + it.waiting
-            if PATIENCE * saving_ns > (1 + waiting) * self._hold_ns / slots:
-                asked.passed_ns = now_ns
-                return list(savings)
-        return []
+        waited_ns, passed_ns = (
+            now_ns - request.since_ns + request.expected_wait_ns,
+            now_ns - (asked.passed_ns or now_ns),
+        )
+        limits = {
+            it: saving_ns - (waited_ns if it.level < free.level else passed_ns) for it, saving_ns in savings.items()
+        }
+        awaited = [it for it, limit_ns in limits.items() if limit_ns > 0]
+        if asked.passed_ns is None:
+            if sum(limits[it] * max(1, it.in_flight) for it in awaited) < CHANCE_MIN * self._hold_ns:
+                return []
+            asked.passed_ns = now_ns
+        return awaited
 
     def _among_equals(
         self,
@@ -201,16 +233,17 @@ class PrefixBalancer:
         asked, known = self._asked.pop(call.request.id, None), self._know(call.candidate_id)
         affinity = asked.affinity if asked else call.request.affinity or NO_AFFINITY
         match = self._index.look_up(affinity).matches.get(call.candidate_id)
-        uncached, ahead = affinity.cost - self._costs.cached(match), known.ahead / known.capacity
+        uncached, ahead = affinity.cost - self._costs.cached(match), known.uncached / known.capacity
         known.cache.written += uncached / known.capacity
-        known.ahead += uncached
-        new = self._index.add(affinity, known.cache)
-        self._started[call] = Started(known, known.cache, affinity.cost, uncached, match, ahead, new)
+        known.uncached += uncached
+        new, due_ns = self._index.add(affinity, known.cache), now_ns + self._costs.latency_ns(uncached, ahead)
+        known.started[call] = Started(known.cache, affinity.cost, uncached, match, ahead, new, due_ns)
 
     def on_first_item(self, now_ns: int, call: BalancerCall, latency_ns: int) -> None:
-        it = self._started.pop(call)
-        known, took_ns = it.known, max(0.0, latency_ns - it.known.rtt_ns)
-        known.ahead = max(0.0, known.ahead - it.uncached)
+        known = self._know(call.candidate_id)
+        if (it := known.take(call)) is None:
+            return
+        took_ns = max(0.0, latency_ns - known.rtt_ns)
         known.claims_ns.append(max(0, now_ns - call.started_ns - latency_ns))
         if 2 * it.uncached >= it.cost:  # else an eviction would look like slowness
             known.ratios.append((took_ns + TIE_NS) / (self._costs.latency_ns(it.uncached, it.ahead) + TIE_NS))
@@ -222,15 +255,11 @@ class PrefixBalancer:
         self._costs.learn(it.cost, it.match, it.ahead, took_ns)
 
     def on_end(self, now_ns: int, call: BalancerCall, outcome: CallOutcome) -> None:
-        if (it := self._started.pop(call, None)) is not None:
-            it.known.ahead = max(0.0, it.known.ahead - it.uncached)
+        if (it := self._know(call.candidate_id).take(call)) is not None:
             self._index.remove(it.new, it.cache)
         elif outcome == "ok":
             held_ns = now_ns - call.started_ns
             self._hold_ns += (held_ns - self._hold_ns) * (HOLD_SMOOTHING if self._hold_ns else 1)
-
-
-PATIENCE = 1.0
 
 
 def _within_bound(candidates: Sequence[BalancerCandidate]) -> list[BalancerCandidate]:
