@@ -67,14 +67,15 @@ class CostModel:
         """Return the expected latency of a call that has some uncached cost `ahead` of it."""
         return max(0.0, self._own.at(uncached)) + self._ahead.slope * ahead
 
-    def learn(self, cost: int, match: Match | None, ahead: float, latency_ns: float) -> None:
-        own_ns = latency_ns - self._ahead.slope * ahead
-        if match is not None and 2 * match.cost > cost and (saving_ns := self.work_ns(match.cost)):
+    def learn(self, cost: int, common: int, match: Match | None, ahead: float, latency_ns: float) -> None:
+        """Learn the cost of work from a call that was mostly uncached, and from any other whether its match held."""
+        own_ns, uncached = latency_ns - self._ahead.slope * ahead, cost - self.cached(match)
+        if match is None or 2 * match.cost <= cost + common:
+            self._own.add(uncached, own_ns)
+        elif saving_ns := self.work_ns(match.cost):
             saved = min(1.5, max(-0.5, (self._own.at(cost) - own_ns) / saving_ns))
             kept = self._kept.get(_bucket(match), 1.0)
             self._kept[_bucket(match)] = kept + SMOOTHING * (saved - kept)
-        uncached = cost - self.cached(match)
-        self._own.add(uncached, own_ns)
         self._ahead.add(ahead, latency_ns - self._own.at(uncached))
 
 

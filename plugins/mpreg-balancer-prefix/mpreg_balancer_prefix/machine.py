@@ -65,6 +65,7 @@ class Started:
 
     cache: Cache
     cost: int
+    common: int
     uncached: float
     match: Match | None
     ahead: float
@@ -89,6 +90,12 @@ class Known:
     ratios: deque[float] = field(default_factory=lambda: deque(maxlen=RATIOS_MAX))
     slowness: float = 1.0
     timed_ns: int = 0
+
+    def update(self, it: BalancerCandidate) -> None:
+        if it.ramp < self.ramp and not it.rtt_ns:  # slow start has begun anew, so the instance has restarted
+            self.cache.is_lost, self.cache = True, Cache(it.id)
+        self.rtt_ns = min(UNKNOWN_RTT_NS, it.latency_ns or inf) if it.rtt_ns == inf else it.rtt_ns
+        self.ramp, self.capacity = it.ramp, it.capacity or 1.0
 
     def take(self, call: BalancerCall) -> Started | None:
         """Remove a call from the `started` ones."""
@@ -118,6 +125,8 @@ class PrefixBalancer:
         asked = self._asked[request.id] = self._asked.get(request.id) or Asked(request.affinity or NO_AFFINITY)
         if len(self._asked) > REQUESTS_MAX:
             self._asked.popitem(last=False)
+        for it in candidates:
+            self._know(it.id).update(it)
         found = self._index.look_up(asked.affinity)
         delays = {it: self._delay_ns(now_ns, it, asked.affinity.cost, found) for it in candidates}
         if not (usable := _within_bound(candidates)):
@@ -146,10 +155,6 @@ class PrefixBalancer:
     def _delay_ns(self, now_ns: int, it: BalancerCandidate, cost: int, found: Lookup) -> float:
         """Return the expected time from a start at a candidate to the first item. All have a common prefix."""
         known = self._know(it.id)
-        if it.ramp < known.ramp and not it.rtt_ns:  # slow start has begun anew, so the instance has restarted
-            known.cache.is_lost, known.cache = True, Cache(it.id)
-        known.rtt_ns = min(UNKNOWN_RTT_NS, it.latency_ns or inf) if it.rtt_ns == inf else it.rtt_ns
-        known.ramp, known.capacity = it.ramp, it.capacity or 1.0
         cached = max(found.common, self._costs.cached(found.matches.get(it.id)))
         delay_ns = self._costs.latency_ns(cost - cached, AHEAD_SHARE * known.uncached / known.capacity)
         if now_ns - known.timed_ns < RATIOS_NS:
@@ -232,12 +237,13 @@ class PrefixBalancer:
         """Count the prefixes as cached at once, so that a request which follows closely finds them."""
         asked, known = self._asked.pop(call.request.id, None), self._know(call.candidate_id)
         affinity = asked.affinity if asked else call.request.affinity or NO_AFFINITY
-        match = self._index.look_up(affinity).matches.get(call.candidate_id)
+        found = self._index.look_up(affinity)
+        match = found.matches.get(call.candidate_id)
         uncached, ahead = affinity.cost - self._costs.cached(match), known.uncached / known.capacity
         known.cache.written += uncached / known.capacity
         known.uncached += uncached
         new, due_ns = self._index.add(affinity, known.cache), now_ns + self._costs.latency_ns(uncached, ahead)
-        known.started[call] = Started(known.cache, affinity.cost, uncached, match, ahead, new, due_ns)
+        known.started[call] = Started(known.cache, affinity.cost, found.common, uncached, match, ahead, new, due_ns)
 
     def on_first_item(self, now_ns: int, call: BalancerCall, latency_ns: int) -> None:
         known = self._know(call.candidate_id)
@@ -252,7 +258,7 @@ class PrefixBalancer:
                 max(1.0, sorted(known.ratios)[RATIOS_MAX // 4]) if is_known else 1.0,
                 now_ns,
             )
-        self._costs.learn(it.cost, it.match, it.ahead, took_ns)
+        self._costs.learn(it.cost, it.common, it.match, it.ahead, took_ns)
 
     def on_end(self, now_ns: int, call: BalancerCall, outcome: CallOutcome) -> None:
         if (it := self._know(call.candidate_id).take(call)) is not None:

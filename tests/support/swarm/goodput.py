@@ -8,7 +8,7 @@ from typing import Any
 
 import anyio
 
-from mpreg_core import DeclinedError, MpregError
+from mpreg_core import DeclinedError, MpregError, affinity_of
 from swarm.federation import Federation, Host, Violation
 
 WORKERS, COST_S, TIMEOUT_S = 4, 0.5, 4.0
@@ -40,7 +40,7 @@ def check(federation: Federation, hosts: Sequence[Host], rng: Random) -> None:
 
     async def ask(api: Any, number: int) -> None:
         try:
-            await api.request("overloaded", number, timeout=TIMEOUT_S)
+            await api.request("overloaded", number, timeout=TIMEOUT_S, affinity=affinity_of("ab"[number % 2] * 200))
             answered_s.append(federation.now_s)
         except MpregError as error:
             if error.definite:
@@ -53,7 +53,7 @@ def check(federation: Federation, hosts: Sequence[Host], rng: Random) -> None:
                 await anyio.sleep(1 / rate)
 
     if rng.random() < 0.5:  # the node keeps the limits and the goodput whatever a balancer does
-        policy = {"balancer": "erratic"}
+        policy = {"balancer": Random(f"{federation.plan.seed}/balancer").choice(("erratic", "strict", "prefix"))}
         federation.call(
             federation.hubs[0], lambda api: api.state.put("mpreg.policy/overloaded", policy, scope="federation")
         )

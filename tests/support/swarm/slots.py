@@ -36,6 +36,7 @@ def miscounts(node: Any) -> list[str]:
         for name, it in backends + remote
         if it.active + it.streaming != held[it] or min(it.active, it.streaming, getattr(it, "quiet", 0)) < 0
     ]
+    found += _misheard(core, [*(it for pending in core.requests.admission for it in pending.attempts), *begun])
     lent = Counter(it.limiter for it in leases if it.attempt is None)
     found += [f"{name} miscounts its lent slots" for name, it in backends if it.limiter.lent != lent[it.limiter]]
     holders = (
@@ -55,3 +56,14 @@ def miscounts(node: Any) -> list[str]:
             found.append(f"a backend of {name} miscounts its waiting requests")
     local = sum(held[it] + it.reported for name, it in backends if it.windows and not name.startswith(PARTS))
     return found if gauge(node) == local else [*found, f"the gauge is {gauge(node)} with {local} open calls"]
+
+
+def _misheard(core: Any, attempts: list[Any]) -> list[str]:
+    """A balancer that observes calls has heard the start of each open attempt, and the end of each other one."""
+    found = []
+    for name, guard in core.balancers._runners.items():
+        if hasattr(machine := getattr(guard, "_machine", None), "open"):
+            calls = {it.observed.view for it in attempts if it.observed is not None and it.observed.guard is guard}
+            if calls != machine.open.keys():
+                found.append(f"the balancer of {name} knows {len(machine.open)} open calls, and there are {len(calls)}")
+    return found

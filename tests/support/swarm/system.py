@@ -29,7 +29,8 @@ from swarm.sockets import Internet, Socket
 
 PACKAGES = (
     "core client node queues recorder applications transport_tcp consensus_quorum consensus_raft detector_swim "
-    "detector_phi gossip_epidemic gossip_plumtree routing_hub routing_graph balancer_nearest dns gateway"
+    "detector_phi gossip_epidemic gossip_plumtree routing_hub routing_graph balancer_nearest balancer_prefix "
+    "dns gateway"
 )
 
 CLOCKS: dict[str, Callable[[Process], float]] = {

@@ -11,7 +11,7 @@ import anyio
 import h11
 from anyio.abc import TaskStatus
 
-from mpreg_core import Cluster, Endpoint
+from mpreg_core import Cluster, Endpoint, affinity_of
 from mpreg_core.sockets import send_all
 from mpreg_core.sockets.dialer import dial
 from swarm.chance import impatiently, log_uniform
@@ -20,7 +20,7 @@ from swarm.workloads.workload import Workload
 
 SERVICES = ("search", "stock")
 PORT = 9000
-NOT_SENT = (b"no_route", b"overloaded")
+NOT_SENT = (b"no_route", b"overloaded", b"forbidden")
 
 SERVE_S = 60.0
 """Time for a gateway to reach a new instance, once all is mended."""
@@ -28,6 +28,10 @@ SERVE_S = 60.0
 
 def _body_of(number: int) -> bytes:
     return b"%d," % number * (1, 30, 20_000)[(number % 3 > 0) + (number % 17 == 0)]
+
+
+async def _put(key: str, value: Any, api: Any) -> None:
+    await api.state.put(key, value, scope="federation")
 
 
 class Peer:
@@ -59,7 +63,7 @@ class Gateway(Workload):
     """A request reaches its own service unchanged, and a whole response is its own, although applications break off.
 
     A POST runs at most once, and not at all after `no_route` or `overloaded`. Without faults, all gateways
-    together keep a limit of `streams`.
+    together keep a limit of `streams`, and no request runs that a required balancer refuses.
     """
 
     def prepare(self) -> None:
@@ -71,6 +75,14 @@ class Gateway(Workload):
         self.awaited: dict[int, str] = {}  # the requests whose client waits, each with the address that runs it
         self.is_calm = not (self.federation.plan.steps or self.federation.plan.loss or self.federation.plan.distance)
         self.limits = {name: self.rng.choice((None, None, 2)) for name in ("concurrency", "streams")}
+        self.balancer = Random(f"{self.federation.plan.seed}/balancer").choice((None, None, "prefix", "strict"))
+
+    def set_up(self) -> None:
+        policy = {"balancer": self.balancer, "require_balancer": self.balancer == "strict"}
+        for service in SERVICES if self.balancer else ():
+            put = partial(_put, f"mpreg.policy/{service}", policy)
+            self.federation.call(self.federation.hubs[0], put)
+            self.federation.world.run(3)
 
     async def run(self, host: Host, rng: Random) -> None:
         service = Random(f"{self.federation.plan.seed}/{host.machine.name}").choice(SERVICES)  # an address keeps it
@@ -102,6 +114,10 @@ class Gateway(Workload):
         headers = [("Host", f"{service}.service.mpreg"), ("Content-Length", str(len(sent)))]
         if self.federation.plan.has_roles:
             headers.append(("Proxy-Authorization", f"Bearer {token_of('browser', 'program')}"))
+        if is_misplaced := self.balancer == "strict" and self.is_calm and number % 7 == 0:
+            headers.append(("Region", "nowhere"))
+        if self.balancer:
+            headers.append(("X-Mpreg-Affinity", str(affinity_of(f"{number % 5} " * (number % 200)))))
         self.awaited[number] = ""
         try:
             with await dial(Endpoint(gateway.machine.name, LISTENERS["gateway"]["port"])) as connected:
@@ -117,10 +133,10 @@ class Gateway(Workload):
             del self.awaited[number]
         said = f"request {number} got {response.status_code} {body[:200]!r} of {len(body)} bytes from {gateway.name}"
         if response.status_code == 200:
-            self.require(body == _body_of(number), said)
+            self.require(not is_misplaced and body == _body_of(number), said)
             return ""
         code = dict(response.headers).get(b"x-mpreg-error")
-        self.require(code and response.status_code in (408, 502, 503, 504), said)
+        self.require(code and response.status_code in (408, 502, 503, 504, *[403] * is_misplaced), said)
         if code in NOT_SENT:
             self.refused.add(number)
         return said

@@ -112,7 +112,9 @@ PLAYS = {
     endings.HANDLER_FAILED: handler_failed,
 }
 ELSEWHERE = {endings.NOT_SENT, endings.HUB_LOST, endings.NODE_STOPPED, endings.TOO_OLD}
-"""Real nodes play these: `unit/client/test_definite.py`, `unit/api/test_departure.py` and `compat/test_headers.py`."""
+ELSEWHERE |= {endings.REFUSED, endings.NO_BALANCER}
+"""Others play these: `unit/client/test_definite.py`, `unit/api/test_departure.py`, `compat/test_headers.py` and
+`test_refusing_balancers.py`."""
 
 
 def test_each_row_has_its_test():

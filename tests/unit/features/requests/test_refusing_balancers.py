@@ -1,0 +1,153 @@
+"""A balancer may refuse a request, and one that is required fails closed."""
+
+import pytest
+from custom_balancers import Balanced
+from msgspec import structs
+
+from mpreg_core import BalancerSpec, InvalidInputError, StrategyFailed
+from mpreg_node.kernel import state
+
+EU, NOWHERE = {"region": "eu"}, {"region": "ch"}
+
+
+@pytest.fixture
+def fed(federation):
+    it = Balanced(federation, "strict", require_balancer=True)
+    it.us, it.eu = it.place("l-us-1", "l-eu-1")
+    it.world.run(1)
+    return it
+
+
+@pytest.mark.slow_except_first
+@pytest.mark.parametrize("at", ["l-us-1", "c-1", "g", "l-ap-1"])
+def test_the_caller_gets_the_reason_at_once_and_others_are_still_served(fed, at):
+    began_ns, reply = fed.world.now_ns, fed.request(at, NOWHERE)
+    assert (reply.code, reply.delivered) == ("forbidden", False)
+    assert reply.message == "balancer strict refused the request: no instance in ch"
+    assert fed.world.now_ns - began_ns < 2e8
+    assert fed.request(at, EU).instance == fed.eu
+
+
+@pytest.mark.slow
+def test_a_refusal_does_not_wait_for_a_slot(federation):
+    fed = Balanced(federation, "strict")
+    (app,) = fed.place("l-us-1", concurrency=1)
+    fed.takes(app, 4)
+    fed.start("l-us-1", 0.01, timeout_s=9)
+    fed.world.run(0.1)
+    assert fed.request("l-us-1", NOWHERE, timeout_s=1).code == "forbidden"
+
+
+@pytest.mark.slow
+def test_a_named_instance_needs_the_approval_too(fed):
+    assert fed.request("l-ap-1", EU, cluster=fed.us).code == "forbidden"
+    assert fed.request("l-ap-1", EU, cluster=fed.eu).instance == fed.eu
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("broken", ["us", "eu"])
+def test_no_retry_probe_canary_or_last_resort_leaves_the_region(fed, broken):
+    fed.codes[getattr(fed, broken)], replies = "handler_failed", []
+    for _ in range(60):
+        fed.request("l-us-1", idempotent=True)
+        replies.append(fed.request("l-us-1", EU, idempotent=True))
+        fed.world.run(0.1)
+    assert {it.instance for it in replies} == {fed.eu}
+    assert broken == "eu" or "half_open" in {it.state for it in fed.breakers()}
+
+
+@pytest.mark.slow
+def test_a_leaf_with_an_instance_leaves_a_refusal_to_its_hub(fed):
+    fed.place("c-1")
+    assert fed.request("c-1").where == "c-1"
+    assert fed.request("c-1", EU).instance == fed.eu
+    assert fed.request("c-1", NOWHERE).code == "forbidden"
+
+
+@pytest.mark.slow
+def test_a_later_region_of_a_failover_policy_is_shown_before_a_refusal(fed):
+    fed.put("mpreg.failover/pay", {"groups": [{"us": 1}, {"eu": 1}]})
+    assert fed.request("l-us-1", EU).instance == fed.eu
+
+
+@pytest.mark.slow
+def test_an_error_of_a_required_balancer_fails_only_its_own_request(fed):
+    for _ in range(3):
+        reply = fed.request("l-us-1", {"region": "raise"})
+        assert (reply.code, reply.delivered) == ("unavailable", False)
+        assert fed.request("l-us-1", EU).instance == fed.eu
+    (problem,) = fed.core("l-us-1").balancers.problems()
+    assert "choose raised KeyError" in problem.what
+    assert sum(isinstance(it.event, StrategyFailed) for it in fed.world.nodes["l-us-1"].events) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("lacking", "at"), [("l-us-1", "l-us-1"), ("c-1", "c-1"), ("l-us-1", "g")])
+def test_a_node_that_lacks_a_required_balancer_serves_nothing(federation, lacking, at):
+    fed = Balanced(federation, "strict", [lacking], require_balancer=True)
+    fed.place("l-us-1")
+    reply = fed.request(at)
+    assert (reply.code, reply.delivered) == ("unavailable", False)
+    assert f"requires balancer strict, which is missing or fails at {lacking}" in reply.message
+    assert structs.astuple(fed.core(lacking).balancers.at_work()[0]) == ("pay", "none", "strict")
+    fed.put("mpreg.policy/pay", {"balancer": "strict"})
+    assert not fed.request(at).code
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("fault", "code"), [("create", "unavailable"), ("hold", "overloaded")])
+def test_the_default_never_stands_in_for_a_required_balancer(federation, fault, code):
+    fed = Balanced(federation, {"strategy": "last", "fault": fault}, require_balancer=True)
+    fed.place("l-us-1")
+    assert [fed.request("l-us-1").code for _ in range(2)] == [code, code]
+
+
+@pytest.mark.slow
+def test_a_held_request_does_not_switch_the_balancer_off_for_others(federation):
+    fed = Balanced(federation, "erratic")
+    _, eu = fed.place("l-us-1", "l-eu-1")
+    assert not fed.request("l-us-1", NOWHERE).code
+    assert [fed.request("l-us-1", EU).instance for _ in range(20)].count(eu) > 10
+
+
+@pytest.mark.slow
+def test_no_balancer_can_be_required_while_an_older_node_runs_anywhere(federation, monkeypatch):
+    def require(at):
+        policy = {"balancer": "strict", "require_balancer": True}
+        fed.core(at).replication.put("mpreg.policy/pay", policy, "federation", None, None)
+
+    fed = Balanced(federation, "strict")
+    own_record = state.NodeState.own_record
+
+    def with_old_leaf(self, tier):
+        it, old = own_record(self, tier), structs.replace(state.CORE_PROTOCOL, wire_max=9)
+        speaks = tuple(old if each == state.CORE_PROTOCOL else each for each in it.speaks)
+        return structs.replace(it, speaks=speaks) if self.id == "old" else it
+
+    monkeypatch.setattr(state.NodeState, "own_record", with_old_leaf)
+    fed.fed.add("old", "cluster", "eu", "l-eu-2").handlers["pay"] = fed._handle
+    fed.world.run(5)
+    for at in ("c-1", "l-ap-1", "g", "l-eu-2"):
+        with pytest.raises(InvalidInputError, match=r"(old|eu.* or a node below it) is older"):
+            require(at)
+    fed.world.command("old", lambda core: core.registry.serve("pay"))
+    fed.core("g").replication.check_balancer = None  # as if the node had joined after the write
+    fed.put("mpreg.policy/pay", {"balancer": "strict", "require_balancer": True})
+    assert "old runs a release before 0.5" in fed.request("l-eu-2").message
+    assert "ignores the balancer that service pay requires" in fed.core("l-ap-1").balancers.problems()[0].what
+    fed.world.crash("old")
+    fed.world.run(20)
+    require("c-1")
+
+
+@pytest.mark.parametrize(
+    ("declared", "message"),
+    [
+        ({"http_headers": "region"}, "expected a tuple of names"),
+        ({"http_headers": ("a b",)}, "expected a name"),
+        ({"follows_shares": True, "may_refuse": True}, "remove `follows_shares`"),
+    ],
+)
+def test_a_spec_that_cannot_work_is_refused(declared, message):
+    with pytest.raises(InvalidInputError, match=message):
+        BalancerSpec(name="x", summary="X.", options=object, create=object, **declared)
