@@ -42,6 +42,9 @@ RATIOS_MAX, RATIOS_NS = 8, 30 * NS_PER_S
 AHEAD_SHARE = 0.5
 """The work ahead of a request counts less than its own, which also delays the requests behind it."""
 
+WAIT_WEIGHT = 2
+"""Waiting counts so many times against a round trip, because a request that leaves also shortens the queue."""
+
 CHANCE_MIN = 0.25
 """A request begins to wait only if so many slots are expected to free meanwhile."""
 
@@ -159,9 +162,11 @@ class PrefixBalancer:
         delay_ns = self._costs.latency_ns(cost - cached, AHEAD_SHARE * known.uncached / known.capacity)
         if now_ns - known.timed_ns < RATIOS_NS:
             delay_ns *= known.slowness
-        if it.state == "congested":
-            delay_ns += (1 + it.unanswered) * max(it.latency_ns, now_ns - it.progress_ns) / it.weight * known.capacity
-        return delay_ns + known.rtt_ns + min(known.claims_ns, default=0)
+        way_ns = known.rtt_ns + min(known.claims_ns, default=0)
+        if it.state == "congested":  # calls may queue inside it. Another node with limits would send them back instead
+            delay_ns += max(0.0, max((now_ns - each.due_ns - way_ns for each in known.started.values()), default=0))
+            delay_ns += 0 if it.rtt_ns else self._hold_ns / max(1, it.in_flight)
+        return delay_ns + way_ns
 
     def _awaited(
         self,
@@ -181,7 +186,8 @@ class PrefixBalancer:
             now_ns - (asked.passed_ns or now_ns),
         )
         limits = {
-            it: saving_ns - (waited_ns if it.level < free.level else passed_ns) for it, saving_ns in savings.items()
+            it: saving_ns - (WAIT_WEIGHT * waited_ns if it.level < free.level else passed_ns)
+            for it, saving_ns in savings.items()
         }
         awaited = [it for it, limit_ns in limits.items() if limit_ns > 0]
         if asked.passed_ns is None:
