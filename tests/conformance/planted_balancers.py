@@ -47,6 +47,11 @@ class SharesATurn(LeastBusy):
         return next(self.turns)
 
 
+class Misspells(LeastBusy):
+    def on_call_end(self, now_ns, call, outcome):
+        pass
+
+
 def balancer(kind, **more):
     return BalancerSpec(name=kind.__name__.lower(), summary="Planted.", options=NoOptions, create=kind, **more)
 
@@ -57,6 +62,7 @@ PLANTED = (
     ("inputs stay unchanged", balancer(CountsItself)),
     ("idle instances get work", balancer(StaysHome)),
     ("shares are followed", balancer(LeastBusy, follows_shares=True)),
+    ("calls are observed", balancer(Misspells, observes_calls=True)),
     ("memory is bounded", balancer(RemembersAll)),
     ("purity", balancer(ReadsTheClock)),
     ("determinism", balancer(SharesATurn)),

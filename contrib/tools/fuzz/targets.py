@@ -25,6 +25,7 @@ from mpreg_client.wire.frames import TO_CLIENT, Answer, Done
 from mpreg_client.wire.outcomes import error_in
 from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_core import ForbiddenError, HandlerError, InvalidInputError, UnauthenticatedError
+from mpreg_core.api.affinity import Affinity
 from mpreg_core.errors import StorageError
 from mpreg_core.frames.codec import FrameError, MessageDecoder, decode_frame
 from mpreg_core.frames.framing import Framer
@@ -168,6 +169,17 @@ def http() -> Target:
     return read
 
 
+def affinity() -> Target:
+    """The header of a request's affinity. What is accepted can be passed on."""
+
+    def read(data: bytes) -> None:
+        with suppress(InvalidInputError):
+            found = Affinity.parse(data.decode(errors="replace"))
+            assert Affinity.parse(str(found)) == found
+
+    return read
+
+
 TARGETS: Mapping[str, Callable[[], Target]] = {
     "node": WholeNode,
     "other-node": lambda: WholeNode("phi", "plumtree", "raft", "graph"),
@@ -178,5 +190,6 @@ TARGETS: Mapping[str, Callable[[], Target]] = {
     "configuration": configuration,
     "tokens": tokens,
     "http": http,
+    "affinity": affinity,
 }
 """Name -> makes the target anew."""
