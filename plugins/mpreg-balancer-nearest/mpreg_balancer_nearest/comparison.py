@@ -1,7 +1,8 @@
 """Decides whether a candidate loses its turn to a peer."""
 
 from collections.abc import Sequence
-from statistics import fmean
+from itertools import accumulate
+from math import dist, erfc, exp, log, log1p, sqrt
 
 from mpreg_core import NS_PER_MS, BalancerCandidate
 
@@ -17,14 +18,17 @@ STALLED_NS, STALLED_TIMES = 100 * NS_PER_MS, 3
 SLOWER, NOTABLE_NS = 1.25, 20 * NS_PER_MS
 """A latency is clearly longer than another if it is so by this factor and this margin."""
 
-KEPT_MIN = 0.1
-"""A slower candidate keeps this fraction of its turns, so that its latency stays known."""
+SIGNIFICANCE = 0.15
+"""A candidate loses turns once its p-value is below this level, and keeps them in proportion to that value.
 
-TRIMMED = 2
-"""So many of a candidate's longest calls do not count against it. They may be a cold start or a pause."""
+The level is high, because an error only moves calls to an equal peer. The peers share it (Bonferroni).
+"""
 
-RECENT = 3
-"""So many calls show that a candidate is no longer slow."""
+KEPT_MIN = 0.015
+"""A slower candidate keeps this fraction of its turns, so that its latency stays known. The p99 hardly notices that."""
+
+FEW = 2
+"""So many calls prove nothing. After n calls, a candidate keeps `(FEW / n) ** 2` of its turns, so bad luck ends."""
 
 
 def is_busier(now_ns: int, it: BalancerCandidate, other: BalancerCandidate) -> bool:
@@ -46,27 +50,52 @@ def is_busier(now_ns: int, it: BalancerCandidate, other: BalancerCandidate) -> b
     return not other.unanswered or other.progress_ns >= stalled_ns
 
 
-def is_slower(it: BalancerCandidate, other: BalancerCandidate, draw: float) -> bool:
-    """True if a candidate loses this turn to a faster one. `draw` is uniform in [0, 1).
+def is_slower(now_ns: int, it: BalancerCandidate, other: BalancerCandidate, draw: float, peers: int) -> bool:
+    """True if this request is better off at `other`, one of so many `peers`. `draw` is uniform in [0, 1).
 
-    It loses none to one with a lower weight. One without a limit may have no slot, so it must be no busier.
+    A candidate loses no turn to one with a lower weight, or one that has stalled. One without a limit may have a single
+    slot. So if it is busier, it must be the faster one even if its calls run in turn.
     """
-    if not 0 < other.latency_ns < it.latency_ns or other.weight * other.ramp < it.weight:
+    it_ns, other_ns = it.latency_ns, other.latency_ns
+    if not 0 < other_ns < it_ns or other.weight * other.ramp < it.weight:
         return False
-    if other.limit is None and other.in_flight / other.weight > it.in_flight / it.weight:
+    silent_ns = now_ns - other.progress_ns if other.unanswered else 0
+    if silent_ns > STALLED_NS + STALLED_TIMES * it_ns:
+        return False
+    if (
+        other.limit is None
+        and other.in_flight / other.weight > it.in_flight / it.weight
+        and (other.in_flight + 1) * max(other_ns, silent_ns) / other.weight > (it.in_flight + 1) * it_ns / it.weight
+    ):
         return False
     own, others = it.latencies_ns, other.latencies_ns
-    if min(len(own), len(others)) <= TRIMMED:
+    if draw < KEPT_MIN or draw * min(len(own), len(others)) ** 2 < FEW**2:
         return False
-    own_ns, other_ns = _sustained_ns(own), fmean(others)
-    if it.rtt_ns and other_ns < LONG_NS:  # a hub that lost turns for a few costly calls would look like an outlier
-        return False
-    return SLOWER * other_ns < own_ns - NOTABLE_NS and draw > max(KEPT_MIN, (SLOWER * other_ns / own_ns) ** 4)
+    if it.rtt_ns and sum(others) < LONG_NS * len(others):
+        return False  # a hub that lost turns for a few costly calls would look like an outlier
+    return _p_value(own, others) < draw * SIGNIFICANCE / peers
 
 
-def _sustained_ns(latencies_ns: Sequence[int]) -> float:
-    """Return the trimmed mean, or the longest of the last calls if that is less.
+def _p_value(own_ns: Sequence[int], others_ns: Sequence[int]) -> float:
+    """Return the probability that an equal candidate looks as slow. It is 1 if its last calls were not clearly slower.
 
-    The estimate errs low. A candidate that loses its turns gets few calls, so it would correct a high one slowly.
+    It is a z-test of the logarithms, which are far less skewed than latencies. It takes the larger of the two
+    variances, so one long call adds as much doubt as evidence.
+
+    Any number of last calls can clear a candidate, as in a CUSUM test (Page 1954). One that has lost its turns gets few
+    calls, so it would take long to replace all its latencies.
     """
-    return min(fmean(sorted(latencies_ns)[:-TRIMMED]), max(latencies_ns[-RECENT:]))
+    others = list(map(log1p, others_ns))
+    other_mean = sum(others) / len(others)
+    bound = log(max(SLOWER * exp(other_mean), exp(other_mean) + NOTABLE_NS))
+    if any(excess <= 0 for excess in accumulate(log1p(it) - bound for it in reversed(own_ns))):
+        return 1.0
+    own = list(map(log1p, own_ns))
+    mean = sum(own) / len(own)
+    deviation = max(_deviation(own, mean), _deviation(others, other_mean))
+    return erfc((mean - other_mean) / (deviation * sqrt(2 / len(own) + 2 / len(others)))) / 2 if deviation else 0.0
+
+
+def _deviation(values: Sequence[float], mean: float) -> float:
+    """Return the standard deviation. `statistics.stdev` is exact, and far too slow."""
+    return dist(values, [mean] * len(values)) / sqrt(len(values) - 1)

@@ -2,7 +2,7 @@
 
 Candidates take turns by their shares. Turns follow the golden ratio, a low-discrepancy sequence: they are as even as
 round robin, and need no state that a change of the weights would upset. A candidate loses its turn to a peer that is
-far less busy (the power of two choices, Mitzenmacher 2001), or clearly faster.
+clearly faster, or else far less busy (the power of two choices, Mitzenmacher 2001) and not clearly slower.
 
 A request never waits for one instance, unless it has a key. It takes the nearest free slot, or else the first one that
 frees (Ousterhout et al. 2013, "Sparrow"). It leaves its region if it would wait longer than the detour takes.
@@ -19,8 +19,8 @@ from mpreg_balancer_nearest.sticky import by_key
 from mpreg_core import NS_PER_MS, BalancerCandidate, BalancerContext, BalancerRequest
 
 GOLDEN = 0.6180339887498949
-MIXING = 1009
-"""Multiplier that derives a second, uncorrelated draw from a turn."""
+MIXING = 849
+"""Multiplier that derives a second, uncorrelated draw from a turn. This one spaces a candidate's low draws evenly."""
 
 OTHERS_COMPARED = 3
 
@@ -86,20 +86,27 @@ class NearestBalancer:
     def _among_peers(
         self, now_ns: int, choice: BalancerCandidate, peers: Sequence[BalancerCandidate]
     ) -> BalancerCandidate:
-        """Return one of a few free peers that is far less busy or clearly faster, or else the choice."""
+        """Return one of a few free peers that is clearly faster, or far less busy and no slower. Else the choice."""
         start, is_timed = int(self._turn * 1e6), choice.latency_ns > NOTABLE_NS
         for step in range(min(OTHERS_COMPARED, len(peers))):
             other = peers[(start + step) % len(peers)]
             if (
                 other is not choice
                 and (
-                    is_busier(now_ns, choice, other) or (is_timed and is_slower(choice, other, self._turn * MIXING % 1))
+                    not (other.latency_ns > NOTABLE_NS and self._is_slower(now_ns, other, choice, peers))
+                    if is_busier(now_ns, choice, other)
+                    else is_timed and self._is_slower(now_ns, choice, other, peers)
                 )
                 and other.state == "free"
                 and (choice.has_erred or not other.has_erred)
             ):
                 return other
         return choice
+
+    def _is_slower(
+        self, now_ns: int, it: BalancerCandidate, other: BalancerCandidate, peers: Sequence[BalancerCandidate]
+    ) -> bool:
+        return is_slower(now_ns, it, other, self._turn * MIXING % 1, len(peers) - 1)
 
     def _elsewhere(
         self, now_ns: int, request: BalancerRequest, choice: BalancerCandidate, turns: Turns
