@@ -237,7 +237,8 @@ class CallObserver(Protocol):
     def on_first_item(self, now_ns: int, call: BalancerCall, latency_ns: int) -> None:
         """A call has its successful reply, its first item, or the first bytes of a response's body.
 
-        `latency_ns` includes one round trip to the candidate. It may include a wait there.
+        `latency_ns` includes one round trip to the candidate. It may include a wait there. Another node's gateway
+        reports it, so if that report is lost, even a successful call ends without this.
         """
 
     def on_end(self, now_ns: int, call: BalancerCall, outcome: CallOutcome) -> None:

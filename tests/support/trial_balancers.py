@@ -92,7 +92,7 @@ class Strict:
         self.heard.append(("item", latency_ns))
 
     def on_end(self, now_ns, call, outcome):
-        assert self.open.pop(call) or outcome != "ok"
+        del self.open[call]
         self.heard.append(("end", outcome))
 
 

@@ -240,7 +240,7 @@ class _Run:
         for it, has_item in list(self.open_calls.items()):
             outcome = rng.choice(get_args(CallOutcome))
             is_ending = rng.random() < 0.2 or len(self.open_calls) > OPEN_CALLS_MAX
-            if not has_item and (rng.random() < 0.3 or (is_ending and outcome == "ok")):
+            if not has_item and rng.random() < 0.5:
                 self.open_calls[it] = True
                 self._tell("on_first_item", now_ns, it, max(1, now_ns - it.started_ns))
             if is_ending:
