@@ -95,8 +95,13 @@ def install(commit, folder):
     installation = Installation(commit, home / "bin" / "python", source)
     projects = [source, source / "mpreg_core", *source.glob("plugins/*"), *source.glob("contrib/mpreg*")]
     projects = [project for project in projects if (project / "pyproject.toml").exists()]
-    examples = ("mpreg-balancer-cheapest", "mpreg-gossip-ring")  # users do not have them
-    projects = [project for project in projects if project.name not in examples]
+    examples = (
+        "mpreg-balancer-cheapest",
+        "mpreg-balancer-fair-shares",
+        "mpreg-balancer-residency",
+        "mpreg-gossip-ring",
+    )
+    projects = [project for project in projects if project.name not in examples]  # users do not have them
     for project in projects:
         for name, target in register(project, site).get("scripts", {}).items():
             module, function = target.split(":")

@@ -13,7 +13,9 @@ CONTRIB = Path(__file__).resolve().parents[2] / "contrib"
 
 
 @pytest.mark.timeout(300)  # it plays the conformance kit
-@pytest.mark.parametrize("name", ["mpreg-balancer-cheapest", "mpreg-gossip-ring"])
+@pytest.mark.parametrize(
+    "name", ["mpreg-balancer-cheapest", "mpreg-balancer-fair-shares", "mpreg-balancer-residency", "mpreg-gossip-ring"]
+)
 def test_a_plugin_passes_its_own_tests_and_with_them_the_conformance_kit(name):
     folder = CONTRIB / name
     options = ["-q", "-p", "no:cacheprovider", "--rootdir", str(folder), "--timeout", "280"]

@@ -396,6 +396,8 @@ def test_no_module_needs_itself(folder: Path) -> None:
 PROJECTS = [
     *(each for each in sorted(ROOT.glob("plugins/mpreg-*")) if each.name not in ("mpreg-client", "mpreg-node")),
     ROOT / "contrib" / "mpreg-balancer-cheapest",
+    ROOT / "contrib" / "mpreg-balancer-fair-shares",
+    ROOT / "contrib" / "mpreg-balancer-residency",
     ROOT / "contrib" / "mpreg-gossip-ring",
 ]
 
