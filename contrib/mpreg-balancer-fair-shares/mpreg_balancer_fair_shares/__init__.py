@@ -31,15 +31,16 @@ class FairShares:
         self, now_ns: int, request: BalancerRequest, candidates: Sequence[BalancerCandidate]
     ) -> BalancerCandidate | None:
         """Leave the slot to a caller that holds fewer. Otherwise take the nearest candidate with the fewest calls."""
+        usable = [it for it in candidates if it.state == "free"] or [it for it in candidates if it.state != "full"]
+        if not usable:
+            return None
         self._kept_ns.pop((request.caller, request.priority), None)
-        held = self._held(request.caller)
-        for claim in [it for it in self._claims if it[1] == request.priority and self._held(it[0]) < held]:
+        priority, held = request.priority, self._held(request.caller)
+        for claim in [it for it in self._claims if it[1] == priority and self._held(it[0]) < held]:
             if now_ns - self._kept_ns.setdefault(claim, now_ns) < KEEP_NS:
                 return None
             del self._claims[claim], self._kept_ns[claim]
-        usable = [it for it in candidates if it.state == "free"] or [it for it in candidates if it.state != "full"]
-        if request.key or not usable:
-            return next(iter(usable), None)
+        usable = usable[:1] if request.key else usable
         return min(usable, key=lambda it: (it.level, (it.in_flight + it.has_erred) / it.weight, self._rng.random()))
 
     def rank(self, now_ns: int, request: BalancerRequest) -> float:
@@ -59,9 +60,9 @@ class FairShares:
 
     def on_end(self, now_ns: int, call: BalancerCall, outcome: str) -> None:
         """Give the slot back, and forget a caller that has none."""
-        self._slots[call.request.caller] -= 1
-        if not self._slots[call.request.caller]:
-            del self._slots[call.request.caller]
+        self._slots[caller := call.request.caller] -= 1
+        if not self._slots[caller]:
+            del self._slots[caller]
 
     def _held(self, caller: str) -> float:
         return self._slots[caller] / self._weights.get(caller, 1.0)

@@ -49,6 +49,13 @@ def test_a_slot_is_kept_only_briefly_for_a_request_that_has_left():
     assert [machine.choose(it, FakeRequest(caller="flood"), FREE) for it in (0, KEEP_NS)] == [None, FREE[0]]
 
 
+def test_a_claim_does_not_expire_while_no_slot_is_free():
+    machine, flood = balancer("flood"), FakeRequest(caller="flood")
+    machine.rank(0, FakeRequest(caller="quiet"))
+    assert machine.choose(0, flood, (FakeCandidate("a", state="full"),)) is None
+    assert machine.choose(KEEP_NS, flood, FREE) is None
+
+
 def test_an_ended_call_no_longer_counts():
     machine = balancer("ann")
     machine.rank(0, FakeRequest(caller="bob"))
