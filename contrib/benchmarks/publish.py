@@ -1,7 +1,7 @@
 """Runs the benchmarks, and writes their tables into docs/BENCHMARKS.md and README.md.
 
-    python contrib/benchmarks/publish.py --trace TRACE.csv    # all tables, about half an hour
-    python contrib/benchmarks/publish.py requests locks       # only these
+    python contrib/benchmarks/publish.py --trace TRACE.csv --trace TRACE.jsonl    # all, about 45 minutes
+    python contrib/benchmarks/publish.py requests locks                           # only these
 
 `published/tables.toml` has the commands. A table whose peer is missing, or whose run fails, keeps its figures, and the
 exit code is then 1. It needs an idle Linux machine, root for the tables with regions, and these peers:
@@ -9,6 +9,7 @@ exit code is then 1. It needs an idle Linux machine, root for the tables with re
     apt-get install dnsperf etcd-server haproxy iproute2 nats-server nginx-light serf wrk
     micromamba install -c conda-forge consul rabbitmq-server traefik
     pip install aio-pika grpcio nats-py
+    pip install sglang-router vllm-router    # in another environment; name them in $SGLANG_ROUTER and $VLLM_ROUTER
 """
 
 import argparse
@@ -18,6 +19,7 @@ import re
 import shlex
 import subprocess
 import sys
+from collections.abc import Mapping
 from importlib import metadata
 from pathlib import Path
 from tempfile import NamedTemporaryFile
@@ -32,7 +34,8 @@ from published.recording import VARIABLE, recorded
 FOLDER = Path(__file__).resolve().parent
 PLAN, RESULTS = FOLDER / "published/tables.toml", FOLDER / "published/figures.json"
 PAGES = (FOLDER.parents[1] / "docs/BENCHMARKS.md", FOLDER.parents[1] / "README.md")
-TRACE = "TRACE.csv"
+CSV, JSONL = "TRACE.csv", "TRACE.jsonl"
+"""The words of a command that stand for a trace."""
 
 
 class NotMeasuredError(Exception):
@@ -56,15 +59,15 @@ def machine() -> str:
     return f"mpreg {metadata.version('mpreg')} and {python}, on {platform.system()} with {os.cpu_count()} cores"
 
 
-def measure(table: Table, plan: Plan, trace: Path | None) -> Result:
+def measure(table: Table, plan: Plan, traces: Mapping[str, str]) -> Result:
     """Run the commands of a table. Raises `NotMeasuredError` unless each cell has all its runs."""
     versions = {name: version_of(name, plan) for name in re.findall(r"{(.+?)}", " ".join(table.columns.values()))}
     with NamedTemporaryFile() as file:
         for command in table.commands:
             script, *words = shlex.split(command)
-            if TRACE in words and trace is None:
-                raise NotMeasuredError("expected a trace, got none: name it with --trace")
-            arguments = [sys.executable, str(FOLDER / script), *(str(trace) if it == TRACE else it for it in words)]
+            if missing := {CSV, JSONL}.intersection(words) - traces.keys():
+                raise NotMeasuredError(f"expected a {missing.pop()}, got none: name it with --trace")
+            arguments = [sys.executable, str(FOLDER / script), *(traces.get(it, it) for it in words)]
             if code := subprocess.call(arguments, env=os.environ | {VARIABLE: file.name}):
                 raise NotMeasuredError(f"`{command}` has ended with {code}: see its output")
         found = recorded(Path(file.name))
@@ -96,7 +99,13 @@ def main() -> None:
     plan, results = read()
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("tables", nargs="*", metavar="TABLE", help=", ".join(plan.tables))
-    parser.add_argument("--trace", type=Path, help="AzureLLMInferenceTrace_conv.csv of Azure/AzurePublicDataset")
+    parser.add_argument(
+        "--trace",
+        action="append",
+        default=[],
+        help="AzureLLMInferenceTrace_conv.csv of Azure/AzurePublicDataset, or conversation_trace.jsonl of "
+        "kvcache-ai/Mooncake; repeat it for both",
+    )
     parser.add_argument("--no-run", action="store_true", help="only write the last results, as after a new heading")
     options = parser.parse_args()
     if unknown := [name for name in options.tables if name not in plan.tables]:
@@ -104,11 +113,12 @@ def main() -> None:
     if options.no_run:
         write(plan, results)
         return
+    traces = {JSONL if it.endswith(".jsonl") else CSV: it for it in options.trace}
     problems = []
     for name in options.tables or plan.tables:
         print(f"\n== {name}", flush=True)
         try:
-            results[name] = measure(plan.tables[name], plan, options.trace)
+            results[name] = measure(plan.tables[name], plan, traces)
         except NotMeasuredError as error:
             problems.append(f"table {name} keeps its figures: {error}")
         else:

@@ -25,8 +25,8 @@ async def serve(events: Callable[[Any], AsyncGenerator[Any, None]]) -> asyncio.S
         writer.write(HEAD)
         async with aclosing(events(payload)) as items:
             async for item in items:
-                writer.write(_chunk(f"data: {json.dumps(item)}\n\n".encode()))
-        writer.write(_chunk(DONE + b"\n") + _chunk(b""))
+                writer.write(chunk(f"data: {json.dumps(item)}\n\n".encode()))
+        writer.write(chunk(DONE + b"\n") + chunk(b""))
         writer.close()
 
     async def connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -42,7 +42,8 @@ async def serve(events: Callable[[Any], AsyncGenerator[Any, None]]) -> asyncio.S
     return await asyncio.start_server(connection, "127.0.0.1", 0)
 
 
-def _chunk(data: bytes) -> bytes:
+def chunk(data: bytes) -> bytes:
+    """Return one chunk of a body. An empty one ends it."""
     return b"%x\r\n%s\r\n" % (len(data), data)
 
 
