@@ -203,13 +203,16 @@ class Balancer(Protocol):
     def rank(self, now_ns: int, request: BalancerRequest) -> float:
         """Return the place of a request that must wait. The lowest goes first, and the highest is refused first.
 
-        Among equal ranks, callers take turns, and the requests of each keep their order. The node may ask several
+        Among equal ranks, connections take turns, and the requests of each keep their order. The node may ask several
         times, and uses the rank from when the request begins to wait.
         """
 
 
 class BalancerCall(Protocol):
-    """One attempt of a request at a candidate. It is the same object until its end, so it can be the key of a dict."""
+    """One attempt of a request at a candidate. It is the same object until its end, so it can be the key of a dict.
+
+    Its `request` is valid for as long.
+    """
 
     @property
     def request(self) -> BalancerRequest:

@@ -165,6 +165,7 @@ class BalancerSpec(StrategySpec[OptionsT], Generic[OptionsT]):
     - `observes_calls`: it has some methods of `CallObserver`.
     - `may_refuse`: `choose` may return a `Refusal`. It is then also asked while all candidates are full, and no request
       goes to a candidate that it has not returned.
+    - `queues_by_caller`: waiting requests take turns by their verified caller, and not by connection or address.
     - `uses_affinity`: the gateway passes `X-Mpreg-Affinity` on.
     - `http_headers`: the gateway adds these headers of an HTTP request to the `headers` that balancers see.
     """
@@ -174,6 +175,7 @@ class BalancerSpec(StrategySpec[OptionsT], Generic[OptionsT]):
     follows_shares: bool = False
     observes_calls: bool = False
     may_refuse: bool = False
+    queues_by_caller: bool = False
     uses_affinity: bool = False
     http_headers: tuple[str, ...] = ()
 
@@ -184,7 +186,8 @@ class BalancerSpec(StrategySpec[OptionsT], Generic[OptionsT]):
             check_headers(dict.fromkeys(self.http_headers, ""))
         except InvalidInputError as error:
             raise InvalidInputError(f"http_headers of balancer {self.name}: {error.message}") from None
-        if self.follows_shares and (self.observes_calls or self.may_refuse or self.uses_affinity or self.http_headers):
+        uses = self.observes_calls, self.may_refuse, self.queues_by_caller, self.uses_affinity, self.http_headers
+        if self.follows_shares and any(uses):
             raise InvalidInputError(f"balancer {self.name} must see each request: remove `follows_shares`")
 
 

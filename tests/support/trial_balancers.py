@@ -103,6 +103,7 @@ STRICT = BalancerSpec(
     create=Strict,
     observes_calls=True,
     may_refuse=True,
+    queues_by_caller=True,
     uses_affinity=True,
     http_headers=("Region",),
 )

@@ -35,8 +35,8 @@ class FairShares:
         if not usable:
             return None
         self._kept_ns.pop((request.caller, request.priority), None)
-        priority, held = request.priority, self._held(request.caller)
-        for claim in [it for it in self._claims if it[1] == priority and self._held(it[0]) < held]:
+        held = self._held(request.caller)
+        for claim in [it for it in self._claims if it[1] == request.priority and self._held(it[0]) < held]:
             if now_ns - self._kept_ns.setdefault(claim, now_ns) < KEEP_NS:
                 return None
             del self._claims[claim], self._kept_ns[claim]
@@ -59,18 +59,17 @@ class FairShares:
             self._kept_ns.pop(claim, None)
 
     def on_end(self, now_ns: int, call: BalancerCall, outcome: str) -> None:
-        """Give the slot back, and forget a caller that has none."""
-        self._slots[caller := call.request.caller] -= 1
-        if not self._slots[caller]:
-            del self._slots[caller]
+        """Give the slot back. The subtraction forgets a caller that has none."""
+        self._slots -= Counter((call.request.caller,))
 
     def _held(self, caller: str) -> float:
         return self._slots[caller] / self._weights.get(caller, 1.0)
 
 
 SPEC = BalancerSpec(
-    name="fair-shares", summary="Shares slots between callers.", options=Options, create=FairShares, observes_calls=True
-)
+    name="fair-shares", summary="Shares slots between callers.", options=Options, create=FairShares,
+    observes_calls=True, queues_by_caller=True,
+)  # fmt: skip
 
 
 @hookimpl

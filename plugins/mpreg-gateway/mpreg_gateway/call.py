@@ -12,7 +12,7 @@ from mpreg_gateway.http.exchange import Client
 from mpreg_gateway.http.http1 import Body, Head
 from mpreg_gateway.http.refusal import RefusalError
 from mpreg_gateway.http.rewrite import Routed
-from mpreg_node import BalancerNeeds, ProxiedRequest, Result
+from mpreg_node import ProxiedRequest, Result
 
 IDEMPOTENT = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"))
 
@@ -117,7 +117,6 @@ def admit(
     timeout_ns: int,
     patience_ns: int,
     keep_alive_s: float,
-    needs: BalancerNeeds | None,
     *,
     is_whole: bool,
 ) -> ProxiedRequest:
@@ -131,7 +130,7 @@ def admit(
             seconds(timeout_ns),
             patience_s=seconds(patience_ns),
             priority=request.priority,
-            headers=balancer_headers(request, client.tunnel, needs),
+            headers=balancer_headers(request, client.tunnel),
             tags=request.tags,
             key=request.key,
             idempotent=may_repeat(request, is_whole=is_whole),

@@ -25,7 +25,7 @@ from mpreg_gateway.http.relay import ConnectRelay
 from mpreg_gateway.http.rewrite import Routed
 from mpreg_gateway.options import GatewayOptions
 from mpreg_gateway.tunnels.calls import RelayError, StaleError
-from mpreg_node import CounterKey, ProxiedRequest, Result, Ticket, balancer_needs
+from mpreg_node import CounterKey, ProxiedRequest, Result, Ticket
 
 ATTEMPTS_MAX = 8
 
@@ -56,14 +56,15 @@ class Proxy:
             timeout_ns = min(timeout_ns, request.timeout_ms * NS_PER_MS)
         patience_ns, is_whole = self._patience_ns(client, request, timeout_ns), body.is_complete
         is_repeatable = may_repeat(request, is_whole=is_whole)
-        needs = balancer_needs(self._node, request.service)
-        if request.tags or request.key or needs is not None:  # its `CONNECT` may have a slot at another instance
+        if (
+            request.tags or request.key or request.needs is not None
+        ):  # its `CONNECT` may have a slot at another instance
             self.release(client)
         if at_node := self._reserved.pop(client, None):
             at_node.renew(seconds(timeout_ns), idempotent=is_repeatable, has_upload=not is_whole)
         else:
             at_node = admit(
-                self._node, client, request, timeout_ns, patience_ns, self._options.keep_alive, needs, is_whole=is_whole
+                self._node, client, request, timeout_ns, patience_ns, self._options.keep_alive, is_whole=is_whole
             )
         call = Call(
             client, request, body, first, began_ns, timeout_ns, patience_ns, is_repeatable, self._unreported, at_node
@@ -92,13 +93,13 @@ class Proxy:
         """Return how long a client is expected to wait in all."""
         if request.timeout_ms is not None:
             return timeout_ns
-        return min(timeout_ns, self._client_timeouts.timeout_ns(request.service, client.peer[0]))
+        return min(timeout_ns, self._client_timeouts.timeout_ns(request.service, client.caller))
 
     def _note_disconnect(self, call: Call) -> None:
         """Learn a client's timeout if it had no response, or leaves one for which it has mostly waited in the queue."""
         client, now_ns = call.client, time.monotonic_ns()
         if not client.status or 2 * call.sent_ns > call.began_ns + now_ns:
-            self._client_timeouts.on_disconnect(call.request.service, client.peer[0], now_ns - call.began_ns, now_ns)
+            self._client_timeouts.on_disconnect(call.request.service, client.caller, now_ns - call.began_ns, now_ns)
 
     def sweep(self, now: float) -> None:
         """Report the responses that take a while, and drop the connections and estimates that are no longer used."""

@@ -32,7 +32,7 @@ from mpreg_gateway.http.rewrite import Routed
 from mpreg_gateway.options import GatewayOptions
 from mpreg_gateway.permit import Permit
 from mpreg_gateway.proxy import CUT_OFF, DIRECT, RELAYED, Proxy
-from mpreg_node import Authentication, CounterKey
+from mpreg_node import Authentication, CounterKey, balancer_needs
 
 _log = logging.getLogger(__name__)
 
@@ -226,6 +226,8 @@ class Server:
                 access = self._authentication.access(caller, "gateway", str(Endpoint(*client.peer)))
                 client.permit = Permit(access, request, api.access)
             body = Body(client.reader, head.length, as_chunks=head.length == CHUNKED)
+            needs = request.needs = balancer_needs(api.access.node, request.service)
+            client.caller = caller.subject if needs and needs.queues_by_caller and client.permit else client.peer[0]
             self._check_share(client, request.service)
             self._busy[client] = request.service
             if request.is_connect:
@@ -290,8 +292,8 @@ class Server:
         free = self._connections_max - len(self._busy)
         if len(self._busy) < HELD_PER_FREE * free:
             return
-        callers = [it.peer[0] for it, wanted in self._busy.items() if wanted == service and not it.status]
-        if len(callers) + callers.count(client.peer[0]) >= 2 * HELD_PER_FREE * free:
+        callers = [it.caller for it, wanted in self._busy.items() if wanted == service and not it.status]
+        if len(callers) + callers.count(client.caller) >= 2 * HELD_PER_FREE * free:
             why = f"{len(callers)} of the gateway's {self._connections_max} connections wait for {service!r}"
             raise RefusalError("overloaded", f"{why}; retry later")
 

@@ -5,6 +5,7 @@ import sys
 import threading
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
 
@@ -154,9 +155,11 @@ async def test_a_failure_costs_no_request_and_is_reported_and_replayed(node, mon
 
 
 def test_the_balancer_of_the_manual_works(tmp_path, monkeypatch, mpreg_conformance):
-    plugin, test = re.findall(r"```python\n(.*?)```", (ROOT / "docs/balancers.md").read_text(), re.DOTALL)
+    plugin, counting, test = re.findall(r"```python\n(.*?)```", (ROOT / "docs/balancers.md").read_text(), re.DOTALL)
     (tmp_path / "shortest.py").write_text(plugin)
     monkeypatch.syspath_prepend(tmp_path)
     module = import_module("shortest")
     exec(test, {})
     mpreg_conformance(module.SPEC)
+    exec(counting, names := dict(vars(module)))
+    mpreg_conformance(replace(module.SPEC, create=names["Counting"], observes_calls=True))

@@ -13,12 +13,12 @@ AFFINITY = "x-mpreg-affinity"
 _FOR_ALL = re.compile("|".join((HTTP_PREFIX, *TRACE_HEADERS)).encode(), re.IGNORECASE)
 
 
-def balancer_headers(request: Routed, tunnel: Routed | None, needs: BalancerNeeds | None) -> dict[str, str] | None:
-    """Return those of all balancers, and what the service's own one `needs`. Raises `InvalidInputError`.
+def balancer_headers(request: Routed, tunnel: Routed | None) -> dict[str, str] | None:
+    """Return those of all balancers, and what the service's own one needs. Raises `InvalidInputError`.
 
     Without such needs, invalid ones are the application's to judge. With them, the request must not go on without.
     """
-    if needs is not None:
+    if (needs := request.needs) is not None:
         return {**(_needed(tunnel, needs) if tunnel else {}), **_needed(request, needs)}
     if not any(map(_FOR_ALL.match, request.head.lines)):
         return None
@@ -35,6 +35,8 @@ def _needed(request: Routed, needs: BalancerNeeds) -> dict[str, str]:
     fields = _fields(request)
     headers = from_http(fields)
     for name in needs.http_headers:
+        if name.encode() in request.head.options:  # it would have been removed
+            raise InvalidInputError(f"expected a Connection header that does not name {name}, which the balancer reads")
         if values := [value for field, value in fields if field == name]:
             headers[name] = ",".join(values)
     if needs.uses_affinity and (text := ",".join(value for field, value in fields if field == AFFINITY)):

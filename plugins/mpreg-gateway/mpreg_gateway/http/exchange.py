@@ -33,6 +33,7 @@ class Client:
         self.origin = origin
         self.tunnel: Routed | None = None
         self.permit: Permit | None = None
+        self.caller = peer[0]  # whose turn and whose timeout its current request counts as
         self.keeps_alive = True
         self.status = 0
 

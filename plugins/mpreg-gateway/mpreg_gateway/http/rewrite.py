@@ -22,6 +22,7 @@ from mpreg_gateway.http.http1 import (
     shown,
 )
 from mpreg_gateway.http.refusal import RefusalError
+from mpreg_node import BalancerNeeds
 
 _HOST = re.compile(rb"([\w.~-]+)\.service\.mpreg\.?(?::\d{0,5})?", re.IGNORECASE)
 _ABSOLUTE = re.compile(rb"http://(?:[^/?#@]*@)?([^/?#]*)(.*)", re.IGNORECASE)
@@ -34,7 +35,8 @@ class Routed:
     """A request for a service. `tunnel` is the `CONNECT` that it follows, if any. Raises `RefusalError`.
 
     `timeout_ms` is the timeout that the client has stated, or None. `upgrade` has the protocols that it asks for.
-    `key` and `tags` select its instance. `priority` and `wait_for_ready` say how it waits for one.
+    `key` and `tags` select its instance. `priority` and `wait_for_ready` say how it waits for one. `needs` are those
+    of its balancer.
     """
 
     __slots__ = (
@@ -43,6 +45,7 @@ class Routed:
         "host",
         "is_connect",
         "key",
+        "needs",
         "priority",
         "service",
         "tags",
@@ -74,6 +77,7 @@ class Routed:
         if not hosts and target is head.target:
             head.lines.insert(0, b"Host: %b\r\n" % host)
         self.head = head
+        self.needs: BalancerNeeds | None = None
         self.target: bytes = target
         self.host: bytes = host
         self.service: str = service_in(host) if tunnel is None else tunnel.service

@@ -38,6 +38,7 @@ class StrategyBinding:
     follows_shares: bool = False  # this and the following are as in `BalancerSpec`
     observes_calls: bool = False
     may_refuse: bool = False
+    queues_by_caller: bool = False
     uses_affinity: bool = False
     http_headers: tuple[str, ...] = ()
 
@@ -75,6 +76,7 @@ def part_of(chosen: Chosen) -> StrategyBinding:
         follows_shares=getattr(spec, "follows_shares", False),
         observes_calls=getattr(spec, "observes_calls", False),
         may_refuse=getattr(spec, "may_refuse", False),
+        queues_by_caller=getattr(spec, "queues_by_caller", False),
         uses_affinity=getattr(spec, "uses_affinity", False),
         http_headers=tuple(name.lower() for name in getattr(spec, "http_headers", ())),
     )

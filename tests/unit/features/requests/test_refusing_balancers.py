@@ -4,7 +4,8 @@ import pytest
 from custom_balancers import Balanced
 from msgspec import structs
 
-from mpreg_core import BalancerSpec, InvalidInputError, StrategyFailed
+from mpreg_core import BalancerSpec, InvalidInputError, Principal, StrategyFailed
+from mpreg_core.api.headers import encode_headers
 from mpreg_node.kernel import state
 
 EU, NOWHERE = {"region": "eu"}, {"region": "ch"}
@@ -151,3 +152,26 @@ def test_no_balancer_can_be_required_while_an_older_node_runs_anywhere(federatio
 def test_a_spec_that_cannot_work_is_refused(declared, message):
     with pytest.raises(InvalidInputError, match=message):
         BalancerSpec(name="x", summary="X.", options=object, create=object, **declared)
+
+
+@pytest.mark.slow
+def test_many_held_requests_do_not_keep_others_from_an_idle_instance(federation):
+    fed = Balanced(federation, "strict")
+    us, eu = fed.place("l-us-1", "l-eu-1", concurrency=1)
+    fed.takes(us, 0.05), fed.takes(eu, 5)
+    fed.world.run(1)
+    fed.start("l-us-1", 0.2, rate=1_000, timeout_s=3_000, headers=encode_headers(EU))
+    fed.world.run(1)
+    replies = fed.start("l-us-1", 0.004, rate=1_000, timeout_s=30)
+    assert fed.world.run_until(lambda: len(replies) == 4, 5) < 1
+    assert {it.instance for it in replies} == {us}
+
+
+@pytest.mark.slow
+def test_a_caller_with_many_connections_gets_one_turn(federation):
+    fed = Balanced(federation, "strict")
+    fed.takes(*fed.place("l-us-1", concurrency=1), 0.1)
+    for number in range(50):
+        fed.start("l-us-1", 0.01, timeout_s=30, client=f"flood-{number}", identity=Principal("flood"))
+    fed.world.run(0.05)
+    assert not fed.request("l-us-1", timeout_s=0.5, client="quiet", identity=Principal("quiet")).code

@@ -36,6 +36,7 @@ async def test_a_named_header_decides_the_region_or_the_refusal(site, is_at_leaf
         got = await it.ask(fields="Region: ch\r\n")
         assert (got.status, b"no instance in ch" in got.body) == (403, True)
         assert (await it.ask(fields=f"Region: eu\r\nX-Mpreg-Header-A: {'x' * 9_000}\r\n")).status == 400
+        assert (await it.ask(fields="Region: eu\r\nConnection: region\r\n")).status == 400
         client = await it.client()
         await client.send(b"CONNECT web.service.mpreg:80 HTTP/1.1\r\n\r\n")
         assert (await client.read("HEAD")).status == 200

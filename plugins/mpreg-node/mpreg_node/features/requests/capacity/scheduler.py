@@ -390,7 +390,14 @@ class Scheduler:
         limiters = _limiters((*full, *pending.search.deferred))
         if pending.waiter is not None or not limiters:
             return 0.0
-        return self._queues.of(limiters).expected_wait_ns(_lane_of(pending), self._rank(pending), limiters)
+        return self._queues.of(limiters).expected_wait_ns(self._lane_of(pending), self._rank(pending), limiters)
+
+    def _lane_of(self, pending: PendingRequest) -> tuple[tuple[str, str], object]:
+        """Return the caller and the kind of a request."""
+        caller, identity = pending.envelope.client, pending.envelope.identity
+        if identity is not None and self._balancers.selected(pending.flow.service).binding.queues_by_caller:
+            caller = identity.subject
+        return (pending.path[0], caller), _kind_of(pending)
 
     def _rank(self, pending: PendingRequest) -> float:
         return self._balancers.of(pending.flow.service).rank(self._state.now_ns, RequestView(pending))
@@ -431,7 +438,7 @@ class Scheduler:
         queue = self._queues.services.get(pending.flow.service)
         if queue is None or not queue.length or pending.is_retry or pending.flow.key or not pending.search.is_new:
             return None
-        wait = None if self.gate.applies(pending) else queue.waiters.waits.get(_lane_of(pending)[1])
+        wait = None if self.gate.applies(pending) else queue.waiters.waits.get(_kind_of(pending))
         return wait if wait is not None and wait.is_common and len(wait.limiters) >= MANY else None
 
     def _queue(
@@ -447,7 +454,7 @@ class Scheduler:
         is_narrowed = pending.flow.hub or pending.flow.node  # else it finds new instances from here
         waiter = Waiter(
             wait,
-            *_lane_of(pending),
+            *self._lane_of(pending),
             since_ns=RequestView(pending).since_ns,
             deadline_ns=max(self._state.now_ns, pending.deadline_ns - pending.transit_ms * NS_PER_MS),
             search=partial(self._search_again, pending, unreachable),
@@ -530,7 +537,7 @@ class Scheduler:
         if wait.is_bound:
             return BOUND_NS
         heads = self._queues.of(wait.limiters).waiters.heads()
-        has_rivals = any(not it.stay_ns or it.kind != _lane_of(pending)[1] for it in heads)
+        has_rivals = any(not it.stay_ns or it.kind != _kind_of(pending) for it in heads)
         has_rivals = has_rivals or any(it.sharing and it.sharing.has_rivals(it) for it in wait.limiters)
         competing_ns = 0
         if has_rivals or self.notices.has_others(pending.flow.service, pending.previous):
@@ -552,9 +559,9 @@ def _untry(pending: PendingRequest, keys: tuple[str, ...]) -> None:
     pending.search.tried = tuple(key for key in pending.search.tried if key not in keys)
 
 
-def _lane_of(pending: PendingRequest) -> tuple[tuple[str, str], object]:
-    """Return the caller and the kind of a request."""
-    return (pending.path[0], pending.envelope.client), (pending.flow.kind, pending.path)
+def _kind_of(pending: PendingRequest) -> object:
+    """Return the same value for requests with the same candidates."""
+    return pending.flow.kind, pending.path
 
 
 def _beyond_pool(candidates: Iterator[Candidate], path: Sequence[str]) -> Iterator[Candidate]:

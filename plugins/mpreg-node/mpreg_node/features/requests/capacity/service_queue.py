@@ -13,7 +13,7 @@ REVIEW_NS, REVIEW_FULL_NS = 25 * NS_PER_MS, 75 * NS_PER_MS
 """Interval at which waiters search without a freed slot: while they pass up a free one, and while all are full."""
 
 PASSED_MAX = 64
-"""After so many waiters have passed up a slot, those behind them are not asked."""
+"""After so many waiters have passed up a slot, those behind them are not asked. Each review asks so many more."""
 
 REPLY_NS = 50 * NS_PER_MS
 """A request leaves the queue this long before its deadline, so that the refusal reaches its caller."""
@@ -68,6 +68,7 @@ class ServiceQueue:
         self._waited_ns = self._review_ns = 0
         self._rated: tuple[Wait | None, Throughput] = None, Throughput(0, 0)  # of the last arrival
         self._passed: set[Waiter] | None = None  # during an offer: those that it skips
+        self._swept: set[Waiter] = set()  # those that have passed in the reviews since all were asked
         self._backlog = 0  # when the limits were last needed
 
     @property
@@ -166,6 +167,7 @@ class ServiceQueue:
         """Remove a waiter without resuming it."""
         self._timers.cancel((self, waiter))
         if self.waiters.remove(waiter):
+            self._swept.discard(waiter)
             self.length -= 1
             waiter.wait.limiters[0].waiting -= 1
 
@@ -187,7 +189,10 @@ class ServiceQueue:
             self._review_ns = self.state.now_ns + REVIEW_FULL_NS
             for limiter in self.waiters.heads()[0].wait.limiters:
                 limiter.review()
-            self._offer(None)
+            if not self._offer(None, passed := set[Waiter]()):
+                self._swept |= passed
+                if self._offer(None, self._swept):
+                    self._swept.clear()
         if self.length:
             self._timers.set((self, None), self.state.now_ns if self.freed else self._review_ns)
         elif not self.users and self._services.get(self._service) is self:
@@ -197,7 +202,7 @@ class ServiceQueue:
         """Offer the freed slots."""
         while self.freed:
             limiter, _ = self.freed.popitem()
-            self._offer(limiter)
+            self._offer(limiter, set())
 
     def flush(self, limiter: Limiter) -> None:
         """Start the waiters that would fail without this backend, whatever its limit."""
@@ -208,15 +213,18 @@ class ServiceQueue:
                 self._search(waiter, may_expire=False)
         limiter.is_flushing = False
 
-    def _offer(self, freed: Limiter | None) -> None:
-        """Let the waiters search in their order, until none can start, or the `freed` limiter is full."""
-        passed = self._passed = set()
+    def _offer(self, freed: Limiter | None, passed: set[Waiter]) -> bool:
+        """Let the waiters search in their order, until none can start, or the `freed` limiter is full.
+
+        Those that have `passed` are skipped, and the others join them. Return False if too many did.
+        """
+        self._passed = passed
         try:
-            self._offer_to_others(freed, passed)
+            return self._offer_to_others(freed, passed, len(passed) + PASSED_MAX)
         finally:
             self._passed = None
 
-    def _offer_to_others(self, freed: Limiter | None, passed: set[Waiter]) -> None:
+    def _offer_to_others(self, freed: Limiter | None, passed: set[Waiter], passed_max: int) -> bool:
         blocked: set[Hashable] = set()  # kinds
         while self.length and (freed is None or freed.has_room):
             self._waited_ns = self.state.now_ns
@@ -230,10 +238,13 @@ class ServiceQueue:
                     blocked.add(waiter.kind)
                 else:
                     self._review_ns = min(self._review_ns, self.state.now_ns + REVIEW_NS)
-                if len(passed) >= PASSED_MAX or len(blocked) >= len(self.waiters.kinds):
-                    return
+                if len(blocked) >= len(self.waiters.kinds):
+                    return True
+                if len(passed) >= passed_max:
+                    return False
             else:
-                return
+                break
+        return True
 
     def _in_order(self, blocked: set[Hashable]) -> Iterator[Waiter]:
         """Yield the waiters.

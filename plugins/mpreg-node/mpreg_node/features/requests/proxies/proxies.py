@@ -39,6 +39,7 @@ class BalancerNeeds(NamedTuple):
 
     http_headers: tuple[str, ...]
     uses_affinity: bool
+    queues_by_caller: bool
 
 
 class Proxies(Feature):
@@ -101,7 +102,7 @@ class Proxies(Feature):
 
     def balancer_needs(self, service: str) -> BalancerNeeds | None:
         it = self._requests.locator.planner.balancers.selected(self.parts.picks.spelled(service))
-        needs = BalancerNeeds(it.binding.http_headers, it.binding.uses_affinity)
+        needs = BalancerNeeds(it.binding.http_headers, it.binding.uses_affinity, it.binding.queues_by_caller)
         return needs if it.is_gate or any(needs) else None
 
     def wait(self, answer: Callable[[object], None], request_id: str) -> None:
