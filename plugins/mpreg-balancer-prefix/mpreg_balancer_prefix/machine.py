@@ -97,7 +97,6 @@ class Known:
     def update(self, it: BalancerCandidate) -> None:
         if it.ramp < self.ramp and not it.rtt_ns:  # slow start has begun anew, so the instance has restarted
             self.cache.is_lost, self.cache = True, Cache(it.id)
-        self.rtt_ns = min(UNKNOWN_RTT_NS, it.latency_ns or inf) if it.rtt_ns == inf else it.rtt_ns
         self.ramp, self.capacity = it.ramp, it.capacity or 1.0
 
     def take(self, call: BalancerCall) -> Started | None:
@@ -142,7 +141,9 @@ class PrefixBalancer:
         if has_time and savings and (awaited := self._awaited(now_ns, request, asked, best, savings)):
             return awaited[0] if len(awaited) == 1 else None
         tied = [it for it in usable if delays[it] <= least_ns * (1 + TIE_SHARE) + TIE_NS]
-        choice = self._among_equals(request, [it for it in tied if it.level == tied[0].level], candidates, found)
+        tied = [it for it in tied if it.level == tied[0].level]
+        choice = self._among_equals(request, asked.affinity.cost, tied, candidates, found)
+        self._know(choice.id).rtt_ns = _rtt_ns(choice)  # one hub may lead to several regions
         return None if has_time and self._is_early(now_ns, choice, found) else choice
 
     def _is_early(self, now_ns: int, it: BalancerCandidate, found: Lookup) -> bool:
@@ -162,7 +163,7 @@ class PrefixBalancer:
         delay_ns = self._costs.latency_ns(cost - cached, AHEAD_SHARE * known.uncached / known.capacity)
         if now_ns - known.timed_ns < RATIOS_NS:
             delay_ns *= known.slowness
-        way_ns = known.rtt_ns + min(known.claims_ns, default=0)
+        way_ns = _rtt_ns(it) + min(known.claims_ns, default=0)
         if it.state == "congested":  # calls may queue inside it. Another node with limits would send them back instead
             delay_ns += max(0.0, max((now_ns - each.due_ns - way_ns for each in known.started.values()), default=0))
             delay_ns += 0 if it.rtt_ns else self._hold_ns / max(1, it.in_flight)
@@ -181,10 +182,8 @@ class PrefixBalancer:
         Against a farther one, all of the request's wait counts. Against a peer, only that for which it has passed up
         a slot does, because under a backlog another request takes that slot (Zaharia et al. 2010, "Delay Scheduling").
         """
-        waited_ns, passed_ns = (
-            now_ns - request.since_ns + request.expected_wait_ns,
-            now_ns - (asked.passed_ns or now_ns),
-        )
+        waited_ns = now_ns - request.since_ns + request.expected_wait_ns
+        passed_ns = now_ns - (asked.passed_ns or now_ns)
         limits = {
             it: saving_ns - (WAIT_WEIGHT * waited_ns if it.level < free.level else passed_ns)
             for it, saving_ns in savings.items()
@@ -199,13 +198,16 @@ class PrefixBalancer:
     def _among_equals(
         self,
         request: BalancerRequest,
+        cost: int,
         tied: Sequence[BalancerCandidate],
         candidates: Sequence[BalancerCandidate],
         found: Lookup,
     ) -> BalancerCandidate:
-        """Decide by the key, by the longest prefix, by the node for an unknown one, and then by load."""
+        """Decide by the key, by a match of most of the prompt, by the node for an unknown one, and then by load."""
         if len(tied) == 1 or request.key:
             return tied[0]
+        most = max(found.common, cost / 2)
+        tied = [it for it in tied if self._costs.cached(found.matches.get(it.id)) > most] or tied
         if found.unknown:
             home = self._home(found.unknown, [it for it in candidates if it.level == tied[0].level])
             tied = [it for it in tied if self._node_of(it) == home] or tied
@@ -272,6 +274,10 @@ class PrefixBalancer:
         elif outcome == "ok":
             held_ns = now_ns - call.started_ns
             self._hold_ns += (held_ns - self._hold_ns) * (HOLD_SMOOTHING if self._hold_ns else 1)
+
+
+def _rtt_ns(it: BalancerCandidate) -> float:
+    return min(UNKNOWN_RTT_NS, it.latency_ns or inf) if it.rtt_ns == inf else it.rtt_ns
 
 
 def _within_bound(candidates: Sequence[BalancerCandidate]) -> list[BalancerCandidate]:
