@@ -46,11 +46,11 @@ def test_a_named_instance_needs_the_approval_too(fed):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("broken", ["us", "eu"])
-def test_no_retry_probe_canary_or_last_resort_leaves_the_region(fed, broken):
+@pytest.mark.parametrize(("broken", "others"), [("us", None), ("eu", None), ("eu", EU)])
+def test_no_retry_probe_canary_or_last_resort_leaves_the_region(fed, broken, others):
     fed.codes[getattr(fed, broken)], replies = "handler_failed", []
     for _ in range(60):
-        fed.request("l-us-1", idempotent=True)
+        fed.request("l-us-1", others, idempotent=True)
         replies.append(fed.request("l-us-1", EU, idempotent=True))
         fed.world.run(0.1)
     assert {it.instance for it in replies} == {fed.eu}
