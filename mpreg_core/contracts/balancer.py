@@ -21,15 +21,21 @@ CandidateState = Literal["free", "congested", "full"]
 """`full`: it is at its limit. `congested`: it takes the request, but has more slow calls than it is known to run."""
 
 CallOutcome = Literal["ok", "rejected", "error", "timeout", "cancelled", "unserved"]
-"""`rejected`: the instance blames the request. `cancelled`: its caller has left, or its stream takes another path.
-`unserved`: it has no result, as when the candidate has sent the request back as full, or the way to it has broken."""
+"""`rejected`: the instance blames the request. `cancelled`: its caller has left, or its stream takes another path. A
+stream that its caller closes after an item may be `ok`. `unserved`: it has no result, as when the candidate has sent
+the request back as full, or the way to it has broken."""
 
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """A result of `choose`, if the spec says `may_refuse`. The caller gets `forbidden`, with this `reason`."""
+    """A result of `choose`, if the spec says `may_refuse`. The caller gets `forbidden`, with this `reason`.
+
+    One that `is_temporary` says that no suitable instance is there now. The request may then wait for one, for
+    1 s or by `wait_for_ready`, and fails as `no_route`.
+    """
 
     reason: str
+    is_temporary: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -230,8 +236,8 @@ class BalancerCall(Protocol):
 class CallObserver(Protocol):
     """The further methods of a balancer whose spec says `observes_calls`. It needs only those that it uses.
 
-    For each call that this node starts, it gets one `on_start`, at most one `on_first_item`, and one `on_end`, in that
-    order. It hears nothing of the calls from before it was created.
+    For each call that this node starts at a candidate, it gets one `on_start`, at most one `on_first_item`, and one
+    `on_end`, in that order. It hears nothing of the calls from before it was created.
     """
 
     def on_start(self, now_ns: int, call: BalancerCall) -> None:

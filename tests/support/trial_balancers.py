@@ -75,7 +75,7 @@ class Strict:
         if region == "raise":
             raise KeyError(region)
         if not (allowed := [it for it in candidates if region in (None, it.region)]):
-            return Refusal(f"no instance in {region}")
+            return Refusal(f"no instance in {region}", is_temporary=region in ("us", "eu", "ap"))
         return min((it for it in allowed if it.state != "full"), key=lambda it: (it.level, it.in_flight), default=None)
 
     def rank(self, now_ns, request):

@@ -38,9 +38,10 @@ class Residency:
             return Refusal("expected a region in the header Residency, got none")
         allowed = self._within(asked, candidates)
         if not allowed:
-            return Refusal(f"no instance is available within the residency {asked!r:.80}")
+            return Refusal(f"no instance is available within the residency {asked!r:.80}", is_temporary=True)
         if bound is not None and not (allowed := self._within(bound, allowed)):
-            return Refusal(f"no instance is available within both {asked!r:.80} and the caller's residency {bound!r}")
+            reason = f"no instance is available within both {asked!r:.80} and the caller's residency {bound!r}"
+            return Refusal(reason, is_temporary=asked == bound)
         usable = [it for it in allowed if it.state == "free"] or [it for it in allowed if it.state != "full"]
         if request.key or not usable:
             return next(iter(usable), None)

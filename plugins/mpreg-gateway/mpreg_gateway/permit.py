@@ -60,8 +60,12 @@ class Permit:
             self._reached = service
 
     def redacted(self, refusal: RefusalError) -> RefusalError:
-        """Return an error as the caller may see it. A hub's reason for `no_route` may be about another spelling."""
-        if refusal.code != "no_route" or self.access.has_role("viewer"):
+        """Return an error as the caller may see it. A hub's reason for `no_route` may be about another spelling.
+
+        That of a balancer is meant for the caller.
+        """
+        needs = self._request.needs
+        if refusal.code != "no_route" or self.access.has_role("viewer") or (needs is not None and needs.may_refuse):
             return refusal
         why = f"no healthy instance of {self._request.service!r} can be reached by HTTP; see `mpreg services`"
         return RefusalError("no_route", why)

@@ -28,12 +28,12 @@ from mpreg_node.api.topology import topology as topology
 from mpreg_node.config.load import load_config as load_config
 from mpreg_node.config.model import NodeConfig as NodeConfig
 from mpreg_node.config.problems import ConfigProblems as ConfigProblems
+from mpreg_node.features.requests.balancing.balancers import BalancerNeeds as BalancerNeeds
 from mpreg_node.features.requests.health.breakers import Result as Result
 from mpreg_node.features.requests.proxies.messages import NoRoom as NoRoom
 from mpreg_node.features.requests.proxies.messages import Ticket as Ticket
 from mpreg_node.features.requests.proxies.picks import Pick as Pick
 from mpreg_node.features.requests.proxies.picks import RouteState as RouteState
-from mpreg_node.features.requests.proxies.proxies import BalancerNeeds as BalancerNeeds
 from mpreg_node.features.spec import Answer as Answer
 from mpreg_node.features.spec import AnyFeatureSpec as AnyFeatureSpec
 from mpreg_node.features.spec import FeatureAccess as FeatureAccess

@@ -11,9 +11,9 @@ from mpreg_core.api.node import NodeApi
 from mpreg_core.errors import InvalidInputError
 from mpreg_core.units import MS_PER_S
 from mpreg_node.api.running_node import RunningNode
+from mpreg_node.features.requests.balancing.balancers import BalancerNeeds
 from mpreg_node.features.requests.health.breakers import Result
 from mpreg_node.features.requests.proxies.messages import Ticket
-from mpreg_node.features.requests.proxies.proxies import BalancerNeeds
 
 RESULTS = (*get_args(Result), None)
 
@@ -125,10 +125,7 @@ class ProxiedRequest:
 def balancer_needs(node: NodeApi, service: str) -> BalancerNeeds | None:
     """Return what to put into the `headers` of a `ProxiedRequest`, if its balancer must judge each request's own."""
     assert isinstance(node, RunningNode)
-    if not node.balancers.is_guarded:
-        return None
-    with node.step() as core:
-        return core.proxies.balancer_needs(service)
+    return node.balancers.needs(service)
 
 
 def check_result(result: Result | None) -> None:

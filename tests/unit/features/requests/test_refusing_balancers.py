@@ -4,6 +4,7 @@ import pytest
 from custom_balancers import Balanced
 from msgspec import structs
 
+from mpreg_client.wire.selectors import selector_of
 from mpreg_core import BalancerSpec, InvalidInputError, Principal, StrategyFailed
 from mpreg_core.api.headers import encode_headers
 from mpreg_node.kernel import state
@@ -41,7 +42,9 @@ def test_a_refusal_does_not_wait_for_a_slot(federation):
 
 @pytest.mark.slow
 def test_a_named_instance_needs_the_approval_too(fed):
-    assert fed.request("l-ap-1", EU, cluster=fed.us).code == "forbidden"
+    assert "no instance in eu" in fed.request("l-ap-1", EU, cluster=fed.us).message
+    (other,) = fed.place("l-us-2", services=("other",))
+    assert fed.request("l-us-2", EU, cluster=other).code == "forbidden"
     assert fed.request("l-ap-1", EU, cluster=fed.eu).instance == fed.eu
 
 
@@ -114,7 +117,7 @@ def test_a_held_request_does_not_switch_the_balancer_off_for_others(federation):
 @pytest.mark.slow
 def test_no_balancer_can_be_required_while_an_older_node_runs_anywhere(federation, monkeypatch):
     def require(at):
-        policy = {"balancer": "strict", "require_balancer": True}
+        policy = {"balancer": "strict", "require_balancer": at != "g"}  # an older node cannot read either value
         fed.core(at).replication.put("mpreg.policy/pay", policy, "federation", None, None)
 
     fed = Balanced(federation, "strict")
@@ -175,3 +178,41 @@ def test_a_caller_with_many_connections_gets_one_turn(federation):
         fed.start("l-us-1", 0.01, timeout_s=30, client=f"flood-{number}", identity=Principal("flood"))
     fed.world.run(0.05)
     assert not fed.request("l-us-1", timeout_s=0.5, client="quiet", identity=Principal("quiet")).code
+
+
+@pytest.mark.slow
+def test_after_a_temporary_refusal_a_request_may_wait_for_an_instance(fed):
+    reply = fed.request("l-us-1", {"region": "ap"})
+    assert (reply.code, reply.message) == ("no_route", "balancer strict refused the request: no instance in ap")
+    replies = fed.start("l-us-1", 0.01, timeout_s=9, headers=encode_headers({"region": "ap"}), wait_for_ready=True)
+    fed.world.run(3)
+    (ap,) = fed.place("l-ap-1")
+    fed.world.run(3)
+    assert [it.instance for it in replies] == [ap]
+
+
+@pytest.mark.slow
+def test_the_first_request_with_tags_waits_to_learn_of_far_instances(federation):
+    fed = Balanced(federation, "strict")
+    _, eu = fed.place("l-us-1", "l-eu-1", tags={"v": "2"})
+    fed.place("l-eu-2")
+    fed.world.run(1)
+    assert fed.request("l-us-1", EU, selector=selector_of({"v": "2"}, None, None)).instance == eu
+
+
+@pytest.mark.slow
+def test_a_leaf_gets_back_the_request_that_only_it_may_serve(federation):
+    fed = Balanced(federation, "strict", split=[{"tags": {"v": "2"}, "percent": 50}])
+    fed.place("c-1"), fed.place("l-eu-1", tags={"v": "2"})
+    fed.world.run(1)
+    assert {fed.request("c-1", {"region": "us"}).where for _ in range(20)} == {"c-1"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("at", ["l-us-1", "c-1"])
+def test_a_temporary_refusal_does_not_wait_long_while_others_are_served(fed, at):
+    fed.start(at, 6, rate=20)
+    fed.world.run(0.5)
+    began_ns, reply = fed.world.now_ns, fed.request(at, {"region": "ap"})
+    assert (reply.code, reply.is_refused) == ("no_route", True)
+    assert 1e9 <= fed.world.now_ns - began_ns < 1.5e9

@@ -35,6 +35,8 @@ async def test_a_named_header_decides_the_region_or_the_refusal(site, is_at_leaf
         assert (await it.ask(fields="REGION: eu\r\nX-Mpreg-Header-Region: us\r\n")).body == b"in-eu"
         got = await it.ask(fields="Region: ch\r\n")
         assert (got.status, b"no instance in ch" in got.body) == (403, True)
+        got = await it.ask(fields="Region: ap\r\n")
+        assert (got.status, b"no instance in ap" in got.body) == (503, True)
         assert (await it.ask(fields=f"Region: eu\r\nX-Mpreg-Header-A: {'x' * 9_000}\r\n")).status == 400
         assert (await it.ask(fields="Region: eu\r\nConnection: region\r\n")).status == 400
         client = await it.client()
@@ -68,3 +70,14 @@ async def test_without_such_a_balancer_the_headers_are_the_applications_own(site
     async with site("own") as it:
         with anyio.fail_after(5):
             assert (await it.ask(fields="X-Mpreg-Affinity: much\r\nRegion: ch\r\n")).status == 200
+
+
+async def test_a_leaf_passes_the_header_on_for_a_service_with_capitals(site):
+    async with site() as it:
+        top = await it.node("g", "global", "eu")
+        us = await it.node("us", "regional", "us", above=top)
+        leaf = await it.node("leaf", "cluster", "us", above=await it.node("hub", "local", "us", above=us), gateway={})
+        await it.application("in-us", us, "Records")
+        await top.api.state.put("mpreg.policy/Records", {"balancer": "strict"}, scope="federation")
+        await until(lambda: leaf.api.balancers.has_gates)
+        assert (await it.ask("records", fields="Region: ch\r\n")).status == 403

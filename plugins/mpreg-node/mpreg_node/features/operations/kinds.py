@@ -130,13 +130,13 @@ KINDS: dict[str, Kind] = {
     ),
     "balancer_failed": Kind(
         "{why}",
-        "Requests are served, but this node chooses their instances with the default balancer.",
+        "This node places requests with the default balancer. If the service requires its own, they fail.",
         "Fix the plugin, test it with `mpreg plugins check`, and restart the node. Or select another balancer or other "
         "options. `mpreg strategy list` at the node shows the services.",
     ),
     "balancer_missing": Kind(
         "{why}",
-        "Requests are served, but this node chooses their instances with the balancer of its tier.",
+        "This node places requests with the balancer of its tier. If the service requires its own, they fail.",
         "Install the same version of the plugin on all nodes and restart them, or select another balancer.",
     ),
     "lost_nodes": Kind(

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Annotated, Any, Generic, TypeAlias, TypeVar
 
-from msgspec import Meta, Struct, ValidationError, convert
+from msgspec import UNSET, Meta, Struct, UnsetType, ValidationError, convert
 
 from mpreg_client.wire.key_prefixes import FAILOVER_POLICIES, SERVICE_POLICIES
 from mpreg_client.wire.selectors import TagName, TagValue
@@ -17,7 +17,7 @@ from mpreg_node.features.registry.failover import Failover
 PolicyT = TypeVar("PolicyT")
 
 CheckBalancer: TypeAlias = Callable[["ServicePolicy"], None]
-"""Raises `InvalidInputError` if this node cannot use a policy's balancer, or an older node would ignore its need."""
+"""Raises `InvalidInputError` if this node cannot use a policy's balancer, or an older node would ignore the policy."""
 
 
 class SplitShare(Struct, frozen=True, forbid_unknown_fields=True):
@@ -37,7 +37,7 @@ class ServicePolicy(Struct, frozen=True, forbid_unknown_fields=True):
     fail_open: bool = False
     split: Annotated[tuple[SplitShare, ...], Meta(max_length=SPLIT_SHARES_MAX)] = ()
     balancer: str | dict[str, Any] | None = None
-    require_balancer: bool = False
+    require_balancer: bool | UnsetType = UNSET
 
     def __post_init__(self) -> None:
         if (percent := round(sum(it.percent for it in self.split), 9)) > 100:
@@ -49,7 +49,7 @@ class ServicePolicy(Struct, frozen=True, forbid_unknown_fields=True):
         name = self.balancer.get("strategy") if isinstance(self.balancer, dict) else self.balancer
         if self.balancer is not None and not (isinstance(name, str) and name):
             raise ValueError('`balancer` has no name: write "<name>" or {"strategy": "<name>", "<option>": <value>}')
-        if self.require_balancer and self.balancer is None:
+        if self.require_balancer is True and self.balancer is None:
             raise ValueError("`require_balancer` needs a `balancer` in the same policy")
 
     def named_balancer(self) -> tuple[str, dict[str, Any]]:
@@ -93,7 +93,7 @@ def check_policy(key: str, value: Json, scope: Scope, check_balancer: CheckBalan
             policy = kind.read(value, key)
             if scope != "federation":
                 raise InvalidInputError(f"expected scope federation for a {kind.name}, got {scope}", where=key)
-            if check_balancer is not None and isinstance(policy, ServicePolicy) and policy.balancer:
+            if check_balancer is not None and isinstance(policy, ServicePolicy):
                 try:
                     check_balancer(policy)
                 except InvalidInputError as error:

@@ -6,9 +6,9 @@ it has swapped to, else the configured one. mpreg's own services always have the
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
-from msgspec import Struct, ValidationError, convert
+from msgspec import UNSET, Struct, ValidationError, convert
 
 from mpreg_balancer_nearest.plugin import SPEC
 from mpreg_core.contracts.balancer import Balancer, BalancerContext
@@ -47,13 +47,21 @@ class ServiceBalancer(Struct, frozen=True):
     selected: str
 
 
+class BalancerNeeds(NamedTuple):
+    """What the balancer of a service wants of each HTTP request, as in `BalancerSpec`. The names are in lower case."""
+
+    http_headers: tuple[str, ...]
+    uses_affinity: bool
+    queues_by_caller: bool
+    may_refuse: bool
+
+
 class Balancers(Feature):
     """The runners of the services in use. `keys` lists the keys of all service policies, and `policy_of` reads one.
 
     - `observers` get a service whose balancer has changed, or None for all.
     - `find` returns an installed strategy. Without it, only the default can be selected by name.
-    - `on_guarded` is told whether it `is_guarded`: any balancer but the default is selected. That is before
-      that one runs.
+    - `on_guarded` is told whether any balancer but the default is selected, before that one runs.
     - `has_gates` and `has_observers` say whether any service has such a balancer. Other nodes skip that work.
     """
 
@@ -71,8 +79,9 @@ class Balancers(Feature):
         self._of_policies: dict[str, SelectedBalancer] = {}
         self._unusable: dict[str, tuple[str, str]] = {}  # the policy or pool that names it -> the balancer, and why
         self._runners: dict[str, BalancerRunner] = {}
+        self._needs: dict[str, BalancerNeeds | None] = {}  # by the lower case of a policy's service; `*` is all others
         self.calls = GuardedCalls()
-        self.has_gates = self.has_observers = self.is_guarded = False
+        self.has_gates = self.has_observers = False
         self.observers: list[Callable[[str | None], None]] = []
         self.find: Callable[[Family, str], Any] | None = None
         self.on_guarded: Callable[[bool], object] = lambda is_guarded: None
@@ -96,6 +105,10 @@ class Balancers(Feature):
         """As in `BalancerSpec`. It creates no runner, and a failure of the balancer does not change it."""
         selected = self.selected(service)
         return selected.binding.follows_shares and not selected.is_required
+
+    def needs(self, service: str) -> BalancerNeeds | None:
+        """Return those of a service in any spelling. A host name has no case, and only its hub knows the right one."""
+        return self._needs.get(service.lower(), self._needs.get("*"))
 
     def observe(self, request: Routed, candidate_id: str) -> ObservedCall | None:
         """Tell a balancer that `observes_calls` of an attempt that has begun."""
@@ -173,11 +186,12 @@ class Balancers(Feature):
 
     def check(self, policy: ServicePolicy) -> None:
         """Implements `CheckBalancer`."""
-        self.bind(*policy.named_balancer())
-        if policy.require_balancer and (older := nodes_before(self._state, REQUIRED_BALANCERS_PROTOCOL)):
+        if policy.balancer:
+            self.bind(*policy.named_balancer())
+        if policy.require_balancer is not UNSET and (older := nodes_before(self._state, REQUIRED_BALANCERS_PROTOCOL)):
             raise InvalidInputError(
                 f"`require_balancer` needs release 0.5 at all nodes, but {older[0]} is older, and would ignore the "
-                "policy: update it first"
+                "policy: update it, or leave the key out"
             )
 
     def bind(self, name: str, options: Mapping[str, Any]) -> StrategyBinding:
@@ -238,7 +252,7 @@ class Balancers(Feature):
     def _named_by(self, key: str, policy: ServicePolicy) -> SelectedBalancer | None:
         """Return the balancer of a policy. A required one that cannot be used here is selected too, as retired."""
         name, options = policy.named_balancer()
-        is_required = policy.require_balancer and name != SPEC.name
+        is_required = policy.require_balancer is True and name != SPEC.name
         if (binding := self._usable(key, name, options)) is not None:
             return SelectedBalancer(binding, is_required)
         missing = replace(DEFAULT, strategy=name, options=None)
@@ -248,8 +262,12 @@ class Balancers(Feature):
         in_use = (self._of_node, *self._of_policies.values())
         self.has_gates = any(it.is_gate for it in in_use)
         self.has_observers = any(it.binding.observes_calls for it in in_use)
-        self.is_guarded = not all(it.is_default for it in in_use)
-        self.on_guarded(self.is_guarded)
+        spellings = {"*": [self._of_node]}
+        for name, it in self._of_policies.items():
+            is_exact = name == name.lower()  # else the lower case may be another service, with the node's balancer
+            spellings.setdefault(name.lower(), []).extend((it,) if is_exact else (it, self._of_node))
+        self._needs = {name: _needs_of(selected) for name, selected in spellings.items()}
+        self.on_guarded(not all(it.is_default for it in in_use))
         for observer in self.observers:
             observer(service)
 
@@ -265,7 +283,10 @@ class Balancers(Feature):
         for service in (*sorted({*self._of_policies, *self._of_node.failures, *lacking}), "*"):
             selected = self.selected(service)
             name = selected.binding.strategy
-            running = name if not selected.has_failed(service) else NONE if selected.is_required else SPEC.name
+            if selected.is_required:
+                running = NONE if selected.has_failed(service) else name
+            else:
+                running = SPEC.name if selected.is_retired or service in selected.failures else name
             found.append(ServiceBalancer(service, running, lacking.get(service, name)))
         return found
 
@@ -291,3 +312,14 @@ class Balancers(Feature):
             for kind, texts in (("balancer_failed", failed), ("balancer_missing", unusable))
             if texts
         ]
+
+
+def _needs_of(balancers: Sequence[SelectedBalancer]) -> BalancerNeeds | None:
+    """Return all that some balancers need, or None if that is nothing."""
+    needs = BalancerNeeds(
+        tuple({name: None for it in balancers for name in it.binding.http_headers}),
+        any(it.binding.uses_affinity for it in balancers),
+        any(it.binding.queues_by_caller for it in balancers),
+        any(it.is_gate for it in balancers),
+    )
+    return needs if any(needs) else None

@@ -39,6 +39,10 @@ class Gate:
         service = pending.flow.service
         if (selected := self._balancers.selected(service)).is_required and selected.is_retired:
             return self.reply(pending, unavailable(self._state.id, selected))
+        if candidate.backend is None and candidate.local is not None:  # a target that is registered for another service
+            return self.reply(
+                pending, Refusal(f"the balancer cannot approve {candidate.local.id}: it is not its instance")
+            )
         if candidate.backend is None or not candidate.is_known:
             return candidate
         view = self._view(service, candidate)
@@ -47,8 +51,9 @@ class Gate:
 
     def reply(self, pending: PendingRequest, refusal: Refusal) -> ReplyFrame:
         """Return a balancer's refusal as the reply to a request."""
-        ending = outcomes.NO_BALANCER if isinstance(refusal, Unavailable) else outcomes.REFUSED
-        return pending.refusal(self._state.id, ending, refusal.reason)
+        if isinstance(refusal, Unavailable):
+            return pending.refusal(self._state.id, outcomes.NO_BALANCER, refusal.reason)
+        return pending.refused(self._state.id, refusal.reason, is_temporary=refusal.is_temporary)
 
     def _view(self, service: str, candidate: Candidate) -> SoleView:
         backend, it, local, instances = candidate.backend, candidate.choice, candidate.local, self._directory.instances

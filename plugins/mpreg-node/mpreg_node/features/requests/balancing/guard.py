@@ -84,6 +84,11 @@ class SelectedBalancer:
         """True if no request may go to a candidate that it has not returned."""
         return self.is_required or self.binding.may_refuse
 
+    @property
+    def sees_all(self) -> bool:
+        """True if a hub asks it even if the only candidate is another hub."""
+        return self.is_gate or self.binding.observes_calls
+
     def is_same(self, other: "SelectedBalancer") -> bool:
         """True if that is this balancer with these options."""
         ours, theirs = ((it.binding.strategy, it.binding.options, it.is_required) for it in (self, other))
@@ -135,8 +140,8 @@ class BalancerGuard:
                 self._fail("choose", error)
             else:
                 if isinstance(choice, Refusal):
-                    reason = choice.reason.encode(errors="replace").decode()
-                    return Refusal(f"balancer {selected.binding.strategy} refused the request: {reason}")
+                    name, reason = selected.binding.strategy, choice.reason.encode(errors="replace").decode()
+                    return Refusal(f"balancer {name} refused the request: {reason}", bool(choice.is_temporary))
                 if selected.is_required or not self._has_stalled(now_ns, choice, candidates):
                     return choice
         if selected.is_required:

@@ -143,7 +143,7 @@ class Scheduler:
         """Learn from an attempt that has ended. Its backend may be full, or have no route for the surplus of others."""
         search, backend = pending.search, attempt.backend
         search.last_failed, search.is_transient = attempt, search.is_transient or error.is_transient
-        if attempt.shortcut is not None or error.delivered or error.code == outcomes.REFUSED.code:
+        if attempt.shortcut is not None or error.delivered or error.is_refused:
             return  # after a shortcut, the tree learns
         if error.shed or (backend is not None and search.spillover is not None and attempt.to != HERE):
             keys = (attempt.to, backend.key) if backend is not None else (attempt.to,)
@@ -218,12 +218,18 @@ class Scheduler:
             return self._first_with_room(pending, chain((first,), eligible))
         if not isinstance(placed := self._ask_balancer(pending, chain((first,), eligible)), Refuse):
             return placed
-        unseen = (
-            it
-            for it in self._eligible(pending, unreachable)
-            if _view_of(it) is None or it.plan is not first.plan or not it.is_known
-        )
-        return self._first_with_room(pending, unseen, placed)
+        return self._after_refusal(pending, unreachable, first, placed)
+
+    def _after_refusal(
+        self, pending: PendingRequest, unreachable: Sequence[Candidate], first: Candidate, refusal: Refuse
+    ) -> Start | Wait | Refuse | None:
+        """Try the candidates that the balancer was not shown with the `first`. One may be the request's own sender."""
+        spares = (structs.replace(it, is_last_resort=False) for it in self._locator.candidates(pending.flow, "listing"))
+        if any(self._is_senders_own(pending, it) for it in spares):
+            return pending.refusal(self._state.id, outcomes.NO_WAY, Reason.RETURNED.value)
+        eligible = self._eligible(pending, unreachable)
+        unseen = (it for it in eligible if _view_of(it) is None or it.plan is not first.plan or not it.is_known)
+        return self._first_with_room(pending, unseen, refusal)
 
     def _review_deferred(self, pending: PendingRequest, unreachable: Sequence[Candidate]) -> None:
         """Forget the deferred instances that have failed, and all if one is `unreachable` or the service has changed.

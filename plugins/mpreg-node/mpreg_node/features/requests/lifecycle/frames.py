@@ -220,6 +220,7 @@ class ReplyFrame(Struct, frozen=True, array_like=True, tag=2, gc=False):
     - `is_from_handler`: the error is one that a handler raised, perhaps of a request of its own. The route is healthy.
     - `shed`: the instances are at their limits, as `Shed` says. The route is healthy.
     - `spilled`: an instance was full, and another one took the request, as `ShedOutcome` says.
+    - `is_refused`: a balancer has refused the request, for good or, with `no_route`, for now. The route is healthy.
     """
 
     id: Name
@@ -238,6 +239,7 @@ class ReplyFrame(Struct, frozen=True, array_like=True, tag=2, gc=False):
     shed: Shed = ""
     spilled: Spilled = ""
     headers: HeaderBlock = b""
+    is_refused: bool = False
 
     @property
     def reason(self) -> Reason | None:

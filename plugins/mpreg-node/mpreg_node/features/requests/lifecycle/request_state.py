@@ -14,11 +14,11 @@ started. Two rules follow:
 from collections.abc import Callable
 from typing import Protocol
 
-from msgspec import Struct, field
+from msgspec import Struct, field, structs
 
 from mpreg_client.calls.states import TRANSITIONS, CallState
 from mpreg_client.wire.frames import RequestEnvelope
-from mpreg_client.wire.outcomes import TOO_OLD, Ending
+from mpreg_client.wire.outcomes import NO_WAY, REFUSED, TOO_OLD, Ending
 from mpreg_client.wire.retries import Failure, is_refusal
 from mpreg_core.api.headers import needs_support
 from mpreg_core.ids import NodeId
@@ -236,6 +236,10 @@ class PendingRequest(Struct):
     def refusal(self, where: NodeId, ending: Ending, message: str, retry_after_ms: int = 0) -> ReplyFrame:
         """Return an error reply to this request from the node `where`."""
         return refusal(self.id, self.path, where, ending, message, retry_after_ms)
+
+    def refused(self, where: NodeId, reason: str, *, is_temporary: bool) -> ReplyFrame:
+        """Return the reply to this request if a balancer has refused it."""
+        return structs.replace(self.refusal(where, NO_WAY if is_temporary else REFUSED, reason), is_refused=True)
 
 
 def refusal(

@@ -352,7 +352,8 @@ class Requests(Feature):
             attempt.shortcut[1].path.is_heard = True
         elif not (pending.failed_at or attempt.is_accepted):  # neither says anything about the route
             self._report_to_router(
-                attempt, ok=bool(reply.shed) or route_error not in ("no_route", "timeout", "overloaded")
+                attempt,
+                ok=bool(reply.shed or reply.is_refused) or route_error not in ("no_route", "timeout", "overloaded"),
             )
         if not reply.code:
             attempt.end(self._breakers, pending.sample, "ok")

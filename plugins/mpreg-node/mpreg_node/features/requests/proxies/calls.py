@@ -89,14 +89,16 @@ class Carrier:
         """Fail the attempt, as if the next hub had refused an ordinary request."""
         request, hub, full = self.request, self.pick.to, picked.no_room
         self.parts.requests.scheduler.avoid(request, self.pick.key)
-        if full is None:
+        if picked.refusal:
+            error = request.refused(hub, picked.reason, is_temporary=picked.refusal == "temporary")
+        elif full is None:
             self.avoid += (self.pick.key,)
-            error = request.refusal(hub, outcomes.REFUSED if picked.is_refused else outcomes.NO_WAY, picked.reason)
+            error = request.refusal(hub, outcomes.NO_WAY, picked.reason)
         else:
             error = request.refusal(hub, outcomes.FULL, full.message, full.retry_after_ms)
             error = structs.replace(error, shed="busy" if full.is_busy else "full")
         result: Result | None = "timeout" if picked.is_timeout else None
-        self.parts.requests.on_proxy_failure(request, error, result, is_of_route=not picked.is_refused)
+        self.parts.requests.on_proxy_failure(request, error, result, is_of_route=picked.refusal != "final")
 
     def abandon(self) -> None:
         """End a request that has no ticket."""

@@ -101,7 +101,10 @@ class Claim(Carrier):
 
     def finish(self, error: ReplyFrame) -> None:
         full = NoRoom(error.message, error.retry_after_ms, error.shed == "busy") if error.code == FULL.code else None
-        _answer(self.parts, self.asked, Picked([], error.message, no_room=full, is_refused=error.code == REFUSED.code))
+        picked = Picked([], error.message, no_room=full)
+        if error.is_refused:
+            picked.refusal = "final" if error.code == REFUSED.code else "temporary"
+        _answer(self.parts, self.asked, picked)
 
     def _on_claimed(self, picked: Picked) -> None:
         if self.request.state == "ended":

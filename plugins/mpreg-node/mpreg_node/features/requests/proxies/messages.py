@@ -99,14 +99,14 @@ class NoRoom(Struct, frozen=True, array_like=True):
 class Picked(Struct, array_like=True):
     """The tickets in the order of their picks, or the `reason` why there is none.
 
-    `is_timeout`: the hub was silent. `is_refused`: a balancer has refused the request.
+    `is_timeout`: the hub was silent. `refusal`: a balancer has refused the request.
     """
 
     tickets: list[Ticket]
     reason: str = ""
     is_timeout: bool = False
     no_room: NoRoom | None = None
-    is_refused: bool = False
+    refusal: Literal["", "temporary", "final"] = ""
 
 
 class Report(Struct, array_like=True):

@@ -86,7 +86,7 @@ class Picks:
             listener, hop.flow, RequestEnvelope(b"", 0, listener), request.path, hops_left=request.hops_left
         )
         is_abroad = candidate.region not in ("", self._state.settings.region)
-        is_custom = is_custom if is_tracked else not self._balancers.follows_shares(flow.service)
+        is_custom = is_custom or self._balancers.selected(flow.service).sees_all
         needs_lease = is_custom or (request.search.spillover is not None and _is_slow_surplus(backend))
         return Pick(flow.service, candidate.key or to, is_tracked, "", to, route, 0, is_last, is_abroad, 0, needs_lease)
 

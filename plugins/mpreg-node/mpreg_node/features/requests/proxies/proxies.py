@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import Literal, NamedTuple
+from typing import Literal
 
 from mpreg_client.wire import outcomes
 from mpreg_client.wire.frames import RequestEnvelope
@@ -32,14 +32,6 @@ from mpreg_node.kernel.state import NodeState
 ROUTED_MAX = 10_000
 
 FULL = outcomes.FULL.code
-
-
-class BalancerNeeds(NamedTuple):
-    """What the balancer of a service wants of each HTTP request, as in `BalancerSpec`. The names are in lower case."""
-
-    http_headers: tuple[str, ...]
-    uses_affinity: bool
-    queues_by_caller: bool
 
 
 class Proxies(Feature):
@@ -99,11 +91,6 @@ class Proxies(Feature):
         else:
             self._requests.admit(request)
         return call
-
-    def balancer_needs(self, service: str) -> BalancerNeeds | None:
-        it = self._requests.locator.planner.balancers.selected(self.parts.picks.spelled(service))
-        needs = BalancerNeeds(it.binding.http_headers, it.binding.uses_affinity, it.binding.queues_by_caller)
-        return needs if it.is_gate or any(needs) else None
 
     def wait(self, answer: Callable[[object], None], request_id: str) -> None:
         if (call := self.calls[request_id]).outcome is None:

@@ -96,6 +96,11 @@ class HoldPolicy:
             return None
         return WAITS_NS.delay(pending.search.holds)
 
+    def holds_refused(self, pending: PendingRequest) -> bool:
+        """Bound the wait after a balancer's refusal. The service replies to others, so it is expected for ever."""
+        is_early = self._state.now_ns < pending.started_ns + GONE_NS
+        return pending.previous is None and (is_early or self._uplink.is_moving())
+
     def is_transient(self, pending: PendingRequest) -> bool:
         """Return True if a request has no route because its target may be moving between hubs."""
         flow, directory = pending.flow, self.directory

@@ -218,7 +218,8 @@ class Locator:
         groups, here = directory.groups(flow.service, selection.dimensions), state.settings.region
         unknown = {it.region for it in groups if it.instances and not dict(it.labels).keys() >= set(asked)}
         is_served_here = any(it.healthy and it.region == here and selection.has(it.labels) for it in groups)
-        return here in unknown if is_served_here and self.failover(flow) is None else bool(unknown)
+        may_leave = self.failover(flow) is not None or self.planner.balancers.selected(flow.service).is_gate
+        return here in unknown if is_served_here and not may_leave else bool(unknown)
 
     def shares(self, flow: FlowKey, path: tuple[NodeId, ...]) -> Shares | str:
         """Return how the balancer splits a flow that came along `path`, or why that cannot be fixed in advance."""

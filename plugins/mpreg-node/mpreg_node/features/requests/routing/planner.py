@@ -244,7 +244,7 @@ class Planner:
         if selection.key and not is_leaf:
             _level_regions(choices)
         has_other_plans = (selection.subset is not None or demand.is_confined) and not is_leaf
-        is_asked = not (is_leaf or self.balancers.follows_shares(service))
+        is_asked = not is_leaf and self.balancers.selected(service).sees_all
         if len(choices) > 1 or has_other_plans or is_asked or any(self._has_limit(service, it) for it in choices):
             for choice in choices:
                 self._attach_backend(service, choice, is_used=is_used)

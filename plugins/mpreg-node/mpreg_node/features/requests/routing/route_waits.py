@@ -39,9 +39,11 @@ class RouteWaits:
 
     def hold(self, pending: PendingRequest, refusal: ReplyFrame) -> bool:
         """Hold a request that has no route, if one is expected. Return True if it is held."""
+        is_parked = pending.wait_for_ready and pending.previous is None
+        if refusal.is_refused and not (is_parked or self._policy.holds_refused(pending)):
+            return False
         if _is_final(pending, refusal) or (pending.proxy is not None and not pending.proxy.may_hold()):
             return False
-        is_parked = pending.wait_for_ready and pending.previous is None
         wait_ns = self.parked.park(pending) if is_parked else self._policy.wait_ns(pending)
         if wait_ns is not None:
             self._hold(pending, refusal.message, self._state.now_ns + wait_ns)
