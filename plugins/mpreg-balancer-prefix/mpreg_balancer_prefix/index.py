@@ -9,8 +9,11 @@ from mpreg_core import Affinity
 COPIES_MAX, COPIES_OF_PREFIX_MAX = 65_536, 64
 """Bounds on the pairs of a prefix and a candidate, in all and for one prefix. The least recently used are forgotten."""
 
-RECENT, COMMON_MIN, FORKS_MIN = 16, 12, 4
-"""A prefix is common if so many of the recent requests had it, and it has been continued in several ways."""
+RECENT, COMMON_MIN, FORKS_MIN = 64, 8, 4
+"""A prefix is common if so many of the recent requests had it, and it has been continued in several ways.
+
+Only a few can be common at once, so it costs little to have them in all caches.
+"""
 
 
 @dataclass(slots=True, eq=False)
@@ -96,7 +99,7 @@ class PrefixIndex:
         return new
 
     def remove(self, names: list[str], cache: Cache) -> None:
-        """Undo `add` for a request that its candidate has not served."""
+        """Forget that a cache has some prefixes."""
         for name in names:
             if (prefix := self._prefixes.get(name)) is not None and prefix.copies.pop(cache, None) is not None:
                 self._copies -= 1

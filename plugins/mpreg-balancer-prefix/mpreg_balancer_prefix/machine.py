@@ -10,6 +10,7 @@ hashing. If another node has seen it before, that one knows its instance.
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from hashlib import blake2b
 from math import inf, log
 
@@ -37,7 +38,13 @@ LOAD_FACTOR, LOAD_SLACK = 1.25, 8
 UNKNOWN_RTT_NS = 100 * NS_PER_MS
 
 RATIOS_MAX, RATIOS_NS = 8, 30 * NS_PER_S
-"""A candidate is as slow as three quarters of so many calls show. It gets calls again once they are this old."""
+"""A candidate is as slow as all but one of so many calls show. It is measured anew once they are this old."""
+
+SLOWER = 1.5
+"""A smaller ratio may be chance."""
+
+REUSE_REQUESTS = 256
+"""If none of so many requests had a known prefix, the hubs balance by load alone."""
 
 AHEAD_SHARE = 0.5
 """The work ahead of a request counts less than its own, which also delays the requests behind it."""
@@ -64,7 +71,10 @@ class Asked:
 
 @dataclass(slots=True)
 class Started:
-    """A call whose first item is `due_ns`, the `match` and the cost `ahead` that it found, and its `new` hashes."""
+    """A call whose first item is `due_ns`, the `match` and the cost `ahead` that it found, and its `new` hashes.
+
+    It has started `beside` so many calls, if its candidate is an instance without a limit.
+    """
 
     cache: Cache
     cost: int
@@ -72,6 +82,7 @@ class Started:
     uncached: float
     match: Match | None
     ahead: float
+    beside: int | None
     new: list[str]
     due_ns: float
 
@@ -87,6 +98,7 @@ class Known:
     rtt_ns: float = 0.0
     capacity: float = 1.0
     ramp: float = 0.0
+    beside: int | None = None
     started: dict[BalancerCall, Started] = field(default_factory=dict)
     uncached: float = 0.0
     claims_ns: deque[int] = field(default_factory=lambda: deque(maxlen=RATIOS_MAX))
@@ -94,10 +106,19 @@ class Known:
     slowness: float = 1.0
     timed_ns: int = 0
 
-    def update(self, it: BalancerCandidate) -> None:
+    def update(self, now_ns: int, it: BalancerCandidate) -> None:
         if it.ramp < self.ramp and not it.rtt_ns:  # slow start has begun anew, so the instance has restarted
             self.cache.is_lost, self.cache = True, Cache(it.id)
         self.ramp, self.capacity = it.ramp, it.capacity or 1.0
+        self.beside = it.in_flight if it.limit is None and not it.rtt_ns else None
+        if self.slowness > 1 and now_ns - self.timed_ns > RATIOS_NS:
+            self.slowness = 1.0
+            self.ratios.clear()
+
+    def on_ratio(self, now_ns: int, ratio: float) -> None:
+        self.ratios.append(ratio)
+        least = sorted(self.ratios)[1] if len(self.ratios) == RATIOS_MAX else 1.0
+        self.slowness, self.timed_ns = least if least >= SLOWER else 1.0, now_ns
 
     def take(self, call: BalancerCall) -> Started | None:
         """Remove a call from the `started` ones."""
@@ -114,6 +135,7 @@ class PrefixBalancer:
         self._index, self._costs = PrefixIndex(), CostModel()
         self._asked: OrderedDict[str, Asked] = OrderedDict()
         self._known: OrderedDict[str, Known] = OrderedDict()
+        self._unmatched = 0  # the calls since the last one with a known prefix
         self._hold_ns = 0.0  # the mean time for which a call has its slot
 
     def rank(self, now_ns: int, request: BalancerRequest) -> float:
@@ -128,15 +150,18 @@ class PrefixBalancer:
         if len(self._asked) > REQUESTS_MAX:
             self._asked.popitem(last=False)
         for it in candidates:
-            self._know(it.id).update(it)
+            self._know(it.id).update(now_ns, it)
         found = self._index.look_up(asked.affinity)
-        delays = {it: self._delay_ns(now_ns, it, asked.affinity.cost, found) for it in candidates}
         if not (usable := _within_bound(candidates)):
             return None
+        delay_ns = partial(self._delay_ns, now_ns, asked.affinity.cost, found)
+        delays = {it: delay_ns(it, self._know(it.id).slowness) for it in usable}
+        if sound := [delays[it] for it in usable if not it.has_erred]:  # one that fails fast looks idle
+            delays |= {it: max(delays[it], min(sound)) for it in usable if it.has_erred}
         best = min(usable, key=delays.__getitem__)
-        least_ns = delays[best]
-        better = [it for it in candidates if it.state == "full" and delays[it] < least_ns]
-        savings = {it: least_ns - delays[it] for it in better}
+        least_ns, slowness = delays[best], self._know(best.id).slowness
+        full = (it for it in candidates if it.state == "full")  # none is awaited for its speed, which may be chance
+        savings = {it: least_ns - delay_ns(it, max(slowness, self._know(it.id).slowness)) for it in full}
         has_time = 2 * now_ns < request.since_ns + request.deadline_ns
         if has_time and savings and (awaited := self._awaited(now_ns, request, asked, best, savings)):
             return awaited[0] if len(awaited) == 1 else None
@@ -156,17 +181,17 @@ class PrefixBalancer:
         saving_ns = self._costs.work_ns(self._costs.cached(match) - max(found.common, writer.cost - writer.uncached))
         return saving_ns > 2 * max(TIE_NS, abs(writer.due_ns - now_ns))
 
-    def _delay_ns(self, now_ns: int, it: BalancerCandidate, cost: int, found: Lookup) -> float:
+    def _delay_ns(self, now_ns: int, cost: int, found: Lookup, it: BalancerCandidate, slowness: float) -> float:
         """Return the expected time from a start at a candidate to the first item. All have a common prefix."""
         known = self._know(it.id)
         cached = max(found.common, self._costs.cached(found.matches.get(it.id)))
         delay_ns = self._costs.latency_ns(cost - cached, AHEAD_SHARE * known.uncached / known.capacity)
-        if now_ns - known.timed_ns < RATIOS_NS:
-            delay_ns *= known.slowness
-        way_ns = _rtt_ns(it) + min(known.claims_ns, default=0)
-        if it.state == "congested":  # calls may queue inside it. Another node with limits would send them back instead
+        delay_ns *= slowness
+        if known.beside:
+            delay_ns += self._costs.hidden_wait_ns(known.beside, self._hold_ns or delay_ns)
+        way_ns = _rtt_ns(it) + min(_rtt_ns(it), min(known.claims_ns, default=0))
+        if it.state == "congested":  # overdue calls show a queue inside it
             delay_ns += max(0.0, max((now_ns - each.due_ns - way_ns for each in known.started.values()), default=0))
-            delay_ns += 0 if it.rtt_ns else self._hold_ns / max(1, it.in_flight)
         return delay_ns + way_ns
 
     def _awaited(
@@ -208,11 +233,11 @@ class PrefixBalancer:
             return tied[0]
         most = max(found.common, cost / 2)
         tied = [it for it in tied if self._costs.cached(found.matches.get(it.id)) > most] or tied
-        if found.unknown:
+        if found.unknown and self._unmatched < REUSE_REQUESTS:
             home = self._home(found.unknown, [it for it in candidates if it.level == tied[0].level])
             tied = [it for it in tied if self._node_of(it) == home] or tied
         loads = {it: it.in_flight / (it.weight * it.ramp) for it in tied}
-        loads |= dict.fromkeys((it for it in tied if it.has_erred), max(loads.values()))  # it may fail fast
+        loads |= dict.fromkeys((it for it in tied if it.has_erred), max(loads.values()))
         least = min(loads.values())
         idlest = [it for it in tied if loads[it] == least]
         return self._rng.choices(idlest, [it.weight * it.ramp for it in idlest])[0]
@@ -247,11 +272,15 @@ class PrefixBalancer:
         affinity = asked.affinity if asked else call.request.affinity or NO_AFFINITY
         found = self._index.look_up(affinity)
         match = found.matches.get(call.candidate_id)
+        is_reused = any(it.cost > found.common for it in found.matches.values())
+        self._unmatched = 0 if is_reused else self._unmatched + 1
         uncached, ahead = affinity.cost - self._costs.cached(match), known.uncached / known.capacity
         known.cache.written += uncached / known.capacity
         known.uncached += uncached
         new, due_ns = self._index.add(affinity, known.cache), now_ns + self._costs.latency_ns(uncached, ahead)
-        known.started[call] = Started(known.cache, affinity.cost, found.common, uncached, match, ahead, new, due_ns)
+        known.started[call] = Started(
+            known.cache, affinity.cost, found.common, uncached, match, ahead, known.beside, new, due_ns
+        )
 
     def on_first_item(self, now_ns: int, call: BalancerCall, latency_ns: int) -> None:
         known = self._know(call.candidate_id)
@@ -259,17 +288,20 @@ class PrefixBalancer:
             return
         took_ns = max(0.0, latency_ns - known.rtt_ns)
         known.claims_ns.append(max(0, now_ns - call.started_ns - latency_ns))
-        if 2 * it.uncached >= it.cost:  # else an eviction would look like slowness
-            known.ratios.append((took_ns + TIE_NS) / (self._costs.latency_ns(it.uncached, it.ahead) + TIE_NS))
-            is_known = len(known.ratios) == RATIOS_MAX
-            known.slowness, known.timed_ns = (
-                max(1.0, sorted(known.ratios)[RATIOS_MAX // 4]) if is_known else 1.0,
-                now_ns,
-            )
+        expected_ns = self._costs.latency_ns(it.uncached, it.ahead) + TIE_NS
+        if 2 * it.uncached >= it.cost - it.common:  # else an eviction would look like slowness
+            known.on_ratio(now_ns, (took_ns + TIE_NS) / expected_ns)
+        if it.beside is not None:
+            self._costs.learn_wait(it.beside, expected_ns * known.slowness, took_ns)
         self._costs.learn(it.cost, it.common, it.match, it.ahead, took_ns)
 
     def on_end(self, now_ns: int, call: BalancerCall, outcome: CallOutcome) -> None:
-        if (it := self._know(call.candidate_id).take(call)) is not None:
+        """After a failure, the request's prefixes no longer lead to its candidate, so that a retry can go elsewhere."""
+        known = self._know(call.candidate_id)
+        it = known.take(call)
+        if outcome in ("error", "timeout"):
+            self._index.remove([name for _, name in (call.request.affinity or NO_AFFINITY).prefixes], known.cache)
+        elif it is not None:
             self._index.remove(it.new, it.cache)
         elif outcome == "ok":
             held_ns = now_ns - call.started_ns

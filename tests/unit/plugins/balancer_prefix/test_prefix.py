@@ -171,7 +171,8 @@ def test_without_an_affinity_it_follows_capacities_and_keys_and_avoids_a_slow_in
 
 def test_an_instance_that_fails_fast_does_not_look_idle():
     hub = Hub(FakeCandidate("a", in_flight=2), FakeCandidate("b", in_flight=3), FakeCandidate("bad", has_erred=True))
-    assert {hub.choose(hub.request(None)).id for _ in range(9)} == {"a"}
+    served = Counter(hub.choose(hub.request(None)).id for _ in range(200))
+    assert served["bad"] < 1.3 * served["a"]
 
 
 def test_the_least_recently_used_prefixes_are_forgotten(monkeypatch):
@@ -181,3 +182,44 @@ def test_the_least_recently_used_prefixes_are_forgotten(monkeypatch):
     for number in range(6):
         hub.serve(text(number))
     assert hub.choose(hub.request(text("old"))).state == "free"
+
+
+def test_a_retry_does_not_follow_the_cache_to_an_instance_that_has_failed_it():
+    hub = Hub()
+    holder = hub.serve(text("talk"))
+    hub.machine.on_end(hub.now_ns, hub.start(text("talk")), "error")
+    assert {hub.choose(hub.request(text("talk"))) for _ in range(20)} > {holder}
+
+
+def test_one_slow_claim_does_not_starve_a_hub():
+    hub = Hub(*(FakeCandidate(name, rtt_ns=NS_PER_MS) for name in "xy"), warm_up=False)
+    call = hub.start(None)
+    hub.machine.on_first_item(hub.now_ns + ns(1), call, 20 * NS_PER_MS)
+    assert Counter(hub.serve(None).id for _ in range(60))[call.candidate_id] > 15
+
+
+def test_without_a_limit_a_busy_instance_attracts_only_once_it_has_run_calls_together():
+    hub = Hub(*(FakeCandidate(name) for name in "ab"))
+    holder = hub.serve(text("talk"))
+    holder.in_flight = 1
+    assert hub.choose(hub.request(text("talk"))) is not holder
+    for it in hub.candidates:
+        it.in_flight = 1
+    hub.serve(text("other"))
+    next(it for it in hub.candidates if it is not holder).in_flight = 0
+    assert hub.choose(hub.request(text("talk"))) is holder
+
+
+def test_latencies_that_are_mostly_noise_make_nobody_wait():
+    hub, rng = Hub(warm_up=False), Random(1)
+    for number in range(200):
+        call = hub.start(text(number, 256 << number % 5))
+        hub.machine.on_first_item(hub.now_ns, call, round(rng.expovariate(1 / ns(30))))
+    fill(holder := hub.named(call.candidate_id))
+    assert hub.choose(hub.request(text(199))) is not holder
+
+
+def test_the_prompts_of_a_few_applications_spread_to_all_instances():
+    hub, rng = Hub(), Random(1)
+    served = Counter(hub.serve(text(rng.randrange(2)) + rng.randbytes(rng.randrange(900))) for _ in range(200))
+    assert min(served[it] for it in hub.candidates) > 25
