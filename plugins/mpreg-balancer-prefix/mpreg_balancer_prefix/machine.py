@@ -38,7 +38,7 @@ LOAD_FACTOR, LOAD_SLACK = 1.25, 8
 UNKNOWN_RTT_NS = 100 * NS_PER_MS
 
 RATIOS_MAX, RATIOS_NS = 8, 30 * NS_PER_S
-"""A candidate is as slow as all but one of so many calls show. It is measured anew once they are this old."""
+"""A candidate is as slow as all but one of so many calls show. After this time without one, it gets a call."""
 
 SLOWER = 1.5
 """A smaller ratio may be chance."""
@@ -111,9 +111,8 @@ class Known:
             self.cache.is_lost, self.cache = True, Cache(it.id)
         self.ramp, self.capacity = it.ramp, it.capacity or 1.0
         self.beside = it.in_flight if it.limit is None and not it.rtt_ns else None
-        if self.slowness > 1 and now_ns - self.timed_ns > RATIOS_NS:
+        if now_ns - self.timed_ns > RATIOS_NS:
             self.slowness = 1.0
-            self.ratios.clear()
 
     def on_ratio(self, now_ns: int, ratio: float) -> None:
         self.ratios.append(ratio)
