@@ -88,7 +88,8 @@ def read() -> tuple[Plan, dict[str, Result]]:
 
 
 def write(plan: Plan, results: dict[str, Result]) -> None:
-    """Store the results, and fill the pages."""
+    """Store the results in the order of the plan, and fill the pages."""
+    results = {name: results[name] for name in plan.tables if name in results}
     RESULTS.write_bytes(msgspec.json.format(msgspec.json.encode(results), indent=1) + b"\n")
     for page in PAGES:
         page.write_text(filled(page.read_text(encoding="utf-8"), plan, results), encoding="utf-8")

@@ -40,7 +40,7 @@ SECTIONS = {
     "until_stopped MemberSeen Happening",
     "Requests and messages": "Client.request Client.serve Client.stop_serving Client.report_load "
     "Client.publish Client.subscribe Request "
-    "Principal Reply Response Message",
+    "Principal Reply Response Message affinity_of Affinity",
     "Streams and middleware": "Client.stream Stream.* Client.add_middleware Operation",
     "Typed services": "Client.serve_all Client.stop_serving_all Client.stub with_options current_request "
     "fake_request SharedLimit ServiceError register_type "

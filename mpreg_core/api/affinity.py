@@ -19,10 +19,12 @@ _FORM = re.compile(r"[0-9]{1,12}(?: *, *[0-9]{1,12}=[0-9A-Za-z_-]{1,32})*")
 
 
 class Affinity(Struct, frozen=True):
-    """The `cost` of a request's prompt, and the cost and the hash of some `prefixes`, the shortest first.
+    """What a balancer learns of a request's prompt. `str` gives the value of the header `X-Mpreg-Affinity`.
 
-    All callers of a service must use the same unit of cost, such as bytes or tokens, and the same hashes. `str` gives
-    the value of the header.
+    All callers of a service must use the same unit of cost, such as bytes or tokens, and the same hashes.
+
+    :ivar cost: that of the whole prompt.
+    :ivar prefixes: the cost and the hash of some of its prefixes, the shortest first.
     """
 
     cost: int
@@ -52,7 +54,14 @@ class Affinity(Struct, frozen=True):
 def affinity_of(prompt: str | bytes) -> Affinity:
     """Return the affinity of a prompt, for the argument `affinity` of a request. Its cost is its length in bytes.
 
-    Pass the text in the order in which the model reads it. Raises `InvalidInputError`.
+    :param prompt: the text in the order in which the model reads it.
+    :returns: the hashes of a few prefixes of growing length.
+    :raises InvalidInputError: if it is neither a string nor bytes.
+
+    Example::
+
+        affinity = affinity_of("You are a tea merchant. Which tea goes with fish?")
+        assert affinity.cost == 49
     """
     from hashlib import sha256  # few programs need it
 

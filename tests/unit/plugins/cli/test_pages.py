@@ -29,6 +29,9 @@ COMMAND = re.compile(r"^\$ (?:export (\w+)=\$\()?(mpreg .*?)\)?$", re.MULTILINE)
 TRIED_ELSEWHERE = {"run", "demo", "simulate", "plugins"}
 """These take long, or need a plugin that the page makes. Their arguments are checked here, no more."""
 
+NOT_INSTALLED = "heartbeat|cheapest|fair-shares"
+"""The example plugins, which have their own tests."""
+
 DEPLOYMENT = "docs/PRODUCTION_DEPLOYMENT.md"
 """`tests/guide` runs it."""
 
@@ -86,7 +89,7 @@ def test_a_page_works_as_printed(name, ask, tmp_path, monkeypatch):
         if kind == "configuration" and text.startswith("columns:"):
             Path("setup.yaml").write_text(text)
             assert read_setup(Path("setup.yaml")).instances
-        elif kind == "configuration" and not re.search("strategy: (heartbeat|cheapest)", text):  # not installed
+        elif kind == "configuration" and not re.search(f"strategy: ({NOT_INSTALLED})", text):
             file = Path(named[1] if (named := re.match(r"# (\S+\.yaml)\n", text)) else "part.yaml")
             here = {"id": "page", "region": "us-east", "hub_tier": "global"}
             config = yaml.safe_load(text)
