@@ -62,6 +62,30 @@ class Core:
         return []
 
 
+async def test_the_node_gets_no_frame_before_it_has_started():
+    core, inputs = Core(), []
+
+    class Busy(Quiet):
+        async def serve(self, listen, sink, *, task_status):
+            task_status.started({})
+            while True:
+                sink.on_frames("routing", PEER, [b"hello"])
+                await anyio.lowlevel.checkpoint()
+
+    def on_frames(*arguments):
+        inputs.append("frames")
+        core.woken.set()
+        return []
+
+    core.start, core.on_frames, core.was_refused = lambda *times: inputs.append("start") or [], on_frames, True
+    driver = Driver(lambda bound: core, Busy(), JournalWriter(None), lambda occurrence: None)
+    async with anyio.create_task_group() as tasks:
+        await tasks.start(driver.run, {})
+        await core.woken.wait()
+        tasks.cancel_scope.cancel()
+    assert inputs[:2] == ["start", "frames"]
+
+
 @pytest.mark.slow
 async def test_the_node_acts_in_its_time_though_nothing_happens():
     core = Core()

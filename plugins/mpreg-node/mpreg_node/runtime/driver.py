@@ -149,13 +149,14 @@ class Driver:
             tasks = await stack.enter_async_context(anyio.create_task_group())
             self_test(tasks)
             self._prepare(tasks)
+            await tasks.start(self.journal.run, self._on_persisted, self._on_storage_failed, self._on_refused)
             bound = await tasks.start(self.transport.serve, listen, self)
+            # Nothing may be awaited from here to `start`: a frame would find a node that has no wall clock yet.
             self.core, self._has_core = self._make_core(bound), True
             self.core.state.cut_off, self.core.state.troubles = self.cut_off, self.outbox.troubles
             self.outbox.is_optional = self._is_optional
             self.core.itself.balancers.on_guarded = partial(self._watch_balancers)  # snapshots omit such a partial
             stack.callback(self._watch_balancers, False)
-            await tasks.start(self.journal.run, self._on_persisted, self._on_storage_failed, self._on_refused)
             self.carry_out(self.core.start(clock.now_ns(), clock.wall_offset_ns()))
             tasks.start_soon(self._keep_time)
             tasks.start_soon(self._measure_lag)
@@ -330,9 +331,10 @@ class Driver:
             self.core.puts.disk_failure = self._disk_failure = failure
 
     def _on_storage_failed(self, error: str) -> None:
-        self._note_disk()
-        self.core.step(clock.now_ns()).emit(None, StorageFailed(error))
-        self.carry_out(self.core.finish())
+        if self._has_core:  # else its first record finds the failure
+            self._note_disk()
+            self.core.step(clock.now_ns()).emit(None, StorageFailed(error))
+            self.carry_out(self.core.finish())
 
     def _on_refused(self, journal: str) -> None:
         self._on_storage_failed(self.journal.failure_of(journal))
