@@ -4,6 +4,7 @@ Their registrations have no owner, so they outlive a hub, and their checks keep 
 `NODE_SERVICE` stands for the node. Each of its services has a copy of the node's description and checks.
 """
 
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
@@ -14,7 +15,7 @@ from msgspec import structs
 from mpreg_client.wire.instance_checks import check_instance
 from mpreg_consul import registration
 from mpreg_consul.access import authorize, require
-from mpreg_consul.agent import refresh
+from mpreg_consul.agent import VISIBLE_S, refresh
 from mpreg_consul.checks import STATUS_OF, valid_id
 from mpreg_consul.inputs import CatalogCheck, CatalogDeregistration, CatalogRegistration
 from mpreg_consul.registration import ID, OVERRIDE, NodeRecord, agent_of, as_record, at_node, node_of
@@ -31,6 +32,9 @@ from mpreg_core import (
     NotFoundError,
 )
 from mpreg_node import Access, Listener
+
+AGAIN_S = 0.05
+"""Interval of the reads after a write that has moved a node: the hubs above may have cached it at its last hub."""
 
 
 class _Check(NamedTuple):
@@ -181,8 +185,7 @@ class ExternalNodes:
         await refresh(catalog, (NODE_SERVICE, service or NODE_SERVICE))
         if not service:
             await catalog.sweep()
-        everywhere = (it for each in catalog.services.values() for it in each.instances)
-        cached = [it for it in everywhere if agent_of(it) == name and it.region == catalog.region]
+        cached = [it for it in self._cached(catalog.services) if agent_of(it) == name and it.region == catalog.region]
         if self._has_agent(name, cached):
             return cached
         found = []
@@ -210,7 +213,16 @@ class ExternalNodes:
                 if check.id == MAINTENANCE:
                     await self._node.maintenance(record.id, check.notes)
         touched = (*removed, *changed, *(held[it.id] for it in changed if it.id in held))
-        await refresh(self._catalog, (it.services[0] for it in touched))
+        services = [it.services[0] for it in touched]
+        with anyio.move_on_after(VISIBLE_S):
+            await refresh(self._catalog, services)
+            while any(it.id in moved and it.hub != hub for it in self._cached(services)):
+                await anyio.sleep(AGAIN_S)
+                await refresh(self._catalog, services)
+
+    def _cached(self, services: Iterable[str]) -> Iterator[Instance]:
+        known = self._catalog.services
+        return (it for name in services if name in known for it in known[name].instances)
 
 
 def _of_an_agent(name: str) -> ConflictError:
