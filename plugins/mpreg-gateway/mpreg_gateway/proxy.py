@@ -56,10 +56,8 @@ class Proxy:
             timeout_ns = min(timeout_ns, request.timeout_ms * NS_PER_MS)
         patience_ns, is_whole = self._patience_ns(client, request, timeout_ns), body.is_complete
         is_repeatable = may_repeat(request, is_whole=is_whole)
-        if (
-            request.tags or request.key or request.needs is not None
-        ):  # its `CONNECT` may have a slot at another instance
-            self.release(client)
+        if request.tags or request.key or request.needs is not None:
+            self.release(client)  # its `CONNECT` may have a slot at another instance
         if at_node := self._reserved.pop(client, None):
             at_node.renew(seconds(timeout_ns), idempotent=is_repeatable, has_upload=not is_whole)
         else:

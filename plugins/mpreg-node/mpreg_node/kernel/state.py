@@ -47,7 +47,7 @@ from mpreg_node.kernel.paths import Paths
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.throttle import EventThrottle
 from mpreg_node.wire.channels import CONTROL_CHANNEL
-from mpreg_node.wire.hub_summary import CORE_PROTOCOL_NAME, HubSummary, nodes_below
+from mpreg_node.wire.hub_summary import CORE_PROTOCOL_NAME, HubSummary, nodes_below, protocol_of
 
 IMPOSTOR = "impostor"
 """The reason for which a frame is dropped if its sender is not the owner of the certificate."""
@@ -508,4 +508,4 @@ class NodeState:
 
 def has_protocol(member: Member, version: int) -> bool:
     """True if a member speaks `CORE_PROTOCOL` of this version, or a later one."""
-    return any(each.strategy == CORE_PROTOCOL.strategy and each.wire_max >= version for each in member.speaks)
+    return protocol_of(member) >= version
