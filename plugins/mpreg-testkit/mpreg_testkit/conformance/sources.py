@@ -12,7 +12,7 @@ FORBIDDEN = {
     "asyncio", "anyio", "trio", "logging", "secrets", "uuid", "os", "subprocess", "shutil", "tempfile", "pathlib", "io",
     "http", "urllib", "httpx", "httpx2", "httpcore", "requests", "aiohttp", "grpc", "grpclib", "websockets", "nats",
 }  # fmt: skip
-"""Modules that a machine may not import; of `random`, only the class `Random`."""
+"""Modules that a machine may not import; of `random`, only the class `Random`, and of `urllib` only `parse`."""
 
 
 class Import(NamedTuple):
@@ -38,7 +38,9 @@ def impure_import(module: str) -> Import | None:
         seen.add(name)
         for found in _imports(Path(path), name):
             root = found.name.partition(".")[0]
-            if root in FORBIDDEN or (root == "random" and found.name != "random.Random"):
+            if (root in FORBIDDEN and not f"{found.name}.".startswith("urllib.parse.")) or (
+                root == "random" and found.name != "random.Random"
+            ):
                 return found
             if found.name.startswith(f"{package}."):
                 waiting += [found.name, found.name.rpartition(".")[0]]  # a module, or a name in one
