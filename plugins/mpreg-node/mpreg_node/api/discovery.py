@@ -102,10 +102,12 @@ def _as_registered(instance: Instance, registered: Cluster) -> Instance:
 
 def _traffic(core: NodeCore, service: str, local: LocalInstance) -> Traffic:
     backend = core.requests.locator.planner.breakers.find(service, local.key)
-    if backend is not None:
-        return backend.traffic(core.state.now_ns)
     limit = min(filter(None, (local.concurrency, local.streams)), default=0)
-    return structs.replace(NO_TRAFFIC, concurrency=concurrency_of(limit, is_adaptive=local.is_adaptive))
+    traffic = NO_TRAFFIC if backend is None else backend.traffic(core.state.now_ns)
+    in_force = traffic.concurrency or concurrency_of(limit, is_adaptive=local.is_adaptive)
+    if local.kind == "application" and in_force.limit == limit:  # an adaptive limit counts only while it is lower
+        in_force = structs.replace(in_force, kind="set")
+    return structs.replace(traffic, concurrency=in_force)
 
 
 def _described(core: NodeCore, service: str, local: LocalInstance) -> Instance:
