@@ -22,6 +22,7 @@ from mpreg_core.api.clusters import Cluster as Cluster
 from mpreg_core.api.clusters import ClusterStatus as ClusterStatus
 from mpreg_core.api.clusters import Coordinates as Coordinates
 from mpreg_core.api.clusters import HealthCheck as HealthCheck
+from mpreg_core.api.clusters import ProxyOptions as ProxyOptions
 from mpreg_core.api.headers import NO_HEADERS as NO_HEADERS
 from mpreg_core.api.headers import HeaderBlock as HeaderBlock
 from mpreg_core.api.headers import decode_headers as decode_headers
@@ -46,6 +47,9 @@ from mpreg_core.api.messages import Message as Message
 from mpreg_core.api.messages import Reply as Reply
 from mpreg_core.api.messages import Request as Request
 from mpreg_core.api.messages import Response as Response
+from mpreg_core.api.models import MODEL_SCHEMES as MODEL_SCHEMES
+from mpreg_core.api.models import model_tag as model_tag
+from mpreg_core.api.models import models_in as models_in
 from mpreg_core.api.node import Check as Check
 from mpreg_core.api.node import FindingView as FindingView
 from mpreg_core.api.node import Health as Health
@@ -88,6 +92,7 @@ from mpreg_core.contracts.balancer import Refusal as Refusal
 from mpreg_core.contracts.caller import Call as Call
 from mpreg_core.contracts.caller import Caller as Caller
 from mpreg_core.contracts.caller import CallerSpec as CallerSpec
+from mpreg_core.contracts.caller import Polled as Polled
 from mpreg_core.contracts.command import CommandSpec as CommandSpec
 from mpreg_core.contracts.consensus import CatchUp as CatchUp
 from mpreg_core.contracts.consensus import ConsensusEngine as ConsensusEngine
@@ -147,6 +152,18 @@ from mpreg_core.contracts.events import Verdict as Verdict
 from mpreg_core.contracts.failure_detector import Evidence as Evidence
 from mpreg_core.contracts.failure_detector import FailureDetector as FailureDetector
 from mpreg_core.contracts.failure_detector import Trouble as Trouble
+from mpreg_core.contracts.gateway_route import AnyGatewayRouteSpec as AnyGatewayRouteSpec
+from mpreg_core.contracts.gateway_route import CatalogObserver as CatalogObserver
+from mpreg_core.contracts.gateway_route import Destination as Destination
+from mpreg_core.contracts.gateway_route import ErrorRenderer as ErrorRenderer
+from mpreg_core.contracts.gateway_route import GatewayContext as GatewayContext
+from mpreg_core.contracts.gateway_route import GatewayFailure as GatewayFailure
+from mpreg_core.contracts.gateway_route import GatewayRequest as GatewayRequest
+from mpreg_core.contracts.gateway_route import GatewayResponse as GatewayResponse
+from mpreg_core.contracts.gateway_route import GatewayRoute as GatewayRoute
+from mpreg_core.contracts.gateway_route import GatewayRouteSpec as GatewayRouteSpec
+from mpreg_core.contracts.gateway_route import ReadBody as ReadBody
+from mpreg_core.contracts.gateway_route import RouteResult as RouteResult
 from mpreg_core.contracts.gossip import BULK as BULK
 from mpreg_core.contracts.gossip import DIGEST_FANOUT as DIGEST_FANOUT
 from mpreg_core.contracts.gossip import NORMAL as NORMAL

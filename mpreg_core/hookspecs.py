@@ -21,6 +21,7 @@ if TYPE_CHECKING:  # `mpreg --help` imports this module for `hookimpl`, and need
     from mpreg_core.contracts.caller import CallerSpec
     from mpreg_core.contracts.command import CommandSpec
     from mpreg_core.contracts.events import Occurrence
+    from mpreg_core.contracts.gateway_route import AnyGatewayRouteSpec
     from mpreg_core.contracts.merge import MergePolicySpec
     from mpreg_core.contracts.service import ServiceSpec
     from mpreg_core.contracts.strategy import (
@@ -97,6 +98,12 @@ def mpreg_callers() -> Sequence[CallerSpec]:
 @hookspec
 def mpreg_authentication_methods() -> Sequence[AuthenticationSpec[Any]]:
     """Provide authentication methods, which turn a caller's token into an identity. Called once at load."""
+    raise AssertionError
+
+
+@hookspec
+def mpreg_gateway_routes() -> Sequence[AnyGatewayRouteSpec]:
+    """Provide routes, by which the HTTP gateway finds the service of a request. Called once at load."""
     raise AssertionError
 
 

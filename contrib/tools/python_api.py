@@ -47,7 +47,7 @@ SECTIONS = {
     "ChangedValueWarning",
     "Large bodies": "request_body reply_body serving_body ReplyBody.*",
     "Service discovery": "Client.services Client.watch_services Client.catalog Client.discover Client.register "
-    "Client.heartbeat Client.maintenance Client.deregister Cluster HealthCheck Coordinates "
+    "Client.heartbeat Client.maintenance Client.deregister Cluster HealthCheck ProxyOptions Coordinates "
     "Service Instance Traffic Concurrency Overload "
     "Catalog Candidate",
     "Keys": "Client.state state.* Client.propose Watch StateEntry StateChange Decision",

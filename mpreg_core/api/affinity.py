@@ -1,7 +1,7 @@
 """The affinity of a request: hashes of its prompt's prefixes, by which a balancer finds the instance that has them."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from itertools import chain
 
 from msgspec import Struct
@@ -14,6 +14,9 @@ HEADER = "mpreg-affinity"
 
 _LENGTHS = tuple(chain((64, 128, 192), (steps << shift for shift in range(6, 22) for steps in (4, 5, 6, 7))))
 """Four for each doubling. So a shared prefix is found to within a fifth, and a long prompt needs few hashes."""
+
+_ENDS_MAX = 6
+"""The last messages whose ends have a hash. One of them has ended the conversation's previous request."""
 
 _FORM = re.compile(r"[0-9]{1,12}(?: *, *[0-9]{1,12}=[0-9A-Za-z_-]{1,32})*")
 
@@ -51,10 +54,12 @@ class Affinity(Struct, frozen=True):
         return Affinity(int(whole), prefixes)
 
 
-def affinity_of(prompt: str | bytes) -> Affinity:
+def affinity_of(prompt: str | bytes, ends: Sequence[int] = ()) -> Affinity:
     """Return the affinity of a prompt, for the argument `affinity` of a request. Its cost is its length in bytes.
 
     :param prompt: the text in the order in which the model reads it.
+    :param ends: the offsets in bytes at which its messages end. With them, a short turn after a long shared prefix
+        finds its own conversation.
     :returns: the hashes of a few prefixes of growing length.
     :raises InvalidInputError: if it is neither a string nor bytes.
 
@@ -69,7 +74,8 @@ def affinity_of(prompt: str | bytes) -> Affinity:
         raise InvalidInputError(f"prompt: expected a string or bytes, got {type(prompt).__name__}; join the messages")
     data = memoryview(prompt.encode(errors="surrogatepass") if isinstance(prompt, str) else prompt)
     digest, prefixes, start = sha256(), [], 0
-    for length in _LENGTHS[:PREFIXES_MAX]:
+    marks = {end for end in (*ends[:1], *ends[-_ENDS_MAX:]) if end >= _LENGTHS[0]}
+    for length in sorted(marks.union(_LENGTHS[: PREFIXES_MAX - len(marks)])):
         if length > len(data):
             break
         digest.update(data[start:length])

@@ -34,7 +34,8 @@ class HealthCheck(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One health check of a registered instance, with its last result.
 
     - `address`: what is polled every `interval` seconds, for `timeout` seconds at most; as `Cluster.check`. Over HTTP,
-      2xx is healthy, 429 degraded, and all else unhealthy.
+      2xx is healthy, 429 degraded, and all else unhealthy. `openai://host:port/v1`, or `openais://` with TLS, passes
+      once that model server has loaded, and gives the instance a tag for each model that it lists.
     - `ttl`: without an `address`, heartbeats set the status. It is unhealthy after so many seconds without one.
     - `method`, `headers`, `body`, `follow_redirects`: the HTTP request. Listings hide `headers` and `body`.
     - `tls_skip_verify`, `tls_server_name`: accept any certificate, or expect one for this name.
@@ -75,6 +76,20 @@ class HealthCheck(Struct, frozen=True, kw_only=True, omit_defaults=True):
         return replace(self, headers=(), body="") if self.headers or self.body else self
 
 
+class ProxyOptions(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """How the HTTP gateway treats an instance.
+
+    - `rewrite_host`: it gets the address of its endpoint as `Host`.
+    - `response_timeout`: the seconds within which its response must begin, instead of the gateway's `timeout`. A
+      response may pause for as long.
+    - `busy_on_503`: its 503 says that it is full, as 429 does, also without `Retry-After`.
+    """
+
+    rewrite_host: bool = False
+    response_timeout: float | None = None
+    busy_on_503: bool = False
+
+
 class Cluster(Struct, frozen=True, kw_only=True):
     """An instance that is registered with a hub.
 
@@ -93,6 +108,7 @@ class Cluster(Struct, frozen=True, kw_only=True):
       that node. Without one, it outlives its hub.
     - `checks`: further health checks. `status` is no better than the worst of them.
     - `reported`: the status that it would have without `checks`, while they make it worse. The registry sets it.
+    - `proxy`: how the HTTP gateway treats it. None: as the gateway's own options say.
     """
 
     id: str
@@ -116,6 +132,7 @@ class Cluster(Struct, frozen=True, kw_only=True):
     checks: tuple[HealthCheck, ...] = ()
     reported: ClusterStatus | None = None
     streams: int | None = None
+    proxy: ProxyOptions | None = None
 
     if TYPE_CHECKING:  # any sequences will do
 
@@ -143,6 +160,7 @@ class Cluster(Struct, frozen=True, kw_only=True):
             checks: Sequence[HealthCheck] = (),
             reported: ClusterStatus | None = None,
             streams: int | None = None,
+            proxy: ProxyOptions | None = None,
         ) -> None: ...
 
     def __post_init__(self) -> None:

@@ -3,10 +3,14 @@
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from math import inf
-from typing import Protocol
+from typing import Protocol, TypeAlias
 
+from mpreg_core.api.clusters import ClusterStatus
 from mpreg_core.api.headers import NO_HEADERS
 from mpreg_core.api.identity import Principal
+
+Polled: TypeAlias = tuple[ClusterStatus, str] | tuple[ClusterStatus, str, list[str]]
+"""The status and the output of a health check, and for a model server the names of its models."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,8 +47,8 @@ class Caller(Protocol):
     A caller that is slow to start may also have `async def prepare(self)`. The hub awaits it before each health check,
     outside of the check's timeout.
 
-    It may also have `async def poll(self, check: HealthCheck)`, which returns a status and an output. That runs each of
-    `Cluster.checks`. Without it, `check` gets only their address.
+    It may also have `async def poll(self, check: HealthCheck)`, which returns `Polled`. That runs each of
+    `Cluster.checks`. Without it, `check` gets only their address. `check.status` is the last result.
     """
 
     async def post(self, call: Call) -> tuple[str, bytes] | tuple[str, bytes, Mapping[str, str]]:

@@ -1,7 +1,7 @@
 """Services: async work of a plugin that runs as long as the node. The HTTP API is one."""
 
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from msgspec import Struct
@@ -9,6 +9,7 @@ from msgspec import Struct
 from mpreg_core.api.messages import Json
 from mpreg_core.api.node import NodeApi
 from mpreg_core.contracts.access import Authenticator
+from mpreg_core.contracts.gateway_route import AnyGatewayRouteSpec
 from mpreg_core.contracts.transport import Tls
 from mpreg_core.names import Endpoint
 
@@ -23,7 +24,7 @@ class ServicePlan:
     """The context of a service, for validation before a node exists.
 
     `http`, `metrics` and `config` are as in `ServiceContext`. `authenticated`: callers must show a token. `backend` is
-    the event loop, `asyncio` or `trio`.
+    the event loop, `asyncio` or `trio`. `gateway_routes` are the installed ones, by name.
     """
 
     http: Endpoint | None
@@ -31,6 +32,7 @@ class ServicePlan:
     config: Mapping[str, Any]
     authenticated: bool
     backend: str
+    gateway_routes: Mapping[str, AnyGatewayRouteSpec] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)

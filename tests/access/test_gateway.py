@@ -38,7 +38,7 @@ WAYS = {
     "an upgrade": ("GET", "/", UPGRADE),
     "a tunnel": ("CONNECT", "{}.service.mpreg:80", ""),
 }
-"""Method, target and fields. The gateway has no routes: these are the forms of a request."""
+"""Method, target and fields. These are the forms of a request by the route `host`."""
 
 
 @pytest.fixture

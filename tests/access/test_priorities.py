@@ -106,7 +106,9 @@ async def test_a_request_that_waits_at_the_gateway_counts_as_demand(site):
 
 def routed(fields, tunnel=None, line="GET /"):
     head = parse_request(f"{line} HTTP/1.1\r\nHost: pay.service.mpreg\r\n{fields}\r\n\r\n".encode())
-    return Routed(head, Origin.of("127.0.0.1", b"http", ()), tunnel)
+    request = Routed(head, tunnel)
+    request.read_fields(Origin.of("127.0.0.1", b"http", ()), tunnel)
+    return request
 
 
 def test_the_headers_of_a_tunnel_are_the_defaults_of_its_requests():

@@ -8,6 +8,7 @@ from mpreg_admin_http.call import read_body as read_body
 from mpreg_admin_http.errors import HEADERS as HEADERS
 from mpreg_admin_http.errors import STATUS_OF as STATUS_OF
 from mpreg_admin_http.errors import HttpError as HttpError
+from mpreg_admin_http.guard import host_name as host_name
 from mpreg_admin_http.listener import HttpContext as HttpContext
 from mpreg_admin_http.listener import HttpPort as HttpPort
 from mpreg_admin_http.listener import check_http as check_http

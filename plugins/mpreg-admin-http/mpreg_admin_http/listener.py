@@ -22,7 +22,7 @@ from mpreg_admin_http.bounds import requests_max
 from mpreg_admin_http.call import bearer_token, certificate_of, headers_of
 from mpreg_admin_http.concurrency import ConcurrencyLimiter
 from mpreg_admin_http.exposure import allowed_hosts, refuse_exposure, serves_anybody
-from mpreg_admin_http.guard import Guard
+from mpreg_admin_http.guard import Guard, host_name
 from mpreg_admin_http.options import AdminHttpOptions
 from mpreg_admin_http.reverse_proxy import ReverseProxy
 from mpreg_admin_http.server import bind, endpoint_of, is_address, serve, server_for
@@ -62,6 +62,7 @@ class HttpPort:
     """A listening, non-blocking socket, and the rules for its server. `tasks` are cancelled when the port closes.
 
     If `tls` is set, the server must encrypt. If `audit` is set, it must call `audit.note` for each request.
+    `hosts` are the names by which clients may call a port on loopback, against DNS rebinding. None allows any.
     """
 
     socket: socket.socket
@@ -69,6 +70,7 @@ class HttpPort:
     tls: Tls | None
     audit: Audit | None
     tasks: TaskGroup
+    hosts: frozenset[str] | None = None
 
 
 @asynccontextmanager
@@ -82,16 +84,14 @@ async def http_port(context: ServiceContext, name: str, host: str | None, port: 
         bound = endpoint_of(sock)
         if context.authenticator is None and not serves_anybody(context.config, options):
             refuse_exposure(bound, f"plugins.options.{name}.host")
-        audit = (
-            Audit(options.audit_file, context.node.status().node.id, Authentication(context))
-            if options.audit_file
-            else None
-        )
+        node = context.node.status().node.id
+        audit = Audit(options.audit_file, node, Authentication(context)) if options.audit_file else None
+        hosts = allowed_hosts(bound, wanted.host, node, *map(host_name, options.allowed_hosts))
         try:
             async with anyio.create_task_group() as tasks:
                 if audit is not None:
                     tasks.start_soon(audit.run)
-                yield HttpPort(sock, bound, context.tls if options.tls else None, audit, tasks)
+                yield HttpPort(sock, bound, context.tls if options.tls else None, audit, tasks, hosts)
                 tasks.cancel_scope.cancel()
         except Exception as group:
             error = only(group) or group
@@ -165,9 +165,9 @@ async def serving_http(
         listener.counters = lambda: {
             (f"mpreg_{name}_{_METRICS[metric]}_total", labels): count for (metric, labels), count in counted.items()
         }
-        hosts = allowed_hosts(opened.endpoint, _endpoint(context.http, host, port).host, listener.catalog.node_id)
         proxy = ReverseProxy(AdminHttpOptions(allowed_hosts=_options(context.config).allowed_hosts))
-        guard = Guard(make_app(HttpContext(context, listener, opened.tasks, name)), hosts, counted, opened.audit, proxy)
+        app = make_app(HttpContext(context, listener, opened.tasks, name))
+        guard = Guard(app, opened.hosts, counted, opened.audit, proxy)
         await opened.tasks.start(serve, guard, opened.socket, opened.tls, anyio.Event())
         yield opened.endpoint
 

@@ -22,6 +22,7 @@ from mpreg_core import (
     Policy,
     PoolSeen,
     PoolStatus,
+    ProxyOptions,
     Remaining,
     Scope,
     Setting,
@@ -368,6 +369,10 @@ class CheckBody(HealthCheck, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """A health check: an `address` to poll, or a `ttl` that heartbeats renew. Times are in seconds."""
 
 
+class ProxyBody(ProxyOptions, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """How the HTTP gateway treats an instance: its own address as `Host`, the seconds for a response, and its 503."""
+
+
 class ClusterBody(Input, frozen=True):
     """An instance to register with this hub, or with the node's own hub.
 
@@ -394,6 +399,7 @@ class ClusterBody(Input, frozen=True):
     owner: str = ""
     checks: tuple[CheckBody, ...] = ()
     streams: Annotated[int, Meta(ge=1)] | None = None
+    proxy: ProxyBody | None = None
 
 
 class HeartbeatBody(Input, frozen=True):

@@ -19,7 +19,16 @@ from mpreg_admin_http.messages import (
 from mpreg_admin_http.route import AnyRoute, Route
 from mpreg_admin_http.rules import SHOWS_SERVICES, AnyCall, Rule
 from mpreg_client.wire.services import ClustersCall
-from mpreg_core import Cluster, Coordinates, HealthCheck, InvalidInputError, Json, MpregError, NotFoundError
+from mpreg_core import (
+    Cluster,
+    Coordinates,
+    HealthCheck,
+    InvalidInputError,
+    Json,
+    MpregError,
+    NotFoundError,
+    ProxyOptions,
+)
 from mpreg_node import registry_status as registry_status_of
 from mpreg_node.api.running_node import RunningNode
 
@@ -76,6 +85,7 @@ async def _elsewhere(call: Call[Nothing, Nothing], name: str) -> Cluster:
 def _cluster(call: Call[Nothing, ClusterBody]) -> Cluster:
     fields = {name: getattr(call.body, name) for name in ClusterBody.__struct_fields__}
     fields["checks"] = [HealthCheck(**msgspec.structs.asdict(it)) for it in call.body.checks]
+    fields["proxy"] = call.body.proxy and ProxyOptions(**msgspec.structs.asdict(call.body.proxy))
     return Cluster(**fields)
 
 

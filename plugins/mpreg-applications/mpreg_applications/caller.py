@@ -17,11 +17,11 @@ from mpreg_applications.statuses import status_error
 from mpreg_core import (
     REQUEST_BYTES_MAX,
     Call,
-    ClusterStatus,
     HandlerError,
     HealthCheck,
     OverloadedError,
     PayloadTooLargeError,
+    Polled,
     RequestError,
     RequestTimeoutError,
     UnavailableError,
@@ -142,7 +142,7 @@ class ApplicationCaller:
         """See `Caller`."""
         return await checks.failure_of(self._network, HealthCheck(id="", address=address))
 
-    async def poll(self, check: HealthCheck) -> tuple[ClusterStatus, str]:
+    async def poll(self, check: HealthCheck) -> Polled:
         """See `Caller`."""
         return await checks.poll(self._network, check)
 

@@ -1,4 +1,4 @@
-"""Health checks over HTTP, TCP or gRPC, or by a local command.
+"""Health checks over HTTP, TCP or gRPC, of a model server, or by a local command.
 
 Each check connects anew, because a server that accepts no connections is unhealthy.
 """
@@ -13,8 +13,9 @@ from urllib.parse import urljoin, urlsplit
 import anyio
 
 from mpreg_applications.http1 import FAILED, Connection, Url
+from mpreg_applications.models import poll_models
 from mpreg_applications.network import Network, Trust, reason_of
-from mpreg_core import CHECK_OUTPUT_BYTES_MAX, ClusterStatus, HealthCheck
+from mpreg_core import CHECK_OUTPUT_BYTES_MAX, MODEL_SCHEMES, ClusterStatus, HealthCheck, Polled
 
 REQUESTS_MAX = 10
 """Of one check, with its redirects."""
@@ -41,6 +42,9 @@ async def failure_of(network: Network, check: HealthCheck) -> str:
                 from mpreg_applications.grpc import check_grpc  # few hubs need HTTP/2
 
                 return await check_grpc(network, check.address, _trust_of(check))
+            case kind if kind in MODEL_SCHEMES:
+                status, output, *_ = await poll(network, check)
+                return "" if status == "healthy" else output
         async with aclosing(await Url(check.address).connect(network)) as connection:
             await connection.request("GET", {})
     except FAILED as error:
@@ -48,14 +52,16 @@ async def failure_of(network: Network, check: HealthCheck) -> str:
     return "" if 200 <= connection.status < 300 else f"expected a status of 2xx, got {connection.status}"
 
 
-async def poll(network: Network, check: HealthCheck) -> tuple[ClusterStatus, str]:
+async def poll(network: Network, check: HealthCheck) -> Polled:
     """See `Caller`."""
     kind, _, rest = check.address.partition(":")
-    if kind in ("http", "https"):
-        try:
+    try:
+        if kind in ("http", "https"):
             return await _http(network, check)
-        except (*FAILED, ValueError) as error:
-            return "unhealthy", reason_of(error)
+        if kind in MODEL_SCHEMES:
+            return await poll_models(network, check, _trust_of(check))
+    except (*FAILED, ValueError) as error:
+        return "unhealthy", reason_of(error)
     if failure := await failure_of(network, check):
         return "unhealthy", failure
     return "healthy", f"TCP connect {rest.removeprefix('//')}: Success" if kind == "tcp" else "passed"

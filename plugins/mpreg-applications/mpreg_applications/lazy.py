@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 
 import anyio
 
-from mpreg_core import Call, ClusterStatus, HealthCheck
+from mpreg_core import Call, HealthCheck, Polled
 
 if TYPE_CHECKING:
     from mpreg_applications.caller import ApplicationCaller
@@ -43,7 +43,7 @@ class LazyCaller:
         """See `Caller`."""
         return await (await self._built()).check(address)
 
-    async def poll(self, check: HealthCheck) -> tuple[ClusterStatus, str]:
+    async def poll(self, check: HealthCheck) -> Polled:
         """See `Caller`."""
         return await (await self._built()).poll(check)
 

@@ -36,6 +36,7 @@ from mpreg_core.api.clusters import Candidate as Candidate
 from mpreg_core.api.clusters import Cluster as Cluster
 from mpreg_core.api.clusters import Coordinates as Coordinates
 from mpreg_core.api.clusters import HealthCheck as HealthCheck
+from mpreg_core.api.clusters import ProxyOptions as ProxyOptions
 from mpreg_core.api.identity import Principal as Principal
 from mpreg_core.api.members import Happening as Happening
 from mpreg_core.api.members import MemberSeen as MemberSeen

@@ -1,5 +1,6 @@
 """The outer part of the feature: relays the connections of other nodes' gateways. It imports that at first use."""
 
+from collections.abc import Callable, Mapping
 from functools import cached_property
 from typing import TYPE_CHECKING
 
@@ -29,11 +30,11 @@ class GatewayApi:
         """This node's `hubs.application_networks`."""
         return tuple(self.access.in_force()[0].config.hubs.application_networks)
 
-    def report_health(self, check: Check | None) -> None:
+    def report_health(self, check: Callable[[Mapping[str, Check]], Check] | None) -> None:
         """Set the health check `gateway`. None: the port is off. A node that never had one has no such check."""
         if check is not None or self._has_check:
             self._has_check = True
-            self.access.node.add_check("gateway", lambda _: check or Check("healthy", {"listening": ""}))
+            self.access.node.add_check("gateway", check or (lambda _: Check("healthy", {"listening": ""})))
 
     @cached_property
     def tunnels(self) -> "Tunnels":

@@ -4,7 +4,7 @@ import time
 
 from msgspec import Struct
 
-from mpreg_core import InvalidInputError, MpregError, NodeApi
+from mpreg_core import InvalidInputError, MpregError, NodeApi, ProxyOptions
 from mpreg_core.units import NS_PER_MS, ns, seconds
 from mpreg_gateway.connections.dialer import BaseUrl
 from mpreg_gateway.http.balancer_headers import balancer_headers
@@ -12,9 +12,12 @@ from mpreg_gateway.http.exchange import Client
 from mpreg_gateway.http.http1 import Body, Head
 from mpreg_gateway.http.refusal import RefusalError
 from mpreg_gateway.http.rewrite import Routed
+from mpreg_gateway.options import GatewayOptions
 from mpreg_node import ProxiedRequest, Result
 
 IDEMPOTENT = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"))
+
+NO_OPTIONS = ProxyOptions()
 
 PROGRESS_NS = ns(2)
 """Interval at which the node learns that a body still moves."""
@@ -45,11 +48,17 @@ class Call(Struct, eq=False):
     is_repeatable: bool
     unreported: dict["Call", None]
     at_node: ProxiedRequest
+    options: GatewayOptions
+    """Those of the gateway, with the timeouts of the instance."""
+    proxy: ProxyOptions = NO_OPTIONS
+    """Those of the instance."""
     frees_slot: bool = False
     """True if the head of the response frees a slot."""
     sent_ns: int = 0
     """When its last attempt began, until the response is complete."""
     is_delivered: bool = False
+    was_delivered: bool = False
+    """True if an earlier attempt has reached its instance."""
     verdict: tuple[Result, str, str] | None = None
     """The result, the message and the code by the response's status."""
     moved_ns: int = 0
@@ -59,11 +68,11 @@ class Call(Struct, eq=False):
     def waited_ns(self) -> int:
         return time.monotonic_ns() - self.began_ns
 
-    def start_for(self, url: BaseUrl, left_ns: int) -> bytes:
-        """Return the first bytes for an instance. Raises `RefusalError`."""
+    def head_for(self, url: BaseUrl, left_ns: int) -> bytes:
+        """Return the head for an instance. Raises `RefusalError`."""
         if left_ns < NS_PER_MS:
             raise RefusalError("timeout", f"the request could not be sent within {seconds(self.timeout_ns):g} s")
-        return self.request.head_for(url, left_ns // NS_PER_MS) + self.first
+        return self.request.head_for(url, left_ns // NS_PER_MS, rewrites_host=self.proxy.rewrite_host)
 
     def on_uploaded(self) -> None:
         self.at_node.on_uploaded()
@@ -71,7 +80,7 @@ class Call(Struct, eq=False):
     def on_response(self, head: Head, *, has_body: bool, is_last: bool) -> None:
         """A status of 4xx or 501 blames the request."""
         status = head.status
-        if status == 429 or (status == 503 and b"retry-after" in head.noted):
+        if status == 429 or (status == 503 and (b"retry-after" in head.noted or self.proxy.busy_on_503)):
             self.at_node.end("rejected", code="overloaded")
             return
         if status >= 500 and status != 501:

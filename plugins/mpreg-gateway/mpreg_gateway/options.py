@@ -3,7 +3,9 @@
 from ipaddress import ip_network
 from typing import Annotated
 
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, structs
+
+from mpreg_core import ProxyOptions
 
 TIMEOUT_S_MAX, KEEP_ALIVE_S_MAX = 86_400, 300
 
@@ -25,6 +27,8 @@ class GatewayOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     - `trusted_proxies`: the addresses or networks, such as `10.0.0.0/24`, of proxies in front of the gateway. Only
       their `X-Forwarded-*`, `X-Real-Ip` and `Forwarded` headers reach applications.
     - `starts_traces`: add a sampled `traceparent` to a request that has no valid one, as 0.2.0 does.
+    - `routes`: the ways to find a request's service, of which the first that matches decides. `host` takes it from
+      `NAME.service.mpreg`, `path` from `/NAME/rest`, and `openai` from the `model` in the body.
     """
 
     port: int | None = None
@@ -34,6 +38,7 @@ class GatewayOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     trusted_proxies: tuple[str, ...] = ()
     starts_traces: bool = False
     keep_alive: Annotated[float, Meta(extra={"unit": "seconds"})] = 0.0
+    routes: tuple[str, ...] = ("host",)
 
     def __post_init__(self) -> None:
         if self.port is not None and not 0 <= self.port <= 65_535:
@@ -43,9 +48,17 @@ class GatewayOptions(Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
                 raise ValueError(f"expected {name} above 0 and up to {TIMEOUT_S_MAX} seconds, got {seconds}")
         if not 0 <= self.keep_alive <= KEEP_ALIVE_S_MAX:
             raise ValueError(f"expected keep_alive of 0 to {KEEP_ALIVE_S_MAX} seconds, got {self.keep_alive}")
+        if not self.routes:
+            raise ValueError("expected at least one of routes, such as [host]")
         for text in self.trusted_proxies:
             try:
                 ip_network(text)
             except ValueError as error:
                 expected = "expected addresses or networks such as 10.0.0.0/24 as trusted_proxies"
                 raise ValueError(f"{expected}: {error!s:.200}") from None
+
+    def at(self, proxy: ProxyOptions | None) -> "GatewayOptions":
+        """Return the options that apply to an instance which has registered its own."""
+        if proxy is None or (timeout := proxy.response_timeout) is None:
+            return self
+        return structs.replace(self, timeout=timeout, idle_timeout=max(timeout, self.idle_timeout))

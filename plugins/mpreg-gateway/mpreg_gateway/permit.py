@@ -10,7 +10,8 @@ from functools import lru_cache
 from mpreg_core import ForbiddenError, Principal, identity_headers
 from mpreg_core.names import matches
 from mpreg_gateway.http.refusal import RefusalError
-from mpreg_gateway.http.rewrite import Routed, service_in
+from mpreg_gateway.http.rewrite import Routed
+from mpreg_gateway.routes.built_in import service_in
 from mpreg_node import Access, FeatureAccess
 
 
@@ -41,7 +42,7 @@ class Permit:
             # An application with several services on one port tells them apart by one of these two headers.
             if not (host := service_in(request.host)):
                 access.require_role("operator", "a Host other than NAME.service.mpreg in a tunnel")
-            elif host != request.service:
+            elif host != request.service.lower():
                 access.require("call", self._spelled(host))
             for service in request.claimed_services():
                 access.require("call", service)
@@ -68,10 +69,12 @@ class Permit:
         if refusal.code != "no_route" or self.access.has_role("viewer") or (needs is not None and needs.may_refuse):
             return refusal
         why = f"no healthy instance of {self._request.service!r} can be reached by HTTP; see `mpreg services`"
-        return RefusalError("no_route", why)
+        redacted = RefusalError("no_route", why)
+        redacted.is_definite = refusal.is_definite
+        return redacted
 
     def _spelled(self, name: str) -> str:
-        """Return a spelling of a lower-case name that the caller may call, else the name."""
+        """Return a spelling of a name that the caller may call, else the name."""
         return next((it for it in self._spellings(name) if self.access.decide("call", it).is_allowed), name)
 
     def _spellings(self, name: str) -> Iterator[str]:

@@ -3,8 +3,20 @@
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from mpreg_core import Endpoint, ServiceContext, ServicePlan, ServiceSpec, hookimpl
+from mpreg_core import (
+    AnyGatewayRouteSpec,
+    ConfigError,
+    Endpoint,
+    GatewayRequest,
+    GatewayRouteSpec,
+    ServiceContext,
+    ServicePlan,
+    ServiceSpec,
+    did_you_mean,
+    hookimpl,
+)
 from mpreg_gateway.options import GatewayOptions
+from mpreg_gateway.routes.built_in import HostRoute, PathRoute
 
 if TYPE_CHECKING:
     from anyio.abc import TaskStatus
@@ -14,6 +26,19 @@ if TYPE_CHECKING:
     from mpreg_node import FeatureSpec
 
 NAME = "gateway"
+
+HOST: GatewayRouteSpec[None] = GatewayRouteSpec(
+    name="host",
+    summary="Sends a request for the host NAME.service.mpreg to NAME.",
+    create=lambda *_: HostRoute(),
+    samples=(GatewayRequest("GET", "/orders/7", "shop.service.mpreg"),),
+)
+PATH: GatewayRouteSpec[None] = GatewayRouteSpec(
+    name="path",
+    summary="Sends /NAME/rest to NAME, as /rest.",
+    create=lambda *_: PathRoute(),
+    samples=(GatewayRequest("GET", "/shop/orders/7?full=1", "hub:8090"),),
+)
 
 
 async def run(
@@ -30,15 +55,27 @@ async def run(
     else:
         from mpreg_gateway.server import serve
 
-        await serve(context, api, options, task_status)
+        plan = api.access.in_force()[0]
+        routes = [(it, it.options and plan.resolved.services[it.name]) for it in _routes(plan.services, options)]
+        await serve(context, api, options, routes, task_status)
 
 
 def check(plan: ServicePlan, options: GatewayOptions) -> None:
-    """Raise `ConfigError` if the port is one of the HTTP API, or if unauthenticated peers could reach it."""
+    """Raise `ConfigError` for an unknown route, a port of the HTTP API, or one that unauthenticated peers reach."""
+    _routes(plan, options)
     if options.port is not None:
         from mpreg_admin_http import check_http
 
         check_http(plan, NAME, options.host, options.port)
+
+
+def _routes(plan: ServicePlan, options: GatewayOptions) -> list[AnyGatewayRouteSpec]:
+    known = {HOST.name: HOST, PATH.name: PATH, **plan.gateway_routes}
+    for name in options.routes:
+        if name not in known:
+            why = f"expected one of {', '.join(sorted(known))}, got {name!r:.80}{did_you_mean(name, list(known))}"
+            raise ConfigError(f"{why}; `mpreg plugins list` shows the plugins", where="plugins.options.gateway.routes")
+    return [known[name] for name in options.routes]
 
 
 SPEC = ServiceSpec(
@@ -55,6 +92,12 @@ SPEC = ServiceSpec(
 def mpreg_services() -> Sequence[ServiceSpec[GatewayOptions]]:
     """Provide the service `gateway`."""
     return (SPEC,)
+
+
+@hookimpl
+def mpreg_gateway_routes() -> Sequence[AnyGatewayRouteSpec]:
+    """Provide the routes `host` and `path`."""
+    return HOST, PATH
 
 
 @hookimpl

@@ -11,9 +11,9 @@ import anyio
 from anyio.abc import TaskGroup
 
 from mpreg_core import MpregError
-from mpreg_core.units import NS_PER_MS, ns, seconds
+from mpreg_core.units import NEVER_NS, NS_PER_MS, ns, seconds
 from mpreg_gateway.api import GatewayApi
-from mpreg_gateway.call import SERVICE_ERRORS, Call, admit, may_repeat, refusal_of
+from mpreg_gateway.call import NO_OPTIONS, SERVICE_ERRORS, Call, admit, may_repeat, refusal_of
 from mpreg_gateway.client_timeouts import LATE_SHARE, ClientTimeouts
 from mpreg_gateway.connections.dialer import BaseUrl, base_url
 from mpreg_gateway.connections.streams import SocketStream, Stream, Streams
@@ -28,6 +28,9 @@ from mpreg_gateway.tunnels.calls import RelayError, StaleError
 from mpreg_node import CounterKey, ProxiedRequest, Result, Ticket
 
 ATTEMPTS_MAX = 8
+
+TIMEOUTS_MAX = 4_096
+"""Services whose own timeout is remembered. Without that, a request waits for a slot as the gateway's allows."""
 
 DIRECT: CounterKey = "mpreg_gateway_requests_total", (("path", "direct"),)
 RELAYED: CounterKey = "mpreg_gateway_requests_total", (("path", "hubs"),)
@@ -45,13 +48,15 @@ class Proxy:
         self._options = options
         self._counts = counts
         self._timeout_ns = ns(options.timeout)
+        self._timeouts_ns: dict[str, int] = {}  # of the services whose last instance had its own
         self._client_timeouts = ClientTimeouts()
         self._unreported: dict[Call, None] = {}
         self._reserved: dict[Client, ProxiedRequest] = {}  # by a `CONNECT`, for the first request in its tunnel
 
     async def forward(self, client: Client, request: Routed, body: Body) -> None:
         """Relay a request and its response. Raises `RefusalError` and `ClientGoneError`."""
-        first, began_ns, timeout_ns = body.take(), time.monotonic_ns(), self._timeout_ns
+        first, began_ns = body.take(), time.monotonic_ns()
+        timeout_ns = self._timeouts_ns.get(request.service, self._timeout_ns)
         if request.timeout_ms is not None:
             timeout_ns = min(timeout_ns, request.timeout_ms * NS_PER_MS)
         patience_ns, is_whole = self._patience_ns(client, request, timeout_ns), body.is_complete
@@ -65,11 +70,22 @@ class Proxy:
                 self._node, client, request, timeout_ns, patience_ns, self._options.keep_alive, is_whole=is_whole
             )
         call = Call(
-            client, request, body, first, began_ns, timeout_ns, patience_ns, is_repeatable, self._unreported, at_node
+            client,
+            request,
+            body,
+            first,
+            began_ns,
+            timeout_ns,
+            patience_ns,
+            is_repeatable,
+            self._unreported,
+            at_node,
+            self._options,
         )
         try:
             await self._forward(call)
         except RefusalError as refusal:
+            refusal.is_definite = not (call.is_delivered or call.was_delivered)
             at_node.end(None, code=SERVICE_ERRORS.get(refusal.code))
             if refusal.code == "overloaded":
                 self._client_timeouts.on_refusal(request.service, time.monotonic_ns())
@@ -108,27 +124,43 @@ class Proxy:
 
     async def _forward(self, call: Call) -> None:
         """Try one instance after the other. The errors `no_route` and `overloaded` mean that none has received it."""
-        client, failure, attempts, was_delivered = call.client, None, 0, False
+        client, failure, attempts = call.client, None, 0
         while attempts < ATTEMPTS_MAX or call.request.wait_for_ready:
             has_waited = (ticket := call.at_node.ticket) is None
             try:
                 ticket = ticket or await call.at_node.next()
             except MpregError as error:
-                if failure is not None and (was_delivered or error.code != "overloaded"):
+                if failure is not None and (call.was_delivered or error.code != "overloaded"):
                     break
                 raise refusal_of(error, is_draining=self._node.status().node.state == "draining") from None
             if has_waited:
                 self._check_client(call)
             if client.permit is not None:
                 client.permit.reach(ticket.service)
+            if ticket.proxy is not None or call.proxy is not NO_OPTIONS or self._timeouts_ns:
+                self._apply_options(call, ticket)
             call.sent_ns, call.frees_slot = time.monotonic_ns(), ticket.concurrency > 0
             if (failure := await self._try(call, ticket)) is None:
                 call.sent_ns = 0
                 return
-            attempts, was_delivered, call.is_delivered = attempts + 1, was_delivered or call.is_delivered, False
-            call.is_repeatable &= not was_delivered
+            call.was_delivered |= call.is_delivered
+            attempts, call.is_delivered = attempts + 1, False
+            call.is_repeatable &= not call.was_delivered
         assert failure is not None
         raise failure
+
+    def _apply_options(self, call: Call, ticket: Ticket) -> None:
+        """Give a call the options of its instance. Later requests of the service wait as long for a slot."""
+        request, call.proxy, call.options = call.request, ticket.proxy or NO_OPTIONS, self._options.at(ticket.proxy)
+        limit_ns = ns(call.options.timeout)
+        if self._timeouts_ns.pop(request.service, None) is None and call.options is self._options:
+            return
+        if call.options is not self._options:
+            self._timeouts_ns[request.service] = limit_ns
+        if len(self._timeouts_ns) > TIMEOUTS_MAX:
+            del self._timeouts_ns[next(iter(self._timeouts_ns))]
+        stated_ns = NEVER_NS if request.timeout_ms is None else request.timeout_ms * NS_PER_MS
+        call.timeout_ns = min(call.waited_ns + limit_ns, stated_ns)
 
     def _check_client(self, call: Call) -> None:
         """Raise if the client of a request that has got a slot is gone, or is about to give up."""
@@ -155,10 +187,10 @@ class Proxy:
             except ConnectionError as error:
                 return self._fail(call, ticket, error)
             left_ns = call.timeout_ns - call.waited_ns
-            exchange = Exchange(client, request, call.body, upstream, self._options, seconds(left_ns))
+            exchange = Exchange(client, request, call.body, upstream, call.options, seconds(left_ns))
             try:
-                start, call.is_delivered = call.start_for(url, left_ns), True
-                await exchange.run(start, call)
+                head, call.is_delivered = call.head_for(url, left_ns), True
+                await exchange.run(head, call.first, call)
             except StaleError as error:
                 if exchange.has_uploaded:
                     return self._fail(call, ticket, error)
@@ -182,7 +214,7 @@ class Proxy:
 
     async def _try_connect(self, call: Call, ticket: Ticket, url: BaseUrl) -> RefusalError | None:
         """Make one attempt of a `CONNECT`, and relay until the tunnel ends or carries HTTP/1."""
-        client, idle_s = call.client, self._options.idle_timeout
+        client, idle_s = call.client, call.options.idle_timeout
         try:
             with anyio.fail_after(seconds(call.timeout_ns - call.waited_ns)):
                 upstream = await self.upstreams.connect(ticket, is_raw=True)
@@ -234,9 +266,10 @@ class Proxy:
         if not isinstance(error, TimeoutError):
             call.at_node.end(result, _why(error), code="unavailable")
             return _refusal("bad_gateway", ticket, _why(error))
-        why, is_stated = f"no response within {seconds(call.timeout_ns):g} s", call.timeout_ns < self._timeout_ns
+        timeout_ns = min(call.timeout_ns, ns(call.options.timeout))
+        why, is_stated = f"no response within {seconds(timeout_ns):g} s", timeout_ns < ns(call.options.timeout)
         result = "abandoned" if is_stated else "timeout"  # if the client has chosen the time, only the latency counts
-        call.at_node.end(result, why, code="timeout", timeout_s=seconds(call.timeout_ns))
+        call.at_node.end(result, why, code="timeout", timeout_s=seconds(timeout_ns))
         return _refusal("timeout", ticket, why)
 
 

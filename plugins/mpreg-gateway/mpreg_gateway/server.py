@@ -7,19 +7,32 @@ import socket
 import ssl
 import time
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
+from functools import partial
 from ipaddress import ip_network
+from typing import Any
 
 import anyio
 from anyio.abc import TaskStatus
+from msgspec import structs
 
 from mpreg_admin_http import (
     Audit,
     HttpPort,
     http_port,
 )
-from mpreg_core import ANYBODY, Check, Endpoint, Identity, ServiceContext
+from mpreg_core import (
+    ANYBODY,
+    AnyGatewayRouteSpec,
+    Check,
+    Destination,
+    Endpoint,
+    GatewayResponse,
+    Identity,
+    ReadBody,
+    ServiceContext,
+)
 from mpreg_core.sockets import certificate_of, connections_max, not_inherited, secure
 from mpreg_gateway.access import authenticate
 from mpreg_gateway.api import GatewayApi
@@ -27,12 +40,14 @@ from mpreg_gateway.connections.streams import HELD_PER_FREE, SWEEP_S, SocketStre
 from mpreg_gateway.http.exchange import Client, ClientGoneError
 from mpreg_gateway.http.forwarded import Origin
 from mpreg_gateway.http.http1 import CHUNKED, Body, Head, parse_request
-from mpreg_gateway.http.refusal import STATUS_OF, RefusalError
+from mpreg_gateway.http.refusal import REFUSED, STATUS_OF, RefusalError, encoded
 from mpreg_gateway.http.rewrite import Routed
 from mpreg_gateway.options import GatewayOptions
 from mpreg_gateway.permit import Permit
 from mpreg_gateway.proxy import CUT_OFF, DIRECT, RELAYED, Proxy
-from mpreg_node import Authentication, CounterKey, balancer_needs
+from mpreg_gateway.routes.bodies import Bodies
+from mpreg_gateway.routes.table import GuardedRoute, RouteTable, route_table
+from mpreg_node import Access, Authentication, CounterKey, balancer_needs
 
 _log = logging.getLogger(__name__)
 
@@ -43,8 +58,12 @@ BACKLOG = 1_024
 HEAD_S, KEEP_ALIVE_S = 10.0, 75.0
 """Time for the head of a request from its first byte on, and for that byte after a response."""
 
-LINGER_S = 2.0
-"""A connection that is closed on unread bytes is reset, and loses its response. So they are discarded for this time."""
+LINGER_S, LINGER_S_MAX = 2.0, 30.0
+"""A connection that is closed on unread bytes is reset, and loses its response. So they are discarded until none has
+come for the first time, and at most for the second, as in nginx."""
+
+UPLOADS = ""
+"""Stands for the service of the requests whose body is being read."""
 
 CREDENTIALS_S = 1.0
 """Interval at which the credentials of tunnels, and the grants of tunnels and open requests, are checked again."""
@@ -63,16 +82,24 @@ def _errors(code: str) -> CounterKey:
 
 
 async def serve(
-    context: ServiceContext, api: GatewayApi, options: GatewayOptions, task_status: TaskStatus[Mapping[str, Endpoint]]
+    context: ServiceContext,
+    api: GatewayApi,
+    options: GatewayOptions,
+    routes: Sequence[tuple[AnyGatewayRouteSpec, Any]],
+    task_status: TaskStatus[Mapping[str, Endpoint]],
 ) -> None:
     """Serve until cancelled. Raises `ConfigError` and `TransportError`; the node is then unhealthy until a restart."""
     with ExitStack() as stack:
-        async with http_port(context, "gateway", options.host, options.port or 0) as port:
+        async with (
+            http_port(context, "gateway", options.host, options.port or 0) as port,
+            route_table(context.node, routes, port, is_authenticated=context.authenticator is not None) as table,
+        ):
             port.socket.listen(BACKLOG)
-            server = Server(context, api, options, port)
+            server = Server(context, api, options, port, table)
             stack.callback(server.streams.close)  # after the tasks that use them have ended
             port.tasks.start_soon(server.sweep)
-            api.report_health(Check("healthy", {"listening": str(port.endpoint)}))
+            healthy = Check("healthy", {"listening": str(port.endpoint)})
+            api.report_health(table.listener.check if table.listener else lambda _: healthy)
             task_status.started({"gateway": port.endpoint})
             await server.accept(port.socket)
 
@@ -80,9 +107,12 @@ async def serve(
 class Server:
     """The connections of one port. Each has a task, which handles its requests in order."""
 
-    def __init__(self, context: ServiceContext, api: GatewayApi, options: GatewayOptions, port: HttpPort) -> None:
+    def __init__(
+        self, context: ServiceContext, api: GatewayApi, options: GatewayOptions, port: HttpPort, routes: RouteTable
+    ) -> None:
         self.streams = Streams(port.tasks.start_soon)
         self._api = api
+        self._routes, self._bodies = routes, Bodies(options.idle_timeout)
         self._tasks = port.tasks
         self._tls = port.tls
         self._scheme = b"https" if port.tls is not None else b"http"
@@ -90,7 +120,7 @@ class Server:
         self._starts_traces = options.starts_traces
         self._audit = port.audit
         self._authentication = Authentication(context) if context.authenticator is not None else None
-        zeros = (DIRECT, RELAYED, CUT_OFF, DROPPED, *map(_errors, STATUS_OF))
+        zeros = (DIRECT, RELAYED, CUT_OFF, DROPPED, *map(_errors, (*STATUS_OF, REFUSED)))
         self._counts: Counter[CounterKey] = Counter(dict.fromkeys(zeros, 0))
         self._connections: set[anyio.CancelScope] = set()
         self._connections_max = connections_max(CONNECTIONS_MAX)
@@ -156,7 +186,7 @@ class Server:
                 self._counts[_errors(refusal.code)] += 1
                 with connected, suppress(OSError):
                     if self._tls is None:
-                        connected.send(refusal.response(has_body=True, connection=b"Connection: close\r\n"))
+                        connected.send(encoded(refusal.response(), refusal, b"Connection: close\r\n"))
                         connected.recv(self.streams.read_bytes)  # unread bytes would reset the connection
                 return
             oldest = next(iter(self._idle))
@@ -209,6 +239,7 @@ class Server:
         head: Head | None = None
         body: Body | None = None
         caller: Identity | None = None
+        route: GuardedRoute | None = None
         try:
             data = await self._read_head(client, wait_s)
             if data is None:
@@ -216,16 +247,33 @@ class Server:
             self._idle.pop(scope, None)
             head = parse_request(data)
             client.keeps_alive = head.keeps_alive and head.method != b"CONNECT"  # bytes for the tunnel may follow
-            request = Routed(head, client.origin, tunnel)
+            request = Routed(head, tunnel)
+            if tunnel is None:
+                route = self._routes.matching(asked := request.for_routes())
+                if not request.service:
+                    self._routes.check_host(request.host)
+            request.read_fields(client.origin, tunnel)
             if self._starts_traces:
                 request.start_trace()
             if self._authentication is None:
-                caller = ANYBODY
+                caller, access = ANYBODY, None
             else:
                 caller = await authenticate(self._authentication, head, certificate, tunnel.head if tunnel else None)
                 access = self._authentication.access(caller, "gateway", str(Endpoint(*client.peer)))
+            if route is not None:
+                if access is not None:
+                    asked = structs.replace(asked, caller=access.principal, may_call=partial(access.may, "call"))
+                if isinstance(found := route.route(asked), ReadBody):
+                    content = await self._read_body(client, request, access)
+                    body = Body.of(content, stream)
+                    found = route.route(structs.replace(asked, body=content))
+                if not isinstance(found, Destination):
+                    assert isinstance(found, GatewayResponse)
+                    return await self._respond(client, scope, head, body is not None or not head.length, found)
+                request.sent_to(found)
+            if access is not None:
                 client.permit = Permit(access, request, api.access)
-            body = Body(client.reader, head.length, as_chunks=head.length == CHUNKED)
+            body = body or Body(client.reader, head.length, as_chunks=head.length == CHUNKED)
             needs = request.needs = balancer_needs(api.access.node, request.service)
             client.caller = caller.subject if needs and needs.queues_by_caller and client.permit else client.peer[0]
             self._check_share(client, request.service)
@@ -247,13 +295,13 @@ class Server:
             self._counts[_errors(refusal.code)] += 1
             if client.status:
                 return False
-            client.status = refusal.status
-            client.keeps_alive = client.keeps_alive and body is not None and body.is_complete
-            connection = client.connection_line(is_modern=head is None or head.is_modern)
-            has_body = head is None or head.method != b"HEAD"
             shown = refusal if client.permit is None else client.permit.redacted(refusal)
-            await stream.send(shown.response(has_body=has_body, connection=connection), HEAD_S)
+            rendered = None if route is None else route.render(shown.described())
+            is_read = body is not None and body.is_complete
+            return await self._respond(client, scope, head, is_read, rendered or shown.response(), shown)
         finally:
+            if self._bodies.held:
+                self._bodies.release(client)
             if tunnel is not None:
                 self._proxy.release(client)
             if client.tunnel is None or not client.keeps_alive:
@@ -262,6 +310,39 @@ class Server:
                 self._note(self._audit, client, head, caller)
         self._idle[scope] = None
         return client.keeps_alive and body is not None and body.is_complete
+
+    async def _read_body(self, client: Client, request: Routed, access: Access | None) -> bytes:
+        """Read the body for a route. Meanwhile the connection counts as one that waits for a service."""
+        client.caller = client.peer[0] if access is None else access.identity.subject
+        self._check_share(client, UPLOADS)
+        self._busy[client] = UPLOADS
+        self._api.in_flight += 1
+        try:
+            content = await self._bodies.read(client, request.head, client.caller)
+        finally:
+            self._api.in_flight -= 1
+            del self._busy[client]
+        request.on_body_read(len(content))
+        return content
+
+    async def _respond(
+        self,
+        client: Client,
+        scope: anyio.CancelScope,
+        head: Head | None,
+        is_read: bool,
+        response: GatewayResponse,
+        refusal: RefusalError | None = None,
+    ) -> bool:
+        """Send a route's response, or that for a `refusal`. Another request may follow only if this one `is_read`."""
+        if refusal is None and response.status >= 400:
+            self._counts[_errors(REFUSED)] += 1
+        client.status, client.keeps_alive = response.status, client.keeps_alive and is_read
+        connection = client.connection_line(is_modern=head is None or head.is_modern)
+        has_body = head is None or head.method != b"HEAD"
+        await client.stream.send(encoded(response, refusal, connection, has_body=has_body), HEAD_S)
+        self._idle[scope] = None
+        return client.keeps_alive
 
     async def _read_head(self, client: Client, wait_s: float) -> bytes | None:
         """Return the next head, or None if the client sends no more. Raises `RefusalError`."""
@@ -294,7 +375,8 @@ class Server:
             return
         callers = [it.caller for it, wanted in self._busy.items() if wanted == service and not it.status]
         if len(callers) + callers.count(client.caller) >= 2 * HELD_PER_FREE * free:
-            why = f"{len(callers)} of the gateway's {self._connections_max} connections wait for {service!r}"
+            awaited = "their own body" if service == UPLOADS else repr(service)
+            why = f"{len(callers)} of the gateway's {self._connections_max} connections wait for {awaited}"
             raise RefusalError("overloaded", f"{why}; retry later")
 
     def _note(self, audit: Audit, client: Client, head: Head, caller: Identity | None) -> None:
@@ -310,6 +392,6 @@ class Server:
 
     async def _linger(self, stream: SocketStream) -> None:
         await stream.send_eof()
-        deadline = time.monotonic() + LINGER_S
-        while (left_s := deadline - time.monotonic()) > 0 and await stream.receive(left_s):
+        deadline = time.monotonic() + LINGER_S_MAX
+        while (left_s := deadline - time.monotonic()) > 0 and await stream.receive(min(left_s, LINGER_S)):
             pass

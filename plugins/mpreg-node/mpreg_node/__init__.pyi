@@ -51,6 +51,8 @@ from mpreg_node.kernel.timers import Round as Round
 from mpreg_node.kernel.timers import Timed as Timed
 from mpreg_node.kernel.timers import Timer as Timer
 from mpreg_node.kernel.topics import Topic as Topic
+from mpreg_node.plugins.route_results import check_route_response as check_route_response
+from mpreg_node.plugins.route_results import check_route_result as check_route_result
 from mpreg_node.security.certificates import certificates_of as certificates_of
 from mpreg_node.security.roles import authorization_of as authorization_of
 from mpreg_node.security.tokens import tokens_of as tokens_of

@@ -12,6 +12,7 @@ from typing import TypeVar, cast
 import msgspec
 
 from mpreg_core.api.messages import Json
+from mpreg_core.contracts.gateway_route import GatewayRouteSpec
 from mpreg_core.contracts.service import ServicePlan
 from mpreg_core.errors import ConfigError
 from mpreg_core.ids import LOWER_POOL, UPPER_POOL, PoolTier, Tier
@@ -96,7 +97,7 @@ def plan_of(
     no_issuer = _missing_issuer(config)
     issuer = None if no_issuer else tried(lambda: _issuer(config))
     authenticator = tried(lambda: authenticator_of(config, plugins))
-    service_plan = _service_plan(config, backend)
+    service_plan = _service_plan(config, plugins, backend)
     tried(lambda: _check_host(config))
     if is_traced(config):
         tried(_need_exporter)
@@ -268,7 +269,7 @@ def _may_meet_others(config: NodeConfig) -> bool:
     return bool(security.gossip_keys) or security.tls_enabled or security.strangers_are_nodes
 
 
-def _service_plan(config: NodeConfig, backend: str) -> ServicePlan:
+def _service_plan(config: NodeConfig, plugins: Plugins, backend: str) -> ServicePlan:
     authentication = config.security.authentication
     host, monitoring = config.network.listen_host if _is_open(config) else loopback(), config.monitoring
     return ServicePlan(
@@ -277,6 +278,7 @@ def _service_plan(config: NodeConfig, backend: str) -> ServicePlan:
         config=cast("Mapping[str, Json]", msgspec.to_builtins(config.redacted())),
         authenticated=authentication is not None and authentication.method != "none",  # also if its key is missing
         backend=backend,
+        gateway_routes={spec.name: spec for spec in plugins.of(GatewayRouteSpec)},
     )
 
 

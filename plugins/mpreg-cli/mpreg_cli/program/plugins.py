@@ -149,13 +149,18 @@ def look(file: str | None, specs: tuple[str, ...], sets: tuple[str, ...]) -> Ins
 
 def _find(plugins: "Plugins", name: str) -> "list[tuple[Loaded, Any]]":
     """Return the specs with this name, or else all that a plugin or distribution of this name provides."""
-    from mpreg_core import AuthenticationSpec, ServiceSpec, did_you_mean
+    from mpreg_core import AuthenticationSpec, GatewayRouteSpec, ServiceSpec, did_you_mean
     from mpreg_node import FeatureSpec
 
     provided: list[tuple[Loaded, Any]] = [
         (plugin, spec)
         for plugin in plugins.loaded
-        for spec in (*plugin.strategies, *plugin.of(ServiceSpec), *plugin.of(AuthenticationSpec))
+        for spec in (
+            *plugin.strategies,
+            *plugin.of(ServiceSpec),
+            *plugin.of(AuthenticationSpec),
+            *plugin.of(GatewayRouteSpec),
+        )
     ]
     provided += [(each, spec) for each in plugins.loaded for spec in each.of(FeatureSpec) if spec.options]
     by_name = [(plugin, spec) for plugin, spec in provided if spec.name == name]
@@ -183,9 +188,9 @@ def _names(found: "Found") -> tuple[str, str]:
 def _sheet(spec: Any, found: "Found", places: Places | None) -> dict[str, Any]:
     """Return the JSON Schema of the options, with extra keys that identify their owner."""
     from mpreg_cli.program.option_docs import schema
-    from mpreg_core import AuthenticationSpec, ServiceSpec
+    from mpreg_core import AuthenticationSpec, GatewayRouteSpec, ServiceSpec
 
-    kinds = {ServiceSpec: "service", AuthenticationSpec: "authentication"}
+    kinds = {ServiceSpec: "service", AuthenticationSpec: "authentication", GatewayRouteSpec: "gateway_route"}
     family = getattr(spec, "family", kinds.get(type(spec), "feature"))
     about: dict[str, Any] = {
         "name": spec.name,
@@ -197,7 +202,7 @@ def _sheet(spec: Any, found: "Found", places: Places | None) -> dict[str, Any]:
     }
     if places is not None:
         about["selected"] = list(places.get((family, spec.name), ()))
-    return about | schema(spec.options)
+    return about if spec.options is None else about | schema(spec.options)
 
 
 def draw_list(listed: Any) -> str:
@@ -219,7 +224,7 @@ def draw_list(listed: Any) -> str:
     )
 
 
-def draw_sheet(sheet: Mapping[str, Any], options: "type[Struct]") -> str:
+def draw_sheet(sheet: Mapping[str, Any], options: "type[Struct] | None") -> str:
     """A strategy or service: its facts, then a row per option."""
     from mpreg_cli.program.option_docs import rows
 
@@ -227,6 +232,8 @@ def draw_sheet(sheet: Mapping[str, Any], options: "type[Struct]") -> str:
     about["from"] = f"{sheet['distribution']} {sheet['version']}"
     if "selected" in sheet:
         about["selected"] = sheet["selected"]
+    if options is None:
+        return facts(about)
     columns = ("OPTION", "TYPE", "DEFAULT", "MEANING")
     return f"{facts(about)}\n\n{table(columns, rows(options), fold=('TYPE', 'MEANING'))}"
 
@@ -240,6 +247,7 @@ def _provided(row: Any) -> str:
     families |= {"policy": row["policies"]} if row.get("policies") else {}
     families |= {"caller": row["callers"]} if row.get("callers") else {}
     families |= {"authentication": row["authentication"]} if row.get("authentication") else {}
+    families |= {"gateway_route": row["gateway_routes"]} if row.get("gateway_routes") else {}
     families |= {"feature": row["features"]} if row.get("features") else {}
     provided = [f"{family}: {', '.join(names)}" for family, names in families.items()]
     return "; ".join([*provided, *(["commands"] if row.get("commands") else [])])

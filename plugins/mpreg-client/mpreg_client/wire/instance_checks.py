@@ -12,13 +12,14 @@ from msgspec import json
 
 from mpreg_client.wire.arguments import check_concurrency
 from mpreg_core import limits
-from mpreg_core.api.clusters import CLUSTER_STATUSES, MAINTENANCE, Cluster, HealthCheck
+from mpreg_core.api.clusters import CLUSTER_STATUSES, MAINTENANCE, Cluster, HealthCheck, ProxyOptions
 from mpreg_core.errors import InvalidInputError
 from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.ids import ZONE
 from mpreg_core.names import INTERNAL, is_id
 
 TTL_MAX_S = 1e8
+RESPONSE_TIMEOUT_S_MAX = 86_400
 ENDPOINTS_MAX = 16
 CHECK_INTERVAL_S = (1.0, 3600.0)
 ENDPOINT_BYTES_MAX = 256
@@ -39,7 +40,7 @@ def check_instance(instance: Cluster) -> None:
         raise InvalidInputError(f"expected an instance id of {ID_GRAMMAR}, got {instance.id!r:.80}")
     check_concurrency(instance.concurrency)
     check_concurrency(instance.streams, "streams")
-    rules = _wrong_words, _wrong_check, wrong_numbers, _wrong_checks, _wrong_size
+    rules = _wrong_words, _wrong_check, wrong_numbers, _wrong_checks, _wrong_proxy, _wrong_size
     for field, expected, got in chain.from_iterable(rule(instance) for rule in rules):
         raise InvalidInputError(f"{field}: expected {expected}, got {got}", where=f"cluster {instance.id}")
 
@@ -81,6 +82,15 @@ def _wrong_words(instance: Cluster) -> Wrong:
             yield "tags", "a name and a text", f"{name!r:.80}: {text!r:.80}"
     if (size := len(instance.tags.get(ZONE, "").encode(errors="replace"))) > limits.TAG_BYTES_MAX:
         yield "tags", f"a {ZONE} of at most {limits.TAG_BYTES_MAX} bytes", f"{size}"
+
+
+def _wrong_proxy(instance: Cluster) -> Wrong:
+    if (it := instance.proxy) is None:
+        return
+    if not isinstance(it, ProxyOptions):
+        yield "proxy", "a `ProxyOptions`", f"{it!r:.80}"
+    elif it.response_timeout is not None and not 0 < it.response_timeout <= RESPONSE_TIMEOUT_S_MAX:
+        yield "response_timeout", f"seconds above 0, up to {RESPONSE_TIMEOUT_S_MAX}", f"{it.response_timeout}"
 
 
 def _defined(instance: Cluster) -> list[HealthCheck]:

@@ -20,12 +20,13 @@ CONNECT_S, HANDSHAKE_S = 1.5, 5.0
 
 
 class BaseUrl(NamedTuple):
-    """A registered endpoint. `path` has no slash at its end."""
+    """A registered endpoint. `path` has no slash at its end. `authority` is its value for `Host`."""
 
     address: Endpoint
     is_secure: bool
     path: bytes
     query: bytes
+    authority: bytes
 
 
 @lru_cache(maxsize=4_096)
@@ -36,7 +37,8 @@ def base_url(endpoint: str) -> BaseUrl:
     if not parts.hostname or parts.scheme not in ("http", "https"):
         raise ValueError("expected an http or https URL")
     path, query = (quote(text, safe=punctuation).encode() for text in (parts.path.rstrip("/"), parts.query))
-    return BaseUrl(Endpoint(parts.hostname, parts.port or (443 if is_secure else 80)), is_secure, path, query)
+    address = Endpoint(parts.hostname, parts.port or (443 if is_secure else 80))
+    return BaseUrl(address, is_secure, path, query, parts.netloc.rpartition("@")[2].encode())
 
 
 class Dialer:

@@ -38,7 +38,7 @@ class Upstreams:
         self._tasks = tasks
         self._dialer = Dialer(streams)
         self._egress = EgressFilter(api.networks)
-        self._idle_timeout_s, self._keep_alive_s = options.idle_timeout, options.keep_alive
+        self._options = options
         self._pools: dict[tuple[str, str], Pool] = {}
         self._relayed: dict[tuple[str, str], float] = {}  # when the direct path last failed
 
@@ -67,7 +67,9 @@ class Upstreams:
             with suppress(ConnectionError):
                 return await self._dial(ticket, is_raw=is_raw)
         self._retry_direct(ticket)
-        stream = await self._api.tunnels.open(self._streams, ticket, self._idle_timeout_s, is_raw=is_raw)
+        options = self._options.at(ticket.proxy)
+        idle_s = max(options.idle_timeout, options.timeout)  # the hub cannot tell a wait for the response from a pause
+        stream = await self._api.tunnels.open(self._streams, ticket, idle_s, is_raw=is_raw)
         self._relayed.setdefault(key, time.monotonic())
         return stream
 
@@ -81,7 +83,7 @@ class Upstreams:
         if not isinstance(stream, SocketStream) and key not in self._relayed:
             stream.close()
             return
-        pool = self._pools.get(key) or self._pools.setdefault(key, Pool(ticket, now, self._keep_alive_s))
+        pool = self._pools.get(key) or self._pools.setdefault(key, Pool(ticket, now, self._options.keep_alive))
         if kind is not None:
             pool.kind, pool.rtt_s = kind, pool.rtt_s or _rtt_s(stream, ticket)
         pool.idle.append(Idle(now, stream, kind, size))
@@ -134,7 +136,7 @@ class Upstreams:
             with closing(await self.connect(pool.ticket)) as other:
                 await other.send_eof()
                 try:
-                    await other.receive(self._idle_timeout_s)
+                    await other.receive(self._options.idle_timeout)
                 except OSError as error:  # a reset, or an alert of TLS
                     return not isinstance(error, RelayError | TimeoutError)
             return True

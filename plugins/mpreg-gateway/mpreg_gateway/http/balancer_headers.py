@@ -42,6 +42,8 @@ def _needed(request: Routed, needs: BalancerNeeds) -> dict[str, str]:
     if needs.uses_affinity and (text := ",".join(value for field, value in fields if field == AFFINITY)):
         Affinity.parse(text)
         headers[HEADER] = text
+    elif needs.uses_affinity and request.affinity is not None:
+        headers[HEADER] = str(request.affinity)
     return headers
 
 

@@ -18,6 +18,9 @@ from mpreg_gateway.tunnels.calls import RelayError, StaleError
 INTERIM_MAX = 1_000
 """Responses with a status of 1xx before the final one."""
 
+PART_BYTES = 192 * 1024
+"""A body that a route has read is sent in parts of this size, which fit into the calls of a tunnel."""
+
 
 class Client:
     """A client's connection. `keeps_alive` is false once it must be closed after the current response.
@@ -64,7 +67,7 @@ class Progress(Protocol):
 class Exchange:
     """Forwards a request whose `body` may still be arriving.
 
-    `has_response` is true once the instance has sent a byte, and `has_uploaded` once more of the body than `start` is
+    `has_response` is true once the instance has sent a byte, and `has_uploaded` once more of the body than `first` is
     consumed. If its connection can take another request, `reusable_after` is the kind of the response.
     `size` counts the bytes of its body. `left_s` is the time until the deadline.
     """
@@ -85,13 +88,16 @@ class Exchange:
         self.reusable_after: tuple[bool, bool] | None = None
         self._unsent, self.size = b"", 0
 
-    async def run(self, start: bytes, progress: Progress) -> None:
-        """Send `start`, which is the head and the first part of the body, and relay all else.
+    async def run(self, head: bytes, first: bytes, progress: Progress) -> None:
+        """Send the head and the `first` part of the body, and relay all else.
 
         Raises `OSError` for a fault of the instance, and `RefusalError` or `ClientGoneError` for one of the client.
         """
         try:
-            await self._upstream.send(start, self._timeout_s)
+            await self._upstream.send(head + first[:PART_BYTES], self._timeout_s)
+            sent = PART_BYTES
+            while sent < len(first):
+                await self._upstream.send(first[sent : (sent := sent + PART_BYTES)], self._timeout_s)
         except (TimeoutError, RelayError, StaleError):
             raise
         except OSError:  # it may have responded early, and closed the connection
@@ -113,12 +119,7 @@ class Exchange:
         idle_s = self._options.idle_timeout
         while not self._body.is_complete:
             self._waits_for_client = True
-            try:
-                part = await self._body.receive(idle_s)
-            except TimeoutError:
-                raise RefusalError("client_timeout", f"no byte of the body arrived for {idle_s:g} s") from None
-            except OSError as error:
-                raise ClientGoneError from error
+            part = await receive_part(self._body, idle_s)
             self._waits_for_client, self.has_uploaded = False, True
             try:
                 if part:
@@ -219,6 +220,16 @@ class Exchange:
             await self._client.stream.send(data, self._options.idle_timeout)
         except OSError as error:
             raise ClientGoneError from error
+
+
+async def receive_part(body: Body, idle_s: float) -> bytes:
+    """Wait for the next part of a request's body. Raises `RefusalError` and `ClientGoneError`."""
+    try:
+        return await body.receive(idle_s)
+    except TimeoutError:
+        raise RefusalError("client_timeout", f"no byte of the body arrived for {idle_s:g} s") from None
+    except OSError as error:
+        raise ClientGoneError from error
 
 
 def _head(response: Head, fields: bytes) -> bytes:

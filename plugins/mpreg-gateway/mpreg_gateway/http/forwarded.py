@@ -16,6 +16,8 @@ from mpreg_gateway.http.refusal import RefusalError
 GATEWAYS_MAX = 8
 """A request that has passed this many gateways is in a loop."""
 
+_PREFIX = re.compile(rb"^X-Forwarded-Prefix: [^\r]*", re.MULTILINE)
+
 _BY = re.compile(rb"by=_mpreg([1-9]?)")
 """A gateway's mark in `Forwarded`. If it has removed earlier marks, the digit counts them and its own."""
 
@@ -35,7 +37,7 @@ class Origin(NamedTuple):
         return cls(peer.encode(), scheme, address is not None and any(address in it for it in trusted))
 
 
-def replace_forwarded(head: Head, origin: Origin, host: bytes) -> bytes:
+def replace_forwarded(head: Head, origin: Origin, host: str) -> bytes:
     """Remove these fields from a head, and return the lines that the application gets. Raises `RefusalError`."""
     if not any(map(FORWARDING.match, head.lines)):
         return _first_hop(origin, host, 0)
@@ -52,14 +54,20 @@ def replace_forwarded(head: Head, origin: Origin, host: bytes) -> bytes:
     fields = {name: b", ".join(values) for name, values in claimed.items()}
     passed = sum(int(digit or 1) for digit in _BY.findall(fields.get(b"Forwarded", b"")))
     if passed >= GATEWAYS_MAX:
-        why = f"the request has passed {GATEWAYS_MAX} gateways: check the endpoints of {host.decode()}"
+        why = f"the request has passed {GATEWAYS_MAX} gateways: check the endpoints of {host}"
         raise RefusalError("loop", why)
-    return _lines(fields, origin, host, 0) if origin.is_trusted else _first_hop(origin, host, passed)
+    return _lines(fields, origin, host.encode(), 0) if origin.is_trusted else _first_hop(origin, host, passed)
+
+
+def with_prefix(lines: bytes, prefix: bytes) -> bytes:
+    """Add a stripped prefix to `X-Forwarded-Prefix`, after that of a trusted proxy."""
+    lines, count = _PREFIX.subn(lambda found: found[0].rstrip(b"/") + prefix, lines)
+    return lines if count else b"%bX-Forwarded-Prefix: %b\r\n" % (lines, prefix)
 
 
 @lru_cache(maxsize=1_024)
-def _first_hop(origin: Origin, host: bytes, removed: int) -> bytes:
-    return _lines({}, origin, host, removed)
+def _first_hop(origin: Origin, host: str, removed: int) -> bytes:
+    return _lines({}, origin, host.encode(), removed)
 
 
 def _lines(fields: dict[bytes, bytes], origin: Origin, host: bytes, removed: int) -> bytes:

@@ -90,6 +90,12 @@ class Head:
         """Return the members of a noted list, in lower case."""
         return [it.strip() for it in b",".join(self.noted.get(name, ())).lower().split(b",")]
 
+    def header(self, name: str) -> str | None:
+        """Return the value of an end-to-end field. Commas join its repeats."""
+        start = name.lower().encode("latin-1", errors="replace") + b":"
+        values = [line[len(start) :].strip() for line in self.lines if line[: len(start)].lower() == start]
+        return b", ".join(values).decode("latin-1") if values else None
+
     def drop(self, names: Collection[bytes]) -> None:
         """Remove the fields with these lower-case names."""
         self.lines = [line for line in self.lines if line[: line.index(b":")].lower() not in names]
@@ -228,6 +234,13 @@ class Body:
         self._chunks = ChunkDecoder() if length == CHUNKED else None
         self.as_chunks = as_chunks
         self.is_complete = not length
+
+    @staticmethod
+    def of(content: bytes, stream: Stream) -> "Body":
+        """Return a body that has been read already."""
+        body = Body(Reader(stream), len(content), as_chunks=False)
+        body._reader.buffer = content
+        return body
 
     def take(self) -> bytes:
         """Consume the part that has arrived. Raises `RefusalError` for a malformed chunk."""

@@ -1,17 +1,21 @@
-"""The gateway's own error responses."""
+"""The gateway's own responses: its errors, and those of its routes."""
 
-from http import HTTPStatus
+from http.client import responses
 from math import ceil
 
 import msgspec
+
+from mpreg_core import GatewayFailure, GatewayResponse
 
 STATUS_OF = {
     "malformed": 400,
     "unauthenticated": 401,
     "forbidden": 403,
     "client_timeout": 408,
+    "too_large": 413,
     "wrong_host": 421,
     "head_too_large": 431,
+    "route_failed": 500,
     "unsupported": 501,
     "bad_gateway": 502,
     "no_route": 503,
@@ -22,24 +26,42 @@ STATUS_OF = {
 }
 """Error code -> status. The code is in the header `X-Mpreg-Error`, and is the label of the metric."""
 
-_CHALLENGES = {401: b"WWW-Authenticate: Bearer\r\n", 407: b'Proxy-Authenticate: Basic realm="mpreg"\r\n'}
+REFUSED = "refused"
+"""The code of a route's own response with a status from 400 on."""
+
+_CHALLENGES = {401: {"WWW-Authenticate": "Bearer"}, 407: {"Proxy-Authenticate": 'Basic realm="mpreg"'}}
 
 
 class RefusalError(Exception):
-    """A request that gets no response from an application."""
+    """A request that gets no response from an application. If it `is_definite`, none has received it."""
 
     def __init__(self, code: str, message: str, status: int = 0, retry_after_s: float = 1.0) -> None:
         super().__init__(message)
         self.code = code
         self.retry_after_s = max(1, ceil(retry_after_s))
         self.status = status or STATUS_OF[code]
+        self.is_definite = True
 
-    def response(self, *, has_body: bool, connection: bytes) -> bytes:
-        """Return the response. `connection` is its `Connection` line, or empty."""
-        body = msgspec.json.encode({"error": {"code": self.code, "message": str(self)}}) + b"\n"
-        head = (
-            f"HTTP/1.1 {self.status} {HTTPStatus(self.status).phrase}\r\nContent-Type: application/json\r\n"
-            f"Content-Length: {len(body)}\r\nX-Content-Type-Options: nosniff\r\nX-Mpreg-Error: {self.code}\r\n"
-        ).encode()
-        extra = b"Retry-After: %d\r\n" % self.retry_after_s if self.status == 503 else _CHALLENGES.get(self.status, b"")
-        return b"".join((head, extra, connection, b"\r\n", body if has_body else b""))
+    def described(self) -> GatewayFailure:
+        """Return it as a route sees it."""
+        return GatewayFailure(self.status, self.code, str(self), self.is_definite)
+
+    def response(self) -> GatewayResponse:
+        """Return it in the gateway's own form."""
+        return GatewayResponse(
+            self.status, msgspec.json.encode({"error": {"code": self.code, "message": str(self)}}) + b"\n"
+        )
+
+
+def encoded(it: GatewayResponse, refusal: RefusalError | None, connection: bytes, *, has_body: bool = True) -> bytes:
+    """Return the response of a route, or that for a `refusal`. `connection` is its `Connection` line, or empty."""
+    has_content = it.status not in (204, 304)  # RFC 9112, section 6.3
+    fields: dict[str, object] = {"Content-Type": it.content_type, "Content-Length": len(it.body)} if has_content else {}
+    fields["X-Content-Type-Options"] = "nosniff"
+    if refusal is not None or it.status >= 400:
+        fields["X-Mpreg-Error"] = REFUSED if refusal is None else refusal.code
+    if refusal is not None:
+        fields |= {"Retry-After": refusal.retry_after_s} if refusal.status == 503 else _CHALLENGES.get(it.status, {})
+    lines = "".join(f"{name}: {value}\r\n" for name, value in (*fields.items(), *it.headers))
+    head = f"HTTP/1.1 {it.status} {responses.get(it.status, '')}\r\n{lines}".encode()
+    return b"".join((head, connection, b"\r\n", it.body if has_body and has_content else b""))

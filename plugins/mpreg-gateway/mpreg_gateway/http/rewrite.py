@@ -1,14 +1,13 @@
-"""Finds the service of a request, and makes the head that its application gets."""
+"""Reads what a request asks of the gateway, and makes the head that its application gets."""
 
 import re
-from functools import lru_cache
 from random import getrandbits
 from urllib.parse import unquote, unquote_to_bytes
 
-from mpreg_core import INTERNAL
-from mpreg_core.limits import NAME_CHARACTERS_MAX, PRIORITY_MAX
+from mpreg_core import Affinity, Destination, GatewayRequest
+from mpreg_core.limits import PRIORITY_MAX
 from mpreg_gateway.connections.dialer import BaseUrl
-from mpreg_gateway.http.forwarded import Origin, replace_forwarded
+from mpreg_gateway.http.forwarded import Origin, replace_forwarded, with_prefix
 from mpreg_gateway.http.http1 import (
     AUTHORITY,
     CHUNKED,
@@ -22,25 +21,30 @@ from mpreg_gateway.http.http1 import (
     shown,
 )
 from mpreg_gateway.http.refusal import RefusalError
+from mpreg_gateway.routes.built_in import service_in
 from mpreg_node import BalancerNeeds
 
-_HOST = re.compile(rb"([\w.~-]+)\.service\.mpreg\.?(?::\d{0,5})?", re.IGNORECASE)
 _ABSOLUTE = re.compile(rb"http://(?:[^/?#@]*@)?([^/?#]*)(.*)", re.IGNORECASE)
 _CARRIES_HTTP = re.compile(rb"\b(?:h2c?|http|tls)\b", re.IGNORECASE)
 _TRACEPARENT = re.compile(rb"(?!ff)[0-9a-f]{2}-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}(-.*)?")
+_CHUNKED = b"Transfer-Encoding: chunked\r\n"
 _PARENT_SEGMENT = re.compile(rb"[/\\]\.\.(?:[/\\;#]|$)")
 
 
 class Routed:
     """A request for a service. `tunnel` is the `CONNECT` that it follows, if any. Raises `RefusalError`.
 
+    Its constructor reads the target, and `read_fields` the rest. Until a route has it `sent_to` a destination,
+    `service` is the one that its host names, if any.
+
     `timeout_ms` is the timeout that the client has stated, or None. `upgrade` has the protocols that it asks for.
     `key` and `tags` select its instance. `priority` and `wait_for_ready` say how it waits for one. `needs` are those
-    of its balancer.
+    of its balancer, and `affinity` is that of its route.
     """
 
     __slots__ = (
         "_fields",
+        "affinity",
         "head",
         "host",
         "is_connect",
@@ -55,7 +59,7 @@ class Routed:
         "wait_for_ready",
     )
 
-    def __init__(self, head: Head, origin: Origin, tunnel: "Routed | None") -> None:
+    def __init__(self, head: Head, tunnel: "Routed | None") -> None:
         noted, target = head.noted, head.target
         self.is_connect = head.method == b"CONNECT"
         hosts = (target,) if self.is_connect else noted.get(b"host", ())
@@ -79,11 +83,18 @@ class Routed:
         self.head = head
         self.needs: BalancerNeeds | None = None
         self.target: bytes = target
-        self.host: bytes = host
-        self.service: str = service_in(host) if tunnel is None else tunnel.service
-        if not self.service:
-            raise RefusalError("wrong_host", f"expected the host NAME.service.mpreg, got {shown(host)}")
-        self._fields = replace_forwarded(head, origin, host)
+        self.affinity: Affinity | None = None
+        self.host: str = host.decode("latin-1")
+        self.service: str = service_in(self.host) if tunnel is None else tunnel.service
+
+    def for_routes(self) -> GatewayRequest:
+        """Return it as routes see it before authentication."""
+        return GatewayRequest(self.head.method.decode(), self.target.decode("latin-1"), self.host, self.head.header)
+
+    def read_fields(self, origin: Origin, tunnel: "Routed | None") -> None:
+        """Read the gateway's own headers, and replace the forwarded ones."""
+        head, noted = self.head, self.head.noted
+        self._fields = replace_forwarded(head, origin, self.host)
         self.timeout_ms: int | None = None
         if TIMEOUT in noted:
             digits = b",".join(noted[TIMEOUT])
@@ -110,7 +121,30 @@ class Routed:
         if self.upgrade:
             self._fields += b"Connection: Upgrade\r\nUpgrade: %b\r\n" % self.upgrade
         elif head.length == CHUNKED:
-            self._fields += b"Transfer-Encoding: chunked\r\n"
+            self._fields += _CHUNKED
+
+    def on_body_read(self, size: int) -> None:
+        """Frame the request by its length, and drop the expectation that the gateway has met."""
+        self.head.drop((b"expect",))
+        if self.head.length == CHUNKED:
+            self.head.length, self._fields = size, self._fields.replace(b"\n" + _CHUNKED, b"\n")
+            self.head.lines.append(b"Content-Length: %d\r\n" % size)
+
+    def sent_to(self, it: Destination) -> None:
+        """Apply a route's decision.
+
+        The application's `Host` always names the service. One with several services on a port may tell them apart so.
+        """
+        if it.service != self.service:
+            self.service, self.host = it.service, f"{it.service}.service.mpreg"
+            self.head.lines = _with_host(self.head.lines, self.host.encode())
+        if it.tags:
+            self.tags = {**(self.tags or {}), **it.tags}
+        self.key, self.affinity = self.key or it.key, it.affinity
+        if it.strip_prefix:
+            prefix = it.strip_prefix.encode("latin-1")
+            self.target = b"/" + self.target.removeprefix(prefix).removeprefix(b"/")
+            self._fields = with_prefix(self._fields, prefix)
 
     def add_fields(self, lines: bytes) -> None:
         """Add lines of the gateway's own, which the client's `Connection` cannot remove."""
@@ -127,7 +161,7 @@ class Routed:
         """Return the values of `X-Mpreg-Service`."""
         return {unquote(line.partition(b":")[2].strip()) for line in filter(SERVICE.match, self.head.lines)}
 
-    def head_for(self, url: BaseUrl, left_ms: int) -> bytes:
+    def head_for(self, url: BaseUrl, left_ms: int, *, rewrites_host: bool) -> bytes:
         """Return the head for an instance. Raises `RefusalError` if the path could leave the instance's base URL."""
         target = self.target
         fields = b"%b%b: %d\r\n" % (self._fields, TIMEOUT, left_ms) if self.timeout_ms else self._fields
@@ -138,7 +172,12 @@ class Routed:
             target = url.path + target
             if url.query:
                 target = b"%b%b?%b" % (url.path, path, b"&".join(filter(None, (url.query, query))))
-        return b"%b %b HTTP/1.1\r\n%b%b\r\n" % (self.head.method, target, b"".join(self.head.lines), fields)
+        lines = _with_host(self.head.lines, url.authority) if rewrites_host else self.head.lines
+        return b"%b %b HTTP/1.1\r\n%b%b\r\n" % (self.head.method, target, b"".join(lines), fields)
+
+
+def _with_host(lines: list[bytes], host: bytes) -> list[bytes]:
+    return [b"Host: %b\r\n" % host, *(line for line in lines if line[:5].lower() != b"host:")]
 
 
 def _key_in(values: list[bytes]) -> str | None:
@@ -171,11 +210,3 @@ def _tags_in(values: list[bytes]) -> dict[str, str]:
             expected = f"{TAGS.decode()} such as `version=2, zone=a`, with each name once"
             raise RefusalError("malformed", f"expected {expected}, got {shown(pair.strip())}")
     return tags
-
-
-@lru_cache(maxsize=1_024)
-def service_in(host: bytes) -> str:
-    """Return the service that a host names, in lower case, or an empty string."""
-    found = _HOST.fullmatch(host)
-    service = found[1].decode().lower() if found else ""
-    return "" if len(service) > NAME_CHARACTERS_MAX or service.startswith(INTERNAL) else service

@@ -1,6 +1,6 @@
 """The composition root: the kernel with all features. Only this module wires parts to each other."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -179,11 +179,18 @@ class NodeCore(Kernel):
         return self.finish()
 
     def on_checked(
-        self, now_ns: int, cluster: ClusterId, error: str, poll: int = 0, status: ClusterStatus = "unhealthy"
+        self,
+        now_ns: int,
+        cluster: ClusterId,
+        error: str,
+        poll: int = 0,
+        status: ClusterStatus = "unhealthy",
+        models: Sequence[str] | None = None,
     ) -> list[Action]:
         """A health check ended: see `CheckHealth`."""
         self.step(now_ns)
         checks = self.registrations.checks
-        ended = partial(checks.on_polled, cluster, poll, status) if poll else partial(checks.on_checked, cluster)
+        polled = partial(checks.on_polled, cluster, poll, status, models=models)
+        ended = polled if poll else partial(checks.on_checked, cluster)
         self.state.core_errors.attempt("the end of a health check", ended, error)
         return self.finish()

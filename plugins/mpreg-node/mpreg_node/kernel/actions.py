@@ -92,7 +92,8 @@ class PassPart(Struct, frozen=True):
 class CheckHealth(Struct, frozen=True):
     """Run the health `check` of a registered instance. Call `on_checked(cluster, error)` within `timeout_ns`.
 
-    One of `Cluster.checks` has a `definition`. For that, call `on_checked(cluster, output, poll, status)`.
+    One of `Cluster.checks` has a `definition`. For that, call `on_checked(cluster, output, poll, status)`, and add the
+    `models` if it has found a list of them.
     """
 
     cluster: ClusterId

@@ -17,6 +17,7 @@ import pluggy
 from mpreg_core import hookspecs
 from mpreg_core.contracts.access import AuthenticationSpec
 from mpreg_core.contracts.caller import CallerSpec
+from mpreg_core.contracts.gateway_route import GatewayRouteSpec
 from mpreg_core.contracts.merge import MergePolicySpec
 from mpreg_core.contracts.service import ServiceSpec
 from mpreg_core.contracts.strategy import (
@@ -64,6 +65,7 @@ _PROVIDES: dict[str, type[Provided]] = {
     "mpreg_merge_policies": MergePolicySpec,
     "mpreg_callers": CallerSpec,
     "mpreg_authentication_methods": AuthenticationSpec,
+    "mpreg_gateway_routes": GatewayRouteSpec,
     "mpreg_features": FeatureSpec,
 }
 HOOKS = (*_PROVIDES, "mpreg_commands", "mpreg_on_event")

@@ -10,6 +10,7 @@ from mpreg_core.api.messages import Json
 from mpreg_core.contracts.access import AuthenticationSpec
 from mpreg_core.contracts.caller import CallerSpec
 from mpreg_core.contracts.events import Occurrence
+from mpreg_core.contracts.gateway_route import GatewayRouteSpec
 from mpreg_core.contracts.merge import MergePolicySpec
 from mpreg_core.contracts.service import ServiceSpec
 from mpreg_core.contracts.strategy import AnySpec, StrategySpec
@@ -177,6 +178,8 @@ class Plugins:
             }
             if methods := plugin.of(AuthenticationSpec):
                 about["authentication"] = [spec.name for spec in methods]
+            if routes := plugin.of(GatewayRouteSpec):
+                about["gateway_routes"] = [spec.name for spec in routes]
             rows.append((plugin.found, {"status": "loaded", **about}))
         rows += [(failure.found, {"status": "failed", "error": str(failure.error)}) for failure in self.failures]
         rows += [(skipped.found, {"status": "skipped", "error": skipped.reason}) for skipped in self.skipped]
@@ -191,7 +194,8 @@ def _check_unique(loaded: Iterable[Loaded]) -> None:
     provided: dict[str, Found] = {}
     for plugin in loaded:
         schemes = [f"a caller for {scheme}:" for spec in plugin.of(CallerSpec) for scheme in spec.schemes]
-        for what in (*map(title_of, plugin.specs), *schemes):
+        sections = [f"service {it.name!r}" for it in plugin.of(GatewayRouteSpec) if it.options]  # of plugins.options
+        for what in (*map(title_of, plugin.specs), *schemes, *sections):
             if what in provided:
                 first, second = provided[what], plugin.found
                 raise DuplicateStrategyError(

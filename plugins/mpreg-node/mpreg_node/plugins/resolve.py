@@ -10,6 +10,7 @@ from typing import TypeAlias
 
 from msgspec import Struct, structs
 
+from mpreg_core.contracts.gateway_route import GatewayRouteSpec
 from mpreg_core.errors import PluginError, did_you_mean
 from mpreg_core.ids import Family, PoolTier
 from mpreg_node.config.decode import FAILED, Decoder, field_types, unknown_key
@@ -150,10 +151,11 @@ class _Resolver:
         return name, (*named_in.path, "strategy")
 
     def services(self) -> dict[str, Struct]:
-        """The options of every service and feature, by its name."""
+        """The options of every service, feature and gateway route, by its name."""
         given = self.config.plugins.options
-        of_features = {each.name: each.options for each in self.plugins.of(FeatureSpec) if each.options}
-        known = of_features | {name: spec.options for name, spec in self.plugins.services.items()}
+        known = {it.name: it.options for it in self.plugins.of(GatewayRouteSpec) if it.options}
+        known |= {it.name: it.options for it in self.plugins.of(FeatureSpec) if it.options}
+        known |= {name: spec.options for name, spec in self.plugins.services.items()}
         for name in sorted(given.keys() - known.keys()):
             reason = self.plugins.failure_of(name)
             message = str(reason) if reason else unknown_key(name, list(known))

@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from mpreg_core.contracts.access import AuthenticationSpec
 from mpreg_core.contracts.caller import CallerSpec
+from mpreg_core.contracts.gateway_route import AnyGatewayRouteSpec, GatewayRequest, GatewayRouteSpec
 from mpreg_core.contracts.merge import MergePolicySpec
 from mpreg_core.contracts.service import ServiceSpec
 from mpreg_core.contracts.strategy import API_MINOR, AnySpec, BalancerSpec, StrategySpec, TransportSpec
@@ -24,7 +25,13 @@ SAMPLES_MIN = 3
 
 
 Provided: TypeAlias = (
-    AnySpec | ServiceSpec[Any] | MergePolicySpec | CallerSpec | AnyFeatureSpec | AuthenticationSpec[Any]
+    AnySpec
+    | ServiceSpec[Any]
+    | MergePolicySpec
+    | CallerSpec
+    | AnyFeatureSpec
+    | AuthenticationSpec[Any]
+    | AnyGatewayRouteSpec
 )
 """A named spec that a plugin can provide."""
 
@@ -34,6 +41,7 @@ _KINDS = {
     CallerSpec: "caller",
     FeatureSpec: "feature",
     AuthenticationSpec: "authentication method",
+    GatewayRouteSpec: "gateway route",
 }
 
 
@@ -67,6 +75,12 @@ def check_shape(spec: Provided) -> None:
         elif isinstance(spec, AuthenticationSpec):
             _check_options(spec.options)
             _expect(_is_plain(spec.create), "create to be a plain function", spec.create)
+        elif isinstance(spec, GatewayRouteSpec):
+            _expect(_is_plain(spec.create), "create to be a plain function", spec.create)
+            are_requests = isinstance(spec.samples, tuple) and all(type(it) is GatewayRequest for it in spec.samples)
+            _expect(are_requests, "a tuple of GatewayRequest as samples", spec.samples)
+            if spec.options is not None:
+                _check_options(spec.options)
         elif isinstance(spec, ServiceSpec):
             _check_options(spec.options)
             _expect(callable(spec.run), "run to be an async function", spec.run)

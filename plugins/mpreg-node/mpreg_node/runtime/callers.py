@@ -9,9 +9,9 @@ from mpreg_client.runtime.handler_call import sendable, with_headers
 from mpreg_client.wire.error_details import RETRY_AFTER_MS_MAX, ErrorDetails
 from mpreg_client.wire.outcomes import TIME_SPENT, TOO_OLD, effective_code
 from mpreg_client.wire.payload import BYTES_TYPE, encode_payload, from_content, to_content
-from mpreg_core.api.clusters import ClusterStatus, HealthCheck
+from mpreg_core.api.clusters import HealthCheck
 from mpreg_core.api.headers import decode_headers, needs_support
-from mpreg_core.contracts.caller import Call, Caller, CallerSpec
+from mpreg_core.contracts.caller import Call, Caller, CallerSpec, Polled
 from mpreg_core.errors import (
     HandlerError,
     InvalidInputError,
@@ -112,8 +112,8 @@ class Callers:
         """Run a `Cluster.check`. Return the error, or an empty string."""
         return (await self.poll(HealthCheck(id="", address=address, timeout=timeout_s)))[1]
 
-    async def poll(self, check: HealthCheck) -> tuple[ClusterStatus, str]:
-        """Run a health check, and return its status and output. It never raises."""
+    async def poll(self, check: HealthCheck) -> Polled:
+        """Run a health check, and return its result. It never raises."""
         with anyio.CancelScope() as timeout:
             result = await self._poll(check, timeout)
             self._hung.pop(check.address, None)
@@ -123,7 +123,7 @@ class Callers:
             del self._hung[next(iter(self._hung))]
         return "unhealthy", f"no response within {check.timeout:g} s"
 
-    async def _poll(self, check: HealthCheck, timeout: anyio.CancelScope) -> tuple[ClusterStatus, str]:
+    async def _poll(self, check: HealthCheck, timeout: anyio.CancelScope) -> Polled:
         """The wait for a slot counts only against an application that is known to hang."""
         try:
             caller = self._caller(check.address)
@@ -155,10 +155,10 @@ class Callers:
         )
 
 
-async def _result(caller: Caller, check: HealthCheck) -> tuple[ClusterStatus, str]:
+async def _result(caller: Caller, check: HealthCheck) -> Polled:
     if check.id and hasattr(caller, "poll"):
-        status, output = await caller.poll(check)
-        return status, output
+        polled: Polled = await caller.poll(check)
+        return polled
     failure = await caller.check(check.address)
     return "unhealthy" if failure else "healthy", failure
 

@@ -90,5 +90,5 @@ class Handlers:
         if action.definition is None:
             self._checked(action.cluster, await self.callers.check(action.check, seconds(action.timeout_ns)))
         else:
-            status, output = await self.callers.poll(action.definition)
-            self._checked(action.cluster, output, action.poll, status)
+            status, output, *models = await self.callers.poll(action.definition)
+            self._checked(action.cluster, output, action.poll, status, *models)

@@ -57,7 +57,7 @@ async def test_a_trusted_proxys_values_are_kept_and_a_loop_still_ends(site, path
 def test_a_mapped_or_scoped_address_counts_as_the_plain_one(peer, address):
     origin = Origin.of(peer, b"http", [ip_network("192.0.2.0/24"), ip_network("fe80::/64")])
     head = parse_request(b"GET / HTTP/1.1\r\nX-Forwarded-For: a\r\n\r\n")
-    assert b"X-Forwarded-For: a, %b\r\n" % address in replace_forwarded(head, origin, b"web")
+    assert b"X-Forwarded-For: a, %b\r\n" % address in replace_forwarded(head, origin, "web")
 
 
 @pytest.mark.parametrize("text", ["proxy.example", "*", "10.0.0.1/8"])

@@ -4,12 +4,14 @@
 unhealthy. Times have jitter, so that instances that registered together are not checked together.
 """
 
+from collections.abc import Sequence
 from typing import Literal, Protocol
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from mpreg_core.api.clusters import CLUSTER_STATUSES, Cluster, ClusterStatus, HealthCheck
+from mpreg_core.api.models import models_in, with_models
 from mpreg_core.errors import InvalidInputError, NotFoundError
 from mpreg_core.ids import ClusterId
 from mpreg_core.names import INTERNAL
@@ -33,6 +35,8 @@ class Store(Protocol):
     def get(self, instance_id: ClusterId) -> Cluster: ...
 
     def heartbeat(self, instance_id: ClusterId) -> Cluster: ...
+
+    def set_tags(self, instance_id: ClusterId, tags: dict[str, str]) -> Cluster: ...
 
     def record_check(self, instance: Cluster) -> None: ...
 
@@ -133,7 +137,8 @@ class HealthChecks:
             self._state.actions.append(CheckHealth(name, check.address, ns(check.timeout)))
         elif not monitor.poll:  # its timeout may exceed its interval
             self._polls = monitor.poll = self._polls + 1
-            self._state.actions.append(CheckHealth(name, check.address, ns(check.timeout), check, monitor.poll))
+            last = replace(check, status=self._current(name, check.id).status)
+            self._state.actions.append(CheckHealth(name, check.address, ns(check.timeout), last, monitor.poll))
         self._schedule(name, monitor, round(ns(check.interval) * self._rng.uniform(0.9, 1.1)))
 
     def on_checked(self, name: ClusterId, error: str) -> None:
@@ -146,16 +151,30 @@ class HealthChecks:
         held = unrated(self._registrations.get(name))
         self._registrations.record_check(replace(held, status=status, check_error=error[:ERROR_CHARACTERS_MAX]))
 
-    def on_polled(self, name: ClusterId, poll: int, result: ClusterStatus, output: str) -> None:
+    def on_polled(
+        self, name: ClusterId, poll: int, result: ClusterStatus, output: str, models: Sequence[str] | None = None
+    ) -> None:
         """Handle a result of one of `Cluster.checks`. That check may be gone or changed by now."""
         monitor = next((it for it in self._monitors.get(name, {}).values() if it.poll == poll), None)
         if monitor is None:
             return
+        if models is not None and (failure := self._set_models(name, models)):
+            result, output = "unhealthy", failure
         monitor.poll, status, now_ns = 0, self._count(monitor, result), self._state.now_ns
         before = self._current(name, monitor.check.id)
         if status is not None and (status != before.status or not before.output or now_ns >= monitor.next_output_ns):
             monitor.next_output_ns = now_ns + OUTPUT_NS
             self._record(name, before.id, status, output)
+
+    def _set_models(self, name: ClusterId, models: Sequence[str]) -> str:
+        """Tag an instance with the models that a check has found. Return why it cannot have them, or nothing."""
+        tags = self._registrations.get(name).tags
+        try:
+            if sorted(models_in(tags)) != sorted(models):
+                self._registrations.set_tags(name, with_models(tags, models))
+        except InvalidInputError as error:
+            return f"it lists too many models ({len(models)}): {error.message}"
+        return ""
 
     def _count(self, monitor: Monitor, result: ClusterStatus) -> ClusterStatus | None:
         """Count a result. Return the status that it leads to, or None if it reaches no threshold."""

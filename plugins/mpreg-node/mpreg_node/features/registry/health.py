@@ -5,6 +5,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from mpreg_core.api.clusters import CLUSTER_STATUSES, MAINTENANCE, NODE_FAILED, Cluster, HealthCheck
+from mpreg_core.api.models import MODEL_SCHEMES, models_in, with_models
 from mpreg_core.ids import NodeId
 from mpreg_core.limits import CHECK_OUTPUT_BYTES_MAX
 
@@ -62,6 +63,8 @@ def continuing(instance: Cluster, earlier: Cluster | None) -> Cluster:
         for it in own_checks(instance)
         if it.id != MAINTENANCE
     ]
+    if earlier is not None and any(it.address.partition(":")[0] in MODEL_SCHEMES for it in checks):
+        instance = replace(instance, tags=with_models(instance.tags, models_in(earlier.tags)))
     return replace(instance, checks=(*checks, *filter(None, [known.get(MAINTENANCE)])))
 
 

@@ -9,7 +9,7 @@ from msgspec import Struct, structs
 
 from mpreg_client.wire.load import Load
 from mpreg_core.api.catalog import InstanceKind
-from mpreg_core.api.clusters import MAINTENANCE, NODE_FAILED, Cluster, ClusterStatus
+from mpreg_core.api.clusters import MAINTENANCE, NODE_FAILED, Cluster, ClusterStatus, ProxyOptions
 from mpreg_core.ids import ZONE
 from mpreg_core.limits import LOST_INSTANCES_MAX, TAG_BYTES_MAX, TAGS_MAX
 from mpreg_core.names import PARTS
@@ -64,6 +64,7 @@ class LocalInstance(Struct, frozen=True):
     failed_node: str = ""
     shared_limit: int = 0
     """As in `Offer`."""
+    proxy: ProxyOptions | None = None
 
     @property
     def named_load(self) -> Load:
@@ -294,6 +295,7 @@ def _entries(instance: Cluster | None) -> Iterable[tuple[tuple[str, str], LocalI
             streams=instance.streams or 0,
             is_withdrawn=any(it.id in (MAINTENANCE, NODE_FAILED) for it in instance.checks),
             tags=instance.tags,
+            proxy=instance.proxy,
         )
         for service in instance.services:
             yield (service, local.key), local

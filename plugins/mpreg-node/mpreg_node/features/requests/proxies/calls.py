@@ -157,7 +157,9 @@ class ProxiedCall(Carrier):
         request.sample = sample
         if pick.endpoint:
             self.attempt.near.budget_ms = request.envelope.budget_ms
-            self.ticket = Ticket(pick.service, pick.key, pick.endpoint, parts.state.id, concurrency=pick.concurrency)
+            self.ticket = Ticket(
+                pick.service, pick.key, pick.endpoint, parts.state.id, concurrency=pick.concurrency, proxy=pick.proxy
+            )
             self._settle(self.ticket)
         elif self.resumed is not None:
             self._reach(self.resumed.ticket, self.resumed.instance)

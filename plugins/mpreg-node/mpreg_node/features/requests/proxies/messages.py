@@ -7,6 +7,7 @@ from msgspec import Meta, Struct
 
 from mpreg_client.wire.opaque import HEAD_BYTES, frame_chunk
 from mpreg_client.wire.payload import encode_payload
+from mpreg_core.api.clusters import ProxyOptions
 from mpreg_core.errors import InvalidInputError
 from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.frames.numbers import Natural
@@ -67,8 +68,8 @@ class Ticket(Struct, frozen=True, array_like=True):
     """The instance for one attempt: the `endpoint` with the `key`, which is registered for `service` with `hub`.
 
     `hub_host` and `networks` are that hub's address and `hubs.application_networks`. `concurrency` and `streams` are
-    the instance's limits, or 0. `rtt_ms` is the round trip to that hub, or 0 if it is not known. The other fields are
-    for the nodes.
+    the instance's limits, or 0. `rtt_ms` is the round trip to that hub, or 0 if it is not known. `proxy` is as the
+    instance has registered it. The other fields are for the nodes.
     """
 
     service: str
@@ -86,6 +87,7 @@ class Ticket(Struct, frozen=True, array_like=True):
     rtt_ms: Natural = 0
     lending: Lending = ""
     is_observed: bool = False  # the balancer of a hub with a lease wants the latency and the result
+    proxy: ProxyOptions | None = None
 
 
 class NoRoom(Struct, frozen=True, array_like=True):

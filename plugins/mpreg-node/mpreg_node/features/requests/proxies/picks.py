@@ -6,6 +6,7 @@ from msgspec import structs
 
 from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_client.wire.outcomes import too_old
+from mpreg_core.api.clusters import ProxyOptions
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.compat.peers import has_metadata
 from mpreg_node.features.requests.capacity.search import Search
@@ -34,7 +35,8 @@ class Pick(NamedTuple):
     `is_tracked`: the backend has a circuit breaker at this node. `concurrency` and `streams` are the limits that the
     endpoint has registered, or 0. A backend that `is_last_resort` is degraded or ejected. One that `is_abroad` is in
     another region. If it `needs_lease`, other nodes must not fetch picks in advance: the endpoint has a limit of
-    `streams`, the balancer chooses for each request, or a slow call has found no room nearby.
+    `streams`, the balancer chooses for each request, or a slow call has found no room nearby. `proxy` is as the
+    endpoint has registered it.
     """
 
     service: str
@@ -48,6 +50,7 @@ class Pick(NamedTuple):
     is_abroad: bool = False
     streams: int = 0
     needs_lease: bool = False
+    proxy: ProxyOptions | None = None
 
 
 class Picks:
@@ -70,7 +73,7 @@ class Picks:
         if local is not None:
             return Pick(
                 flow.service, local.key, is_tracked, local.endpoint, "", None, local.concurrency, is_last, False,
-                local.streams, is_custom or local.streams > 0,
+                local.streams, is_custom or local.streams > 0, local.proxy,
             )  # fmt: skip
         hop = next_hop(self._state, flow, candidate, frozenset(request.path + request.search.tried))
         if isinstance(hop, str):
@@ -123,7 +126,7 @@ class Picks:
         it = self._state.settings
         return Ticket(
             pick.service, pick.key, pick.endpoint, it.id, it.address.host, it.application_networks,
-            concurrency=pick.concurrency, streams=pick.streams, rtt_ms=rtt_ms,
+            concurrency=pick.concurrency, streams=pick.streams, rtt_ms=rtt_ms, proxy=pick.proxy,
         )  # fmt: skip
 
     def passed(self, ticket: Ticket, pick: Pick) -> Ticket:
