@@ -83,6 +83,7 @@ EXAMPLES: dict[str, list[Any]] = {
     f"{OPTIONS}.dns.ttl": [1, 86_400],
     f"{OPTIONS}.gateway.host": ["127.0.0.1"],
     f"{OPTIONS}.gateway.trusted_proxies": [["127.0.0.1", "::1/128"]],
+    f"{OPTIONS}.gateway.routes": [["host", "openai", "path"]],
     f"{OPTIONS}.gateway.keep_alive": [SMALLEST, 300],
     "transport:tcp.connection_timeout": [1, 3600],  # `validate` objects to less
     # These limit the user's own work, so the low value is one that the workload fits.

@@ -24,13 +24,23 @@ from mpreg_admin_http.routes import ROUTES
 from mpreg_client.wire.frames import TO_CLIENT, Answer, Done
 from mpreg_client.wire.outcomes import error_in
 from mpreg_client.wire.payload import decode_payload, encode_payload
-from mpreg_core import ForbiddenError, HandlerError, InvalidInputError, UnauthenticatedError
+from mpreg_core import (
+    ForbiddenError,
+    GatewayContext,
+    GatewayRequest,
+    HandlerError,
+    Instance,
+    InvalidInputError,
+    UnauthenticatedError,
+    model_tag,
+)
 from mpreg_core.api.affinity import Affinity
 from mpreg_core.errors import StorageError
 from mpreg_core.frames.codec import FrameError, MessageDecoder, decode_frame
 from mpreg_core.frames.framing import Framer
 from mpreg_gossip_epidemic.codec import unpack
 from mpreg_gossip_epidemic.messages import Packed
+from mpreg_node import check_route_result
 from mpreg_node.config.load import load_config
 from mpreg_node.config.problems import ConfigProblems
 from mpreg_node.plugins.discovery import load_plugins
@@ -38,6 +48,7 @@ from mpreg_node.plugins.resolve import resolve
 from mpreg_node.security.datagram_cipher import CHALLENGE, FRAME, RESPONSE, DatagramCipher
 from mpreg_node.security.jwt import Tokens
 from mpreg_node.storage.wal import WriteAheadLog
+from mpreg_route_openai.route import OpenAiRoute
 
 SECRET = "a secret of 32 bytes, as configured"
 NOW_MS = 1_800_000_000_000
@@ -180,6 +191,29 @@ def affinity() -> Target:
     return read
 
 
+def openai() -> Target:
+    """The body of a request for the route `openai`, as JSON and as a form."""
+    route = OpenAiRoute(GatewayContext())
+    server = Instance(
+        service="llm",
+        id="a",
+        kind="application",
+        status="healthy",
+        tags=model_tag("m"),
+        node="hub",
+        hub="hub",
+        region="us",
+    )
+    route.on_service(0, "llm", [server])
+
+    def read(data: bytes) -> None:
+        for kind in ("application/json", "multipart/form-data; boundary=b"):
+            request = GatewayRequest("POST", "/v1/chat/completions", header={"content-type": kind}.get, body=data)
+            check_route_result(request, route.route(0, request))
+
+    return read
+
+
 TARGETS: Mapping[str, Callable[[], Target]] = {
     "node": WholeNode,
     "other-node": lambda: WholeNode("phi", "plumtree", "raft", "graph"),
@@ -191,5 +225,6 @@ TARGETS: Mapping[str, Callable[[], Target]] = {
     "tokens": tokens,
     "http": http,
     "affinity": affinity,
+    "openai": openai,
 }
 """Name -> makes the target anew."""
