@@ -8,7 +8,7 @@ name:
   validator: "{% if not (name | regex_search('^[a-z][a-z0-9_]{0,30}$')) %}lower case, digits, _{% endif %}"
 family:
   type: str
-  choices: [failure_detector, gossip, routing, balancer]
+  choices: [failure_detector, gossip, routing, balancer, gateway_route]
 source:
   type: str
   help: Where tox gets mpreg, as git+https://... or file:///...

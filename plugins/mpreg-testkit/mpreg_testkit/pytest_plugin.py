@@ -9,7 +9,7 @@ import pytest
 
 if TYPE_CHECKING:
     from mpreg_client.client import Client
-    from mpreg_core import AnySpec
+    from mpreg_core import AnyGatewayRouteSpec, AnySpec
     from mpreg_testkit.conformance.report import Report
 
 
@@ -29,7 +29,7 @@ def pytest_configure(config: pytest.Config) -> None:
 def mpreg_conformance() -> "Callable[..., Report]":
     """Plays the kit on a spec and fails the test with the report card; takes what `check_strategy` takes."""
 
-    def conforms(spec: "AnySpec", options: Any = None, **more: Any) -> "Report":
+    def conforms(spec: "AnySpec | AnyGatewayRouteSpec", options: Any = None, **more: Any) -> "Report":
         from mpreg_testkit import check_strategy
 
         report = check_strategy(spec, options, **more)

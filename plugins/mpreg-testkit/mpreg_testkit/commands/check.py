@@ -7,7 +7,7 @@ import subprocess
 import sys
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Literal, NoReturn
+from typing import TYPE_CHECKING, Annotated, Any, NoReturn
 
 import typer
 
@@ -17,7 +17,7 @@ from mpreg_cli.program.progress_bar import waiting
 from mpreg_cli.program.text import to_json
 
 if TYPE_CHECKING:
-    from mpreg_core import AnySpec, Family, MergePolicySpec
+    from mpreg_testkit.conformance.spec_lookup import Checked
 
 STRATEGY_S, DEEP_STRATEGY_S = 300, 3600
 """Time limits for the checks of one strategy: one that loops is stopped and named."""
@@ -71,12 +71,12 @@ def _option(text: str) -> tuple[str, Any]:
     return name, json_or_text(value)
 
 
-def _checked(
-    name: str, spec: "AnySpec | MergePolicySpec", options: dict[str, Any], deep: bool, thin_link: bool
-) -> dict[str, Any]:
+def _checked(name: str, spec: "Checked", options: dict[str, Any], deep: bool, thin_link: bool) -> dict[str, Any]:
     """Check one strategy in a subprocess with a time limit, because it is untrusted code."""
+    from mpreg_testkit.conformance.spec_lookup import family_of
+
     limit_s = DEEP_STRATEGY_S if deep else STRATEGY_S
-    say(f"mpreg: checking {_family(spec)} {spec.name} ...")
+    say(f"mpreg: checking {family_of(spec)} {spec.name} ...")
     asked = json.dumps({"name": name, "options": options, "deep": deep, "thin_link": thin_link})
     command = [sys.executable, "-m", "mpreg_testkit.commands.check", asked]
     try:
@@ -116,18 +116,15 @@ def _exit(number: int, frame: object) -> NoReturn:
     raise SystemExit(128 + number)
 
 
-def _aborted_report(spec: "AnySpec | MergePolicySpec", why: str) -> dict[str, Any]:
+def _aborted_report(spec: "Checked", why: str) -> dict[str, Any]:
     """The report on a strategy that did not let the checks end."""
     from mpreg_testkit.conformance.report import Finding, Report
+    from mpreg_testkit.conformance.spec_lookup import family_of
 
-    report = Report(spec.name, _family(spec), "")
+    report = Report(spec.name, family_of(spec), "")
     report.findings.append(Finding("the checks end", "All checks run to completion.", "failed", why))
     found: Any = report.as_json()
     return {**found, "card": str(report)}
-
-
-def _family(spec: "AnySpec | MergePolicySpec") -> "Family | Literal['merge_policy']":
-    return getattr(spec, "family", "merge_policy")
 
 
 def _play(asked: str) -> None:

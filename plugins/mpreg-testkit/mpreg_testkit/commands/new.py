@@ -107,6 +107,19 @@ TEMPLATES = {
         context="BalancerContext",
         has_protocol=False,
     ),
+    "gateway_route": Template(
+        machine="ByHeader",
+        message="",
+        hook="mpreg_gateway_routes",
+        contract="GatewayRoute",
+        spec="GatewayRouteSpec",
+        option='    - `header`: the header that names the service.\n    """\n\n    '
+        'header: Annotated[str, Meta(pattern="^[a-z0-9-]+$")] = "x-service"\n',
+        edits={'self.header = "x-service"': "self.header = options.header"},
+        needs="Destination, GatewayContext, GatewayRequest, GatewayResponse, RouteResult",
+        context="GatewayContext",
+        has_protocol=False,
+    ),
 }
 
 
@@ -118,7 +131,7 @@ def command(
         typer.Option(metavar="NAME", help="The strategy's name. Default: the directory's name.", show_default=False),
     ] = None,
 ) -> None:
-    """Create a plugin project for a failure detector, gossip strategy, router or balancer. It works and has tests.
+    """Create a plugin project for a failure detector, gossip strategy, router, balancer or gateway route. It has tests.
 
     Example: mpreg plugins new mpreg-mine --family gossip
     """
@@ -149,7 +162,7 @@ def command(
     except OSError as error:
         fail(f"{folder} cannot be written: {error.strerror}", NO)
     print(f"{folder}: a {family} strategy {chosen!r}. Next:\n")
-    for step in next_steps(folder, chosen):
+    for step in next_steps(folder, chosen, family):
         print(f"  {step}")
     if source == UNKNOWN_SOURCE:
         print(f"\nBefore you run tox, replace {UNKNOWN_SOURCE} in tox.ini by the git URL or the directory of mpreg.")
@@ -158,6 +171,7 @@ def command(
 def _unusable(name: str, family: str) -> str:
     """Why a strategy cannot have this name; empty if it can."""
     from mpreg_node.plugins.discovery import load_plugins
+    from mpreg_testkit.conformance.spec_lookup import CHECKED, family_of
 
     if not NAME.fullmatch(name):
         return f"expected lower-case letters, digits and _, beginning with a letter, got {name!r}"
@@ -166,9 +180,9 @@ def _unusable(name: str, family: str) -> str:
             f"its class would be called {_class_name(name)}, which clashes with a name that it imports: choose "
             "another name"
         )
-    for strategy in load_plugins().strategies.values():
-        if (strategy.spec.family, strategy.spec.name) == (family, name):
-            return f"{strategy.found.distribution} has a {family} strategy {name}: choose another name"
+    for plugin in load_plugins().loaded:
+        if any(isinstance(it, CHECKED) and (family_of(it), it.name) == (family, name) for it in plugin.specs):
+            return f"{plugin.found.distribution} has a {family} strategy {name}: choose another name"
     return ""
 
 
@@ -180,7 +194,7 @@ def _taken_names(name: str, family: str) -> set[str]:
     return {alias.name for node in others for alias in node.names} | {"Snapshot", TEMPLATES[family].message}
 
 
-def next_steps(folder: Path, name: str) -> list[str]:
+def next_steps(folder: Path, name: str, family: str) -> list[str]:
     """Commands that work in this shell: with the folder of this Python's programs if the PATH has others."""
     programs = Path(sys.executable).parent
     on_path = which("python") == str(programs / "python")
@@ -197,7 +211,7 @@ def next_steps(folder: Path, name: str) -> list[str]:
         install,
         run("pytest"),
         f"{run('mpreg')} plugins check mpreg-{name.replace('_', '-')}",
-        f"{run('mpreg')} demo --plugins {name}",
+        f"{run('mpreg')} {(_RUN_ROUTE if family == 'gateway_route' else 'demo --plugins {name}').format(name=name)}",
     ]
 
 
@@ -243,7 +257,7 @@ def project(name: str, family: str, source: str = UNKNOWN_SOURCE) -> dict[str, s
         "tests/test_conformance.py": TESTS,
     }
     if not template.has_protocol:
-        for old, new in _WITHOUT_PROTOCOL.items():
+        for old, new in (*_WITHOUT_PROTOCOL.items(), *(_AS_ROUTE.items() if family == "gateway_route" else ())):
             files = {path: text.replace(old, new) for path, text in files.items()}
     made = {path: _filled(text, values) for path, text in files.items()}
     made[f"{package}/machine.py"] = _machine(template, kind, package)
@@ -272,7 +286,8 @@ def _machine(template: Template, kind: str, package: str) -> str:
         assert old in source, old
         source = source.replace(old, new)
     source = source.replace("Watching(", "Snapshot(")
-    top = ["from collections import deque"] if "deque" in source else []
+    top = ["import re"] if "re.fullmatch" in source else []
+    top += ["from collections import deque"] if "deque" in source else []
     top += ["from collections.abc import Sequence"] if "Sequence[" in source else []
     top += ["from typing import Any"] if "Any)" in source else []
     output = "effects" if template.has_protocol else "choices"
@@ -313,7 +328,20 @@ _WITHOUT_PROTOCOL = {
     "    messages={messages},\n": "",
     "| `messages.py` | its wire messages |\n": "",
 }
-"""The edits of the texts below for a balancer."""
+"""The edits of the texts below for a balancer or a gateway route."""
+
+_RUN_ROUTE = "run --set plugins.options.gateway.port=8090 --set 'plugins.options.gateway.routes=[{name}]'"
+
+_AS_ROUTE = {
+    "for one service": "for one gateway",
+    "{imports}, hookimpl": "GatewayContext, GatewayRequest, GatewayRoute, GatewayRouteSpec, hookimpl",
+    "    create=create,\n": "    create=create,\n"
+    '    samples=(GatewayRequest("GET", "/", header={"x-service": "shop"}.get),),\n',
+    "`mpreg demo --plugins {name}` | runs a federation with it, over real sockets": f"`mpreg {_RUN_ROUTE}` | runs a "
+    "node whose gateway uses it",
+    "| `mpreg simulate --plugins {name}` | runs a federation with it in the simulator, under faults |\n": "",
+}
+"""The further edits for a gateway route."""
 
 SNAPSHOT = '''
 

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
-from mpreg_core import AnySpec, ConfigError, Family, MergePolicySpec
+from mpreg_core import ConfigError, Family, GatewayRouteSpec, MergePolicySpec
 from mpreg_core.errors import in_words, place_of
 from mpreg_node.config.decode import field_types
 from mpreg_node.config.quantities import with_plain_numbers
@@ -21,10 +21,11 @@ from mpreg_testkit.conformance import outside_checks as outside
 from mpreg_testkit.conformance import router_checks as router
 from mpreg_testkit.conformance import takeover_checks as takeover
 from mpreg_testkit.conformance import transport_checks as transport
+from mpreg_testkit.conformance.gateway_route_checks import ROUTE_CHECKS, RouteSubject
 from mpreg_testkit.conformance.join_figures import join_figures
 from mpreg_testkit.conformance.merge_checks import check_merge_policy
 from mpreg_testkit.conformance.report import Finding, NoPoolError, NotApplicableError, NotConformingError, Report
-from mpreg_testkit.conformance.spec_lookup import command_for, name_of
+from mpreg_testkit.conformance.spec_lookup import Checked, command_for, name_of
 from mpreg_testkit.conformance.stand_ins import NoOptions
 from mpreg_testkit.conformance.subject import Subject
 from mpreg_testkit.conformance.thin_link import SETTING
@@ -40,7 +41,7 @@ class Check:
 
     name: str
     families: tuple[Family, ...]
-    run: Callable[[Subject], None]
+    run: Callable[[Any], None]
 
     @property
     def says(self) -> str:
@@ -49,7 +50,7 @@ class Check:
 
 
 def _checks(
-    families: tuple[Family, ...], *runs: Callable[[Subject], None], **named: Callable[[Subject], None]
+    families: tuple[Family, ...], *runs: Callable[[Any], None], **named: Callable[[Subject], None]
 ) -> list[Check]:
     """Checks named after their functions."""
     return [Check(run.__name__.replace("_", " "), families, run) for run in runs] + [
@@ -152,7 +153,7 @@ FIGURES = {"consensus": join_figures, "gossip": join_figures, "transport": trans
 
 
 def check_strategy(
-    spec: AnySpec | MergePolicySpec,
+    spec: Checked,
     options: Struct | dict[str, Any] | None = None,
     *,
     deep: bool = False,
@@ -160,7 +161,7 @@ def check_strategy(
     name: str = "",
     thin_link: bool = False,
 ) -> Report:
-    """Play the checks of its family on a strategy, or the laws on a merge policy.
+    """Play the checks of its family on a strategy or gateway route, or the laws on a merge policy.
 
     Raises `ConfigError` for options that it does not take.
 
@@ -170,6 +171,10 @@ def check_strategy(
     if isinstance(spec, MergePolicySpec):
         return check_merge_policy(spec, name=name)
     made = options_of(spec, options)
+    if isinstance(spec, GatewayRouteSpec):
+        route = RouteSubject(spec, made if spec.options else None, SEEDS[0])
+        findings = [_played(it, route) for it in _checks((), *ROUTE_CHECKS) if not only or it.name in only]
+        return Report(spec.name, "gateway_route", command_for(name or name_of(spec), made), findings)
     subject = Subject(spec, made, DEEP_SEEDS if deep else SEEDS, deep, name or name_of(spec))
     report = Report(spec.name, spec.family, command_for(subject.name, made, deep=deep))
     first = ""  # the check that found that no pool forms
@@ -198,13 +203,14 @@ def _with_figures(report: Report, subject: Subject) -> Report:
         return replace(report, thin_link=f"not measured: {in_words(cause)} ({place_of(cause)})")
 
 
-def options_of(spec: AnySpec | MergePolicySpec, options: Struct | dict[str, Any] | None) -> Struct:
+def options_of(spec: Checked, options: Struct | dict[str, Any] | None) -> Struct:
     """The options as the strategy takes them. Raises `ConfigError`."""
     if isinstance(options, Struct):
         return options
-    if isinstance(spec, MergePolicySpec):
+    if isinstance(spec, MergePolicySpec) or spec.options is None:
         if options:
-            raise ConfigError(f"a merge policy has no options, got {', '.join(options)}", where="options")
+            owner = "a merge policy" if isinstance(spec, MergePolicySpec) else spec.name
+            raise ConfigError(f"{owner} has no options, got {', '.join(options)}", where="options")
         return NoOptions()
     try:
         made: Struct = msgspec.convert(
@@ -215,7 +221,7 @@ def options_of(spec: AnySpec | MergePolicySpec, options: Struct | dict[str, Any]
     return made
 
 
-def _played(check: Check, subject: Subject) -> Finding:
+def _played(check: Check, subject: Subject | RouteSubject) -> Finding:
     """Raises `NoPoolError`: the cause is told once for all checks."""
     try:
         check.run(subject)

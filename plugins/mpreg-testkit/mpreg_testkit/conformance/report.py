@@ -6,6 +6,7 @@ from typing import Literal
 from mpreg_core import Family, Json
 
 Verdict = Literal["passed", "failed", "skipped"]
+Kind = Family | Literal["merge_policy", "gateway_route"]
 
 
 class NotConformingError(Exception):
@@ -60,7 +61,7 @@ class Report:
     """
 
     strategy: str
-    family: Family | Literal["merge_policy"]
+    family: Kind
     replay: str
     findings: list[Finding] = field(default_factory=list)
     figures: tuple[Figure, ...] = ()

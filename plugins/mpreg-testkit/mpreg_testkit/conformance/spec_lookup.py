@@ -4,19 +4,41 @@ import shlex
 from collections.abc import Sequence
 from importlib import import_module
 from importlib.metadata import EntryPoint, PackageNotFoundError, distribution, entry_points
+from typing import TypeAlias
 
 import msgspec
 from msgspec import Struct
 
-from mpreg_core import AnySpec, InvalidInputError, MergePolicySpec, StrategySpec, did_you_mean
+from mpreg_core import (
+    AnyGatewayRouteSpec,
+    AnySpec,
+    GatewayRouteSpec,
+    InvalidInputError,
+    MergePolicySpec,
+    StrategySpec,
+    did_you_mean,
+)
 from mpreg_core.errors import in_words, place_of
 from mpreg_node.plugins.discovery import load_plugins
 from mpreg_node.plugins.registry import Loaded
+from mpreg_testkit.conformance.report import Kind
 
 GROUP = "mpreg.v1"
 
+Checked: TypeAlias = AnySpec | MergePolicySpec | AnyGatewayRouteSpec
+"""A spec that the kit has checks for."""
 
-def specs_of(target: str) -> Sequence[tuple[str, AnySpec | MergePolicySpec]]:
+CHECKED = (StrategySpec, MergePolicySpec, GatewayRouteSpec)
+
+
+def family_of(spec: Checked) -> Kind:
+    """Return the family of a strategy, or what stands in its place."""
+    if isinstance(spec, GatewayRouteSpec):
+        return "gateway_route"
+    return "merge_policy" if isinstance(spec, MergePolicySpec) else spec.family
+
+
+def specs_of(target: str) -> Sequence[tuple[str, Checked]]:
     """The specs that a target names, each with a name that `spec_named` takes. Raises `InvalidInputError`.
 
     A target is `module:SPEC`, a distribution, or the name of an installed strategy, merge policy or plugin.
@@ -32,7 +54,7 @@ def specs_of(target: str) -> Sequence[tuple[str, AnySpec | MergePolicySpec]]:
     return _all_of(target, entries)
 
 
-def _all_of(target: str, entries: Sequence[EntryPoint]) -> Sequence[tuple[str, AnySpec | MergePolicySpec]]:
+def _all_of(target: str, entries: Sequence[EntryPoint]) -> Sequence[tuple[str, Checked]]:
     """Return the specs of a target's plugins. Raises `InvalidInputError` if one is broken, or there is nothing."""
     plugins = load_plugins(entry_points=entries)
     for failure in plugins.failures:
@@ -45,7 +67,7 @@ def _all_of(target: str, entries: Sequence[EntryPoint]) -> Sequence[tuple[str, A
     return found
 
 
-def _named(target: str) -> Sequence[tuple[str, AnySpec | MergePolicySpec]]:
+def _named(target: str) -> Sequence[tuple[str, Checked]]:
     """The installed strategies and merge policies of a name, or those of the plugin. Raises `InvalidInputError`."""
     plugins = load_plugins()
     installed = [named for plugin in plugins.loaded for named in _provided(plugin)]
@@ -61,16 +83,13 @@ def _named(target: str) -> Sequence[tuple[str, AnySpec | MergePolicySpec]]:
     )
 
 
-def _provided(plugin: Loaded) -> list[tuple[str, AnySpec | MergePolicySpec]]:
-    """The strategies and merge policies of a plugin, as `distribution=family=name`."""
-    source = plugin.found.distribution
-    found: list[tuple[str, AnySpec | MergePolicySpec]] = [
-        (f"{source}={spec.family}={spec.name}", spec) for spec in plugin.strategies
-    ]
-    return found + [(f"{source}=merge_policy={spec.name}", spec) for spec in plugin.of(MergePolicySpec)]
+def _provided(plugin: Loaded) -> list[tuple[str, Checked]]:
+    """The strategies, merge policies and gateway routes of a plugin, as `distribution=family=name`."""
+    specs: list[Checked] = [*plugin.strategies, *plugin.of(MergePolicySpec), *plugin.of(GatewayRouteSpec)]
+    return [(f"{plugin.found.distribution}={family_of(spec)}={spec.name}", spec) for spec in specs]
 
 
-def spec_named(name: str) -> AnySpec | MergePolicySpec:
+def spec_named(name: str) -> Checked:
     """The spec of `module:ATTRIBUTE`, or of `distribution=family=strategy`. Raises `InvalidInputError`."""
     if "=" in name:
         return next(spec for known, spec in specs_of(name.partition("=")[0]) if known == name)
@@ -85,17 +104,17 @@ def spec_named(name: str) -> AnySpec | MergePolicySpec:
         raise InvalidInputError(text, where="TARGET") from error
     spec = getattr(home, attribute, None)
     if spec is None:
-        specs = [known for known, value in vars(home).items() if isinstance(value, StrategySpec | MergePolicySpec)]
+        specs = [known for known, value in vars(home).items() if isinstance(value, CHECKED)]
         known = f"; its specs are {', '.join(specs)}" if specs else ""
         raise InvalidInputError(f"{module} has no {attribute or 'name after the colon'}{known}", where="TARGET")
-    if not isinstance(spec, StrategySpec | MergePolicySpec):
+    if not isinstance(spec, CHECKED):
         raise InvalidInputError(
             f"expected {name} to be the spec of a strategy or merge policy, got {type(spec).__name__}", where="TARGET"
         )
     return spec  # type: ignore[return-value]
 
 
-def name_of(spec: AnySpec | MergePolicySpec) -> str:
+def name_of(spec: Checked) -> str:
     """A name under which `spec_named` finds a spec again in another process; empty if it has none."""
     module: str = (spec.merge if isinstance(spec, MergePolicySpec) else spec.create).__module__
     package = module.rpartition(".")[0]

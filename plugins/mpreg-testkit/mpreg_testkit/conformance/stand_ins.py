@@ -1,5 +1,6 @@
 """Strategies as simple as their contracts allow. In the kit they stand for the families that are not under test."""
 
+import re
 from collections import deque
 from collections.abc import Sequence
 from typing import Any, Literal
@@ -19,12 +20,16 @@ from mpreg_core import (
     ConsensusSpec,
     Decided,
     Delivered,
+    Destination,
     Effect,
     Effects,
     Emit,
     Evidence,
     FailureDetectorSpec,
     Forward,
+    GatewayContext,
+    GatewayRequest,
+    GatewayResponse,
     GossipContext,
     GossipSpec,
     Item,
@@ -39,6 +44,7 @@ from mpreg_core import (
     Refuse,
     RoundTrip,
     Route,
+    RouteResult,
     RouterSpec,
     Send,
     StrategyContext,
@@ -399,3 +405,21 @@ class LeastBusy:
     def rank(self, now_ns: int, request: BalancerRequest) -> float:
         """A waiting request with a higher priority goes first."""
         return -request.priority
+
+
+class ByHeader:
+    """Sends a request to the service that one of its headers names."""
+
+    def __init__(self, context: GatewayContext, options: NoOptions) -> None:
+        self.header = "x-service"
+
+    def matches(self, request: GatewayRequest) -> bool:
+        """Return True if the request is this route's. Else the gateway asks its next route."""
+        return request.header(self.header) is not None
+
+    def route(self, now_ns: int, request: GatewayRequest) -> RouteResult:
+        """Return where it goes, or a response. After `ReadBody()`, this is called again with `request.body`."""
+        service = request.header(self.header) or ""
+        if not re.fullmatch(r"[a-z0-9-]{1,63}", service):
+            return GatewayResponse(400, f"expected the name of a service in {self.header}\n".encode(), "text/plain")
+        return Destination(service)

@@ -25,7 +25,7 @@ def test_the_project_of_each_family_conforms(tmp_path, family):
     assert "mpreg plugins check mpreg-mine" in done.stdout
     found = {str(path.relative_to(folder)) for path in folder.rglob("*") if path.is_file()}
     package = {f"mpreg_mine/{name}.py" for name in ("__init__", "options", "messages", "machine", "plugin")}
-    if family == "balancer":
+    if not (has_protocol := TEMPLATES[family].has_protocol):
         package.remove("mpreg_mine/messages.py")
     assert found == package | {
         "mpreg_mine/py.typed", "pyproject.toml", "README.md", "tox.ini", "tests/test_conformance.py",
@@ -40,7 +40,7 @@ def test_the_project_of_each_family_conforms(tmp_path, family):
     command = [
         sys.executable,
         "-c",
-        f"{code.format(() if family == 'balancer' else CHECKS)}; print(r); raise SystemExit(not r.passed)",
+        f"{code.format(CHECKS if has_protocol else ())}; print(r); raise SystemExit(not r.passed)",
     ]
     env = {"PYTHONPATH": str(folder), "PATH": ""}
     checked = subprocess.run(command, capture_output=True, text=True, check=False, env=env, timeout=120)
