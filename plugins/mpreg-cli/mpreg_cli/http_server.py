@@ -1,11 +1,13 @@
 """`mpreg serve --port`: runs an HTTP server, and keeps it registered for as long as it answers.
 
 The order of a shutdown loses no request: deregister, wait until callers know it, wait until the server has accepted the
-connections in its backlog, and only then send SIGTERM. The server itself finishes the requests that it has accepted.
+connections in its backlog, and only then send SIGTERM. Most servers finish the requests that they have accepted. A
+model server abandons them, so with a drain timeout the signal also waits until the server's connections have ended.
 """
 
 import re
 import signal
+import socket
 from collections.abc import AsyncIterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
@@ -13,16 +15,29 @@ from ipaddress import ip_address
 
 import anyio
 from anyio.abc import Process, TaskGroup
+from msgspec.structs import replace
 
 from mpreg_cli.child import REPEAT_S, activated_sockets, end_group, send, supervised
 from mpreg_cli.notify_relay import NotifyRelay
 from mpreg_cli.program.exits import DONE, say
-from mpreg_cli.program.systemd import notify
+from mpreg_cli.program.systemd import MICROSECONDS, notify
 from mpreg_cli.program.text import clean
+from mpreg_cli.proxy_options import MODELS_CHECK, models_check
+from mpreg_cli.server_probe import Response, connections_to, is_open, probe
 from mpreg_cli.terminal import Terminal
 from mpreg_client import Client
 from mpreg_client.compat.switches import is_on
-from mpreg_core import Cluster, Endpoint, ExistsError, HealthCheck, MpregError, NotFoundError
+from mpreg_core import (
+    Cluster,
+    Endpoint,
+    ExistsError,
+    HealthCheck,
+    MpregError,
+    NotFoundError,
+    ProxyOptions,
+    UnauthenticatedError,
+    models_in,
+)
 from mpreg_node.runtime.addresses import addresses_of, is_assigned, source_towards
 
 HEARTBEAT_S, TTL_S = 2.0, 10.0
@@ -31,9 +46,12 @@ HEARTBEAT_S, TTL_S = 2.0, 10.0
 PROPAGATION_S = 2.0
 """Time for a deregistration to reach gateways and DNS servers, whose copies are up to a second old."""
 
-PROBE_INTERVAL_S, PROBE_TIMEOUT_S, CONNECT_TIMEOUT_S = 0.2, 20.0, 1.0
+PROBE_INTERVAL_S = 0.2
 SLOW_START_S = 10.0
-"""After this time, the user is told what the wrapper is waiting for."""
+"""After this time, the user is told what the wrapper is waiting for, and again whenever that changes."""
+
+EXIT_S = 60.0
+"""Time that systemd is asked to leave the server after the drain."""
 
 LOOPBACK = ("127.0.0.1", "::1")
 STOPPING = (signal.SIGINT, signal.SIGTERM)
@@ -63,6 +81,9 @@ class HttpServer:
 
     It is registered at `host`, or at the first of `own_hosts` at which it answers. `check` is a path that must respond
     with 2xx. Without one, any response shows that it has started, and an open port that it is healthy.
+
+    One that `is_model_server` takes minutes to start again, so it outlasts its token: the hub's check then renews its
+    registration. Without a `name`, its id derives from its address, so that a restart replaces that registration.
     """
 
     client: Client
@@ -76,9 +97,14 @@ class HttpServer:
     capacity: float = 1.0
     concurrency: int | None = None
     streams: int | None = None
+    proxy: ProxyOptions | None = None
+    drain_timeout_s: float = 0.0
+    is_model_server: bool = False
+    name: str = ""
 
     def __post_init__(self) -> None:
         self._address: Endpoint | None = None  # set while a hub may have the registration
+        self._id = ""
         self._refusal: MpregError | None = None
         self._serving = anyio.CancelScope()
         self._terminal = Terminal()
@@ -90,7 +116,7 @@ class HttpServer:
         hosts = [self.host] if self.host else await anyio.to_thread.run_sync(own_hosts, self.hubs)
         addresses = [Endpoint(host, self.port) for host in hosts]
         for address in addresses:
-            if not activated_sockets() and await _is_open(address):
+            if not activated_sockets() and await is_open(address):
                 raise ExistsError(f"{address} is in use: stop that server, or choose another --port")
         with anyio.open_signal_receiver(*STOPPING, *FORWARDED) as signals, closing(NotifyRelay()) as relay:
             env = {"MPREG_HUBS": ",".join(self.hubs), **relay.env, "PORT": str(self.port)}
@@ -137,41 +163,70 @@ class HttpServer:
     async def _serve(self, child: Process, addresses: Sequence[Endpoint], relay: NotifyRelay) -> None:
         with self._serving:
             self._address = await self._until_ready(addresses)
-            await self._keep_registered(self._instance(self._address), relay)
+            instance = self._instance(self._address)
+            self._id = instance.id
+            await self._keep_registered(instance, relay)
         if (address := self._address) is not None:
             await self._deregister()
             await anyio.sleep(PROPAGATION_S)
-            await _probe(address, self.check)  # a backlog is FIFO, and is reset when the server closes its port
+            await probe(address, self.check)  # a backlog is FIFO, and is reset when the server closes its port
+            if self.drain_timeout_s:
+                await self._drain(address)
         send(child, signal.SIGTERM)
+
+    async def _drain(self, address: Endpoint) -> None:
+        """Wait until the server has no connection. A gateway closes one soon after its last response."""
+        notify(f"EXTEND_TIMEOUT_USEC={round((self.drain_timeout_s + EXIT_S) * MICROSECONDS)}")
+        until, is_reported = anyio.current_time() + self.drain_timeout_s, False
+        try:
+            while count := await anyio.to_thread.run_sync(connections_to, address):
+                if anyio.current_time() >= until:
+                    say(f"mpreg: connections still open after --drain-timeout ({self.drain_timeout_s:g} s): {count}")
+                    return
+                if not is_reported:
+                    say(f"mpreg: open connections: {count}; waiting for them for {self.drain_timeout_s:g} s at most")
+                is_reported = True
+                await anyio.sleep(PROBE_INTERVAL_S)
+        except OSError as error:
+            say(f"mpreg: cannot wait for running responses, which needs Linux: {clean(str(error))}")
 
     async def _until_ready(self, addresses: Sequence[Endpoint]) -> Endpoint:
         """An open port is not enough: gunicorn listens before its workers have loaded the application."""
-        report_at: float | None = anyio.current_time() + SLOW_START_S
+        report_at, reported = anyio.current_time() + SLOW_START_S, ""
         while True:
             await anyio.sleep(PROBE_INTERVAL_S)
             # The best address is tried last, in case the port opens between two attempts.
-            listening = [address for address in reversed(addresses) if await _is_open(address)]
-            if listening and await _probe(listening[-1], self.check):
+            listening = [address for address in reversed(addresses) if await is_open(address)]
+            awaited, response = f"the server to listen on {addresses[0]}", None
+            if listening:
+                awaited, response = await self._awaited(listening[-1])
+            if not awaited:
                 return listening[-1]
-            if report_at is not None and anyio.current_time() > report_at:
-                report_at = None
-                if listening:
-                    say(f"mpreg: waiting for {'2xx' if self.check else 'a response'} from {self._url(listening[-1])}")
-                else:
-                    say(f"mpreg: waiting for the server to listen on {addresses[0]}; check the address that it binds")
+            state = f"{awaited} {response and response.status}"  # a body may differ each time
+            if state != reported and anyio.current_time() > report_at:
+                reported = state
+                say(clean(f"mpreg: waiting for {awaited}; {response or 'check the address that it binds'}"))
 
-    def _url(self, address: Endpoint) -> str:
-        return f"http://{address}{self.check}"
+    async def _awaited(self, address: Endpoint) -> tuple[str, Response]:
+        """Return what a server has yet to do, or nothing, and its last response."""
+        paths = [self.check] if self.check or not self.is_model_server else []
+        for path in paths + ["/v1/models"] * self.is_model_server:
+            response = await probe(address, path)
+            if not (200 <= response.status < 300 if path else response.start):
+                return f"{'2xx' if path else 'a response'} from http://{address}{path}", response
+        if self.is_model_server and (response := await probe(address, "/health")).status == 503:
+            return f"the model to load at http://{address}/health", response
+        return "", response
 
     def _instance(self, address: Endpoint) -> Cluster:
         check = HealthCheck(
             id="server",
-            address=self._url(address) if self.check else f"tcp://{address}",
+            address=f"http://{address}{self.check}" if self.check else f"tcp://{address}",
             interval=HEARTBEAT_S,
             failures_before_unhealthy=2,
             status="healthy",
         )
-        return Cluster(
+        instance = Cluster(
             id=self.client.name,
             services=[self.service],
             endpoints=[f"http://{address}/"],
@@ -181,6 +236,17 @@ class HttpServer:
             streams=self.streams,
             ttl=TTL_S,
             checks=[check],
+            proxy=self.proxy,
+        )
+        if not self.is_model_server:
+            return instance
+        return replace(
+            instance,
+            id=self.name
+            or re.sub(r"[^A-Za-z0-9.]+", "-", f"{socket.gethostname():.20}-{address.host[-36:]}-{self.port}"),
+            check=f"tcp://{address}",
+            check_interval=HEARTBEAT_S,
+            checks=(models_check(instance.endpoints[0]), *[check] * bool(self.check)),
         )
 
     async def _keep_registered(self, instance: Cluster, relay: NotifyRelay) -> None:
@@ -191,10 +257,14 @@ class HttpServer:
                 registered = await (
                     self.client.heartbeat(instance.id) if registered else self.client.register(instance)
                 )
+                if any(it.id == MODELS_CHECK and not it.output for it in registered.checks):  # its first poll is due
+                    await anyio.sleep(PROBE_INTERVAL_S)
+                    continue
                 relay.ready()
-                state = _describe(registered)
+                state = _describe(registered, instance)
             except MpregError as error:
-                if not (error.retryable or isinstance(error, NotFoundError)):
+                outlasts = self.is_model_server and registered and isinstance(error, UnauthenticatedError)
+                if not (error.retryable or isinstance(error, NotFoundError) or outlasts):
                     self._refusal, self._address = error, None  # the id may be that of another instance
                     return
                 state = f"mpreg: the server keeps running, but cannot renew its registration: {error}"
@@ -207,33 +277,21 @@ class HttpServer:
             return
         try:
             with suppress(NotFoundError):
-                await self.client.deregister(self.client.name)
+                await self.client.deregister(self._id)
         except MpregError as error:
             say(f"mpreg: cannot deregister, so the registration is left to expire: {clean(str(error))}")
         self._address = None
 
 
-def _describe(instance: Cluster) -> str:
+def _describe(instance: Cluster, wanted: Cluster) -> str:
     if instance.status == "healthy":
-        return f"serving {instance.services[0]} at {instance.hub} from {instance.endpoints[0]}; Ctrl-C to stop"
+        models = models_in(instance.tags)
+        what = instance.services[0]
+        if any(it.id == MODELS_CHECK for it in wanted.checks):
+            what += f" ({', '.join(models) or 'no model yet':.200})"
+        ignored = f"; {instance.hub} runs an older release, and ignores the gateway's options" * (
+            instance.proxy != wanted.proxy
+        )
+        return f"serving {what} at {instance.hub} from {instance.endpoints[0]}{ignored}; Ctrl-C to stop"
     reasons = "; ".join(check.output or check.notes for check in instance.checks if check.status != "healthy")
     return f"mpreg: {instance.hub} finds {instance.endpoints[0]} {instance.status}: {reasons:.200}"
-
-
-async def _is_open(address: Endpoint) -> bool:
-    with anyio.move_on_after(CONNECT_TIMEOUT_S), suppress(OSError):
-        async with await anyio.connect_tcp(*address):
-            return True
-    return False
-
-
-async def _probe(address: Endpoint, check: str) -> bool:
-    """Return True if the server responds: with 2xx at the path `check`, or without one in any way."""
-    target = f"GET {check}" if check else "HEAD /"
-    head = b""
-    with anyio.move_on_after(PROBE_TIMEOUT_S), suppress(OSError, anyio.BrokenResourceError):
-        async with await anyio.connect_tcp(*address) as stream:
-            await stream.send(f"{target} HTTP/1.0\r\nHost: {address}\r\nUser-Agent: mpreg\r\n\r\n".encode())
-            async for part in stream:  # to its end, or the server would log a broken pipe
-                head = (head + part)[:16]
-    return bool(re.match(rb"HTTP/1\.\d 2", head) if check else head)

@@ -14,6 +14,7 @@ from mpreg_cli.poll import show
 from mpreg_cli.program.exits import say
 from mpreg_cli.program.groups import group
 from mpreg_cli.program.options import OutputOption, VerbCommand
+from mpreg_cli.proxy_options import OpenAiOption, ResponseTimeoutOption, RewriteHostOption, models_check, proxy_options
 from mpreg_cli.render import Rows, facts
 from mpreg_cli.watch_option import WatchCommand, WatchOption
 
@@ -105,11 +106,16 @@ def register(
     api: ApiOption = API_URL,
     token: TokenOption = "",
     output: OutputOption = None,
+    openai: OpenAiOption = False,
+    rewrite_host: RewriteHostOption = False,
+    response_timeout: ResponseTimeoutOption = None,
 ) -> None:
     """Register an instance, or update a registered one. A leaf node forwards the call to its hub.
 
     Example: mpreg instances register shop-eu --service pay --endpoint http://10.0.0.7/
     """
+    from msgspec import to_builtins
+
     where = None if coordinates is None else place(coordinates, "--coordinates")
     body = {
         "id": instance,
@@ -131,6 +137,11 @@ def register(
         body["streams"] = streams
     if owner:
         body["owner"] = owner
+    if (proxy := proxy_options(openai, rewrite_host, response_timeout)) is not None:
+        body["proxy"] = to_builtins(proxy)
+    if openai:
+        endpoint = _model_server(_listed(endpoints or ()))
+        body |= {"endpoints": [endpoint], "checks": [to_builtins(models_check(endpoint))]}
     show(lambda hub: hub.call("POST", "/api/registry/clusters", body=body), facts, Asked(api, token, output))
 
 
@@ -233,6 +244,14 @@ def _field(instance: Answer, name: str) -> object:
 
 def _path(instance: str) -> str:
     return f"/api/registry/clusters/{segment(instance)}"
+
+
+def _model_server(endpoints: Sequence[str]) -> str:
+    """Return the only endpoint without the `/v1` of an SDK's base URL. Each request's path has that already."""
+    if len(endpoints) != 1 or not endpoints[0].startswith(("http://", "https://")) or "?" in endpoints[0]:
+        got = ", ".join(endpoints) or "none"
+        raise typer.BadParameter(f"with --openai, expected one URL without a query, got {got}", param_hint="--endpoint")
+    return endpoints[0].rstrip("/").removesuffix("/v1") + "/"
 
 
 def _listed(texts: Sequence[str]) -> list[str]:

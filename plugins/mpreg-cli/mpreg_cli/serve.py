@@ -17,6 +17,7 @@ from mpreg_cli.program.exits import DONE, NO, UNREACHABLE, fail, say
 from mpreg_cli.program.options import json_or_text
 from mpreg_cli.program.systemd import live, notify
 from mpreg_cli.program.text import clean
+from mpreg_cli.proxy_options import GENERATION_S, OpenAiOption, ResponseTimeoutOption, RewriteHostOption, proxy_options
 
 if TYPE_CHECKING:
     import anyio
@@ -109,6 +110,19 @@ def command(
     key_file: Annotated[
         str, typer.Option(metavar="FILE", help="Its key. Default: MPREG_KEY_FILE.", show_default=False)
     ] = "",
+    openai: OpenAiOption = False,
+    rewrite_host: RewriteHostOption = False,
+    response_timeout: ResponseTimeoutOption = None,
+    drain_timeout: Annotated[
+        float | None,
+        typer.Option(
+            min=0,
+            max=86_400,
+            metavar="SECONDS",
+            help="With --port: the time for running responses to end, before the server gets SIGTERM. Default: 0.",
+            show_default=False,
+        ),
+    ] = None,
 ) -> None:
     """Serve a service with a command, until Ctrl-C or SIGTERM.
 
@@ -125,7 +139,7 @@ def command(
     request's headers as a JSON object. TRACEPARENT, TRACESTATE and BAGGAGE have its trace context.
 
     On shutdown, it accepts no new requests, and waits for those in flight. A second signal stops it immediately. Exit
-    code 1: its token has expired, so no hub accepts it.
+    code 1: its token has expired, so no hub accepts it. With --openai, the server goes on serving instead.
 
     Example: mpreg serve billing.total -- python3 total.py
     """
@@ -137,6 +151,8 @@ def command(
     from mpreg_core import ConfigError, MpregError, UnavailableError
 
     of_server = {"host": host, "check": check, "capacity": capacity, "concurrency": concurrency, "streams": streams}
+    of_server |= {"openai": openai, "rewrite-host": rewrite_host}
+    of_server |= {"response-timeout": response_timeout, "drain-timeout": drain_timeout}
     if port is None and (given := [option for option, value in of_server.items() if value]):
         raise typer.BadParameter("it describes an HTTP server: add --port", param_hint=f"--{given[0]}")
     _check_options(port, host, check, answers_bytes)
@@ -174,6 +190,10 @@ def command(
             capacity=capacity or 1.0,
             concurrency=concurrency,
             streams=streams,
+            proxy=proxy_options(openai, rewrite_host, response_timeout),
+            drain_timeout_s=openai * GENERATION_S if drain_timeout is None else drain_timeout,
+            is_model_server=openai,
+            name=name,
         ).run()
 
     try:
