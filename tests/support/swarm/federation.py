@@ -335,6 +335,11 @@ class Federation:
         """The first of the `entries` and the last hub have the listeners that the workloads need."""
         return [name for name in LISTENERS if name in self.plan.workloads and host in (self.entries[0], self.hubs[-1])]
 
+    @property
+    def gateway_route(self) -> str:
+        """The route by which the clients of the gateways name their service."""
+        return Random(f"{self.plan.seed}/route").choice(("host", "host", "path", "openai"))
+
     def quorum_of(self, voters: int) -> int:
         """As `docs/consensus.md` says. After a swap, the pool may run either engine."""
         return max(voters // 2 + 1, ceil(voters * self.plan.settings.get("quorum.threshold", 0.6)))
@@ -370,6 +375,8 @@ class Federation:
                 overrides[key] = value
         for name in self.listeners_at(host):
             overrides[f"plugins.options.{name}"] = LISTENERS[name] | {"host": host.machine.name}
+            if name == "gateway" and self.gateway_route != "host":
+                overrides["plugins.options.gateway"]["routes"] = ["host", self.gateway_route]
             if name == "gateway" and self.plan.seed % 4:
                 overrides["plugins.options.gateway"]["keep_alive"] = 10 ** (self.plan.seed % 4 - 1)
         data = {

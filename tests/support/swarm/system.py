@@ -17,8 +17,11 @@ from unittest.mock import patch
 
 import anyio.to_thread
 from anyio._backends import _asyncio
+from anyio.abc import ByteStream, SocketAttribute
 
-from mpreg_core import durable_files, limits
+from mpreg_core import Endpoint, durable_files, limits
+from mpreg_core.sockets import send_all
+from mpreg_core.sockets.dialer import dial
 from mpreg_gateway.connections import streams
 from mpreg_node.api.security import tunnel
 from mpreg_node.security import derived_certificates
@@ -30,7 +33,7 @@ from swarm.sockets import Internet, Socket
 PACKAGES = (
     "core client node queues recorder applications transport_tcp consensus_quorum consensus_raft detector_swim "
     "detector_phi gossip_epidemic gossip_plumtree routing_hub routing_graph balancer_nearest balancer_prefix "
-    "dns gateway"
+    "dns gateway route_openai"
 )
 
 CLOCKS: dict[str, Callable[[Process], float]] = {
@@ -78,6 +81,36 @@ class Disk:
 async def _run_here(function: Callable[..., Any], *arguments: Any, **_: Any) -> Any:
     await anyio.lowlevel.checkpoint()
     return function(*arguments)
+
+
+class TcpStream(ByteStream):
+    """Stands for the result of `anyio.connect_tcp`, with which hubs run health checks."""
+
+    def __init__(self, connected: Any) -> None:
+        self._socket = connected
+
+    @classmethod
+    async def connect(cls, host: str, port: int) -> "TcpStream":
+        return cls(await dial(Endpoint(host, port)))
+
+    @property
+    def extra_attributes(self) -> dict[Any, Callable[[], Any]]:
+        return {SocketAttribute.raw_socket: lambda: self._socket}
+
+    async def receive(self, max_bytes: int = 65_536) -> bytes:
+        await anyio.wait_readable(self._socket)
+        if data := self._socket.recv(max_bytes):
+            return data
+        raise anyio.EndOfStream
+
+    async def send(self, item: bytes) -> None:
+        await send_all(self._socket, item)
+
+    async def send_eof(self) -> None:
+        self._socket.shutdown(socket.SHUT_WR)
+
+    async def aclose(self) -> None:
+        self._socket.close()
 
 
 class PaddedSession(tunnel._Session):
@@ -136,6 +169,7 @@ def replaced(
         put(_asyncio, "set", OrderedSet)
         put(streams, "set", OrderedSet)
         put(DiskThreads, "_begin", lambda threads: Disk(threads))
+        put(anyio, "connect_tcp", TcpStream.connect)
         put(anyio.to_thread, "run_sync", _run_here)
         for name in ("fsync", "fdatasync"):
             put(os, name, lambda file: None)

@@ -1,7 +1,8 @@
 """The HTTP gateway, between programs that are both its clients and its applications."""
 
+import json
 import socket
-from collections import Counter
+from collections import Counter, defaultdict
 from contextlib import suppress
 from functools import partial
 from random import Random
@@ -11,7 +12,7 @@ import anyio
 import h11
 from anyio.abc import TaskStatus
 
-from mpreg_core import Cluster, Endpoint, affinity_of
+from mpreg_core import Cluster, Endpoint, HealthCheck, ProxyOptions, affinity_of
 from mpreg_core.sockets import send_all
 from mpreg_core.sockets.dialer import dial
 from swarm.chance import impatiently, log_uniform
@@ -20,7 +21,8 @@ from swarm.workloads.workload import Workload
 
 SERVICES = ("search", "stock")
 PORT = 9000
-NOT_SENT = (b"no_route", b"overloaded", b"forbidden")
+NOT_SENT = (b"no_route", b"overloaded", b"forbidden", b"refused")
+CHAT = "/v1/chat/completions"
 
 SERVE_S = 60.0
 """Time for a gateway to reach a new instance, once all is mended."""
@@ -28,6 +30,10 @@ SERVE_S = 60.0
 
 def _body_of(number: int) -> bytes:
     return b"%d," % number * (1, 30, 20_000)[(number % 3 > 0) + (number % 17 == 0)]
+
+
+def _model_of(service: str, number: int) -> str:
+    return f"{service}/v{number % 3}:latest"
 
 
 async def _put(key: str, value: Any, api: Any) -> None:
@@ -64,10 +70,15 @@ class Gateway(Workload):
 
     A POST runs at most once, and not at all after `no_route` or `overloaded`. Without faults, all gateways
     together keep a limit of `streams`, and no request runs that a required balancer refuses.
+
+    With the route `openai`, each application lists some models, and changes its list. A request reaches only one that
+    has listed its model.
     """
 
     def prepare(self) -> None:
         self.gateways = [hub for hub in self.federation.hubs if self.federation.listeners_at(hub)]
+        self.route = self.federation.gateway_route
+        self.listed: defaultdict[str, set[str]] = defaultdict(set)  # the models that each address has ever listed
         self.posts: Counter[int] = Counter()  # how often each has run
         self.refused: set[int] = set()
         self.breaks = self.rng.choice((0, 0.05, 0.2))  # the share of requests at which an application breaks off
@@ -110,20 +121,23 @@ class Gateway(Workload):
     async def _ask(self, gateway: NodeHost, service: str, method: str) -> str:
         """Send one request, and check the response. Return why it failed, or nothing."""
         number = next(self.numbers)
-        sent = _body_of(number) * (method == "POST")
-        headers = [("Host", f"{service}.service.mpreg"), ("Content-Length", str(len(sent)))]
+        method = "POST" if self.route == "openai" else method
+        sent, host = self._sent(service, number) * (method == "POST"), gateway.machine.name
+        target = {"host": "/", "path": f"/{service}/", "openai": CHAT}[self.route] + f"?{number}"
+        headers = [("Host", f"{service}.service.mpreg" if self.route == "host" else host)]
+        headers.append(("Content-Length", str(len(sent))))
         if self.federation.plan.has_roles:
             headers.append(("Proxy-Authorization", f"Bearer {token_of('browser', 'program')}"))
         if is_misplaced := self.balancer == "strict" and self.is_calm and number % 7 == 0:
             headers.append(("Region", "nowhere"))
-        if self.balancer:
+        if self.balancer and self.route != "openai":
             headers.append(("X-Mpreg-Affinity", str(affinity_of(f"{number % 5} " * (number % 200)))))
         self.awaited[number] = ""
         try:
             with await dial(Endpoint(gateway.machine.name, LISTENERS["gateway"]["port"])) as connected:
                 peer, request = (
                     Peer(connected, h11.CLIENT),
-                    h11.Request(method=method, target=f"/{number}", headers=headers),
+                    h11.Request(method=method, target=target, headers=headers),
                 )
                 await peer.send(request, h11.Data(sent), h11.EndOfMessage())
                 response, body = await peer.receive()
@@ -136,10 +150,31 @@ class Gateway(Workload):
             self.require(not is_misplaced and body == _body_of(number), said)
             return ""
         code = dict(response.headers).get(b"x-mpreg-error")
-        self.require(code and response.status_code in (408, 502, 503, 504, *[403] * is_misplaced), said)
-        if code in NOT_SENT:
+        statuses = (408, 502, 503, 504, *[403] * is_misplaced, *[404] * (self.route == "openai"))
+        self.require(code and response.status_code in statuses, said)
+        if code in NOT_SENT or (b"x-should-retry", b"true") in response.headers:
             self.refused.add(number)
         return said
+
+    def _sent(self, service: str, number: int) -> bytes:
+        if self.route != "openai":
+            return _body_of(number)
+        return json.dumps(
+            {"messages": [{"content": _body_of(number).decode()}], "model": _model_of(service, number)}
+        ).encode()
+
+    def _options(self, address: str) -> dict[str, Any]:
+        """Return what `--openai` registers."""
+        check = HealthCheck(id="models", address=f"openai://{address}:{PORT}/v1", interval=2)
+        proxy = ProxyOptions(rewrite_host=True, response_timeout=600, busy_on_503=True)
+        return {"checks": (check,), "proxy": proxy} if self.route == "openai" else {}
+
+    async def _list_models(self, peer: Peer, service: str, address: str, rng: Random, breaks: float) -> None:
+        """Respond to a check. An application that never breaks off has all models."""
+        models = [_model_of(service, it) for it in range(3) if rng.random() >= 2 * breaks]
+        self.listed[address].update(models)
+        listed = json.dumps({"data": [{"id": it} for it in models]}).encode()
+        await peer.send(h11.Response(status_code=200, headers=[]), h11.Data(listed), h11.EndOfMessage())
 
     async def _application(self, service: str, rng: Random, breaks: float, task_status: TaskStatus[Cluster]) -> None:
         with socket.socket() as listener:
@@ -148,7 +183,11 @@ class Gateway(Workload):
             async with anyio.create_task_group() as tasks:
                 task_status.started(
                     Cluster(
-                        id=f"app-{address}", services=(service,), endpoints=(f"http://{address}:{PORT}",), **self.limits
+                        id=f"app-{address}",
+                        services=(service,),
+                        endpoints=(f"http://{address}:{PORT}",),
+                        **self.limits,
+                        **self._options(address),
                     )
                 )
                 while True:
@@ -160,13 +199,22 @@ class Gateway(Workload):
         with connected, suppress(OSError, h11.RemoteProtocolError):
             while True:
                 request, body = await peer.receive()
-                number, is_post = int(request.target[1:]), request.method == b"POST"
+                (path, _, query), address = request.target.decode().partition("?"), connected.getsockname()[0]
+                if not query:
+                    return await self._list_models(peer, service, address, rng, breaks)
+                number, is_post = int(query), request.method == b"POST"
                 self.posts[number] += is_post
                 name = dict(request.headers)[b"host"].decode()
-                self.require(name == f"{service}.service.mpreg", f"request {number} for {name} reached {service}")
-                self.require(body == _body_of(number) * is_post, f"request {number} arrived as {body[:200]!r}")
+                is_own = (name, path) == (f"{service}.service.mpreg", "/")
+                if self.route == "openai":
+                    is_listed = _model_of(service, number) in self.listed[address]
+                    is_own = is_listed and (name, path) == (f"{address}:{PORT}", CHAT)
+                self.require(is_own, f"request {number} for {name}{path} reached {service} at {address}")
+                self.require(
+                    body == self._sent(service, number) * is_post, f"request {number} arrived as {body[:200]!r}"
+                )
                 self.require(self.posts[number] <= 1, f"the POST {number} ran twice")
-                self._check_limit(number, connected.getsockname()[0])
+                self._check_limit(number, address)
                 answer = _body_of(number)
                 headers = rng.choice(([], [("Content-Length", str(len(answer)))]))
                 parts = (h11.Response(status_code=200, headers=headers), h11.Data(answer[:1]))
