@@ -25,7 +25,7 @@ import mpreg_core.toolbox
 import mpreg_node
 from mpreg_cli.program.option_docs import descriptions, rows
 from mpreg_core import hookspecs
-from mpreg_core.contracts import effects, events, failure_detector, machine, router, service
+from mpreg_core.contracts import effects, events, failure_detector, gateway_route, machine, router, service
 from mpreg_core.contracts.access import AuthenticationSpec, Authenticator
 from mpreg_core.contracts.balancer import Balancer, BalancerCandidate, BalancerContext, BalancerRequest
 from mpreg_core.contracts.caller import Call, Caller, CallerSpec
@@ -121,6 +121,7 @@ HOOK_EXAMPLES = {
     "mpreg_merge_policies": "contrib/examples/span.py",
     "mpreg_callers": "plugins/mpreg-applications/mpreg_applications/plugin.py",
     "mpreg_authentication_methods": "contrib/examples/api_keys.py",
+    "mpreg_gateway_routes": "plugins/mpreg-route-openai/mpreg_route_openai/plugin.py",
     "mpreg_features": "contrib/examples/arrivals.py",
     "mpreg_commands": "contrib/mpreg/demo/plugin.py",
     "mpreg_on_event": "contrib/examples/failures.py",
@@ -139,6 +140,16 @@ BROUGHT = (
     FeatureAccess,
     Feature,
     Timed,
+    gateway_route.GatewayRouteSpec,
+    gateway_route.GatewayContext,
+    gateway_route.GatewayRoute,
+    gateway_route.CatalogObserver,
+    gateway_route.ErrorRenderer,
+    gateway_route.GatewayRequest,
+    gateway_route.Destination,
+    gateway_route.ReadBody,
+    gateway_route.GatewayResponse,
+    gateway_route.GatewayFailure,
 )
 """What the hooks name."""
 

@@ -1,11 +1,14 @@
 """The pages for newcomers, followed from top to bottom with real nodes, do and print what they say."""
 
 import re
+import shutil
 
 import pytest
-from reader import PAGES, ROOT, Reader
+from reader import MODEL_PAGE, PAGES, ROOT, Reader
 
 pytestmark = pytest.mark.slow
+
+SIMULATION = "## Simulate your own trace"
 
 
 @pytest.mark.integration
@@ -13,6 +16,30 @@ pytestmark = pytest.mark.slow
 @pytest.mark.parametrize("page", PAGES)
 def test_a_newcomer_gets_what_the_page_shows(page, tmp_path):
     Reader(tmp_path).follow((ROOT / page).read_text(encoding="utf-8"))
+
+
+@pytest.mark.integration
+@pytest.mark.timeout(900)
+def test_a_real_model_answers_both_sdks_and_a_rolling_restart_loses_no_generation(tmp_path):
+    for module in ("gguf", "huggingface_hub", "openai"):
+        pytest.importorskip(module, reason=f"{module} is not installed (dependency group models)")
+    for program in ("llama-server", "node"):
+        if shutil.which(program) is None:
+            pytest.skip(f"{program} is not installed")
+    if not (modules := ROOT / ".tox/ci/node_modules").joinpath("openai").exists():
+        pytest.skip("npm's openai is not installed: .ci/install does that")
+    (tmp_path / "node_modules").symlink_to(modules)
+    shutil.copy(ROOT / "contrib/examples/to_gguf.py", tmp_path)
+    Reader(tmp_path).follow((ROOT / MODEL_PAGE).read_text(encoding="utf-8").partition(SIMULATION)[0])
+    shown = (tmp_path / "terminal-6").read_text()
+    assert shown.count(" tokens\n") >= 12, shown
+    assert shown.rstrip().endswith("KeyboardInterrupt"), shown
+
+
+@pytest.mark.integration
+@pytest.mark.timeout(600)
+def test_the_trace_of_the_model_page_gives_its_figures(tmp_path):
+    Reader(tmp_path).follow((ROOT / MODEL_PAGE).read_text(encoding="utf-8").partition(SIMULATION)[2])
 
 
 @pytest.mark.integration

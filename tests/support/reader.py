@@ -1,6 +1,6 @@
 """Follows a page as a reader does: writes its files, types its commands, and compares what they print.
 
-- A block whose first line is `# NAME` is a file.
+- A block whose first line is `# NAME` or `// NAME` is a file.
 - In a block `console`, `$ ` begins a command. The lines below a command are what it prints in a terminal of 80 columns.
 - A command with the comment `# terminal 2` goes on in a terminal of its own. `Press Ctrl-C in terminal 2` ends it.
 - `COMMAND &` and `export NAME=$(COMMAND)` work as in a shell.
@@ -32,11 +32,14 @@ PAGES = (
     "README.md",
     "docs/API.md",
     "docs/backup.md",
-    "docs/model-serving.md",
+    "docs/reference/gateway-routes.md",
     "docs/teams.md",
     "docs/tutorial.md",
 )
 """The pages that are followed from top to bottom, by `tests/integration/test_followed_pages.py`."""
+
+MODEL_PAGE = "docs/model-serving.md"
+"""This one is too, but needs a model server."""
 
 STEP = re.compile(
     r"^```(?P<language>\w+)\n(?P<body>.*?)^```|Press Ctrl-(?P<key>[C\\])\s+in\s+terminal\s+(?P<terminal>\d)",
@@ -76,7 +79,7 @@ class Reader:
                     self.press(step["key"], step["terminal"])
                 elif step["language"] == "console":
                     self.type(step["body"])
-                elif named := re.match(r"# ([\w.-]+\.\w+)\n", step["body"]):
+                elif named := re.match(r"(?:#|//) ([\w.-]+\.\w+)\n", step["body"]):
                     (self.folder / named[1]).write_text(step["body"])
         finally:
             self.stop()

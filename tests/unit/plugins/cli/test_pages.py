@@ -76,7 +76,12 @@ def steps(page):
 
 @pytest.mark.slow_except_first
 @pytest.mark.parametrize(
-    "name", [name for name, page in PAGES.items() if name not in {*reader.PAGES, DEPLOYMENT} and any(steps(page))]
+    "name",
+    [
+        name
+        for name, page in PAGES.items()
+        if name not in {*reader.PAGES, reader.MODEL_PAGE, DEPLOYMENT} and any(steps(page))
+    ],
 )
 def test_a_page_works_as_printed(name, ask, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
