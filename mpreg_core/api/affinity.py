@@ -1,6 +1,7 @@
 """The affinity of a request: hashes of its prompt's prefixes, by which a balancer finds the instance that has them."""
 
 import re
+from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 from itertools import chain
 
@@ -34,7 +35,7 @@ class Affinity(Struct, frozen=True):
     prefixes: tuple[tuple[int, str], ...] = ()
 
     def __str__(self) -> str:
-        return ",".join((str(self.cost), *(f"{cost}={name}" for cost, name in self.prefixes)))
+        return ",".join([str(self.cost), *[f"{cost}={name}" for cost, name in self.prefixes]])
 
     @staticmethod
     def parse(text: str) -> "Affinity":
@@ -44,14 +45,13 @@ class Affinity(Struct, frozen=True):
         if not _FORM.fullmatch(text):
             expected = "the cost, then the cost and the hash of each prefix, such as `300, 64=9f3a, 256=77ab`"
             raise InvalidInputError(f"affinity: expected {expected}, got {text!r:.80}")
-        whole, *pairs = text.replace(" ", "").split(",")
-        prefixes = tuple((int(cost), name) for cost, _, name in (it.partition("=") for it in pairs))
-        costs = [cost for cost, _ in prefixes]
+        whole, *words = text.replace(" ", "").replace("=", ",").split(",")
+        costs = list(map(int, words[::2]))
         if costs != sorted(set(costs)) or max(costs, default=0) > int(whole):
             raise InvalidInputError(
                 f"affinity: expected prefixes whose costs rise to at most {whole}, got {costs!s:.80}"
             )
-        return Affinity(int(whole), prefixes)
+        return Affinity(int(whole), tuple(zip(costs, words[1::2], strict=True)))
 
 
 def affinity_of(prompt: str | bytes, ends: Sequence[int] = ()) -> Affinity:
@@ -75,7 +75,8 @@ def affinity_of(prompt: str | bytes, ends: Sequence[int] = ()) -> Affinity:
     data = memoryview(prompt.encode(errors="surrogatepass") if isinstance(prompt, str) else prompt)
     digest, prefixes, start = sha256(), [], 0
     marks = {end for end in (*ends[:1], *ends[-_ENDS_MAX:]) if end >= _LENGTHS[0]}
-    for length in sorted(marks.union(_LENGTHS[: PREFIXES_MAX - len(marks)])):
+    lengths = _LENGTHS[: min(PREFIXES_MAX - len(marks), bisect_right(_LENGTHS, len(data)))]
+    for length in sorted(marks.union(lengths)):
         if length > len(data):
             break
         digest.update(data[start:length])

@@ -1,8 +1,10 @@
 """Where each prefix probably is: at the candidates that got a request with it. No instance reports its cache."""
 
 from collections import OrderedDict
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import NamedTuple
+
+from msgspec import Struct
 
 from mpreg_core import Affinity
 
@@ -25,18 +27,17 @@ class Cache:
     is_lost: bool = False
 
 
-@dataclass(slots=True)
-class Prefix:
+class Prefix(Struct, gc=False):
     """`copies` has the time at which each cache last used it.
 
     `uses` has a bit for each of the recent requests up to the number `used`. `forks` counts the requests that were no
     longer than the one before, whose cost is `last_cost`. The turns of one conversation only grow.
     """
 
-    copies: dict[Cache, float] = field(default_factory=dict)
-    used: int = 0
-    uses: int = 0
-    last_cost: int = 0
+    copies: dict[Cache, float]
+    used: int
+    last_cost: int
+    uses: int = 1
     forks: int = 0
 
 
@@ -82,7 +83,10 @@ class PrefixIndex:
         self._requests += 1
         new = []
         for _, name in affinity.prefixes:
-            prefix = self._prefixes[name] = self._prefixes.get(name) or Prefix()
+            if (prefix := self._prefixes.get(name)) is None:
+                self._prefixes[name] = Prefix({cache: cache.written}, self._requests, affinity.cost)
+                new.append(name)
+                continue
             self._prefixes.move_to_end(name)
             prefix.uses, prefix.used = self._uses(prefix) | 1, self._requests
             prefix.forks = min(FORKS_MIN, prefix.forks + (affinity.cost <= prefix.last_cost))

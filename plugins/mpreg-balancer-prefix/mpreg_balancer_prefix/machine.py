@@ -7,7 +7,7 @@ Nodes do not share what they know. So all of them send an unknown prefix to the 
 hashing. If another node has seen it before, that one knows its instance.
 """
 
-from collections import Counter, OrderedDict, defaultdict, deque
+from collections import OrderedDict, deque
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -243,24 +243,26 @@ class PrefixBalancer:
 
     def _home(self, prefix: str, peers: Sequence[BalancerCandidate]) -> str:
         """Return the node that all nodes of a locality pick for a prefix, in proportion to its capacity."""
-        capacities = defaultdict[str, float](float)
+        capacities: dict[str, float] = {}
         for it in peers:
-            capacities[self._node_of(it)] += it.capacity
+            node = self._node_of(it)
+            capacities[node] = capacities.get(node, 0.0) + it.capacity
 
         def score(node: str) -> float:
             drawn = int.from_bytes(blake2b(f"{prefix} {node}".encode(), digest_size=6).digest())
             return capacities[node] / -log((drawn + 0.5) / 2**48)
 
-        return max(capacities, key=score)
+        return max(capacities, key=score) if len(capacities) > 1 else node
 
     def _node_of(self, it: BalancerCandidate) -> str:
         return it.id if it.rtt_ns else self._node
 
     def _know(self, candidate_id: str) -> Known:
-        known = self._known[candidate_id] = self._known.get(candidate_id) or Known(Cache(candidate_id))
+        if (known := self._known.get(candidate_id)) is None:
+            known = self._known[candidate_id] = Known(Cache(candidate_id))
+            if len(self._known) > CANDIDATES_MAX:
+                self._known.popitem(last=False)[1].cache.is_lost = True
         self._known.move_to_end(candidate_id)
-        if len(self._known) > CANDIDATES_MAX:
-            self._known.popitem(last=False)[1].cache.is_lost = True
         return known
 
     # the calls
@@ -314,7 +316,10 @@ def _rtt_ns(it: BalancerCandidate) -> float:
 def _within_bound(candidates: Sequence[BalancerCandidate]) -> list[BalancerCandidate]:
     """Return those with room, except any that has far more than its share of the calls of its level."""
     usable = [it for it in candidates if it.state != "full"]
-    calls, weights = Counter[int](), dict.fromkeys((it.level for it in usable), 0.0)
+    if all(it.in_flight < LOAD_SLACK for it in usable):
+        return usable
+    calls = dict.fromkeys((it.level for it in usable), 0.0)
+    weights = calls.copy()
     for it in usable:
         calls[it.level] += it.in_flight
         weights[it.level] += it.weight
