@@ -3,11 +3,12 @@
 import re
 
 from mpreg_route_openai.errors import invalid
+from mpreg_route_openai.json_bodies import NAME_BYTES_MAX
 
 PARTS_MAX = 256
 """The field must be among so many parts."""
 
-HEAD_BYTES_MAX, VALUE_BYTES_MAX = 2 * 1024, 8 * 1024
+HEAD_BYTES_MAX = 2 * 1024
 
 _BOUNDARY = re.compile(r';\s*boundary=(?:"([^"]{1,70})"|([^\s;"]{1,70}))', re.IGNORECASE)
 _NAME = re.compile(
@@ -35,5 +36,5 @@ def field_of(body: bytes, content_type: str, name: bytes) -> str | None:
                 "expected parts between the boundary of Content-Type, got a body that is malformed or cut off"
             )
         if (named := _NAME.search(body, start, head_end)) is not None and named[1] == name:
-            return body[head_end + 4 : min(at, head_end + VALUE_BYTES_MAX)].decode(errors="replace")
+            return body[head_end + 4 : min(at, head_end + NAME_BYTES_MAX)].decode(errors="replace")
     raise invalid(f"expected `{name.decode()}` among the first {PARTS_MAX} parts of the body", name.decode())

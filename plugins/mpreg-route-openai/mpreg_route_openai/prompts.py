@@ -15,6 +15,9 @@ from mpreg_route_openai.json_bodies import ABSENT, Fields
 OBJECTS_MAX = 20_000
 """A prompt that may have more JSON objects is hashed as it is. Decoding them would delay other requests."""
 
+TEXT_MAX = 4 * 1024 * 1024
+"""A text counts up to this length, which is about a million tokens."""
+
 EXCERPT_BYTES = 256
 """An image or a file counts by its two ends. Its bytes cost the model far less than those of a text."""
 
@@ -53,7 +56,7 @@ def affinity(model: str, fields: Fields, body: bytes) -> Affinity:
     ]
     head = model.encode(), b"\0", fields.tools
     ends = list(accumulate(map(len, pieces), initial=sum(map(len, head))))
-    return affinity_of(b"".join((*head, *pieces)), ends[1:])
+    return affinity_of(b"".join((*head, *pieces))[:TEXT_MAX], ends[1:])
 
 
 def _pieces(prompt: Raw) -> list[bytes | Raw]:
@@ -62,14 +65,16 @@ def _pieces(prompt: Raw) -> list[bytes | Raw]:
         found = _decode(prompt)
     except DECODE_ERRORS:
         return [prompt]
-    return [b"\0" + found.encode()] if isinstance(found, str) else [b"".join(_texts(it)) for it in found or ()]
+    return (
+        [b"\0" + found[:TEXT_MAX].encode()] if isinstance(found, str) else [b"".join(_texts(it)) for it in found or ()]
+    )
 
 
 def _texts(message: Message) -> Iterator[bytes | Raw]:
     yield f"\0{message.role}\0".encode()
     for it in (Part(message.content),) if isinstance(message.content, str) else message.content or ():
         if it.text is not None:
-            yield it.text.encode()
+            yield it.text[:TEXT_MAX].encode()
         else:
             media = memoryview(it.image_url or it.input_audio or it.file or it.file_data)
             yield b"%d%b%b" % (len(media), bytes(media[:EXCERPT_BYTES]), bytes(media[-EXCERPT_BYTES:]))

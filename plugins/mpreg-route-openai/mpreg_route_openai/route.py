@@ -21,7 +21,7 @@ from mpreg_core import (
 )
 from mpreg_route_openai import prompts
 from mpreg_route_openai.errors import ApiError, invalid, rendered
-from mpreg_route_openai.json_bodies import Fields, fields_of
+from mpreg_route_openai.json_bodies import NAME_BYTES_MAX, Fields, fields_of, name_in
 from mpreg_route_openai.models import Models, Offer
 from mpreg_route_openai.multipart import field_of, is_multipart
 
@@ -70,12 +70,16 @@ class OpenAiRoute:
         if (coding := request.header("content-encoding")) and coding.lower() != "identity":
             raise ApiError(415, "invalid_body", f"expected a body without compression, got {coding!r:.40}")
         content_type = request.header("content-type") or ""
-        fields = Fields(field_of(body, content_type, b"model")) if is_multipart(content_type) else fields_of(body)
-        if not fields.model:
-            raise invalid(f"expected a `model` in the body, got none; {MODELS} lists them", "model")
-        model, offer = self._find(now_ns, request, fields.model)
+        if is_multipart(content_type):
+            fields, name = Fields(), field_of(body, content_type, b"model")
+        else:
+            name = name_in((fields := fields_of(body)).model)
+        if not name:
+            expected = f"a text of at most {NAME_BYTES_MAX} bytes as the `model` in the body"
+            raise invalid(f"expected {expected}, got none; {MODELS} lists them", "model")
+        model, offer = self._find(now_ns, request, name)
         affinity = prompts.affinity(model, fields, body) if request.path in WITH_PROMPT else None
-        return Destination(offer.service, model_tag(model), fields.key, affinity)
+        return Destination(offer.service, model_tag(model), name_in(fields.prompt_cache_key), affinity)
 
     def _find(self, now_ns: int, request: GatewayRequest, name: str) -> tuple[str, Offer]:
         for model in (name, name + DEFAULT_TAG):

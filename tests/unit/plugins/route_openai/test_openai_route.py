@@ -1,7 +1,6 @@
 """The route `openai`, without a node."""
 
 import json
-import time
 from random import Random
 
 import httpx2
@@ -51,6 +50,7 @@ def get(route, path="/v1/models", **more):
 def error_of(response):
     error = json.loads(response.body)["error"]
     assert sorted(error) == ["code", "message", "param", "type"]
+    assert (error["type"] == "server_error") == (response.status >= 500)
     return response.status, error["code"], dict(response.headers)["X-Should-Retry"]
 
 
@@ -78,6 +78,12 @@ def test_the_model_in_the_body_chooses_the_instances(route, path):
 
 def test_a_model_without_a_tag_is_ollamas_latest(route):
     assert post(route, {"model": "coder"}).tags == model_tag("coder:latest")
+    route.on_service(0, "other", [instance("c", "coder")])
+    assert post(route, {"model": "coder"}).tags == model_tag("coder")
+
+
+def test_half_an_emoji_is_left_to_the_server(route):
+    assert post(route, {"model": "smol", "messages": chat("cut \ud83d " * 20, "\ude00")}).affinity.prefixes
 
 
 def test_a_long_name_is_listed_whole_and_selected_by_its_hash(route):
@@ -102,7 +108,8 @@ def test_a_forbidden_model_looks_like_an_unknown_one(route):
 
 def test_of_several_services_the_nearest_available_one_that_the_caller_may_use_counts(route):
     route.on_service(0, "far", [instance("c", "x", rtt_ms=90)])
-    route.on_service(0, "near", [instance("d", "x", rtt_ms=1)])
+    route.on_service(0, "near", [instance("d", "x", rtt_ms=1), instance("f", "x", rtt_ms=200)])
+    route.on_service(0, "anywhere", [instance("g", "x", rtt_ms=None)])
     route.on_service(0, "broken", [instance("e", "x", status="unhealthy")])
     assert post(route, {"model": "x"}).service == "near"
     assert post(route, {"model": "x"}, may_call=lambda it: it != "near").service == "far"
@@ -113,6 +120,17 @@ def test_a_model_whose_server_restarts_stays_known_for_a_while_but_is_not_listed
     assert [it["id"] for it in get(route)[1]["data"]] == ["coder:latest"]
     assert post(route, {"model": "smol"}, now_s=299).service == "llm"
     assert post(route, {"model": "smol"}, now_s=300).status == 404
+
+
+def test_a_model_that_has_returned_stays_and_few_that_are_gone_do(route, monkeypatch):
+    route.on_service(0, "llm", [instance("a", "smol"), instance("b", "smol")])
+    route.on_service(0, "llm", [instance("a")])
+    assert post(route, {"model": "smol"}).service == "llm"
+    route.on_service(0, "llm", [instance("b", "smol")])
+    assert post(route, {"model": "smol"}, now_s=999).service == "llm"
+    monkeypatch.setattr("mpreg_route_openai.models.GONE_MAX", 0)
+    route.on_service(0, "llm", [])
+    assert post(route, {"model": "smol"}).status == 404
 
 
 def test_while_hubs_are_missing_an_unknown_model_may_exist():
@@ -130,6 +148,8 @@ def test_while_hubs_are_missing_an_unknown_model_may_exist():
         b'{"model":""}',
         b'{"model":"smol"}x',
         b'{"a":' + b"[" * 300_000,
+        b'{"model":"%b"}' % (b"a" * 9_000),
+        b'{"model":"smol","a":[%b0]}' % (b"0," * 2_000_000),
     ],
     ids=lambda it: repr(it[:20]),
 )
@@ -141,9 +161,11 @@ def test_other_paths_are_refused_unless_their_host_names_a_service(route):
     other = GatewayRequest("POST", "/v1/load_lora_adapter", "hub:8090")
     assert route.matches(other)
     assert error_of(route.route(0, other)) == (404, "unknown_url", "false")
-    assert not route.matches(GatewayRequest("GET", "/v1/orders", "shop.service.mpreg"))
+    assert not route.matches(GatewayRequest("GET", "/v1/orders", "shop.SERVICE.mpreg"))
     assert not route.matches(GatewayRequest("GET", "/llm/v1/models", "hub"))
     assert post(route, b"", header={"content-encoding": "gzip"}.get).status == 415
+    assert post(route, {"model": "smol"}, header={"content-encoding": "Identity"}.get).service == "llm"
+    assert route.route(0, GatewayRequest("HEAD", "/v1/models")).status == 200
 
 
 @pytest.mark.parametrize(
@@ -153,6 +175,7 @@ def test_other_paths_are_refused_unless_their_host_names_a_service(route):
         (GatewayFailure(502, "bad_gateway", ""), (502, "bad_gateway", "true")),
         (GatewayFailure(502, "bad_gateway", "", is_definite=False), (502, "bad_gateway", "false")),
         (GatewayFailure(504, "timeout", "", is_definite=False), (504, "timeout", "false")),
+        (GatewayFailure(408, "client_timeout", ""), (408, "client_timeout", "true")),
         (GatewayFailure(407, "unauthenticated", ""), (401, "invalid_api_key", "false")),
         (GatewayFailure(500, "route_failed", ""), (500, "route_failed", "false")),
     ],
@@ -193,15 +216,28 @@ def test_the_model_the_tools_and_an_image_count_but_not_the_images_size(route):
     one, other = hashes(route, **with_image("a" * 10**6)), hashes(route, **with_image("b" * 10**6))
     assert one.isdisjoint(other)
     assert max(one)[0] < 1_000
-    for body in ({"prompt": "x" * 99}, {"prompt": [7] * 99}, {"instructions": "x" * 99, "input": messages}):
+    for body in ({"prompt": "x" * 99}, {"prompt": [7] * 99}, {"instructions": "x" * 99}):
         assert hashes(route, **body)
+    starts = ({"role": "a"}, {"role": "b"}, {"output": "first"}, {"output": "other"})
+    assert len({max(hashes(route, input=[it, *messages])) for it in starts}) == 4
 
 
 @pytest.mark.slow
-def test_a_body_of_millions_of_messages_is_not_decoded(route):
-    body, began = b'{"model":"smol","messages":[%b{}]}' % (b"{}," * 5_000_000), time.process_time()
-    assert isinstance(post(route, body), Destination)
-    assert time.process_time() - began < 2  # decoding takes ten times as long
+def test_a_prompt_of_very_many_messages_is_hashed_as_it_is_and_a_long_one_in_part(route):
+    messages = b"[%b{}]" % (b"{}," * 30_000)
+    assert post(route, b'{"model":"smol","messages":%b}' % messages).affinity.cost == len(b"smol\0" + messages)
+    assert post(route, {"model": "smol", "prompt": "x" * 5_000_000}).affinity.cost == 4 * 1024 * 1024
+
+
+def test_a_form_has_bounds(route):
+    def form(name=b"smol", head=b"", before=0):
+        model = b'--a b\r\n%bContent-Disposition: form-data; name="model"\r\n\r\n%b\r\n--a b--' % (head, name)
+        kind = {"content-type": 'Multipart/Form-Data; boundary="a b"'}
+        return post(route, b"--a b\r\nA: b\r\n\r\nc\r\n" * before + model, header=kind.get)
+
+    assert isinstance(form(before=255), Destination)
+    assert [form(before=256).status, form(head=b"A: %b\r\n" % (b"b" * 3_000)).status] == [400, 400]
+    assert form(b"x" * 99_999).status == 404
 
 
 @pytest.mark.parametrize("seed", range(20))
