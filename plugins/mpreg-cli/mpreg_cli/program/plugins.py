@@ -148,19 +148,17 @@ def look(file: str | None, specs: tuple[str, ...], sets: tuple[str, ...]) -> Ins
 
 
 def _find(plugins: "Plugins", name: str) -> "list[tuple[Loaded, Any]]":
-    """Return the specs with this name, or else all that a plugin or distribution of this name provides."""
+    """Return the specs with this name, or else all that a plugin or distribution of this name provides.
+
+    Routes come last, so that a name finds what it found before there were any.
+    """
     from mpreg_core import AuthenticationSpec, GatewayRouteSpec, ServiceSpec, did_you_mean
     from mpreg_node import FeatureSpec
 
     provided: list[tuple[Loaded, Any]] = [
         (plugin, spec)
         for plugin in plugins.loaded
-        for spec in (
-            *plugin.strategies,
-            *plugin.of(ServiceSpec),
-            *plugin.of(AuthenticationSpec),
-            *plugin.of(GatewayRouteSpec),
-        )
+        for spec in (*plugin.strategies, *plugin.of(ServiceSpec), *plugin.of(AuthenticationSpec))
     ]
     provided += [(each, spec) for each in plugins.loaded for spec in each.of(FeatureSpec) if spec.options]
     by_name = [(plugin, spec) for plugin, spec in provided if spec.name == name]
@@ -172,11 +170,14 @@ def _find(plugins: "Plugins", name: str) -> "list[tuple[Loaded, Any]]":
     for skipped in plugins.skipped:
         if name in _names(skipped.found):
             fail(str(skipped))
-    if named := [plugin for plugin in plugins.loaded if name in _names(plugin.found)]:
-        if by_plugin := [(plugin, spec) for plugin, spec in provided if plugin in named]:
-            return by_plugin
+    named = [plugin for plugin in plugins.loaded if name in _names(plugin.found)]
+    routes = [(plugin, spec) for plugin in plugins.loaded for spec in plugin.of(GatewayRouteSpec)]
+    for specs in (provided, routes):
+        if found := [(plugin, spec) for plugin, spec in specs if plugin in named or spec.name == name]:
+            return found
+    if named:
         fail(f"{named[0].found} provides no strategy or service to show")
-    known = sorted({spec.name for _, spec in provided} | {plugin.found.name for plugin in plugins.loaded})
+    known = sorted({spec.name for _, spec in provided + routes} | {plugin.found.name for plugin in plugins.loaded})
     fail(f"no strategy, service or plugin is called {name!r}{did_you_mean(name, known)} (known: {', '.join(known)})")
 
 

@@ -330,7 +330,10 @@ _WITHOUT_PROTOCOL = {
 }
 """The edits of the texts below for a balancer or a gateway route."""
 
-_RUN_ROUTE = "run --set plugins.options.gateway.port=8090 --set 'plugins.options.gateway.routes=[{name}]'"
+_RUN_ROUTE = (
+    "run --set node.hub_tier=global --set network.listen_host=127.0.0.1 --set plugins.options.gateway.port=8090"
+    " --set 'plugins.options.gateway.routes=[{name}]'"
+)
 
 _AS_ROUTE = {
     "for one service": "for one gateway",
@@ -338,7 +341,7 @@ _AS_ROUTE = {
     "    create=create,\n": "    create=create,\n"
     '    samples=(GatewayRequest("GET", "/", header={"x-service": "shop"}.get),),\n',
     "`mpreg demo --plugins {name}` | runs a federation with it, over real sockets": f"`mpreg {_RUN_ROUTE}` | runs a "
-    "node whose gateway uses it",
+    "hub whose gateway uses it; `mpreg serve shop --port 8000 -- python -m http.server` gives it a service",
     "| `mpreg simulate --plugins {name}` | runs a federation with it in the simulator, under faults |\n": "",
 }
 """The further edits for a gateway route."""

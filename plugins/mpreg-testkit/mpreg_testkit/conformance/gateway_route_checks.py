@@ -1,5 +1,6 @@
 """Checks of gateway routes. They call the route as the gateway does, with its samples and with variants of those."""
 
+import re
 import time
 from collections.abc import Callable, Iterator, Sequence
 from random import Random
@@ -18,6 +19,7 @@ from mpreg_core import (
     GatewayRequest,
     Instance,
     MpregError,
+    Principal,
     ReadBody,
     model_tag,
 )
@@ -92,7 +94,7 @@ def samples_are_routed(subject: RouteSubject) -> None:
 
 
 def hostile_input(subject: RouteSubject) -> None:
-    """No method, path, host, header or body makes it raise, or return something invalid."""
+    """No method, path, host, header, caller or body makes it raise, or return something invalid."""
     subject.results(subject.create())
 
 
@@ -103,13 +105,21 @@ def large_bodies(subject: RouteSubject) -> None:
         raise NotApplicableError("no sample has a body")
     for sample in with_body:
         assert sample.body is not None
-        first, bracket, rest = sample.body.partition(b"[")
-        for unit in (b"{},", b"0,", b"[", b"a"):
-            filling = unit * (LARGE_BYTES // len(unit))
-            request, began = replace(sample, body=first + bracket + filling + rest), time.process_time()
+        for body in _enlarged(sample.body):
+            request, began = replace(sample, body=body), time.process_time()
             _routed(route, request)
             if (took := time.process_time() - began) > LARGE_S:
                 raise NotConformingError(f"at most {LARGE_S} s for 8 MiB", f"{took:.1f} s for {_shown(request)}")
+
+
+def _enlarged(body: bytes) -> Iterator[bytes]:
+    """Fill a body's first array, or its end. A JSON object also gets a further member."""
+    first, bracket, rest = body.partition(b"[")
+    for unit in (b"{},", b"0,", b"[", b"a"):
+        filling = unit * (LARGE_BYTES // len(unit))
+        yield first + bracket + filling + rest
+        if body.startswith(b"{"):
+            yield b'{"filling":[%b0],%b' % (filling, body[1:])
 
 
 def errors_are_rendered(subject: RouteSubject) -> None:
@@ -130,6 +140,7 @@ def memory_is_bounded(subject: RouteSubject) -> None:
         for number, it in enumerate(subject.variants(seed=turn)):
             now_ns, service = (turn * VARIANTS + number) * 3_600 * NS_PER_S, f"service-{turn}-{number}"
             _routed(route, replace(it, target=it.target + f"?{service}"), now_ns)
+            _routed(route, _renamed(subject.samples[number % len(subject.samples)], service), now_ns)
             for instances in ([_instance(service, model_tag(service))], []) if hasattr(route, "on_service") else ():
                 route.on_service(now_ns, service, instances)
         used.append(sizes(route))
@@ -181,10 +192,18 @@ def _routed(route: Any, request: GatewayRequest, now_ns: int = 0) -> object:
         if isinstance(result, Destination) and result.affinity is not None:
             Affinity.parse(str(result.affinity))
     except MpregError as error:
-        raise NotConformingError(f"a valid result for {_shown(request)}", error.message) from None
+        raise NotConformingError(
+            f"a valid result for {_shown(request)}", f"a breach of the contract: {error.message}"
+        ) from None
     except Exception as error:
         raise NotConformingError(f"a result for {_shown(request)}", f"{in_words(error)} ({place_of(error)})") from None
     return result
+
+
+def _renamed(it: GatewayRequest, name: str) -> GatewayRequest:
+    """Return it with a new caller, and with new texts as the values in its headers and its JSON."""
+    body = it.body and re.sub(rb'(:\s*"[^"\\]*)"', rb'\1-%b"' % name.encode(), it.body)
+    return replace(it, body=body, caller=Principal(name, ()), header=lambda field: it.header(field) and name)
 
 
 def _varied(rng: Random, it: GatewayRequest) -> GatewayRequest:
@@ -196,6 +215,7 @@ def _varied(rng: Random, it: GatewayRequest) -> GatewayRequest:
         return values.setdefault(name, rng.choice((None, spliced(it.header(name) or "", _TEXTS))))
 
     values: dict[str, str | None] = {}
+    it = replace(it, caller=rng.choice((None, Principal(rng.choice(_TEXTS), ("operator",)))))
     match rng.randrange(7):
         case 0:
             return replace(it, method=rng.choice(("GET", "HEAD", "POST", "DELETE", "OPTIONS", "BREW")))

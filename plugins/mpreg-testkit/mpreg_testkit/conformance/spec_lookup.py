@@ -68,13 +68,16 @@ def _all_of(target: str, entries: Sequence[EntryPoint]) -> Sequence[tuple[str, C
 
 
 def _named(target: str) -> Sequence[tuple[str, Checked]]:
-    """The installed strategies and merge policies of a name, or those of the plugin. Raises `InvalidInputError`."""
+    """The strategies and merge policies of a name, else the plugin's, else routes. Raises `InvalidInputError`."""
     plugins = load_plugins()
     installed = [named for plugin in plugins.loaded for named in _provided(plugin)]
-    if by_name := [(name, spec) for name, spec in installed if spec.name == target]:
-        return by_name
+    by_name = [(name, spec) for name, spec in installed if spec.name == target]
+    if others := [(name, spec) for name, spec in by_name if not isinstance(spec, GatewayRouteSpec)]:
+        return others
     if entries := [entry for entry in entry_points(group=GROUP) if entry.name == target]:
         return _all_of(target, entries)
+    if by_name:
+        return by_name
     names = {plugin.found.name for plugin in plugins.loaded if _provided(plugin)}
     known = sorted({spec.name for _, spec in installed} | {name.partition("=")[0] for name, _ in installed} | names)
     raise InvalidInputError(

@@ -42,10 +42,10 @@ BUGS = {
 }
 
 
-def verdict(check, methods):
+def verdict(check, methods, body=b'["a"]'):
     sound = {"matches": lambda self, request: True, "route": lambda self, now_ns, request: Destination("a")}
     route = type("Route", (), {"__module__": "mpreg_gateway.routes.built_in", **sound, **methods})
-    samples = (GatewayRequest("POST", "/a", body=b'["a"]'),)
+    samples = (GatewayRequest("POST", "/a", body=body),)
     spec = GatewayRouteSpec(name="trial", summary="A test.", create=lambda *_: route(), samples=samples)
     return check_strategy(spec, only=[check], name="trial:SPEC").findings[0].verdict
 
@@ -54,6 +54,28 @@ def verdict(check, methods):
 def test_a_check_fails_with_its_bug_and_not_without(check):
     assert verdict(check, BUGS[check]) == "failed"
     assert verdict(check, {}) != "failed"
+
+
+def caches(self, now_ns, request):
+    if request.body is None:
+        return ReadBody()
+    return vars(self).setdefault("seen", {}).setdefault(request.body[:99], Destination("a"))
+
+
+def slow_for_objects(body):
+    return Destination("a", key=str(body.endswith(b"}") and sum(str(it).count("1") for it in body)))
+
+
+@pytest.mark.parametrize(
+    ("check", "route"),
+    [
+        ("hostile input", lambda self, now_ns, request: Destination("a", key=request.caller and request.caller.name)),
+        ("large bodies", with_body(slow_for_objects)),
+        ("memory is bounded", caches),
+    ],
+)
+def test_a_bug_that_needs_a_caller_or_a_json_object_is_found(check, route):
+    assert verdict(check, {"route": route}, b'{"tenant": "a"}') == "failed"
 
 
 @pytest.mark.parametrize("name", ["host", "path"])
