@@ -34,8 +34,8 @@ class HealthCheck(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One health check of a registered instance, with its last result.
 
     - `address`: what is polled every `interval` seconds, for `timeout` seconds at most; as `Cluster.check`. Over HTTP,
-      2xx is healthy, 429 degraded, and all else unhealthy. `openai://host:port/v1`, or `openais://` with TLS, passes
-      once that model server has loaded, and gives the instance a tag for each model that it lists.
+      2xx is healthy, 429 degraded, and all else unhealthy. `mpreg-openai://host:port/v1`, or `mpreg-openais://` with
+      TLS, passes once that model server has loaded, and gives the instance a tag for each model that it lists.
     - `ttl`: without an `address`, heartbeats set the status. It is unhealthy after so many seconds without one.
     - `method`, `headers`, `body`, `follow_redirects`: the HTTP request. Listings hide `headers` and `body`.
     - `tls_skip_verify`, `tls_server_name`: accept any certificate, or expect one for this name.

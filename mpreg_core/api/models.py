@@ -1,4 +1,4 @@
-"""The tags by which a model server's instance says what it serves. Its check `openai://` keeps them current.
+"""The tags by which a model server's instance says what it serves. Its check `mpreg-openai://` keeps them current.
 
 Each model is a tag of its own, so that several can share one instance and its slots.
 """
@@ -10,7 +10,7 @@ from mpreg_core.limits import TAG_BYTES_MAX
 MODEL, HASHED_MODEL = "mpreg.model/", "mpreg.model#"
 """The starts of those tags. A name that is too long for a request's tag has a second one with its hash."""
 
-MODEL_SCHEMES = {"openai": "http", "openais": "https"}
+MODEL_SCHEMES = {"mpreg-openai": "http", "mpreg-openais": "https"}
 """The schemes of that check, each with that of its requests."""
 
 

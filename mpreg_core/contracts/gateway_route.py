@@ -57,10 +57,11 @@ class GatewayRequest(Struct, frozen=True):
 class Destination(Struct, frozen=True):
     """The request goes to an instance of `service`.
 
-    - `tags`: the instance must have these, and those of the client's `X-Mpreg-Tags` with other names.
+    - `tags`: the instance must have these, and those of the client's `X-Mpreg-Tags` with other names. The limit of
+      a request's tags holds for both together.
     - `key`, `affinity`: they count unless the client has sent `X-Mpreg-Key` or `X-Mpreg-Affinity`.
     - `strip_prefix`: whole segments at the start of the path, which the application gets in `X-Forwarded-Prefix`
-      instead.
+      instead. The gateway adds them to a `Location` that lacks them.
     """
 
     service: str

@@ -129,7 +129,7 @@ def test_a_running_response_ends_before_the_server_gets_sigterm_within_the_drain
         running = threads.submit(site.post, "/llm/")
         site.until((site.folder / "began").exists, 30, "the response runs")
         site.wrapper.terminate()
-        site.says("open connections: 1;")
+        site.says("open connections: 1 (from 127.0.0.1:")
         if ends:
             (site.folder / "held").unlink()
         assert (running.result().status_code, site.wrapper.wait(30)) == (200 if ends else 502, 0)

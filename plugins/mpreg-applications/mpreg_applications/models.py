@@ -1,4 +1,4 @@
-"""The health check `openai://`: a model server has loaded, and lists its models as OpenAI's API does."""
+"""The health check `mpreg-openai://`: a model server has loaded, and lists its models as OpenAI's API does."""
 
 from contextlib import aclosing
 from http import HTTPStatus

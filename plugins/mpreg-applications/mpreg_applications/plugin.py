@@ -19,7 +19,7 @@ def mpreg_callers() -> Sequence[CallerSpec]:
         CallerSpec(
             name="applications",
             summary="Forwards requests to applications over HTTP, and runs their health checks.",
-            schemes=("http", "https", "tcp", "grpc", "grpcs", "command", "openai", "openais"),
+            schemes=("http", "https", "tcp", "grpc", "grpcs", "command", "mpreg-openai", "mpreg-openais"),
             create=create,
             has_headers=True,
         ),

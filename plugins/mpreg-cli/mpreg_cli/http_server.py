@@ -22,7 +22,7 @@ from mpreg_cli.notify_relay import NotifyRelay
 from mpreg_cli.program.exits import DONE, say
 from mpreg_cli.program.systemd import MICROSECONDS, notify
 from mpreg_cli.program.text import clean
-from mpreg_cli.proxy_options import MODELS_CHECK, models_check
+from mpreg_cli.proxy_options import IGNORED, MODELS_CHECK, models_check
 from mpreg_cli.server_probe import Response, connections_to, is_open, probe
 from mpreg_cli.terminal import Terminal
 from mpreg_client import Client
@@ -179,7 +179,8 @@ class HttpServer:
         notify(f"EXTEND_TIMEOUT_USEC={round((self.drain_timeout_s + EXIT_S) * MICROSECONDS)}")
         until, is_reported = anyio.current_time() + self.drain_timeout_s, False
         try:
-            while count := await anyio.to_thread.run_sync(connections_to, address):
+            while clients := await anyio.to_thread.run_sync(connections_to, address):
+                count = f"{len(clients)} (from {', '.join(map(str, clients[:3]))}{', ...' * (len(clients) > 3)})"
                 if anyio.current_time() >= until:
                     say(f"mpreg: connections still open after --drain-timeout ({self.drain_timeout_s:g} s): {count}")
                     return
@@ -205,7 +206,8 @@ class HttpServer:
             state = f"{awaited} {response and response.status}"  # a body may differ each time
             if state != reported and anyio.current_time() > report_at:
                 reported = state
-                say(clean(f"mpreg: waiting for {awaited}; {response or 'check the address that it binds'}"))
+                why = response and response.described(with_body=self.is_model_server)
+                say(clean(f"mpreg: waiting for {awaited}; {why or 'check the address that it binds'}"))
 
     async def _awaited(self, address: Endpoint) -> tuple[str, Response]:
         """Return what a server has yet to do, or nothing, and its last response."""
@@ -251,12 +253,16 @@ class HttpServer:
 
     async def _keep_registered(self, instance: Cluster, relay: NotifyRelay) -> None:
         """Register, send heartbeats, and report each change, until the hubs refuse for good."""
-        registered, reported = None, ""
+        registered, reported, repeat_at = None, "", 0.0
         while True:
             try:
                 registered = await (
                     self.client.heartbeat(instance.id) if registered else self.client.register(instance)
                 )
+                if registered.proxy != instance.proxy and anyio.current_time() >= repeat_at:
+                    repeat_at = anyio.current_time() + TTL_S  # an older node has dropped them, and may be updated
+                    with suppress(MpregError):
+                        registered = await self.client.register(instance)
                 if any(it.id == MODELS_CHECK and not it.output for it in registered.checks):  # its first poll is due
                     await anyio.sleep(PROBE_INTERVAL_S)
                     continue
@@ -289,9 +295,7 @@ def _describe(instance: Cluster, wanted: Cluster) -> str:
         what = instance.services[0]
         if any(it.id == MODELS_CHECK for it in wanted.checks):
             what += f" ({', '.join(models) or 'no model yet':.200})"
-        ignored = f"; {instance.hub} runs an older release, and ignores the gateway's options" * (
-            instance.proxy != wanted.proxy
-        )
+        ignored = f"; {IGNORED}" * (instance.proxy != wanted.proxy)
         return f"serving {what} at {instance.hub} from {instance.endpoints[0]}{ignored}; Ctrl-C to stop"
     reasons = "; ".join(check.output or check.notes for check in instance.checks if check.status != "healthy")
     return f"mpreg: {instance.hub} finds {instance.endpoints[0]} {instance.status}: {reasons:.200}"

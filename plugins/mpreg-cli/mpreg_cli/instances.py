@@ -14,7 +14,14 @@ from mpreg_cli.poll import show
 from mpreg_cli.program.exits import say
 from mpreg_cli.program.groups import group
 from mpreg_cli.program.options import OutputOption, VerbCommand
-from mpreg_cli.proxy_options import OpenAiOption, ResponseTimeoutOption, RewriteHostOption, models_check, proxy_options
+from mpreg_cli.proxy_options import (
+    IGNORED,
+    OpenAiOption,
+    ResponseTimeoutOption,
+    RewriteHostOption,
+    models_check,
+    proxy_options,
+)
 from mpreg_cli.render import Rows, facts
 from mpreg_cli.watch_option import WatchCommand, WatchOption
 
@@ -142,7 +149,9 @@ def register(
     if openai:
         endpoint = _model_server(_listed(endpoints or ()))
         body |= {"endpoints": [endpoint], "checks": [to_builtins(models_check(endpoint))]}
-    show(lambda hub: hub.call("POST", "/api/registry/clusters", body=body), facts, Asked(api, token, output))
+    got = show(lambda hub: hub.call("POST", "/api/registry/clusters", body=body), facts, Asked(api, token, output))
+    if proxy is not None and not got.get("proxy"):
+        say(f"mpreg: {IGNORED}; register it again after the update")
 
 
 @app.command("list", cls=WatchCommand)

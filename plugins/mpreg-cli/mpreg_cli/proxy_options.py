@@ -12,6 +12,8 @@ GENERATION_S = 600.0
 
 MODELS_CHECK, MODELS_INTERVAL_S = "models", 2.0
 
+IGNORED = "its hub, or a node on the way there, runs an older release and has dropped the gateway's options"
+
 OpenAiOption = Annotated[
     bool,
     typer.Option(
@@ -49,5 +51,5 @@ def models_check(endpoint: str) -> "HealthCheck":
     """Return the check by which a hub follows the models of the server at an endpoint."""
     from mpreg_core import HealthCheck
 
-    address = f"openai{endpoint.removeprefix('http').rstrip('/')}/v1"
+    address = f"mpreg-openai{endpoint.removeprefix('http').rstrip('/')}/v1"
     return HealthCheck(id=MODELS_CHECK, address=address, interval=MODELS_INTERVAL_S, failures_before_unhealthy=2)

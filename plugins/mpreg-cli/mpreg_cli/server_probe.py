@@ -32,11 +32,12 @@ class Response(NamedTuple):
         """0 if it is no HTTP."""
         return int(found[1]) if (found := _STATUS.match(self.start)) else 0
 
-    def __str__(self) -> str:
+    def described(self, *, with_body: bool) -> str:
+        """Say what it is. The body of an application's check may have secrets."""
         if not self.status:
             return "it responds with something else than HTTP" if self.start else "it does not respond"
         body = " ".join(self.start.partition(b"\r\n\r\n")[2].decode(errors="replace").split())
-        return f"it responds with {self.status} {body[:EXCERPT_CHARACTERS]}".rstrip()
+        return f"it responds with {self.status} {body[:EXCERPT_CHARACTERS] * with_body}".rstrip()
 
 
 async def is_open(address: Endpoint) -> bool:
@@ -58,8 +59,8 @@ async def probe(address: Endpoint, path: str) -> Response:
     return Response(start)
 
 
-def connections_to(address: Endpoint) -> int:
-    """Return the number of open connections to an address, by proc_net(5). Raises `OSError` without that. It blocks.
+def connections_to(address: Endpoint) -> list[Endpoint]:
+    """Return the clients that are connected to an address, by proc_net(5). Raises `OSError` without that. It blocks.
 
     The kernel knows each of them. A hub forgets its count when it restarts, and never sees a client that came by DNS.
     A local client's end counts too, because a server in a container has its own end in another table.
@@ -70,7 +71,14 @@ def connections_to(address: Endpoint) -> int:
     peers = (
         far if near in wanted else near for near, far, state in rows if state == ESTABLISHED and {near, far} & wanted
     )
-    return len({it[-13:] for it in peers})  # an IPv4 client has a longer form at a server that listens on both
+    return sorted(set(map(_endpoint_of, peers)))
+
+
+def _endpoint_of(text: str) -> Endpoint:
+    """An IPv4 client has a longer form at a server that listens on both."""
+    words, _, port = text.partition(":")
+    host = ip_address(b"".join(int(it, 16).to_bytes(4, sys.byteorder) for it in re.findall(".{8}", words)))
+    return Endpoint(str(getattr(host, "ipv4_mapped", None) or host), int(port, 16))
 
 
 def _as_in_table(host: str, port: int) -> list[str]:

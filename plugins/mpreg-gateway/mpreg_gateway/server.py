@@ -60,7 +60,8 @@ HEAD_S, KEEP_ALIVE_S = 10.0, 75.0
 
 LINGER_S, LINGER_S_MAX = 2.0, 30.0
 """A connection that is closed on unread bytes is reset, and loses its response. So they are discarded until none has
-come for the first time, and at most for the second, as in nginx."""
+come for the first time. That ends after the second, as in nginx, if the request has named no service as its host: an
+SDK reads no response before it has sent its whole body."""
 
 UPLOADS = ""
 """Stands for the service of the requests whose body is being read."""
@@ -222,7 +223,7 @@ class Server:
                 wait_s = HEAD_S
                 while await self._next(client, certificate, scope, wait_s):
                     wait_s = KEEP_ALIVE_S
-                await self._linger(client.stream)
+                await self._linger(client)
             except ssl.SSLError:
                 self._counts[_errors("malformed")] += 1
             except (OSError, ClientGoneError):
@@ -250,6 +251,7 @@ class Server:
             request = Routed(head, tunnel)
             if tunnel is None:
                 route = self._routes.matching(asked := request.for_routes())
+                client.lingers = not request.service and bool(head.length)
                 if not request.service:
                     self._routes.check_host(request.host)
             request.read_fields(client.origin, tunnel)
@@ -390,8 +392,8 @@ class Server:
         scope = {"method": head.method.decode(), "path": path.decode("latin-1"), "client": client.peer}
         audit.note({**scope, "user": caller} if caller is not None else scope, client.status or CLIENT_CLOSED)
 
-    async def _linger(self, stream: SocketStream) -> None:
-        await stream.send_eof()
-        deadline = time.monotonic() + LINGER_S_MAX
-        while (left_s := deadline - time.monotonic()) > 0 and await stream.receive(min(left_s, LINGER_S)):
+    async def _linger(self, client: Client) -> None:
+        await client.stream.send_eof()
+        deadline = time.monotonic() + (LINGER_S_MAX if client.lingers else LINGER_S)
+        while (left_s := deadline - time.monotonic()) > 0 and await client.stream.receive(min(left_s, LINGER_S)):
             pass

@@ -38,6 +38,7 @@ class Client:
         self.permit: Permit | None = None
         self.caller = peer[0]  # whose turn and whose timeout its current request counts as
         self.keeps_alive = True
+        self.lingers = False  # whether the rest of a refused body is worth a long wait
         self.status = 0
 
     def connection_line(self, *, is_modern: bool) -> bytes:
@@ -154,6 +155,8 @@ class Exchange:
         client.keeps_alive = client.keeps_alive and is_delimited and not is_refused and (
             self._body.is_complete or not body.is_complete
         )  # fmt: skip
+        if self._request.prefix:
+            self._request.relocate(response)
         fields = client.connection_line(is_modern=request.is_modern)
         await self._to_client(_head(response, fields + b"Transfer-Encoding: chunked\r\n" * body.as_chunks) + first)
         while not body.is_complete:

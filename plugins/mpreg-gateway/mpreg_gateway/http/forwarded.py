@@ -16,7 +16,7 @@ from mpreg_gateway.http.refusal import RefusalError
 GATEWAYS_MAX = 8
 """A request that has passed this many gateways is in a loop."""
 
-_PREFIX = re.compile(rb"^X-Forwarded-Prefix: [^\r]*", re.MULTILINE)
+_PREFIX = re.compile(rb"^X-Forwarded-Prefix: ([^\r]*)\r\n", re.MULTILINE)
 
 _BY = re.compile(rb"by=_mpreg([1-9]?)")
 """A gateway's mark in `Forwarded`. If it has removed earlier marks, the digit counts them and its own."""
@@ -59,10 +59,11 @@ def replace_forwarded(head: Head, origin: Origin, host: str) -> bytes:
     return _lines(fields, origin, host.encode(), 0) if origin.is_trusted else _first_hop(origin, host, passed)
 
 
-def with_prefix(lines: bytes, prefix: bytes) -> bytes:
-    """Add a stripped prefix to `X-Forwarded-Prefix`, after that of a trusted proxy."""
-    lines, count = _PREFIX.subn(lambda found: found[0].rstrip(b"/") + prefix, lines)
-    return lines if count else b"%bX-Forwarded-Prefix: %b\r\n" % (lines, prefix)
+def with_prefix(lines: bytes, prefix: bytes) -> tuple[bytes, bytes]:
+    """Add a stripped prefix to `X-Forwarded-Prefix`, after that of a trusted proxy. Return the lines, and its value."""
+    if found := _PREFIX.search(lines):
+        lines, prefix = lines.replace(found[0], b""), found[1].rstrip(b"/") + prefix
+    return b"%bX-Forwarded-Prefix: %b\r\n" % (lines, prefix), prefix
 
 
 @lru_cache(maxsize=1_024)

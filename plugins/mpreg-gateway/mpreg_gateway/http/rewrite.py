@@ -25,6 +25,7 @@ from mpreg_gateway.routes.built_in import service_in
 from mpreg_node import BalancerNeeds
 
 _ABSOLUTE = re.compile(rb"http://(?:[^/?#@]*@)?([^/?#]*)(.*)", re.IGNORECASE)
+_WITH_HOST = re.compile(rb"(?:https?:)?//([^/?#]*)(.*)", re.IGNORECASE)
 _CARRIES_HTTP = re.compile(rb"\b(?:h2c?|http|tls)\b", re.IGNORECASE)
 _TRACEPARENT = re.compile(rb"(?!ff)[0-9a-f]{2}-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}(-.*)?")
 _CHUNKED = b"Transfer-Encoding: chunked\r\n"
@@ -39,17 +40,19 @@ class Routed:
 
     `timeout_ms` is the timeout that the client has stated, or None. `upgrade` has the protocols that it asks for.
     `key` and `tags` select its instance. `priority` and `wait_for_ready` say how it waits for one. `needs` are those
-    of its balancer, and `affinity` is that of its route.
+    of its balancer, and `affinity` is that of its route, which may have removed a `prefix` from its path.
     """
 
     __slots__ = (
         "_fields",
+        "_url",
         "affinity",
         "head",
         "host",
         "is_connect",
         "key",
         "needs",
+        "prefix",
         "priority",
         "service",
         "tags",
@@ -84,6 +87,7 @@ class Routed:
         self.needs: BalancerNeeds | None = None
         self.target: bytes = target
         self.affinity: Affinity | None = None
+        self.prefix = b""
         self.host: str = host.decode("latin-1")
         self.service: str = service_in(self.host) if tunnel is None else tunnel.service
 
@@ -125,7 +129,7 @@ class Routed:
 
     def on_body_read(self, size: int) -> None:
         """Frame the request by its length, and drop the expectation that the gateway has met."""
-        self.head.drop((b"expect",))
+        self.head.drop((b"expect", b"trailer"))
         if self.head.length == CHUNKED:
             self.head.length, self._fields = size, self._fields.replace(b"\n" + _CHUNKED, b"\n")
             self.head.lines.append(b"Content-Length: %d\r\n" % size)
@@ -142,9 +146,9 @@ class Routed:
             self.tags = {**(self.tags or {}), **it.tags}
         self.key, self.affinity = self.key or it.key, it.affinity
         if it.strip_prefix:
-            prefix = it.strip_prefix.encode("latin-1")
-            self.target = b"/" + self.target.removeprefix(prefix).removeprefix(b"/")
-            self._fields = with_prefix(self._fields, prefix)
+            stripped = it.strip_prefix.encode("latin-1")
+            self.target = b"/" + self.target.removeprefix(stripped).removeprefix(b"/")
+            self._fields, self.prefix = with_prefix(self._fields, stripped)
 
     def add_fields(self, lines: bytes) -> None:
         """Add lines of the gateway's own, which the client's `Connection` cannot remove."""
@@ -163,7 +167,7 @@ class Routed:
 
     def head_for(self, url: BaseUrl, left_ms: int, *, rewrites_host: bool) -> bytes:
         """Return the head for an instance. Raises `RefusalError` if the path could leave the instance's base URL."""
-        target = self.target
+        target, self._url = self.target, url
         fields = b"%b%b: %d\r\n" % (self._fields, TIMEOUT, left_ms) if self.timeout_ms else self._fields
         if (url.path or url.query) and target != b"*":
             path, _, query = target.partition(b"?")
@@ -174,6 +178,26 @@ class Routed:
                 target = b"%b%b?%b" % (url.path, path, b"&".join(filter(None, (url.query, query))))
         lines = _with_host(self.head.lines, url.authority) if rewrites_host else self.head.lines
         return b"%b %b HTTP/1.1\r\n%b%b\r\n" % (self.head.method, target, b"".join(lines), fields)
+
+    def relocate(self, response: Head) -> None:
+        """Add the `prefix` to a `Location` in the application, which would otherwise name another service."""
+        if (location := response.header("location")) is None:
+            return
+        path = location.encode("latin-1")
+        if absolute := _WITH_HOST.fullmatch(path):
+            if absolute[1].lower() not in (self.host.lower().encode(), self._url.authority.lower()):
+                return
+            path = b"/" + absolute[2].removeprefix(b"/")
+        if not path.startswith(b"/"):
+            return
+        if not _is_below(path, self.prefix):
+            path = self.prefix + (path.removeprefix(self._url.path) if _is_below(path, self._url.path) else path)
+        response.drop((b"location",))
+        response.lines.append(b"Location: %b\r\n" % path)
+
+
+def _is_below(target: bytes, prefix: bytes) -> bool:
+    return target.startswith(prefix) and target[len(prefix) : len(prefix) + 1] in b"/?#"
 
 
 def _with_host(lines: list[bytes], host: bytes) -> list[bytes]:

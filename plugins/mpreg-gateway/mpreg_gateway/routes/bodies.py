@@ -6,6 +6,9 @@ leaves free. Small bodies do not count, because the limit of connections bounds 
 
 from collections import Counter
 
+import anyio
+from anyio.lowlevel import checkpoint
+
 from mpreg_core.units import MIB
 from mpreg_gateway.connections.streams import READ_BYTES
 from mpreg_gateway.http.exchange import Client, receive_part
@@ -14,12 +17,16 @@ from mpreg_gateway.http.refusal import RefusalError
 
 BODY_BYTES_MAX, TOTAL_BYTES_MAX = 32 * MIB, 256 * MIB
 
+SILENCE_S_MAX = 30.0
+"""A client that has vanished holds its part of the total for no longer."""
+
 
 class Bodies:
     """The bodies that one port holds, each from its first byte until `release`."""
 
     def __init__(self, idle_s: float) -> None:
-        self._idle_s = idle_s
+        self._idle_s = min(idle_s, SILENCE_S_MAX)
+        self._turn = anyio.Lock()
         self._free = TOTAL_BYTES_MAX
         self._by_caller: Counter[str] = Counter()
         self.held: dict[Client, tuple[str, int]] = {}
@@ -40,6 +47,8 @@ class Bodies:
             if head.length == CHUNKED:
                 _check_size(len(content))
             self._hold(client, caller, len(content))
+        async with self._turn:  # routes take long for large bodies, so other requests run between two of them
+            await checkpoint()
         return bytes(content)
 
     def _hold(self, client: Client, caller: str, size: int) -> None:
@@ -47,8 +56,9 @@ class Bodies:
             return
         self.release(client)
         if self._by_caller[caller] + size > self._free - size:
-            why = f"this caller's bodies take its share of the gateway's {TOTAL_BYTES_MAX // MIB} MiB"
-            raise RefusalError("overloaded", f"{why}; retry later, or send fewer large requests at once")
+            own, others = self._by_caller[caller] + size, TOTAL_BYTES_MAX - self._free - self._by_caller[caller]
+            why = f"this caller's bodies need {own} bytes, and those of others hold {others} of {TOTAL_BYTES_MAX}"
+            raise RefusalError("overloaded", f"{why}; a caller gets half of the rest, so retry later")
         self.held[client] = caller, size
         self._by_caller[caller] += size
         self._free -= size

@@ -78,9 +78,11 @@ class RouteTable:
             except Exception as error:
                 raise it.failure(error) from None
         names, host = [it.name for it in self.routes], shown(request.host.encode("latin-1"))
-        expected = "the host NAME.service.mpreg" if names == ["host"] else "a request that one of its routes matches"
+        expected, got = "the host NAME.service.mpreg", host
+        if names != ["host"]:
+            expected, got = "a request that a route matches", f"{shown(request.path.encode('latin-1'))} at {host}"
         routes = f"the gateway's option `routes` is [{', '.join(names)}]"
-        raise RefusalError("wrong_host", f"expected {expected}, got {host}; {routes}")
+        raise RefusalError("wrong_host", f"expected {expected}, got {got}; {routes}")
 
     def check_host(self, name: str) -> None:
         """Raise `RefusalError` unless a client may use a host that names no service."""

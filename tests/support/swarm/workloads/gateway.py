@@ -165,7 +165,7 @@ class Gateway(Workload):
 
     def _options(self, address: str) -> dict[str, Any]:
         """Return what `--openai` registers."""
-        check = HealthCheck(id="models", address=f"openai://{address}:{PORT}/v1", interval=2)
+        check = HealthCheck(id="models", address=f"mpreg-openai://{address}:{PORT}/v1", interval=2)
         proxy = ProxyOptions(rewrite_host=True, response_timeout=600, busy_on_503=True)
         return {"checks": (check,), "proxy": proxy} if self.route == "openai" else {}
 

@@ -1,6 +1,7 @@
 """Routes find the service of a request, and instances have options of their own, at real nodes."""
 
 import json
+from contextlib import suppress
 from types import SimpleNamespace
 
 import anyio
@@ -91,7 +92,7 @@ async def model_server(it, name, models, hub=None, service="llm", **more):
 
     app = await it.application(name, hub or it.hub, service, handle=handle)
     app.models, app.health, app.generate = models, 404, lambda peer: peer.send(response(200, name.encode()))
-    check = HealthCheck(id="models", address=f"openai{app.url.removeprefix('http')}/v1", interval=1)
+    check = HealthCheck(id="models", address=f"mpreg-openai{app.url.removeprefix('http')}/v1", interval=1)
     app.cluster = Cluster(id=name, services=[service], endpoints=[app.url], checks=[check], **more)
     await (hub or it.hub).api.register(app.cluster)
     return app
@@ -118,6 +119,36 @@ async def test_a_path_names_the_service_and_the_application_learns_the_prefix(si
         assert (await it.ask(target="/web/a")).status == 200
         assert it.app.requests[-1].head.target == b"/web/a"
         assert [(await ask(it, each)).status for each in ("/", "/mpreg.echo/", "/../web")] == [421] * 3
+
+
+async def test_a_redirect_stays_in_its_service(site):
+    async with site("own", ALL) as it:
+
+        async def redirect(peer, request):
+            await peer.send(
+                b"HTTP/1.1 301 Moved\r\nContent-Length: 0\r\nlocation: %b\r\n\r\n" % request.values("to")[0].encode()
+            )
+
+        app = await it.application("shop-1", it.hub, "shop", handle=redirect)
+        kept = ("/shop/a", "/shop?a", "a/", "https://other.example/a", "//other.example/a")
+        moved = {"/a/": "/shop/a/", "/shops": "/shop/shops", "http://shop.service.mpreg": "/shop/"}
+        for sent, seen in {**{each: each for each in kept}, **moved, f"{app.url}/a?b": "/shop/a?b"}.items():
+            assert (await ask(it, "/shop/", fields=f"To: {sent}\r\n")).values("location") == [seen]
+        assert (await ask(it, "/", fields="To: /a\r\n", host="shop.service.mpreg")).values("location") == ["/a"]
+
+
+@pytest.mark.parametrize(("host", "is_heard"), [("localhost", True), ("none.service.mpreg", False)])
+async def test_a_slow_upload_to_a_base_url_gets_its_refusal(site, monkeypatch, host, is_heard):
+    monkeypatch.setattr("mpreg_gateway.server.LINGER_S", 0.4)
+    async with site("own", ALL) as it:
+        client, sent = await it.client(), 0
+        await client.send(head("/none/", b"x" * 40, host=host))
+        with suppress(OSError, anyio.BrokenResourceError):
+            for _ in range(40):
+                await anyio.sleep(0.04)
+                await client.send(b"x")
+                sent += 1
+        assert (sent == 40) == is_heard
 
 
 async def test_without_authentication_a_page_cannot_point_its_own_name_at_the_gateway(site):
@@ -258,6 +289,8 @@ async def test_a_body_is_read_only_for_a_known_caller_and_grants_hide_models(sit
 async def test_large_bodies_are_bounded_and_hold_up_no_small_one(site, monkeypatch):
     monkeypatch.setattr(bodies, "BODY_BYTES_MAX", 1_000_000)
     monkeypatch.setattr(bodies, "TOTAL_BYTES_MAX", 2_000_000)
+    sizes, hold = [], bodies.Bodies._hold
+    monkeypatch.setattr(bodies.Bodies, "_hold", lambda *given: (hold(*given), sizes.append(given[-1])))
     async with site("own", ALL) as it:
         await model_server(it, "one", ["a"])
         await until_listed(it, "a")
@@ -268,9 +301,16 @@ async def test_large_bodies_are_bounded_and_hold_up_no_small_one(site, monkeypat
         await (client := await it.client()).send(chunked + b"%x\r\n%b\r\n" % (2 * len(body), body * 2))
         assert (await client.read()).status == 413
         await (stalled := await it.client()).send(head(CHAT, body) + body[:-1])
-        while (got := await ask(it, CHAT, chat("a", 200_000))).status == 200:
-            pass
+        await until(lambda: len(body) - 1 in sizes)
+        got = await ask(it, CHAT, chat("a", 200_000))
         assert (got.status, got.values("x-should-retry")) == (503, ["true"])
         assert (await ask(it, CHAT, chat("a"))).status == 200
         await stalled.send(body[-1:])
         assert [(await stalled.read()).status, (await ask(it, CHAT, body)).status] == [200, 200]
+
+
+async def test_a_silent_upload_is_given_up_before_the_idle_timeout(site, monkeypatch):
+    monkeypatch.setattr(bodies, "SILENCE_S_MAX", 0.2)
+    async with site("own", ALL) as it:
+        await (client := await it.client()).send(head(CHAT, b"{}") + b"{")
+        assert (await client.read()).status == 408
