@@ -6,6 +6,8 @@ import pytest
 from fleets import with_defaults
 from proxied import FarModels, proxied
 
+from mpreg_client.wire.selectors import selector_of
+from mpreg_core import model_tag
 from mpreg_node.features.requests.proxies import picks
 
 pytestmark = pytest.mark.slow
@@ -40,6 +42,14 @@ def test_a_request_takes_one_round_trip_also_after_a_pause(models, at, streams):
     models.world.run(40)
     assert in_flight(models, "l-eu-1") == [(0, 0)]
     assert not any(node.core.proxies.parts.tickets.timers for node in models.world.nodes.values())
+
+
+@pytest.mark.parametrize("at", ["r-us", "l-us-2", "c-1"])
+def test_the_first_burst_with_a_tag_spills_to_a_region_that_has_not_reported_its_tags_yet(models, at):
+    near, far = models.place("l-us-1", "l-eu-1", streams=2, tags=model_tag("a"))
+    burst = [models.ask(at, 5, 0.002, selector=selector_of(model_tag("a"), None, None)) for _ in range(4)]
+    models.finish()
+    assert (sorted(it.instance for it in burst), max(it.waited_s for it in burst) < 1) == ([near, near, far, far], True)
 
 
 def test_without_keep_alive_no_slot_stays_idle_at_a_far_node(models):

@@ -11,7 +11,9 @@ from mpreg_core.units import seconds
 from mpreg_node import Ticket
 
 
-def proxied(services, at, timeout_s=30, *, priority=0, idempotent=False, wait_for_ready=False, keep_alive_s=30):
+def proxied(
+    services, at, timeout_s=30, *, priority=0, selector=None, idempotent=False, wait_for_ready=False, keep_alive_s=30
+):
     """Open a request for the service of a `Services`. Its `outcome` becomes a ticket or an error."""
     calls, ms = [], round(timeout_s * 1000)
     given = (
@@ -22,7 +24,7 @@ def proxied(services, at, timeout_s=30, *, priority=0, idempotent=False, wait_fo
         ms,
         priority,
         b"",
-        None,
+        selector,
         idempotent,
         wait_for_ready,
         False,

@@ -3,6 +3,8 @@
 import pytest
 from services import Services
 
+from mpreg_client.wire.selectors import selector_of
+from mpreg_core import model_tag
 from mpreg_node.features.requests.routing import planner
 
 PLACEMENTS = {
@@ -147,6 +149,17 @@ def test_an_instance_that_is_no_longer_slow_soon_gets_its_turns_back(pay):
     pay.takes(names[0], 0.03)
     pay.stream("l-us-1", 7.5, rate=20)
     assert pay.stream("l-us-1", 5, rate=20) == pytest.approx(dict.fromkeys(names, 1 / 3), abs=0.02)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("hubs", [("l-us-1",) * 3, ("l-us-1", "l-us-2", "l-us-3")])
+def test_the_server_of_a_larger_model_is_no_outlier(pay, hubs):
+    for hub, model, seconds in zip(hubs, ("small", "small", "large"), (0.01, 0.01, 0.5), strict=True):
+        pay.takes(*pay.place(hub, tags=model_tag(model)), seconds)
+    for model in ("small", "large"):
+        pay.start("r-us", 10, rate=20, selector=selector_of(model_tag(model), None, None))
+    assert pay.world.run_until(pay.breakers, 10) >= 10
+    assert len(pay.calls) > 380
 
 
 @pytest.mark.slow

@@ -91,7 +91,8 @@ class BalancerPlan:
 
     With `no_spill`, a level takes all requests while it has an available backend. `fallbacks` are tried in order after
     all others. `shares[i]` is the fraction of requests for `picks[i]`. The planner sets `until_ns`, the end
-    of the plan's validity, and clears it if the service changes.
+    of the plan's validity, and clears it if the service changes. A plan `is_partial` until all hubs have reported the
+    tags of their instances, so a request may soon have further choices.
     """
 
     def __init__(
@@ -101,7 +102,9 @@ class BalancerPlan:
         now_ns: int,
         *,
         no_spill: bool = False,
+        is_partial: bool = False,
     ) -> None:
+        self.is_partial = is_partial
         self.levels: list[list[BackendChoice]] = []
         self.picks: list[BackendChoice] = []
         self.shares: list[float] = []

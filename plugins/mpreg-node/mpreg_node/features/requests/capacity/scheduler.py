@@ -422,7 +422,8 @@ class Scheduler:
         candidates = [*(it for it in full if it.key not in search.exhausted), *search.deferred]
         if not (limiters := _limiters(candidates)):
             return None
-        is_alone = len(limiters) == 1 and not (pending.may_spill or pending.shares_slots_with(candidates[0].backend))
+        has_choice = pending.may_spill or candidates[0].expects_others
+        is_alone = len(limiters) == 1 and not (has_choice or pending.shares_slots_with(candidates[0].backend))
         if (
             not has_room
             and all(it.has_refused and it.has_slot and (is_alone or it.refusal == "full") for it in limiters)

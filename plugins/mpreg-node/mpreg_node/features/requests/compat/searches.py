@@ -107,7 +107,7 @@ class NumberedSearches:
             self._attempts.start(self._attempts.open[it.attempt])
         if request.search.spillover is not None:
             self._scheduler.on_start(request, at, pick.key)
-        route = None if pick.route is None else self._picks.route_of(request, pick, hub.backend)
+        route = None if pick.route is None else self._picks.route_of(request, pick, hub)
         return Found(it.attempt, pick, route, instance.key if instance else "", bool(request.search.deferred))
 
     def abandon(self, number: int) -> None:

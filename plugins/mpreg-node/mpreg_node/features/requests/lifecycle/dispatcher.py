@@ -231,7 +231,7 @@ class Dispatcher:
             entry.usual_rtt_ns if entry is not None else 0,
             hedge_ms=hedge_ms,
             return_ms=return_ns // NS_PER_MS,
-            may_spill=pending.has_choice(candidate.backend),
+            may_spill=pending.has_choice(candidate.backend, expects_others=candidate.expects_others),
         )
         return Attempt(
             pending.id, now_ns, candidate.backend, to=member.id, pool=hop.stack.pool, subset=candidate.subset

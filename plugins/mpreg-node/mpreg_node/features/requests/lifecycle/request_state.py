@@ -152,12 +152,12 @@ class PendingRequest(Struct):
         """True if a client of another hub has sent it here."""
         return self.previous is None and self.flow.hub is not None
 
-    def has_choice(self, backend: Backend | None) -> bool:
+    def has_choice(self, backend: Backend | None, *, expects_others: bool = False) -> bool:
         """Return True if the request may go elsewhere, rather than wait long for this backend."""
         if self.may_spill:
             return True
         has_others = backend is not None and (len(backend.service.backends) > 1 or self.shares_slots_with(backend))
-        return has_others and self.flow.instance is None and not self.search.insists
+        return (has_others or expects_others) and self.flow.instance is None and not self.search.insists
 
     def shares_slots_with(self, hub: Backend | None) -> bool:
         """Return True if other requests of this node's proxies have slots at a hub, which they may pass on to it."""

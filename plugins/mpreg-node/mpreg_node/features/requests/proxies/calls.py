@@ -68,10 +68,11 @@ class Carrier:
 
     def claim_call(self, avoid: tuple[str, ...], timeout_s: float, *, may_keep: bool) -> PickCall:
         """Return the claim for the next hub. Unless the request may go elsewhere, it waits there as long as it can."""
-        route = self.parts.picks.route_of(self.request, self.pick, self.request.attempts[0].backend)
+        assert self.candidate is not None
+        route = self.parts.picks.route_of(self.request, self.pick, self.candidate)
         if not route.may_spill:
             timeout_s = min(WAIT_S_MAX, CALL_S + route.budget_ms / MS_PER_S)
-        choice = None if self.candidate is None else self.candidate.choice
+        choice = self.candidate.choice
         view = None if choice is None else choice.view
         is_surplus = route.may_spill and (self.request.is_surplus or (view is not None and not view.share))
         return PickCall(

@@ -139,7 +139,7 @@ class Picks:
             needs_lease=ticket.needs_lease or pick.needs_lease,
         )
 
-    def route_of(self, request: PendingRequest, pick: Pick, backend: Backend | None) -> RouteState:
+    def route_of(self, request: PendingRequest, pick: Pick, hub: Candidate) -> RouteState:
         """Describe one request for the hub of its pick, at which it may wait."""
         assert pick.route is not None
         now_ns = self._state.now_ns
@@ -150,7 +150,7 @@ class Picks:
             request.path,
             budget_ms=max(1, (request.deadline_ns - now_ns) // NS_PER_MS - request.transit_ms),
             hops_left=request.hops_left,
-            may_spill=request.has_choice(backend),
+            may_spill=request.has_choice(hub.backend, expects_others=hub.expects_others),
             queued_ms=request.waited_ms(now_ns),
         )
 

@@ -76,6 +76,11 @@ class Candidate(Struct, frozen=True):
         return not self.needs_placement and (load is None or load.active < load.room)
 
     @property
+    def expects_others(self) -> bool:
+        """True while other hubs have yet to report whether they have instances with the request's tags."""
+        return self.plan is not None and self.plan.is_partial
+
+    @property
     def leads_to_http(self) -> bool:
         """False for a handler, a client, another kind of endpoint, or a node that is no hub."""
         if self.local is not None:

@@ -7,6 +7,7 @@ from typing import Literal, TypeAlias
 
 from msgspec import Struct, structs
 
+from mpreg_core.api.models import HASHED_MODEL, MODEL, models_in
 from mpreg_core.contracts.members import Member, great_circle_km
 from mpreg_core.contracts.router import Target
 from mpreg_core.ids import Region
@@ -228,8 +229,10 @@ class Planner:
         choices = list(self._local(service, demand))
         members = [choice for offer in offers for choice in self._remote(service, offer, demand)]
         fallbacks = [] if demand.scope == "here" else list(self._truncated_summaries(service, demand))
+        is_partial = False
         if selection.feature:
             fallbacks += _unresolved(offers, demand)
+            is_partial = any(_lacks_labels(it, demand) and not it.is_opaque for each in offers for it in each.groups)
         parent = state.parent if demand.scope not in ("here", "below") and not demand.is_confined else None
         up = [] if parent is None else [self._default_route(parent, demand)]
         is_leaf = state.upper == "local"
@@ -243,22 +246,22 @@ class Planner:
             choices = [choice for choice in choices if choice.region == demand.region]
         if selection.key and not is_leaf:
             _level_regions(choices)
-        has_other_plans = (selection.subset is not None or demand.is_confined) and not is_leaf
+        has_other_plans = (selection.subset is not None or demand.is_confined or is_partial) and not is_leaf
         is_asked = not is_leaf and self.balancers.selected(service).sees_all
         if len(choices) > 1 or has_other_plans or is_asked or any(self._has_limit(service, it) for it in choices):
             for choice in choices:
-                self._attach_backend(service, choice, is_used=is_used)
+                self._attach_backend(service, choice, selection, is_used=is_used)
             if is_used and (selection.tags or selection.subset):
                 _attach_subsets(choices, (selection.tags, selection.subset))
         no_spill = is_leaf or demand.is_sticky or demand.scope in ("here", "below", "own")
-        return BalancerPlan(choices, fallbacks, state.now_ns, no_spill=no_spill)
+        return BalancerPlan(choices, fallbacks, state.now_ns, no_spill=no_spill, is_partial=is_partial and not is_leaf)
 
     def _has_limit(self, service: str, choice: BackendChoice) -> bool:
         """Return True if requests may wait at this node even if this is their only choice."""
         backend = self.breakers.find(service, choice.key)
         return choice.local is not None or (backend is not None and backend.shared_limit == "lent")
 
-    def _attach_backend(self, service: str, choice: BackendChoice, *, is_used: bool) -> None:
+    def _attach_backend(self, service: str, choice: BackendChoice, selection: Selection, *, is_used: bool) -> None:
         if not is_used:
             choice.backend = self.breakers.find(service, choice.key)
             return
@@ -266,8 +269,7 @@ class Planner:
             choice.backend = self.local_backend(service, choice.local)
         else:
             choice.backend = self.breakers.backend(service, choice.key, choice.key, is_local=False)
-        is_far = choice.priority[0] == ABROAD or choice.is_uplink
-        choice.backend.locality = choice.key if is_far else ""
+        choice.backend.locality = _locality(choice, selection)
 
     def _local(self, service: str, demand: Demand) -> Iterator[BackendChoice]:
         region, found = self._state.settings.region, self._directory.instances.of(service)
@@ -374,6 +376,15 @@ class Planner:
                     yield BackendChoice(name, (SEEN, inf, inf), hub.region, target=Target(hub=name, region=hub.region))
 
 
+def _locality(choice: BackendChoice, selection: Selection) -> str:
+    """Return the same for backends whose latencies compare. Models differ, and those behind a member are not known."""
+    if choice.priority[0] == ABROAD or choice.is_uplink:
+        return choice.key
+    if not any(name.startswith((MODEL, HASHED_MODEL)) for name, _ in selection.tags):
+        return ""
+    return choice.key if choice.local is None else repr(sorted(models_in(choice.local.tags)))
+
+
 def _attach_subsets(choices: Iterable[BackendChoice], subset: Hashable) -> None:
     for it in choices:
         if it.local is None and it.backend is not None:
@@ -406,13 +417,16 @@ def _target(offer: Advertisement) -> Target:
 
 def _unresolved(offers: Iterable[Advertisement], demand: Demand) -> Iterator[BackendChoice]:
     """Yield the members with instances whose labels are unknown here. Each knows more, or leads to a node too old."""
-    count = len(demand.dimensions)
     for offer in offers:
-        regions = (it.region for it in offer.groups if it.live and (it.is_opaque or len(it.labels) < count))
+        regions = (it.region for it in offer.groups if _lacks_labels(it, demand))
         if region := next((it for it in regions if not demand.is_confined or it == demand.region), None):
             yield BackendChoice(
                 offer.member.id, (SEEN, inf, inf), region, target=_target(offer), is_uplink=offer.is_uplink
             )
+
+
+def _lacks_labels(group: InstanceGroup, demand: Demand) -> bool:
+    return group.live > 0 and (group.is_opaque or len(group.labels) < len(demand.dimensions))
 
 
 def _level_regions(choices: Sequence[BackendChoice]) -> None:
