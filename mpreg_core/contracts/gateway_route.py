@@ -62,6 +62,7 @@ class Destination(Struct, frozen=True):
     - `key`, `affinity`: they count unless the client has sent `X-Mpreg-Key` or `X-Mpreg-Affinity`.
     - `strip_prefix`: whole segments at the start of the path, which the application gets in `X-Forwarded-Prefix`
       instead. The gateway adds them to a `Location` that lacks them.
+    - `queue_timeout`: the seconds for which it may wait for a free slot, instead of the gateway's `timeout`.
     """
 
     service: str
@@ -69,6 +70,7 @@ class Destination(Struct, frozen=True):
     key: str | None = None
     affinity: Affinity | None = None
     strip_prefix: str = ""
+    queue_timeout: float | None = None
 
 
 class ReadBody(Struct, frozen=True):

@@ -151,6 +151,21 @@ def test_a_model_server_outlasts_its_token_and_deregisters_with_a_renewed_one(si
     assert httpx2.get(f"{site.url}/v1/models", headers=site.headers, trust_env=False).json()["data"] == []
 
 
+@pytest.mark.timeout(120)
+def test_a_token_that_expires_while_the_model_loads_stops_nothing_but_a_wrong_one_does(site):
+    site.renew(-3_600)
+    site.start("--openai")
+    assert site.wrapper.wait(30) == 1
+    (site.folder / "loading").touch()
+    site.renew(8 - LEEWAY_S)
+    site.start("--openai")
+    site.says("Loading model")
+    (site.folder / "loading").unlink()
+    site.says("the server keeps running")
+    site.renew(3_600)
+    site.until_served()
+
+
 def test_a_running_server_is_registered_by_the_base_url_of_its_clients(site):
     env = {"PORT": str(site.port)}
     site.wrapper = subprocess.Popen((sys.executable, "-c", SERVER), cwd=site.folder, env=env, stderr=subprocess.DEVNULL)

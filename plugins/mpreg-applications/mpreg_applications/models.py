@@ -13,7 +13,10 @@ LIST_BYTES_MAX = 4 << 20
 
 
 class Model(msgspec.Struct):
+    """llama.cpp lists its further names as `aliases`."""
+
     id: str
+    aliases: list[str] | None = None
 
 
 class ModelList(msgspec.Struct):
@@ -42,9 +45,10 @@ async def poll_models(network: Network, check: HealthCheck, trust: Trust) -> Pol
     if len(body) > LIST_BYTES_MAX:
         return "unhealthy", f"expected at most {LIST_BYTES_MAX} bytes from {url}"
     try:
-        models = sorted({it.id for it in msgspec.json.decode(body, type=ModelList).data or ()})
+        listed = msgspec.json.decode(body, type=ModelList).data or ()
     except DECODE_ERRORS as error:
         return "unhealthy", f"expected a list of models from {url}: {error}"
+    models = sorted({name for it in listed for name in (it.id, *(it.aliases or ()))})
     health = f"{base.removesuffix('/v1')}/health"
     if check.status != "healthy" and (await get(health))[0] == HTTPStatus.SERVICE_UNAVAILABLE:
         return "unhealthy", f"it is still loading: {health} responds with 503", models

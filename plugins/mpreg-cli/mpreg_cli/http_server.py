@@ -108,7 +108,7 @@ class HttpServer:
         self._refusal: MpregError | None = None
         self._serving = anyio.CancelScope()
         self._terminal = Terminal()
-        self._is_killed = False
+        self._is_killed = self._lacks_token = False
         self._repeats_until = 0.0  # until then, a stop signal is a copy of the first
 
     async def run(self) -> int:
@@ -187,7 +187,8 @@ class HttpServer:
                 if not is_reported:
                     say(f"mpreg: open connections: {count}; waiting for them for {self.drain_timeout_s:g} s at most")
                 is_reported = True
-                await anyio.sleep(PROBE_INTERVAL_S)
+                await anyio.sleep(PROBE_INTERVAL_S if self._address is None else HEARTBEAT_S)
+                await self._deregister()
         except OSError as error:
             say(f"mpreg: cannot wait for running responses, which needs Linux: {clean(str(error))}")
 
@@ -242,10 +243,10 @@ class HttpServer:
         )
         if not self.is_model_server:
             return instance
+        machine = socket.gethostname().partition(".")[0][-20:]
         return replace(
             instance,
-            id=self.name
-            or re.sub(r"[^A-Za-z0-9.]+", "-", f"{socket.gethostname():.20}-{address.host[-36:]}-{self.port}"),
+            id=self.name or re.sub(r"[^A-Za-z0-9.]+", "-", f"{machine}-{address.host[-36:]}-{self.port}").lstrip("-"),
             check=f"tcp://{address}",
             check_interval=HEARTBEAT_S,
             checks=(models_check(instance.endpoints[0]), *[check] * bool(self.check)),
@@ -269,7 +270,7 @@ class HttpServer:
                 relay.ready()
                 state = _describe(registered, instance)
             except MpregError as error:
-                outlasts = self.is_model_server and registered and isinstance(error, UnauthenticatedError)
+                outlasts = self.is_model_server and isinstance(error, UnauthenticatedError)
                 if not (error.retryable or isinstance(error, NotFoundError) or outlasts):
                     self._refusal, self._address = error, None  # the id may be that of another instance
                     return
@@ -285,6 +286,11 @@ class HttpServer:
             with suppress(NotFoundError):
                 await self.client.deregister(self._id)
         except MpregError as error:
+            if self.is_model_server and isinstance(error, UnauthenticatedError):  # the drain tries again
+                if not self._lacks_token:
+                    say(f"mpreg: cannot deregister, so requests keep arriving; renew the token: {clean(str(error))}")
+                self._lacks_token = True
+                return
             say(f"mpreg: cannot deregister, so the registration is left to expire: {clean(str(error))}")
         self._address = None
 

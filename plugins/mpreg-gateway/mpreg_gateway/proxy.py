@@ -29,9 +29,6 @@ from mpreg_node import CounterKey, ProxiedRequest, Result, Ticket
 
 ATTEMPTS_MAX = 8
 
-TIMEOUTS_MAX = 4_096
-"""Services whose own timeout is remembered. Without that, a request waits for a slot as the gateway's allows."""
-
 DIRECT: CounterKey = "mpreg_gateway_requests_total", (("path", "direct"),)
 RELAYED: CounterKey = "mpreg_gateway_requests_total", (("path", "hubs"),)
 CUT_OFF: CounterKey = "mpreg_gateway_responses_cut_off_total", ()
@@ -48,7 +45,6 @@ class Proxy:
         self._options = options
         self._counts = counts
         self._timeout_ns = ns(options.timeout)
-        self._timeouts_ns: dict[str, int] = {}  # of the services whose last instance had its own
         self._client_timeouts = ClientTimeouts()
         self._unreported: dict[Call, None] = {}
         self._reserved: dict[Client, ProxiedRequest] = {}  # by a `CONNECT`, for the first request in its tunnel
@@ -56,7 +52,7 @@ class Proxy:
     async def forward(self, client: Client, request: Routed, body: Body) -> None:
         """Relay a request and its response. Raises `RefusalError` and `ClientGoneError`."""
         first, began_ns = body.take(), time.monotonic_ns()
-        timeout_ns = self._timeouts_ns.get(request.service, self._timeout_ns)
+        timeout_ns = self._timeout_ns if request.queue_timeout is None else ns(request.queue_timeout)
         if request.timeout_ms is not None:
             timeout_ns = min(timeout_ns, request.timeout_ms * NS_PER_MS)
         patience_ns, is_whole = self._patience_ns(client, request, timeout_ns), body.is_complete
@@ -137,7 +133,7 @@ class Proxy:
                 self._check_client(call)
             if client.permit is not None:
                 client.permit.reach(ticket.service)
-            if ticket.proxy is not None or call.proxy is not NO_OPTIONS or self._timeouts_ns:
+            if ticket.proxy is not None or call.proxy is not NO_OPTIONS or call.request.queue_timeout:
                 self._apply_options(call, ticket)
             call.sent_ns, call.frees_slot = time.monotonic_ns(), ticket.concurrency > 0
             if (failure := await self._try(call, ticket)) is None:
@@ -150,17 +146,11 @@ class Proxy:
         raise failure
 
     def _apply_options(self, call: Call, ticket: Ticket) -> None:
-        """Give a call the options of its instance. Later requests of the service wait as long for a slot."""
+        """Give a call the options of its instance. Its own timeout, or the gateway's after a route's, begins now."""
         request, call.proxy, call.options = call.request, ticket.proxy or NO_OPTIONS, self._options.at(ticket.proxy)
-        limit_ns = ns(call.options.timeout)
-        if self._timeouts_ns.pop(request.service, None) is None and call.options is self._options:
-            return
-        if call.options is not self._options:
-            self._timeouts_ns[request.service] = limit_ns
-        if len(self._timeouts_ns) > TIMEOUTS_MAX:
-            del self._timeouts_ns[next(iter(self._timeouts_ns))]
-        stated_ns = NEVER_NS if request.timeout_ms is None else request.timeout_ms * NS_PER_MS
-        call.timeout_ns = min(call.waited_ns + limit_ns, stated_ns)
+        if call.options is not self._options or request.queue_timeout:
+            stated_ns = NEVER_NS if request.timeout_ms is None else request.timeout_ms * NS_PER_MS
+            call.timeout_ns = min(call.waited_ns + ns(call.options.timeout), stated_ns)
 
     def _check_client(self, call: Call) -> None:
         """Raise if the client of a request that has got a slot is gone, or is about to give up."""

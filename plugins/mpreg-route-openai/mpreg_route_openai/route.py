@@ -31,6 +31,9 @@ WITH_PROMPT = ("/v1/chat/completions", "/v1/completions", "/v1/responses")
 WITH_MODEL = (*WITH_PROMPT, "/v1/embeddings", "/v1/audio/transcriptions", "/v1/audio/translations", "/v1/audio/speech")
 """The paths whose POST names a model. Servers have further paths that administer them, and those stay out of reach."""
 
+QUEUE_S = 600.0
+"""A request waits for a slot as long as OpenAI's SDKs wait."""
+
 DEFAULT_TAG = ":latest"
 """Ollama lists each model with a tag, and takes this one if a request has none."""
 
@@ -79,12 +82,18 @@ class OpenAiRoute:
             raise invalid(f"expected {expected}, got none; {MODELS} lists them", "model")
         model, offer = self._find(now_ns, request, name)
         affinity = prompts.affinity(model, fields, body) if request.path in WITH_PROMPT else None
-        return Destination(offer.service, model_tag(model), name_in(fields.prompt_cache_key), affinity)
+        key = name_in(fields.prompt_cache_key)
+        return Destination(offer.service, model_tag(model), key, affinity, queue_timeout=QUEUE_S)
 
     def _find(self, now_ns: int, request: GatewayRequest, name: str) -> tuple[str, Offer]:
+        known = None
         for model in (name, name + DEFAULT_TAG):
             if (offer := self._models.best(now_ns, model, request.may_call)) is not None:
-                return model, offer
+                known = model, offer
+                if not offer.is_gone:
+                    break
+        if known is not None:
+            return known
         if not self._context.is_catalog_complete():
             why = f"the model {name!r:.200} is not known here, and some hubs do not respond; retry later"
             raise ApiError(503, "unavailable", why)

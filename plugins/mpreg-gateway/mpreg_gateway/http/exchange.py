@@ -18,8 +18,8 @@ from mpreg_gateway.tunnels.calls import RelayError, StaleError
 INTERIM_MAX = 1_000
 """Responses with a status of 1xx before the final one."""
 
-PART_BYTES = 192 * 1024
-"""A body that a route has read is sent in parts of this size, which fit into the calls of a tunnel."""
+PART_BYTES = 32 * 1024
+"""A body that a route has read is sent in parts of this size. Several fit into the window of a tunnel."""
 
 
 class Client:

@@ -40,7 +40,7 @@ class Routed:
 
     `timeout_ms` is the timeout that the client has stated, or None. `upgrade` has the protocols that it asks for.
     `key` and `tags` select its instance. `priority` and `wait_for_ready` say how it waits for one. `needs` are those
-    of its balancer, and `affinity` is that of its route, which may have removed a `prefix` from its path.
+    of its balancer, and `affinity` and `queue_timeout` those of its route, which may have removed a `prefix`.
     """
 
     __slots__ = (
@@ -54,6 +54,7 @@ class Routed:
         "needs",
         "prefix",
         "priority",
+        "queue_timeout",
         "service",
         "tags",
         "target",
@@ -88,6 +89,7 @@ class Routed:
         self.target: bytes = target
         self.affinity: Affinity | None = None
         self.prefix = b""
+        self.queue_timeout: float | None = None
         self.host: str = host.decode("latin-1")
         self.service: str = service_in(self.host) if tunnel is None else tunnel.service
 
@@ -144,7 +146,7 @@ class Routed:
             self.head.lines = _with_host(self.head.lines, self.host.encode())
         if it.tags:
             self.tags = {**(self.tags or {}), **it.tags}
-        self.key, self.affinity = self.key or it.key, it.affinity
+        self.key, self.affinity, self.queue_timeout = self.key or it.key, it.affinity, it.queue_timeout
         if it.strip_prefix:
             stripped = it.strip_prefix.encode("latin-1")
             self.target = b"/" + self.target.removeprefix(stripped).removeprefix(b"/")

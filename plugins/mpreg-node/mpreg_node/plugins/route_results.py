@@ -3,6 +3,7 @@
 import re
 from functools import lru_cache
 
+from mpreg_client.wire.instance_checks import RESPONSE_TIMEOUT_S_MAX
 from mpreg_client.wire.selectors import selector_of
 from mpreg_core.api.affinity import Affinity
 from mpreg_core.contracts.gateway_route import Destination, GatewayRequest, GatewayResponse, ReadBody
@@ -22,6 +23,10 @@ def check_route_result(request: GatewayRequest, result: object) -> None:
         if result.tags is not None or result.key is not None or result.affinity is not None:
             selector_of(result.tags, result.key, None)
             _expect(isinstance(result.affinity, Affinity | None), "an Affinity or None", result.affinity)
+        if (wait_s := result.queue_timeout) is not None:
+            _expect(
+                isinstance(wait_s, int | float) and 0 < wait_s <= RESPONSE_TIMEOUT_S_MAX, "seconds up to a day", wait_s
+            )
         if prefix := result.strip_prefix:
             is_whole = prefix.startswith("/") and f"{request.path}/".startswith(f"{prefix}/")
             _expect(is_whole and not prefix.endswith("/"), "the first segments of the path as strip_prefix", prefix)

@@ -36,6 +36,7 @@ RESULTS = {
     "/none": lambda: None,
     "/internal": lambda: Destination("mpreg.echo"),
     "/prefix": lambda: Destination("web", strip_prefix="/pre"),
+    "/queue": lambda: Destination("web", queue_timeout=0),
     "/again": ReadBody,
     "/header": lambda: GatewayResponse(200, headers=(("A", "b\r\nC: d"),)),
     "/teapot": lambda: GatewayResponse(418, b"tea", "text/plain"),
@@ -87,7 +88,7 @@ async def model_server(it, name, models, hub=None, service="llm", **more):
         await peer.finish(request)
         if request.head.method == b"POST":
             return await app.generate(peer)
-        listed = json.dumps({"data": [{"id": each} for each in app.models]}).encode()
+        listed = json.dumps({"data": [{"id": app.models[0], "aliases": app.models[1:]}]}).encode()
         return await peer.send(response(200, listed) if request.head.target == b"/v1/models" else response(app.health))
 
     app = await it.application(name, hub or it.hub, service, handle=handle)
@@ -178,7 +179,7 @@ async def test_a_faulty_route_fails_only_its_request(site):
         got = await ask(it, "/teapot")
         assert (got.status, got.body, got.values("x-mpreg-error")) == (418, b"tea", ["refused"])
         assert (await it.ask()).status == 200
-        await until(lambda: (it.count("errors", code="route_failed"), it.count("errors", code="refused")) == (6, 1))
+        await until(lambda: (it.count("errors", code="route_failed"), it.count("errors", code="refused")) == (7, 1))
 
 
 async def test_a_route_has_options_and_a_body_in_chunks_arrives_whole(site):
@@ -240,6 +241,25 @@ async def test_the_models_of_a_server_share_its_slots_and_their_list_takes_none(
             await until_listed(it, "a", "b")
             gate.set()
         assert (await it.hub.api.catalog("llm")).services[0].traffic.concurrency.kind == "set"
+
+
+async def test_a_first_burst_waits_for_a_slot_beyond_the_gateways_timeout(site):
+    async with site("own", {**ALL, "timeout": 1}) as it:
+        app, statuses = await model_server(it, "one", ["a"], streams=1), []
+
+        async def slowly(peer):
+            await anyio.sleep(0.4)
+            await peer.send(response())
+
+        async def generate():
+            statuses.append((await ask(it, CHAT, chat("a"))).status)
+
+        app.generate = slowly
+        await until_listed(it, "a")
+        async with anyio.create_task_group() as tasks:
+            for _ in range(5):
+                tasks.start_soon(generate)
+        assert statuses == [200] * 5
 
 
 @PATHS

@@ -80,6 +80,8 @@ def test_a_model_without_a_tag_is_ollamas_latest(route):
     assert post(route, {"model": "coder"}).tags == model_tag("coder:latest")
     route.on_service(0, "other", [instance("c", "coder")])
     assert post(route, {"model": "coder"}).tags == model_tag("coder")
+    route.on_service(0, "other", [])
+    assert post(route, {"model": "coder"}).tags == model_tag("coder:latest")
 
 
 def test_half_an_emoji_is_left_to_the_server(route):
