@@ -108,13 +108,18 @@ class CostModel:
     def learn(self, cost: int, common: int, match: Match | None, ahead: float, latency_ns: float) -> None:
         """Learn the cost of work from a call that was mostly uncached, and from any other whether its match held."""
         own_ns, uncached = latency_ns - self._ahead.slope * ahead, cost - self.cached(match)
-        if match is None or 2 * match.cost <= cost + common:
+        if is_mostly_new(cost, common, match):
             self._own.add(uncached, own_ns)
-        elif saving_ns := self.work_ns(match.cost):
+        elif match is not None and (saving_ns := self.work_ns(match.cost)):
             saved = min(1.5, max(-0.5, (self._own.at(cost) - own_ns) / saving_ns))
             kept = self._kept_at(_bucket(match))
             self._kept[_bucket(match)] = kept + SMOOTHING * (saved - kept)
         self._ahead.add(ahead, latency_ns - self._own.at(uncached))
+
+
+def is_mostly_new(cost: int, common: int, match: Match | None) -> bool:
+    """Return True if a call's latency depends little on whether its match was still cached."""
+    return match is None or 2 * match.cost <= cost + common
 
 
 def _bucket(match: Match) -> int:

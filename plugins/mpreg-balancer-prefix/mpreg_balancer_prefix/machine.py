@@ -14,7 +14,7 @@ from functools import partial
 from hashlib import blake2b
 from math import inf, log
 
-from mpreg_balancer_prefix.costs import CostModel
+from mpreg_balancer_prefix.costs import CostModel, is_mostly_new
 from mpreg_balancer_prefix.index import Cache, Lookup, Match, PrefixIndex
 from mpreg_core import (
     NS_PER_MS,
@@ -231,7 +231,7 @@ class PrefixBalancer:
         if len(tied) == 1 or request.key:
             return tied[0]
         most = max(found.common, cost / 2)
-        tied = [it for it in tied if self._costs.cached(found.matches.get(it.id)) > most] or tied
+        tied = [it for it in tied if it.id in found.matches and found.matches[it.id].cost > most] or tied
         if found.unknown and self._unmatched < REUSE_REQUESTS:
             home = self._home(found.unknown, [it for it in candidates if it.level == tied[0].level])
             tied = [it for it in tied if self._node_of(it) == home] or tied
@@ -290,7 +290,7 @@ class PrefixBalancer:
         took_ns = max(0.0, latency_ns - known.rtt_ns)
         known.claims_ns.append(max(0, now_ns - call.started_ns - latency_ns))
         expected_ns = self._costs.latency_ns(it.uncached, it.ahead) + TIE_NS
-        if 2 * it.uncached >= it.cost - it.common:  # else an eviction would look like slowness
+        if is_mostly_new(it.cost, it.common, it.match):  # else an eviction would look like slowness
             known.on_ratio(now_ns, (took_ns + TIE_NS) / expected_ns)
         if it.beside is not None:
             self._costs.learn_wait(it.beside, expected_ns * known.slowness, took_ns)

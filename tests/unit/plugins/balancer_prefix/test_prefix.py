@@ -68,6 +68,13 @@ def test_the_turns_of_a_conversation_stay_together():
     assert len({hub.serve(text("talk", 20_000)[: 2_000 + 300 * turn]) for turn in range(40)}) == 1
 
 
+def test_a_conversation_stays_although_its_whole_replies_take_long():
+    hub, talk = Hub(), text("talk", 20_000)
+    holder = hub.serve(talk[:4_000])
+    hub.slowness.update(dict.fromkeys("abcd", 50))
+    assert {hub.serve(talk[: 4_000 + 300 * turn]) for turn in range(1, 40)} == {holder}
+
+
 def test_a_request_waits_for_a_full_instance_no_longer_than_its_cache_saves():
     hub = Hub()
     fill(holder := hub.serve(text("talk")))
