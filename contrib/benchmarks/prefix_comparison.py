@@ -8,7 +8,7 @@ takes every tenth conversation of the whole trace, so that their turns stay toge
 and a cache of 1,000 blocks each. Their speed is scaled so that round robin would have the case's load.
 
 Cases:
-  cache    one router, at 80 % load
+  cache    one router, at 80 % load. `prefix` gets a header with the affinity, and `openai` only the request.
   unique   the same, but no two prompts share a prefix
   regions  two regions 150 ms apart, each with a router, four instances and half of the conversations. One has 110 % of
            its capacity while the other has 40 %, and they swap at half time. Only mpreg uses the other region.
@@ -32,7 +32,7 @@ from typing import NamedTuple
 sys.path.insert(0, str(Path(__file__).parent))
 
 from prefix_caches import workloads
-from prefix_caches.routers import PEERS
+from prefix_caches.routers import OPENAI, PEERS
 from prefix_caches.runs import ALONE, Measured, replay
 from prefix_caches.workloads import Request, Workload
 from three_nodes.comparison import Table
@@ -54,7 +54,7 @@ class Case(NamedTuple):
 
 
 CASES = {
-    "cache": Case(workloads.shared, ("nearest", "prefix", *PEERS)),
+    "cache": Case(workloads.shared, ("nearest", "prefix", OPENAI, *PEERS)),
     "unique": Case(workloads.unique, ("nearest", "prefix")),
     "regions": Case(workloads.regions, ("nearest", "prefix", *PEERS), 150.0),
     "tenants": Case(workloads.tenants, (ALONE, "nearest", "fair-shares")),
@@ -111,7 +111,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--tenths", type=int, nargs="+", choices=range(10), default=(0, 1, 2), help="one for each run")
     parser.add_argument("--seconds", type=float, default=SECONDS, help="of each run (default: %(default)s)")
     parser.add_argument("--ways", nargs="+", choices=ways, default=ways)
-    parser.add_argument("--jobs", type=int, default=4, help="ways that run at the same time (default: %(default)s)")
+    parser.add_argument("--jobs", type=int, default=5, help="ways that run at the same time (default: %(default)s)")
     options = parser.parse_args()
     if options.jobs < 1 or options.seconds <= 0:
         parser.error("expected --jobs of 1 or more, and --seconds above 0")

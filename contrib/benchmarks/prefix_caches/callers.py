@@ -66,7 +66,7 @@ class Caller:
         await asyncio.sleep(SETTLE_S)
         for turn in range(WARM_UP_ROUNDS):
             prompts = (prompt_of([(self._order.port, turn, it), "warm"]) for it in range(self._order.instances))
-            await asyncio.wait_for(asyncio.gather(*(self._chat(it, 1) for it in prompts)), START_S)
+            await asyncio.wait_for(asyncio.gather(*(self.chat(it, 1) for it in prompts)), START_S)
 
     async def replay(self, start_s: float) -> list[Result]:
         """Send the requests of the order."""
@@ -81,13 +81,13 @@ class Caller:
         blocks, lag_s = len(request.hash_ids), monotonic() - due_s
         try:
             async with asyncio.timeout(self._order.timeout_s):
-                first_s, token = await self._chat(prompt_of(request.hash_ids), max(1, request.output_length))
+                first_s, token = await self.chat(prompt_of(request.hash_ids), max(1, request.output_length))
         except FAILURES as error:
             return Result(blocks, lag_s, self._order.timeout_s, error=getattr(error, "code", type(error).__name__))
         hits, prefill_s = token.split()
         return Result(blocks, lag_s, first_s, float(prefill_s), int(hits))
 
-    async def _chat(self, prompt: str, tokens: int) -> tuple[float, str]:
+    async def chat(self, prompt: str, tokens: int) -> tuple[float, str]:
         """Make a whole call, and return the time to its first token, and that token. Raises `FAILURES`."""
         began_s, first_s, body = monotonic(), 0.0, b""
         reader, writer = await self._connection()

@@ -19,6 +19,9 @@ from prefix_caches.workloads import HOME, INSTANCES
 PEERS = {"vllm-router": (), "sglang-router": ("launch",)}
 """The programs, and the words before their options."""
 
+OPENAI = "openai"
+"""The way with the balancer `prefix`, whose affinity comes from the route `openai` instead of a header."""
+
 FAIR_SHARES = Path(__file__).resolve().parents[2] / "mpreg-balancer-fair-shares"
 
 
@@ -82,9 +85,12 @@ class Gateways(Hubs, Routers):
             security = {"strangers_are_nodes": True, "authentication": {"method": "none"}}
         if self._secret:
             security["authentication"] = {"method": "jwt", "secret_key": self._secret}
+        balancer, route = ("prefix", OPENAI) if self._balancer == OPENAI else (self._balancer, "host")
         return super()._config(place) | {
-            "balancer": {"strategy": self._balancer},
-            "plugins": {"options": {"gateway": {"host": "127.0.0.1", "port": self.port[place.region]}}},
+            "balancer": {"strategy": balancer},
+            "plugins": {
+                "options": {"gateway": {"host": "127.0.0.1", "port": self.port[place.region], "routes": [route]}}
+            },
             "security": security,
         }
 

@@ -16,7 +16,7 @@ from three_nodes.trio import Unavailable
 
 from prefix_caches import callers, servers
 from prefix_caches.callers import Result
-from prefix_caches.routers import PEERS, Gateways, Peer, Routers
+from prefix_caches.routers import OPENAI, PEERS, Gateways, Peer, Routers
 from prefix_caches.workloads import HOME, Request, Workload
 
 ALONE = "alone"
@@ -46,13 +46,15 @@ class Run:
         routers, workload = self.routers, self._workload
         for region, site in routers.sites.items():
             ports, hub = routers.instance_ports[region], routers.hub_of(region)
-            order = servers.Order(site.host, ports, workload.unit_s, hub, routers.token_of("servers"))
-            await self._start(site, servers, order)
+            order = servers.Order(
+                site.host, ports, workload.unit_s, hub, routers.token_of("servers"), self._way == OPENAI
+            )
+            await start(routers, site, servers, order)
 
         async def call(region: str, tenant: str, requests: Sequence[Request]) -> Process:
             port, instances, token = routers.port[region], len(routers.instance_ports[region]), routers.token_of(tenant)
             order = callers.Order(port, instances, requests, self._timeout_s, self._way == "prefix", token)
-            return await self._start(routers.sites[region], callers, order)
+            return await start(routers, routers.sites[region], callers, order)
 
         self._callers = await asyncio.gather(*(call(it, "measured", workload.requests[it]) for it in routers.sites))
         self._flood = [await call(HOME, "flood", workload.flood)] if workload.flood and self._way != ALONE else []
@@ -66,14 +68,16 @@ class Run:
 
         return Measured(*await asyncio.gather(results_of(self._callers), results_of(self._flood)))
 
-    async def _start(self, site: Site, program: ModuleType, order: msgspec.Struct) -> Process:
-        process = await self.routers.spawn(*site.prefix, sys.executable, "-P", "-m", program.__name__)
-        assert process.stdin is not None
-        assert process.stdout is not None
-        process.stdin.write(msgspec.json.encode(order) + b"\n")
-        if not await process.stdout.readline():
-            raise RuntimeError(f"{program.__name__} of {self._way} has ended with {await process.wait()}: see its log")
-        return process
+
+async def start(routers: Routers, site: Site, program: ModuleType, order: msgspec.Struct) -> Process:
+    """Start a program beside some routers, give it its order, and wait until it is ready."""
+    process = await routers.spawn(*site.prefix, sys.executable, "-P", "-m", program.__name__)
+    assert process.stdin is not None
+    assert process.stdout is not None
+    process.stdin.write(msgspec.json.encode(order) + b"\n")
+    if not await process.stdout.readline():
+        raise RuntimeError(f"{program.__name__} at {routers.name} has ended with {await process.wait()}: see its log")
+    return process
 
 
 async def replay(

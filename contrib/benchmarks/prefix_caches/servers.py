@@ -16,6 +16,7 @@ import uvloop
 from model_servers.sse import DONE, chunk
 from three_nodes.trio import START_S
 
+from mpreg_cli.proxy_options import models_check, proxy_options
 from mpreg_client import Client, Cluster
 from mpreg_testkit.traces.cache import PrefixCache
 from prefix_caches.chat import BLOCK_CHARACTERS, PATH, SERVICE, read_body, read_head
@@ -26,19 +27,25 @@ TOKEN_CHARACTERS = 16
 
 
 class Order(msgspec.Struct, frozen=True):
-    """There is a server at each of the `ports`. They register at `hub`, if there is one."""
+    """There is a server at each of the `ports`. They register at `hub`, if there is one, perhaps as `--openai` does.
+
+    Each first token takes `least_s` more than its prompt.
+    """
 
     host: str
     ports: list[int]
     unit_s: float
     hub: str
     token: str
+    is_openai: bool
+    least_s: float = 0.0
 
 
 class Instance:
     """As much of vLLM's API as the routers need."""
 
-    def __init__(self, unit_s: float) -> None:
+    def __init__(self, unit_s: float, least_s: float) -> None:
+        self._least_s = least_s
         self._block_s, self._token_s = BLOCK_TOKENS * unit_s, OUTPUT_COST * unit_s
         self._slots = asyncio.Semaphore(SLOTS)
         self._cache = PrefixCache(CACHED_BLOCKS)
@@ -61,7 +68,7 @@ class Instance:
         writer.write(STREAM_HEAD)
         async with self._slots:
             began_s, hits = monotonic(), self._cache.match(blocks)
-            await asyncio.sleep((len(blocks) - hits) * self._block_s + self._token_s)
+            await asyncio.sleep((len(blocks) - hits) * self._block_s + self._token_s + self._least_s)
             self._cache.add(blocks)
             writer.write(_event({"role": "assistant", "content": f"{hits} {monotonic() - began_s:.6f}"}))
             await asyncio.sleep((tokens - 1) * self._token_s)
@@ -90,15 +97,20 @@ async def run(order: Order) -> None:
     """Start the servers, and register them."""
     async with AsyncExitStack() as stack:
         for port in order.ports:
-            server = await asyncio.start_server(Instance(order.unit_s).serve, order.host, port, backlog=1024)
+            server = await asyncio.start_server(
+                Instance(order.unit_s, order.least_s).serve, order.host, port, backlog=1024
+            )
             stack.callback(server.close)
         if order.hub:
             client = await stack.enter_async_context(Client(order.hub, token=order.token, connect_timeout=START_S))
             for port in order.ports:
-                endpoints = (f"http://{order.host}:{port}/",)
-                await client.register(
-                    Cluster(id=f"gpu-{port}", services=(SERVICE,), endpoints=endpoints, streams=SLOTS)
-                )
+                url = f"http://{order.host}:{port}/"
+                it = Cluster(id=f"gpu-{port}", services=(SERVICE,), endpoints=(url,), streams=SLOTS)
+                if order.is_openai:
+                    it = msgspec.structs.replace(
+                        it, checks=(models_check(url),), proxy=proxy_options(True, False, None)
+                    )
+                await client.register(it)
         print("ready", flush=True)
         await asyncio.Event().wait()
 
