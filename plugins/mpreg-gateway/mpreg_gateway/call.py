@@ -5,7 +5,7 @@ import time
 from msgspec import Struct
 
 from mpreg_core import InvalidInputError, MpregError, NodeApi, ProxyOptions
-from mpreg_core.units import NS_PER_MS, ns, seconds
+from mpreg_core.units import NS_PER_MS, NS_PER_S, ns, seconds
 from mpreg_gateway.connections.dialer import BaseUrl
 from mpreg_gateway.http.balancer_headers import balancer_headers
 from mpreg_gateway.http.exchange import Client
@@ -16,6 +16,7 @@ from mpreg_gateway.options import GatewayOptions
 from mpreg_node import ProxiedRequest, Result
 
 IDEMPOTENT = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"))
+"""RFC 9110, section 9.2.2. Such a request may be repeated if its whole body is at hand."""
 
 NO_OPTIONS = ProxyOptions()
 
@@ -128,6 +129,7 @@ def admit(
     keep_alive_s: float,
     *,
     is_whole: bool,
+    is_repeatable: bool,
 ) -> ProxiedRequest:
     """Hand a request to the node. Raises `RefusalError`."""
     try:
@@ -136,13 +138,13 @@ def admit(
             "gateway",
             request.service,
             client.peer[0],
-            seconds(timeout_ns),
-            patience_s=seconds(patience_ns),
+            timeout_ns / NS_PER_S,
+            patience_s=patience_ns / NS_PER_S if patience_ns < timeout_ns else None,
             priority=request.priority,
             headers=balancer_headers(request, client.tunnel),
             tags=request.tags,
             key=request.key,
-            idempotent=may_repeat(request, is_whole=is_whole),
+            idempotent=is_repeatable,
             wait_for_ready=request.wait_for_ready,
             has_upload=not is_whole,
             keep_alive_s=keep_alive_s,
@@ -151,11 +153,6 @@ def admit(
         )
     except InvalidInputError as error:
         raise RefusalError("malformed", error.message) from None
-
-
-def may_repeat(request: Routed, *, is_whole: bool) -> bool:
-    """Return True if a request's method is idempotent (RFC 9110, section 9.2.2), and its whole body is at hand."""
-    return is_whole and request.head.method in IDEMPOTENT
 
 
 def refusal_of(error: MpregError, *, is_draining: bool) -> RefusalError:

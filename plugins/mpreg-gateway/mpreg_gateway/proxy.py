@@ -11,9 +11,9 @@ import anyio
 from anyio.abc import TaskGroup
 
 from mpreg_core import MpregError
-from mpreg_core.units import NEVER_NS, NS_PER_MS, ns, seconds
+from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S, ns, seconds
 from mpreg_gateway.api import GatewayApi
-from mpreg_gateway.call import NO_OPTIONS, SERVICE_ERRORS, Call, admit, may_repeat, refusal_of
+from mpreg_gateway.call import IDEMPOTENT, NO_OPTIONS, SERVICE_ERRORS, Call, admit, refusal_of
 from mpreg_gateway.client_timeouts import LATE_SHARE, ClientTimeouts
 from mpreg_gateway.connections.dialer import BaseUrl, base_url
 from mpreg_gateway.connections.streams import SocketStream, Stream, Streams
@@ -56,15 +56,16 @@ class Proxy:
         if request.timeout_ms is not None:
             timeout_ns = min(timeout_ns, request.timeout_ms * NS_PER_MS)
         patience_ns, is_whole = self._patience_ns(client, request, timeout_ns), body.is_complete
-        is_repeatable = may_repeat(request, is_whole=is_whole)
+        is_repeatable = is_whole and request.head.method in IDEMPOTENT
         if request.tags or request.key or request.needs is not None:
             self.release(client)  # its `CONNECT` may have a slot at another instance
         if at_node := self._reserved.pop(client, None):
             at_node.renew(seconds(timeout_ns), idempotent=is_repeatable, has_upload=not is_whole)
         else:
             at_node = admit(
-                self._node, client, request, timeout_ns, patience_ns, self._options.keep_alive, is_whole=is_whole
-            )
+                self._node, client, request, timeout_ns, patience_ns, self._options.keep_alive,
+                is_whole=is_whole, is_repeatable=is_repeatable,
+            )  # fmt: skip
         call = Call(
             client,
             request,
@@ -176,8 +177,8 @@ class Proxy:
                 upstream = upstream or await self.upstreams.connect(ticket)
             except ConnectionError as error:
                 return self._fail(call, ticket, error)
-            left_ns = call.timeout_ns - call.waited_ns
-            exchange = Exchange(client, request, call.body, upstream, call.options, seconds(left_ns))
+            left_ns = call.began_ns + call.timeout_ns - time.monotonic_ns()
+            exchange = Exchange(client, request, call.body, upstream, call.options, left_ns / NS_PER_S)
             try:
                 head, call.is_delivered = call.head_for(url, left_ns), True
                 await exchange.run(head, call.first, call)

@@ -250,8 +250,8 @@ class Server:
             client.keeps_alive = head.keeps_alive and head.method != b"CONNECT"  # bytes for the tunnel may follow
             request = Routed(head, tunnel)
             if tunnel is None:
-                route = self._routes.matching(asked := request.for_routes())
-                client.lingers = not request.service and bool(head.length)
+                route = self._routes.matching(asked := request.for_routes)
+                client.lingers = not request.service and head.length != 0
                 if not request.service:
                     self._routes.check_host(request.host)
             request.read_fields(client.origin, tunnel)
@@ -275,7 +275,7 @@ class Server:
                 request.sent_to(found)
             if access is not None:
                 client.permit = Permit(access, request, api.access)
-            body = body or Body(client.reader, head.length, as_chunks=head.length == CHUNKED)
+            body = body or Body(client.reader, head.length, head.length == CHUNKED)
             needs = request.needs = balancer_needs(api.access.node, request.service)
             client.caller = caller.subject if needs and needs.queues_by_caller and client.permit else client.peer[0]
             self._check_share(client, request.service)

@@ -286,8 +286,8 @@ def are_simple(given: Sequence[Any], named: Mapping[str, Any]) -> bool:
     """True if the log may hold these arguments as they are: they cannot change, and take little memory."""
     return (
         SIMPLE.issuperset(map(type, given))
-        and SIMPLE.issuperset(map(type, named.values()))
-        and sum(map(getsizeof, given)) <= LARGE
+        and (not named or SIMPLE.issuperset(map(type, named.values())))
+        and sum(map(getsizeof, filter(None, given))) <= LARGE
     )
 
 

@@ -138,7 +138,8 @@ class Exchange:
             else:
                 with anyio.fail_after(self._left_s):
                     response = await self._final_head()
-            body = Body(self._reader, response.length, as_chunks=response.length < 0 and request.is_modern)
+            as_chunks = response.length < 0 and request.is_modern
+            body = Body(self._reader, response.length, as_chunks)
             first = body.take()
         except RefusalError as error:
             if error.code == "client_timeout":
@@ -150,7 +151,7 @@ class Exchange:
         if is_upgrade:
             await self._switch(response)
             return
-        is_delimited = response.length >= 0 or body.as_chunks
+        is_delimited = response.length >= 0 or as_chunks
         is_refused = response.status >= 300 and not self._body.is_complete  # the client may not send the rest
         client.keeps_alive = client.keeps_alive and is_delimited and not is_refused and (
             self._body.is_complete or not body.is_complete
@@ -158,7 +159,7 @@ class Exchange:
         if self._request.prefix:
             self._request.relocate(response)
         fields = client.connection_line(is_modern=request.is_modern)
-        await self._to_client(_head(response, fields + b"Transfer-Encoding: chunked\r\n" * body.as_chunks) + first)
+        await self._to_client(_head(response, fields + b"Transfer-Encoding: chunked\r\n" * as_chunks) + first)
         while not body.is_complete:
             if not await self._upstream.relay(partial(self._pass_on, body, progress), idle_s):
                 self._unsent = body.on_eof()

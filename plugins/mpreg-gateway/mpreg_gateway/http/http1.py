@@ -228,7 +228,7 @@ class Body:
 
     __slots__ = ("_chunks", "_left", "_reader", "as_chunks", "is_complete")
 
-    def __init__(self, reader: Reader, length: int, *, as_chunks: bool) -> None:
+    def __init__(self, reader: Reader, length: int, as_chunks: bool) -> None:
         self._reader = reader
         self._left = length
         self._chunks = ChunkDecoder() if length == CHUNKED else None

@@ -36,7 +36,7 @@ class Routed:
     """A request for a service. `tunnel` is the `CONNECT` that it follows, if any. Raises `RefusalError`.
 
     Its constructor reads the target, and `read_fields` the rest. Until a route has it `sent_to` a destination,
-    `service` is the one that its host names, if any.
+    `service` is the one that its host names, if any. `for_routes` is what routes see before authentication.
 
     `timeout_ms` is the timeout that the client has stated, or None. `upgrade` has the protocols that it asks for.
     `key` and `tags` select its instance. `priority` and `wait_for_ready` say how it waits for one. `needs` are those
@@ -47,6 +47,7 @@ class Routed:
         "_fields",
         "_url",
         "affinity",
+        "for_routes",
         "head",
         "host",
         "is_connect",
@@ -92,10 +93,7 @@ class Routed:
         self.queue_timeout: float | None = None
         self.host: str = host.decode("latin-1")
         self.service: str = service_in(self.host) if tunnel is None else tunnel.service
-
-    def for_routes(self) -> GatewayRequest:
-        """Return it as routes see it before authentication."""
-        return GatewayRequest(self.head.method.decode(), self.target.decode("latin-1"), self.host, self.head.header)
+        self.for_routes = GatewayRequest(head.method.decode(), target.decode("latin-1"), self.host, head.header)
 
     def read_fields(self, origin: Origin, tunnel: "Routed | None") -> None:
         """Read the gateway's own headers, and replace the forwarded ones."""

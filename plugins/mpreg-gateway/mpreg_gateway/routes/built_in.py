@@ -18,6 +18,11 @@ def service_in(host: str) -> str:
     return "" if len(service) > NAME_CHARACTERS_MAX or service.startswith(INTERNAL) else service
 
 
+@lru_cache(maxsize=1_024)
+def _destination_of(host: str) -> Destination:
+    return Destination(service_in(host))
+
+
 class HostRoute:
     """Sends a request for the host `NAME.service.mpreg` to `NAME`."""
 
@@ -25,7 +30,7 @@ class HostRoute:
         return service_in(request.host) != ""
 
     def route(self, now_ns: int, request: GatewayRequest) -> Destination:
-        return Destination(service_in(request.host))
+        return _destination_of(request.host)
 
 
 class PathRoute:
