@@ -61,7 +61,7 @@ class Destination(Struct, frozen=True):
       a request's tags holds for both together.
     - `key`, `affinity`: they count unless the client has sent `X-Mpreg-Key` or `X-Mpreg-Affinity`.
     - `strip_prefix`: whole segments at the start of the path, which the application gets in `X-Forwarded-Prefix`
-      instead. The gateway adds them to a `Location` that lacks them.
+      instead. The gateway adds them to a `Location` that does not begin with them, or not twice if the path did so.
     - `queue_timeout`: the seconds for which it may wait for a free slot, instead of the gateway's `timeout`.
     """
 

@@ -74,8 +74,8 @@ class Site:
         }
         self.renew(3_600)
 
-    def renew(self, seconds):
-        (self.folder / "token").write_text(token(seconds))
+    def renew(self, seconds, role="operator"):
+        (self.folder / "token").write_text(token(seconds, role))
 
     def start(self, *options):
         command = ("serve", "llm", "--port", str(self.port), *options, "--", sys.executable, "-c", SERVER)
@@ -93,8 +93,8 @@ class Site:
         self.until(lambda: self.post(*path).is_success, 30, "the gateway reaches the server")
 
 
-def token(seconds):
-    return Tokens("mpreg-federation", secret=SECRET).issue("gpu", "operator", int(time.time()), seconds)
+def token(seconds, role="operator"):
+    return Tokens("mpreg-federation", secret=SECRET).issue("gpu", role, int(time.time()), seconds)
 
 
 @pytest.fixture
@@ -143,6 +143,9 @@ def test_a_model_server_outlasts_its_token_and_deregisters_with_a_renewed_one(si
     expired = time.monotonic()
     while time.monotonic() < expired + TTL_S + HEARTBEAT_S:
         assert site.post().is_success
+    site.renew(8 - LEEWAY_S, "viewer")
+    site.says("needs the role operator")
+    assert site.post().is_success
     (site.folder / "log").write_text("")
     site.renew(3_600)
     site.says("serving llm")

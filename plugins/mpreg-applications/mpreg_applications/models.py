@@ -16,7 +16,12 @@ class Model(msgspec.Struct):
     """llama.cpp lists its further names as `aliases`."""
 
     id: str
-    aliases: list[str] | None = None
+    aliases: object = None
+
+    @property
+    def names(self) -> list[str]:
+        aliases = self.aliases if isinstance(self.aliases, list) else []
+        return [it for it in (self.id, *aliases) if it and isinstance(it, str)]
 
 
 class ModelList(msgspec.Struct):
@@ -48,7 +53,7 @@ async def poll_models(network: Network, check: HealthCheck, trust: Trust) -> Pol
         listed = msgspec.json.decode(body, type=ModelList).data or ()
     except DECODE_ERRORS as error:
         return "unhealthy", f"expected a list of models from {url}: {error}"
-    models = sorted({name for it in listed for name in (it.id, *(it.aliases or ()))})
+    models = sorted({name for it in listed for name in it.names})
     health = f"{base.removesuffix('/v1')}/health"
     if check.status != "healthy" and (await get(health))[0] == HTTPStatus.SERVICE_UNAVAILABLE:
         return "unhealthy", f"it is still loading: {health} responds with 503", models

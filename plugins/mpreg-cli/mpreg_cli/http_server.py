@@ -31,6 +31,7 @@ from mpreg_core import (
     Cluster,
     Endpoint,
     ExistsError,
+    ForbiddenError,
     HealthCheck,
     MpregError,
     NotFoundError,
@@ -108,7 +109,7 @@ class HttpServer:
         self._refusal: MpregError | None = None
         self._serving = anyio.CancelScope()
         self._terminal = Terminal()
-        self._is_killed = self._lacks_token = False
+        self._is_killed = self._lacks_token = self._was_registered = False
         self._repeats_until = 0.0  # until then, a stop signal is a copy of the first
 
     async def run(self) -> int:
@@ -187,8 +188,9 @@ class HttpServer:
                 if not is_reported:
                     say(f"mpreg: open connections: {count}; waiting for them for {self.drain_timeout_s:g} s at most")
                 is_reported = True
-                await anyio.sleep(PROBE_INTERVAL_S if self._address is None else HEARTBEAT_S)
+                pause_s = PROBE_INTERVAL_S if self._address is None else PROPAGATION_S
                 await self._deregister()
+                await anyio.sleep(pause_s)
         except OSError as error:
             say(f"mpreg: cannot wait for running responses, which needs Linux: {clean(str(error))}")
 
@@ -268,16 +270,21 @@ class HttpServer:
                     await anyio.sleep(PROBE_INTERVAL_S)
                     continue
                 relay.ready()
+                self._was_registered = True
                 state = _describe(registered, instance)
             except MpregError as error:
-                outlasts = self.is_model_server and isinstance(error, UnauthenticatedError)
-                if not (error.retryable or isinstance(error, NotFoundError) or outlasts):
+                if not (error.retryable or isinstance(error, NotFoundError) or self._awaits_token(error)):
                     self._refusal, self._address = error, None  # the id may be that of another instance
                     return
                 state = f"mpreg: the server keeps running, but cannot renew its registration: {error}"
             if state != reported:
                 say(clean(reported := state))
             await anyio.sleep(HEARTBEAT_S)
+
+    def _awaits_token(self, error: MpregError) -> bool:
+        """Return True if a model server goes on after an error: its token has expired, or was renewed wrongly."""
+        is_denied = isinstance(error, ForbiddenError) and self._was_registered
+        return self.is_model_server and (isinstance(error, UnauthenticatedError) or is_denied)
 
     async def _deregister(self) -> None:
         if self._address is None:
@@ -286,9 +293,11 @@ class HttpServer:
             with suppress(NotFoundError):
                 await self.client.deregister(self._id)
         except MpregError as error:
-            if self.is_model_server and isinstance(error, UnauthenticatedError):  # the drain tries again
+            if self._awaits_token(error):  # the drain tries again
                 if not self._lacks_token:
-                    say(f"mpreg: cannot deregister, so requests keep arriving; renew the token: {clean(str(error))}")
+                    say(
+                        f"mpreg: cannot deregister, so requests may keep arriving; renew the token: {clean(str(error))}"
+                    )
                 self._lacks_token = True
                 return
             say(f"mpreg: cannot deregister, so the registration is left to expire: {clean(str(error))}")

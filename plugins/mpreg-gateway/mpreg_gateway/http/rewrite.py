@@ -183,17 +183,20 @@ class Routed:
         """Add the `prefix` to a `Location` in the application, which would otherwise name another service."""
         if (location := response.header("location")) is None:
             return
-        path = location.encode("latin-1")
+        origin, path = b"", location.encode("latin-1")
         if absolute := _WITH_HOST.fullmatch(path):
-            if absolute[1].lower() not in (self.host.lower().encode(), self._url.authority.lower()):
+            host = absolute[1].decode("latin-1").lower()
+            if host == self.for_routes.host.lower():
+                origin = path[: absolute.start(2)]
+            elif service_in(host) != self.service.lower() and absolute[1].lower() != self._url.authority.lower():
                 return
             path = b"/" + absolute[2].removeprefix(b"/")
         if not path.startswith(b"/"):
             return
-        if not _is_below(path, self.prefix):
+        if not _is_below(path, self.prefix * (2 if _is_below(self.target, self.prefix) else 1)):  # or its own path
             path = self.prefix + (path.removeprefix(self._url.path) if _is_below(path, self._url.path) else path)
         response.drop((b"location",))
-        response.lines.append(b"Location: %b\r\n" % path)
+        response.lines.append(b"Location: %b%b\r\n" % (origin, path))
 
 
 def _is_below(target: bytes, prefix: bytes) -> bool:

@@ -88,7 +88,7 @@ async def model_server(it, name, models, hub=None, service="llm", **more):
         await peer.finish(request)
         if request.head.method == b"POST":
             return await app.generate(peer)
-        listed = json.dumps({"data": [{"id": app.models[0], "aliases": app.models[1:]}]}).encode()
+        listed = json.dumps({"data": [{"id": app.models[0], "aliases": ["", 1, *app.models[1:]]}]}).encode()
         return await peer.send(response(200, listed) if request.head.target == b"/v1/models" else response(app.health))
 
     app = await it.application(name, hub or it.hub, service, handle=handle)
@@ -132,9 +132,15 @@ async def test_a_redirect_stays_in_its_service(site):
 
         app = await it.application("shop-1", it.hub, "shop", handle=redirect)
         kept = ("/shop/a", "/shop?a", "a/", "https://other.example/a", "//other.example/a")
-        moved = {"/a/": "/shop/a/", "/shops": "/shop/shops", "http://shop.service.mpreg": "/shop/"}
+        moved = {"/a/": "/shop/a/", "/shops": "/shop/shops", "http://shop.service.mpreg:80": "/shop/"}
         for sent, seen in {**{each: each for each in kept}, **moved, f"{app.url}/a?b": "/shop/a?b"}.items():
             assert (await ask(it, "/shop/", fields=f"To: {sent}\r\n")).values("location") == [seen]
+        for target, sent, seen in (
+            ("/shop/", "https://localhost/a", "https://localhost/shop/a"),
+            ("/shop/shop", "/shop/", "/shop/shop/"),
+            ("/shop/shop", "/shop/shop/", "/shop/shop/"),
+        ):
+            assert (await ask(it, target, fields=f"To: {sent}\r\n", host="localhost")).values("location") == [seen]
         assert (await ask(it, "/", fields="To: /a\r\n", host="shop.service.mpreg")).values("location") == ["/a"]
 
 
