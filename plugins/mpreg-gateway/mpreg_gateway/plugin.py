@@ -8,6 +8,7 @@ from mpreg_core import (
     ConfigError,
     Endpoint,
     GatewayRequest,
+    GatewayRoute,
     GatewayRouteSpec,
     ServiceContext,
     ServicePlan,
@@ -16,7 +17,6 @@ from mpreg_core import (
     hookimpl,
 )
 from mpreg_gateway.options import GatewayOptions
-from mpreg_gateway.routes.built_in import HostRoute, PathRoute
 
 if TYPE_CHECKING:
     from anyio.abc import TaskStatus
@@ -27,16 +27,29 @@ if TYPE_CHECKING:
 
 NAME = "gateway"
 
+
+def _host(*_: object) -> GatewayRoute:
+    from mpreg_gateway.routes.built_in import HostRoute
+
+    return HostRoute()
+
+
+def _path(*_: object) -> GatewayRoute:
+    from mpreg_gateway.routes.built_in import PathRoute
+
+    return PathRoute()
+
+
 HOST: GatewayRouteSpec[None] = GatewayRouteSpec(
     name="host",
     summary="Sends a request for the host NAME.service.mpreg to NAME.",
-    create=lambda *_: HostRoute(),
+    create=_host,
     samples=(GatewayRequest("GET", "/orders/7", "shop.service.mpreg"),),
 )
 PATH: GatewayRouteSpec[None] = GatewayRouteSpec(
     name="path",
     summary="Sends /NAME/rest to NAME, as /rest.",
-    create=lambda *_: PathRoute(),
+    create=_path,
     samples=(GatewayRequest("GET", "/shop/orders/7?full=1", "hub:8090"),),
 )
 

@@ -320,6 +320,4 @@ def test_a_node_without_the_port_imports_none_of_the_proxy():
         "print(*sorted(name for name in sys.modules if name.startswith(('mpreg_gateway.', 'httptools', 'mpreg_app'))))"
     )
     names = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
-    assert names == [
-        f"mpreg_gateway.{name}" for name in ("api", "counters", "options", "plugin", "routes", "routes.built_in")
-    ]
+    assert names == [f"mpreg_gateway.{name}" for name in ("api", "counters", "options", "plugin")]
