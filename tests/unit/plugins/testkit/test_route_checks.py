@@ -2,11 +2,13 @@
 
 import json
 import random
+import time
 
 import pytest
 
 from mpreg_core import Destination, GatewayRequest, GatewayResponse, GatewayRouteSpec, ReadBody
 from mpreg_testkit import check_strategy
+from mpreg_testkit.conformance.gateway_route_checks import LARGE_BYTES, LARGE_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.planted]
 
@@ -27,12 +29,18 @@ def with_body(route):
     return lambda self, now_ns, request: ReadBody() if request.body is None else route(request.body)
 
 
+def slow(body):
+    """Take twice the allowed CPU time for each byte, however fast the machine is."""
+    end = time.process_time() + 2 * LARGE_S * len(body) / LARGE_BYTES
+    while time.process_time() < end:
+        pass
+    return Destination("a")
+
+
 BUGS = {
     "samples are routed": {"matches": lambda self, request: False},
     "hostile input": {"route": with_body(lambda body: Destination(json.loads(body)[0]))},
-    "large bodies": {
-        "route": with_body(lambda body: Destination("a", key=str(sum(str(it).count("1") for it in body))))
-    },
+    "large bodies": {"route": with_body(slow)},
     "errors are rendered": {
         "render_error": lambda self, error: GatewayResponse(400, headers=(("Why", error.message),))
     },
@@ -63,7 +71,7 @@ def caches(self, now_ns, request):
 
 
 def slow_for_objects(body):
-    return Destination("a", key=str(body.endswith(b"}") and sum(str(it).count("1") for it in body)))
+    return slow(body) if body.endswith(b"}") else Destination("a")
 
 
 @pytest.mark.parametrize(
