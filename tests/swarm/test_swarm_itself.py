@@ -33,7 +33,7 @@ from mpreg_core import Flow, limits
 from mpreg_core.frames.scheduler import Scheduler
 from mpreg_core.toolbox import compression
 from mpreg_dns.responder import Responder
-from mpreg_gateway import call as gateway_call
+from mpreg_gateway import proxy as gateway_proxy
 from mpreg_node import Access
 from mpreg_node.api.commands import Commands
 from mpreg_node.api.key_access import PrefixView
@@ -135,7 +135,7 @@ PLANTED = {
     ),
     "no refusal": (Access, "require", lambda *_: None, "teams", (("teams",),)),
     "stale names": (Responder, "on_change", lambda *_: None, "dns", (("dns",),)),
-    "repeated post": (gateway_call, "IDEMPOTENT", {b"POST"}, "gateway", (("gateway",),)),
+    "repeated post": (gateway_proxy, "IDEMPOTENT", {b"POST"}, "gateway", (("gateway",),)),
     "party counts twice": (barriers.Barrier, "_earlier_rounds", forgets_who_passed, "barriers", (("barriers",),)),
     "renewal without a grant": (ServiceAccess, "_change", lambda *given: given[-1].unfiltered(), *LOST_GRANTS),
     "job without a grant": (ServiceAccess, "_queues", lambda _, it: it.unfiltered(), *LOST_GRANTS),
