@@ -160,9 +160,8 @@ async def test_a_cluster_node_discovers_what_is_registered_with_its_hub_beside_w
 @pytest.mark.slow
 async def test_a_hub_refuses_a_cluster_if_a_plugin_is_missing_that_speaks_to_it(node):
     async with tree(node) as (_, _, local, c):
-        with pytest.raises(
-            InvalidInputError, match=r"can call ftp://a/ \(known: command, grpc, grpcs, http, https, tcp\)"
-        ):
+        known = "command, grpc, grpcs, http, https, mpreg-openai, mpreg-openais, tcp"
+        with pytest.raises(InvalidInputError, match=rf"can call ftp://a/ \(known: {known}\)"):
             await c.register(Cluster(id="shop", services=("pay",), check="ftp://a/"))
         local._driver.handlers.callers = Callers([])
         for how in ({"endpoints": ("https://127.0.0.1:9/",)}, {"check": "http://127.0.0.1:9/"}):
