@@ -23,7 +23,7 @@ import mpreg_client
 import mpreg_core
 import mpreg_core.toolbox
 import mpreg_node
-from mpreg_cli.program.option_docs import descriptions, rows
+from mpreg_cli.run.option_docs import descriptions, rows
 from mpreg_core import hookspecs
 from mpreg_core.contracts import effects, events, failure_detector, gateway_route, machine, router, service
 from mpreg_core.contracts.access import AuthenticationSpec, Authenticator

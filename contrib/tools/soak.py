@@ -36,7 +36,7 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "benchmarks"))
 from three_nodes.http import Client
 
 from mpreg_cli.program.main import GARBAGE_MIN, app
-from mpreg_cli.program.run import has_uvloop
+from mpreg_cli.run.run import has_uvloop
 from mpreg_core import NS_PER_S, Request
 from mpreg_node import Node, load_config
 from mpreg_node.plugins.discovery import load_plugins

@@ -17,7 +17,7 @@ from mpreg_admin_http import service_metrics
 from mpreg_admin_http.errors import STATUS_OF
 from mpreg_admin_http.route import AnyRoute
 from mpreg_admin_http.routes import ROUTES
-from mpreg_cli.program.option_docs import kind
+from mpreg_cli.run.option_docs import kind
 from mpreg_core import DEFAULT_SCOPE
 from mpreg_node.config.environment import OTHER_VARIABLES, VARIABLES
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from mpreg_cli.program.validate import validate
+from mpreg_cli.run.validate import validate
 from mpreg_node import authorization_of
 from mpreg_node.config.load import read_config
 from mpreg_node.config.problems import ConfigProblems

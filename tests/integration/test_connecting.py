@@ -14,7 +14,7 @@ from certificates import files, others
 from joserfc import jwk, jwt
 from typer import BadParameter
 
-from mpreg_cli.http import NodeHttp, Refused, Unreachable
+from mpreg_cli.common.http import NodeHttp, Refused, Unreachable
 from mpreg_client import UnavailableError, sync
 from mpreg_client.connection.environment import default_tls
 

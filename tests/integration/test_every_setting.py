@@ -31,7 +31,7 @@ from seeds import IS_DEEP
 from setting_values import AUTHN, AUTHZ, EXAMPLES, IN_EACH, OPTIONS, cases, packed, schema, values_of
 from span_collector import collecting
 
-from mpreg_cli.issuance import ensure_issuer
+from mpreg_cli.operate.security.issuance import ensure_issuer
 from mpreg_client import Client, tls_context
 from mpreg_core import Cluster, MpregError
 

@@ -10,7 +10,7 @@ import httpx2
 import pytest
 
 from mpreg.sync import Client
-from mpreg_cli.subscribe import line
+from mpreg_cli.services.subscribe import line
 
 pytestmark = pytest.mark.integration
 

@@ -11,7 +11,7 @@ import httpx2
 import pytest
 from free_ports import free_ports
 
-from mpreg_cli.http_server import HEARTBEAT_S, TTL_S
+from mpreg_cli.services.serve.http_server import HEARTBEAT_S, TTL_S
 from mpreg_node.security.jwt import LEEWAY_S, Tokens
 
 pytestmark = [

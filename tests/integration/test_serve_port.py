@@ -188,7 +188,7 @@ server.serve_forever()
 def test_a_supervisor_hears_the_server_from_the_main_process_and_may_signal_twice(site, monkeypatch):
     program = """
 import http.server, os, signal
-from mpreg_cli.program.systemd import notify
+from mpreg_cli.run.systemd import notify
 notify("READY=1", "MAINPID=1", "STATUS=booted")
 signal.signal(signal.SIGWINCH, lambda *_: notify("WATCHDOG=1"))
 http.server.HTTPServer(("127.0.0.1", int(os.environ["PORT"])), http.server.SimpleHTTPRequestHandler).serve_forever()

@@ -5,8 +5,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from cryptography import x509
 
-from mpreg_cli.authority import write
-from mpreg_cli.revocation import note, revoke, write_revoked
+from mpreg_cli.operate.security.authority import write
+from mpreg_cli.operate.security.revocation import note, revoke, write_revoked
 from mpreg_core.api.identity import client_uri, node_uri
 from mpreg_node.security.authority import create_authority, issue
 

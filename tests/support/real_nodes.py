@@ -55,7 +55,7 @@ def node(plugins, tmp_path, monkeypatch):
 
     Its pools have their voters at once. Usually a new pool waits for a second, because others may be about to come.
     """
-    from mpreg_cli.program.run import write_log
+    from mpreg_cli.run.run import write_log
     from mpreg_node.api.node import Node
     from mpreg_node.config.load import read_config
 

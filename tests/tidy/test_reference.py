@@ -10,7 +10,7 @@ import pytest
 
 from mpreg_admin_http import metrics
 from mpreg_admin_http.zeros import LABELLED, zeros
-from mpreg_cli.program.option_docs import rows
+from mpreg_cli.run.option_docs import rows
 from mpreg_client.wire.outcomes import ERRORS
 from mpreg_core.contracts import events
 from mpreg_node.config import model

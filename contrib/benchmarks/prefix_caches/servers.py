@@ -16,7 +16,7 @@ import uvloop
 from model_servers.sse import DONE, chunk
 from three_nodes.trio import START_S
 
-from mpreg_cli.proxy_options import models_check, proxy_options
+from mpreg_cli.services.proxy_options import models_check, proxy_options
 from mpreg_client import Client, Cluster
 from mpreg_testkit.traces.cache import PrefixCache
 from prefix_caches.chat import BLOCK_CHARACTERS, PATH, SERVICE, read_body, read_head

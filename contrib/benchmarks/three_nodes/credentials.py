@@ -4,11 +4,11 @@ from collections.abc import Mapping
 from pathlib import Path
 from ssl import SSLContext
 
-from mpreg_cli.ca_defaults import CA_CERT, CERT_DAYS
-from mpreg_cli.init import output
-from mpreg_cli.init.layout import Machine
-from mpreg_cli.issuance import issue_files, signing_authority
-from mpreg_cli.revocation import REVOKED
+from mpreg_cli.operate.init import output
+from mpreg_cli.operate.init.layout import Machine
+from mpreg_cli.operate.security.ca_defaults import CA_CERT, CERT_DAYS
+from mpreg_cli.operate.security.issuance import issue_files, signing_authority
+from mpreg_cli.operate.security.revocation import REVOKED
 from mpreg_client import tls_context
 from mpreg_core.api.identity import client_uri
 

@@ -59,7 +59,7 @@ def _show(shape: "Shape", specs: tuple[str, ...], api_port: int, duration_s: flo
 
     from mpreg.demo import home
     from mpreg.demo.show import Wanted, show
-    from mpreg_cli.program.run import has_uvloop
+    from mpreg_cli.run.run import has_uvloop
     from mpreg_core.errors import first_of
     from mpreg_node.plugins.discovery import load_plugins
 

@@ -11,7 +11,7 @@ import anyio
 from anyio.abc import TaskGroup, TaskStatus
 
 from mpreg.demo.shape import FIRST, Place, Shape
-from mpreg_cli.keys import new_key
+from mpreg_cli.operate.security.keys import new_key
 from mpreg_core import (
     PLANES,
     Cluster,

@@ -14,7 +14,7 @@ from rich.text import Text
 from mpreg.demo.fleet import Fleet
 from mpreg.demo.load import CAPACITY_PER_S, POLICY, SERVICE, Flow, Load
 from mpreg.demo.view import title
-from mpreg_cli.http import API_URL
+from mpreg_cli.common.http import API_URL
 
 INTRODUCTION = f"Each region can serve {CAPACITY_PER_S:g} requests a second of the service `{SERVICE}`."
 _HOME, _ELSEWHERE, _FAILED = ("█", "green"), ("▒", "yellow"), ("x", "red")

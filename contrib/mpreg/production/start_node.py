@@ -1,7 +1,7 @@
 """`python -m mpreg.production.start_node`: `mpreg run` under the deployment guide's name, with the same flags."""
 
 from mpreg_cli.program.lazy_command import single
-from mpreg_cli.program.run import command
+from mpreg_cli.run.run import command
 
 
 def main() -> None:

@@ -1,6 +1,6 @@
 """`python -m mpreg.tools.network_test`: `mpreg network-test` under the deployment guide's name."""
 
-from mpreg_cli.network_test import command
+from mpreg_cli.operate.network_test import command
 from mpreg_cli.program.lazy_command import single
 
 

@@ -6,7 +6,7 @@ import typer
 
 from mpreg_cli.program.exits import DONE, NO
 from mpreg_cli.program.lazy_command import single
-from mpreg_cli.program.validate import validate
+from mpreg_cli.run.validate import validate
 
 
 def command(

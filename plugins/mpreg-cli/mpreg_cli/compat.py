@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from mpreg_cli.http import Answer
+from mpreg_cli.common.http import Answer
 from mpreg_cli.program.exits import USAGE, fail
 from mpreg_cli.program.text import clean
 from mpreg_client.compat.switches import is_on

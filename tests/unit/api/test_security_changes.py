@@ -13,10 +13,10 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from real_nodes import lasting_ports, port_of, until
 
-from mpreg_cli.authority import renew, write
-from mpreg_cli.issuance import ensure_issuer, signing_authority, write_authority
-from mpreg_cli.keys import new_key
-from mpreg_cli.revocation import check_good, note, revoke, write_revoked
+from mpreg_cli.operate.security.authority import renew, write
+from mpreg_cli.operate.security.issuance import ensure_issuer, signing_authority, write_authority
+from mpreg_cli.operate.security.keys import new_key
+from mpreg_cli.operate.security.revocation import check_good, note, revoke, write_revoked
 from mpreg_client import Client, tls_context
 from mpreg_client.wire.services import SECURITY_TUNNEL
 from mpreg_core import (

@@ -14,7 +14,7 @@ from msgspec import structs
 from real_nodes import port_of, until
 from sessions import become
 
-from mpreg_cli.routes import draw
+from mpreg_cli.inspect.routes import draw
 from mpreg_client import Client, NoRouteError, tls_context
 from mpreg_client.wire.frames import RequestEnvelope
 from mpreg_core import Identity, decode_headers

@@ -12,7 +12,7 @@ from msgspec import msgpack
 from real_nodes import port_of
 
 from mpreg_admin_http.routes_backup import RestoreBody
-from mpreg_cli.serve import _run
+from mpreg_cli.services.serve.command import _run
 from mpreg_client import Client, Cluster, Principal, Request, request_body, serving_body
 from mpreg_client.wire.jobs import QUEUES, End, NewJob, Put, Settle, encode
 from mpreg_core import InvalidInputError, NoRouteError

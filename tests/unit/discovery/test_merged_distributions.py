@@ -2,7 +2,7 @@
 
 import pytest
 
-from mpreg_cli.program.validate import validate
+from mpreg_cli.run.validate import validate
 from mpreg_core import PluginError
 from mpreg_node.plugins.discovery import load_plugins, why_skipped
 from mpreg_node.plugins.registry import Found

@@ -1,6 +1,6 @@
-"""The program `mpreg`: `main`, the built-in commands `run`, `validate` and `plugins`, and what all commands share.
+"""The program `mpreg`: `main`, and what the commands of all distributions share.
 
-The operators' commands are in the parent package. Commands import what they need when they run, so that help is quick.
+The commands are in the folders beside this one. They import what they need when they run, so that help is quick.
 """
 
 import mpreg_core.deprecation  # noqa: F401  # resolves the old names of these modules

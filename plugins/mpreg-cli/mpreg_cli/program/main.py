@@ -24,9 +24,9 @@ busy node would spend 5 % of its time on this."""
 RUN = "Run"
 
 COMMANDS = (
-    CommandSpec("run", "Run a node until SIGTERM or SIGINT.", "mpreg_cli.program.run:command", RUN),
-    CommandSpec("validate", "Check configuration files.", "mpreg_cli.program.validate:command", RUN),
-    CommandSpec("plugins", "Show plugins; check or create your own.", "mpreg_cli.program.plugins:app", RUN),
+    CommandSpec("run", "Run a node until SIGTERM or SIGINT.", "mpreg_cli.run.run:command", RUN),
+    CommandSpec("validate", "Check configuration files.", "mpreg_cli.run.validate:command", RUN),
+    CommandSpec("plugins", "Show plugins; check or create your own.", "mpreg_cli.run.plugins:app", RUN),
 )
 
 

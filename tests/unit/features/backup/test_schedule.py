@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 from real_nodes import until
 
-from mpreg_cli.copyfile import check
+from mpreg_cli.operate.copyfile import check
 from mpreg_core import Backoff
 from mpreg_node.builtin.backup import folder, schedule
 from mpreg_node.builtin.backup.api import BackupApi

@@ -6,7 +6,7 @@ from msgspec import to_builtins
 from played import ME
 from played_requests import RequestHub
 
-from mpreg_cli.trace import longest
+from mpreg_cli.services.trace import longest
 from mpreg_client.wire.frames import ClientRequest, Handled
 from mpreg_core.contracts.events import RequestPassed
 from mpreg_core.units import NS_PER_MS

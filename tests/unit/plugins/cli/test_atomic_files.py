@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from switches import switched
 
-from mpreg_cli.issuance import signing_authority, write_authority
+from mpreg_cli.operate.security.issuance import signing_authority, write_authority
+from mpreg_cli.operate.security.revocation import ISSUED, REVOKED, revoke
 from mpreg_cli.program.files import write_atomically
-from mpreg_cli.revocation import ISSUED, REVOKED, revoke
 from mpreg_core import ConfigError
 
 

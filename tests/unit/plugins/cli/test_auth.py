@@ -7,7 +7,7 @@ from typing import get_args
 import pytest
 from cryptography import x509
 
-from mpreg_cli.auth import Verb
+from mpreg_cli.operate.security.auth import Verb
 from mpreg_node import load_config, tokens_of
 from mpreg_node.access.grants import VERBS
 

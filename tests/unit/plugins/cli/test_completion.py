@@ -6,8 +6,8 @@ import time
 import pytest
 from typer.testing import CliRunner
 
-from mpreg_cli import completion
-from mpreg_cli.http import NodeHttp, Unreachable
+from mpreg_cli.common import completion
+from mpreg_cli.common.http import NodeHttp, Unreachable
 from mpreg_cli.program.main import app
 
 

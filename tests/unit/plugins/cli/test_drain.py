@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from mpreg_cli import drain_wait as emptying
+from mpreg_cli.operate import drain_wait as emptying
 
 LEFT = [
     {"requests": 2, "clients": 1, "nodes": ["c1", "c2"], "leads": ["regional:eu"]},

@@ -3,7 +3,7 @@
 import time
 from types import SimpleNamespace
 
-from mpreg_cli import members, topology
+from mpreg_cli.inspect import members, topology
 
 
 def pool(name, age_s, **members):

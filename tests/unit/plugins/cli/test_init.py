@@ -9,7 +9,7 @@ import pytest
 import yaml
 from switches import switched
 
-from mpreg_cli.init import operator, output
+from mpreg_cli.operate.init import operator, output
 from mpreg_node import load_config
 
 THREE = "regions:\n  us: [10.0.1.1]\n  eu: [10.0.2.1]\n  ap: [10.0.3.1]\n"

@@ -8,7 +8,7 @@ from contextlib import closing, suppress
 import anyio
 import pytest
 
-from mpreg_cli.notify_relay import NotifyRelay
+from mpreg_cli.services.serve.notify_relay import NotifyRelay
 
 pytestmark = [pytest.mark.anyio, pytest.mark.skipif(sys.platform != "linux", reason="needs SO_PASSCRED")]
 

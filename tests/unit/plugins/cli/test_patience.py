@@ -8,9 +8,9 @@ from http.server import BaseHTTPRequestHandler
 
 import pytest
 
-from mpreg_cli import poll as reading
-from mpreg_cli.http import NodeHttp, Unreachable
-from mpreg_cli.poll import LOST_S, RETRY_S, ReconnectPolicy
+from mpreg_cli.common import poll as reading
+from mpreg_cli.common.http import NodeHttp, Unreachable
+from mpreg_cli.common.poll import LOST_S, RETRY_S, ReconnectPolicy
 
 GONE = Unreachable("cannot reach it")
 

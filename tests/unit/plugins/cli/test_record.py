@@ -9,8 +9,8 @@ import sys
 
 import pytest
 
-from mpreg_cli import record
-from mpreg_cli.http import Refused
+from mpreg_cli.common.http import Refused
+from mpreg_cli.operate import record
 from mpreg_recorder.recording import Span, read
 
 
@@ -78,7 +78,7 @@ def test_a_hub_gives_its_recording_to_no_hub_below(ask, tmp_path):
 def test_a_node_that_has_left_the_pool_is_named_and_is_no_error(ask, monkeypatch, tmp_path, status, code):
     """A pool remembers for long who was in it."""
     member = {"id": "guest", "hub_tier": "cluster", "status": status}
-    monkeypatch.setattr("mpreg_cli.http.NodeHttp.get", lambda *_, **__: {"members": [member]})
+    monkeypatch.setattr("mpreg_cli.common.http.NodeHttp.get", lambda *_, **__: {"members": [member]})
     ended = ask("record", "collect", "--pool", "local:hub", str(tmp_path))
     assert (ended.exit_code, json.loads(ended.stdout)["missing"]) == (code, {"guest": f"it has {status}"})
 

@@ -7,25 +7,12 @@ import sys
 import pytest
 from rich.console import Console
 
-from mpreg_cli import (
-    discover,
-    doctor,
-    events,
-    health,
-    instances,
-    locks,
-    members,
-    output,
-    proposals,
-    queues,
-    render,
-    routes,
-    state,
-    status,
-    topology,
-)
+from mpreg_cli.common import output, render
+from mpreg_cli.common.render import duration
+from mpreg_cli.inspect import doctor, events, health, members, routes, status, topology
 from mpreg_cli.program.text import clean, to_json
-from mpreg_cli.render import duration
+from mpreg_cli.services import discover, instances
+from mpreg_cli.state import locks, proposals, queues, state
 
 NOW = 1_000_000.0
 

@@ -12,10 +12,10 @@ from threading import Thread
 
 import pytest
 
-from mpreg_cli import drain_wait as emptying
-from mpreg_cli import rolling_update
-from mpreg_cli.progress import Progress
-from mpreg_cli.quorum_check import Pool, weak
+from mpreg_cli.operate import drain_wait as emptying
+from mpreg_cli.operate import rolling_update
+from mpreg_cli.operate.progress import Progress
+from mpreg_cli.operate.quorum_check import Pool, weak
 
 
 class Nodes:

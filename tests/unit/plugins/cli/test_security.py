@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from mpreg_cli.keys import new_key
-from mpreg_cli.secrets_file import read_secrets, save_secret
+from mpreg_cli.operate.security.keys import new_key
+from mpreg_cli.operate.security.secrets_file import read_secrets, save_secret
 from mpreg_node import load_config
 
 PIN = "sha256:" + "0" * 64

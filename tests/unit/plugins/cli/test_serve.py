@@ -3,8 +3,8 @@
 import anyio
 import pytest
 
-from mpreg_cli import serve
-from mpreg_cli.serve import _refusal, _run
+from mpreg_cli.services.serve import command as serve
+from mpreg_cli.services.serve.command import _refusal, _run
 from mpreg_core.api.messages import Request
 from mpreg_core.errors import UnauthenticatedError, UnavailableError
 

@@ -7,7 +7,7 @@ import anyio
 import pytest
 from switches import switched
 
-from mpreg_cli import http_server, terminal
+from mpreg_cli.services.serve import http_server, terminal
 
 
 @pytest.fixture

@@ -8,9 +8,9 @@ import msgspec
 import pytest
 from rich.console import Console
 
-from mpreg_cli import services
-from mpreg_cli.http import Refused
-from mpreg_cli.service_versions import versions_of
+from mpreg_cli.common.http import Refused
+from mpreg_cli.services import services
+from mpreg_cli.services.service_versions import versions_of
 from mpreg_core.api.catalog import Instance, traffic_of
 
 JSON = ("--output", "json")

@@ -2,7 +2,7 @@
 
 from rich.console import Console
 
-from mpreg_cli.status import draw
+from mpreg_cli.inspect.status import draw
 
 NODE = {"id": "eu", "state": "ready", "hub_tier": "regional", "region": "eu", "uptime_seconds": 3, "incarnation": 1}
 

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 from rich.console import Console
 
-from mpreg_cli.strategy import draw
+from mpreg_cli.operate.strategy import draw
 
 POOL = "local:hub"
 DEADLINE_S = 10.0
@@ -75,7 +75,7 @@ def at_once(monkeypatch):
     """
     numbers = (signal.SIGTERM, signal.SIGHUP)
     before = [signal.signal(number, signal.SIG_DFL) for number in numbers]
-    yield lambda act: monkeypatch.setattr("mpreg_cli.strategy.time", SimpleNamespace(sleep=lambda _: act()))
+    yield lambda act: monkeypatch.setattr("mpreg_cli.operate.strategy.time", SimpleNamespace(sleep=lambda _: act()))
     for number, handler in zip(numbers, before, strict=True):
         signal.signal(number, handler)
 

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from mpreg_cli.authority import load_authority
-from mpreg_cli.revocation import revoke
+from mpreg_cli.operate.security.authority import load_authority
+from mpreg_cli.operate.security.revocation import revoke
 from mpreg_node.security.certificates import Certificates
 
 

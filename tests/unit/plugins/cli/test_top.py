@@ -19,8 +19,8 @@ import msgspec
 import pytest
 from rich.console import Console
 
-from mpreg_cli.federation import members_of
-from mpreg_cli.top import Picture
+from mpreg_cli.common.federation import members_of
+from mpreg_cli.inspect.top import Picture
 
 DEADLINE_S = 30.0
 HEALTHY = "No problems found, as far as this node knows."

@@ -6,8 +6,8 @@ from base64 import b64decode
 
 import pytest
 
-from mpreg_cli.http import Refused
-from mpreg_cli.members import having
+from mpreg_cli.common.http import Refused
+from mpreg_cli.inspect.members import having
 from mpreg_client.federation import LEADERS, LOCKS
 from mpreg_client.locks.barriers import BARRIERS
 from mpreg_client.locks.semaphores import SEMAPHORES
@@ -241,7 +241,7 @@ def test_a_table_shortens_large_tags_and_says_so(ask):
 
 
 def test_a_hub_without_clusters_says_how_to_see_the_services_of_others(ask, monkeypatch):
-    monkeypatch.setattr("mpreg_cli.instances.show", lambda *_: {"clusters": []})
+    monkeypatch.setattr("mpreg_cli.services.instances.show", lambda *_: {"clusters": []})
     result = ask("clusters", "list")
     assert (result.exit_code, "`mpreg discover` lists the services" in result.stderr) == (0, True)
 
@@ -252,7 +252,7 @@ def test_a_node_without_a_catalog_lists_the_services_that_it_knows(ask, monkeypa
             raise Refused("not_found: no such endpoint")
         return {"services": ["pay"]}
 
-    monkeypatch.setattr("mpreg_cli.http.NodeHttp.get", get)
+    monkeypatch.setattr("mpreg_cli.common.http.NodeHttp.get", get)
     result = ask("discover", *JSON)
     assert (result.exit_code, json.loads(result.stdout)) == (0, {"services": ["pay"]})
 
@@ -267,7 +267,7 @@ def test_a_service_that_is_nowhere_is_said_and_is_1(ask):
 @pytest.mark.parametrize(("statuses", "code"), [(["unknown"], 1), (["degraded", "unknown"], 0)])
 def test_a_service_that_no_way_leads_to_is_1(ask, monkeypatch, statuses, code):
     candidates = [{"status": status} for status in statuses]
-    monkeypatch.setattr("mpreg_cli.discover.show", lambda *_: {"candidates": candidates})
+    monkeypatch.setattr("mpreg_cli.services.discover.show", lambda *_: {"candidates": candidates})
     result = ask("discover", "pay")
     assert (result.exit_code, "no route to an instance of 'pay'" in result.stderr) == (code, bool(code))
 

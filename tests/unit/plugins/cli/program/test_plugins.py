@@ -12,8 +12,8 @@ from msgspec import Struct
 from mpreg_cli.program import plugin_commands as brought
 from mpreg_cli.program.known import BUILT_IN, CLI, KNOWN
 from mpreg_cli.program.main import COMMANDS
-from mpreg_cli.program.option_docs import kind, schema
 from mpreg_cli.program.plugin_commands import speaks_of_commands
+from mpreg_cli.run.option_docs import kind, schema
 
 GOOD = """
 import pathlib, typer

@@ -53,7 +53,7 @@ def test_a_configuration_file_that_is_not_there_is_78(cli, tmp_path):
 
 def test_the_node_opens_as_many_files_as_it_may():
     resource = pytest.importorskip("resource")
-    from mpreg_cli.program.run import raise_file_limit
+    from mpreg_cli.run.run import raise_file_limit
 
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     try:

@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 
 from mpreg_cli.program import exits
-from mpreg_cli.program.run import run
-from mpreg_cli.program.validate import validate
+from mpreg_cli.run.run import run
+from mpreg_cli.run.validate import validate
 from mpreg_node.plan import NO_HTTP, NO_KEYS
 from mpreg_transport_tcp import plugin as tcp
 

@@ -1,0 +1,1 @@
+"""The parts that the operators' commands share: the HTTP client, options and output."""

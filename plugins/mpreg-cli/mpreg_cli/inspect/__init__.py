@@ -1,0 +1,1 @@
+"""The commands under "Inspect" in `mpreg --help`."""

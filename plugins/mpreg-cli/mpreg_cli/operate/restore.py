@@ -1,0 +1,128 @@
+"""`mpreg restore`: restores a pool from a backup."""
+
+import time
+from collections import Counter
+from functools import partial
+from itertools import chain
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from mpreg_cli.common.confirmation import sure
+from mpreg_cli.common.http import NodeHttp, Refused, reaching
+from mpreg_cli.common.options import API_URL, ApiOption, TokenOption, YesOption
+from mpreg_cli.operate.copyfile import Copy, check, parts
+from mpreg_cli.program.exits import NO, fail, say
+from mpreg_cli.program.progress_bar import waiting
+
+AGREE_S = 120.0
+"""Time for the other members to take the backup."""
+
+CONFLICT = 409
+"""The HTTP status if the external consensus system of a pool is unavailable."""
+
+LOOK_S = 0.5
+PUT_S = 60.0
+
+
+def command(
+    file: Annotated[str, typer.Argument(metavar="FILE", help="A file from `mpreg backup`.", show_default=False)],
+    yes: YesOption = False,
+    api: ApiOption = API_URL,
+    token: TokenOption = "",
+) -> None:
+    """Restore a pool from a backup. Any newer state of its members is lost. Asks to confirm.
+
+    If it is interrupted, the pool has part of the backup: run the same command again.
+
+    Example: mpreg restore global.backup
+    """
+    copy = check(Path(file))
+    if not copy.complete:
+        say(f"mpreg: a quorum or a member was missing at this backup, so it may lack keys; it has {copy.total}")
+    with reaching(api, token) as node:
+        _check_members(node, copy.pool)
+        with waiting(f"checking {file}"):
+            _check_content(node, Path(file), copy.pool)
+        sure(f"Restore {copy.pool} to the backup of {copy.taken}? All newer data is lost.", yes=yes)
+        with waiting(f"restoring {copy.pool}"):
+            _restore(node, Path(file), copy)
+            others = _wait(node, copy.pool)
+    jobs = f" and {copy.jobs} jobs" if copy.jobs else ""
+    say(f"mpreg: {copy.pool} is restored to the backup of {copy.taken}, with {copy.total} keys{jobs}")
+    failed = [name for name, why in others.items() if why == "failed"]
+    if failed:
+        say(f"mpreg: unreachable members restore the backup when they return: {', '.join(failed)}")
+    if late := {name: why for name, why in others.items() if why != "failed"}:
+        reasons = "; ".join(f"{name}: {why}" for name, why in late.items())
+        fail(f"after {AGREE_S:.0f} s, members still differ from the backup: {reasons}; `mpreg doctor` may show why", NO)
+
+
+def _check_members(node: NodeHttp, pool: str) -> None:
+    """Report absent members and the state of the quorum. Exit if a member does not support restores."""
+    others = _diverged(node, pool)
+    if unable := [name for name, why in others.items() if why == "unable"]:
+        names = ", ".join(unable)
+        fail(f"{names} would keep newer data: update mpreg there, or unblock its backup plugin; nothing changed", NO)
+    if not node.get("/api/quorum", pool=pool, also=(CONFLICT,)).get("decides"):
+        say(f"mpreg: {pool} has no quorum: a majority of its voters is unreachable")
+    if away := [name for name, why in others.items() if why == "failed"]:
+        say(
+            f"mpreg: these members are unreachable: {', '.join(away)}. Data newer than the backup will be lost there, "
+            "too"
+        )
+
+
+def _step(node: NodeHttp, pool: str, name: str, **more: Any) -> Any:
+    return node.call("POST", "/admin/restore", body={"pool": pool, "step": name, **more}, timeout_s=PUT_S)
+
+
+def _check_content(node: NodeHttp, file: Path, pool: str) -> None:
+    """Have the node check all keys and jobs. Raises `Refused` if it would refuse one, or lacks the room for all."""
+    name, needed, left = "check", Counter[str](), dict[str, int]()
+    try:
+        _step(node, pool, name)
+    except Refused:
+        name = "begin"  # a node of an older release checks only the form of a step, and this one changes nothing
+    try:
+        for part in chain(parts(file, "keys"), parts(file, "jobs")):
+            for limit, (more, room) in _step(node, pool, name, **part).get("needs", {}).items():
+                needed[limit] += more
+                left[limit] = max(0, room)
+    except Refused as error:
+        advice = "" if name == "check" else "update mpreg at the node; "
+        raise Refused(f"{file}: {error}; {advice}nothing changed") from None
+    for limit, count in needed.items():
+        if count > left[limit]:
+            lack = f"{pool} has room for {left[limit]} more {limit}, and the backup needs {count}"
+            raise Refused(f"{file}: {lack}; make room, or raise the limit; nothing changed")
+
+
+def _restore(node: NodeHttp, file: Path, copy: Copy) -> None:
+    """Run the restore. Keys that have a decision in the pool but none in the backup are written again after `end`."""
+    step = partial(_step, node, copy.pool)
+    epoch = step("begin")["epoch"]
+    missed = [part for part in parts(file, "keys") if step("put", epoch=epoch, **part)["missed"]]
+    step("end", epoch=epoch, source={"taken": copy.taken, "node": copy.node, "sha256": copy.sha256})
+    for part in missed:
+        step("put", epoch=epoch, **part)
+    for part in parts(file, "jobs"):
+        step("jobs", **part)
+
+
+def _diverged(node: NodeHttp, pool: str) -> dict[str, str]:
+    """Return the members whose state differs from the node's, each with the reason."""
+    others: dict[str, str] = node.get("/api/backup/differences", pool=pool, timeout_s=PUT_S)["members"]
+    return others
+
+
+def _wait(node: NodeHttp, pool: str) -> dict[str, str]:
+    """Wait until the reachable members converge. Return those that do not, each with the reason."""
+    ends = time.monotonic() + AGREE_S
+    while True:
+        begun = time.monotonic()
+        others = _diverged(node, pool)
+        if set(others.values()) <= {"failed"} or time.monotonic() >= ends:
+            return others
+        time.sleep(max(LOOK_S, time.monotonic() - begun))  # the members read all their keys for each answer

@@ -1,0 +1,1 @@
+"""The commands `security`, `token`, `auth`, `keys` and `tls`, and the files that they manage."""

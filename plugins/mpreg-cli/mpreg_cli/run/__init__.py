@@ -1,0 +1,1 @@
+"""The commands under "Run" in `mpreg --help`. They work without any plugin."""

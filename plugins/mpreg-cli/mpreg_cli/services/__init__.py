@@ -1,0 +1,1 @@
+"""The commands under "Services and messages" in `mpreg --help`."""

@@ -1,0 +1,1 @@
+"""`mpreg serve`, and the supervision of the server that it starts."""

@@ -1,0 +1,1 @@
+"""The commands under "State and consensus" in `mpreg --help`."""
