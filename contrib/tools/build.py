@@ -30,7 +30,7 @@ NEED_MORE = (
     "mpreg_node.security.issuer_keys",
     "mpreg_node.security.jwt",
     "mpreg_node.security.key_sets",
-    "mpreg_admin_http.trio_server",
+    "mpreg_admin_http.server.trio_server",
     "mpreg_client.middleware.spans",
     "mpreg_node.observe.traces",
     "mpreg_recorder.command",

@@ -73,7 +73,7 @@ KEYS, REST_S, MEMBER_S = 100, 0.02, 4.0
 STEADY = 2
 """Members that stay, so that the pool decides while another one is dead."""
 
-WITH_BOUNDS = ("mpreg_admin_http.traffic", "mpreg_routing_hub.machine", "mpreg_transport_tcp.transport")
+WITH_BOUNDS = ("mpreg_admin_http.metrics.traffic", "mpreg_routing_hub.machine", "mpreg_transport_tcp.transport")
 """Modules with such bounds that a node imports only when it starts."""
 
 

@@ -12,11 +12,11 @@ from msgspec import NODEFAULT, Struct, json, structs
 
 import mpreg_client
 import mpreg_core
-from mpreg_admin_http import metrics as observed
-from mpreg_admin_http import service_metrics
-from mpreg_admin_http.errors import STATUS_OF
-from mpreg_admin_http.route import AnyRoute
-from mpreg_admin_http.routes import ROUTES
+from mpreg_admin_http.asgi.errors import STATUS_OF
+from mpreg_admin_http.asgi.route import AnyRoute
+from mpreg_admin_http.metrics import metrics as observed
+from mpreg_admin_http.metrics import service_metrics
+from mpreg_admin_http.routes.table import ROUTES
 from mpreg_cli.run.option_docs import kind
 from mpreg_core import DEFAULT_SCOPE
 from mpreg_node.config.environment import OTHER_VARIABLES, VARIABLES

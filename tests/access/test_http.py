@@ -18,10 +18,10 @@ from real_nodes import node as node
 from real_nodes import plugins as plugins
 from real_nodes import port_of, until
 
-from mpreg_admin_http.metrics_page import metrics_routes
-from mpreg_admin_http.routes import ROUTES
-from mpreg_admin_http.routes_jobs import _sealed, _unsealed
-from mpreg_admin_http.rules import BUILT_IN_ONLY
+from mpreg_admin_http.asgi.rules import BUILT_IN_ONLY
+from mpreg_admin_http.metrics.page import metrics_routes
+from mpreg_admin_http.routes.jobs import _sealed, _unsealed
+from mpreg_admin_http.routes.table import ROUTES
 from mpreg_client import Client
 from mpreg_core import Cluster, Event, NoReceiversError
 from mpreg_core.contracts import events
@@ -88,7 +88,7 @@ def anyio_backend():
 
 @pytest.fixture(autouse=True)
 def quick_reloads(monkeypatch):
-    monkeypatch.setattr("mpreg_admin_http.sse.GRANTS_CHECK_S", 0.02)
+    monkeypatch.setattr("mpreg_admin_http.asgi.sse.GRANTS_CHECK_S", 0.02)
     root = logging.getLogger()
     handlers, level = root.handlers[:], root.level
     yield
@@ -489,7 +489,7 @@ async def test_a_reload_ends_idle_streams_and_long_polls(node, roles):
 
 @pytest.mark.slow
 async def test_a_stream_that_misses_something_between_two_checks_of_its_grant_ends(node, monkeypatch):
-    monkeypatch.setattr("mpreg_admin_http.sse.GRANTS_CHECK_S", 60)
+    monkeypatch.setattr("mpreg_admin_http.asgi.sse.GRANTS_CHECK_S", 60)
     paths = (("state/blog/watch", {}), ("state/blog/watch", {"prefix": True}), ("messages/stream", {"pattern": "blog"}))
     async with Door(node, TEAMS) as door, AsyncExitStack() as stack:
         streams = [await stack.enter_async_context(door.stream("blog", f"/api/{it}", **query)) for it, query in paths]

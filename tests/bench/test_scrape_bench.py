@@ -5,7 +5,7 @@ import time
 import anyio
 import pytest
 
-from mpreg_admin_http.metrics import NodeMetrics
+from mpreg_admin_http.metrics.metrics import NodeMetrics
 from mpreg_core.contracts.members import Address, Member
 from mpreg_core.ids import PLANES
 from mpreg_node.api.node import Node

@@ -9,7 +9,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from mpreg_admin_http.call import HTTP_BODY_BYTES_MAX
+from mpreg_admin_http.asgi.call import HTTP_BODY_BYTES_MAX
 from mpreg_core.frames.codec import encode_frame
 from mpreg_core.limits import FRAME_BYTES_MAX
 from mpreg_node.wire.channels import CONTROL_CHANNEL, channel_id

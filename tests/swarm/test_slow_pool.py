@@ -10,7 +10,7 @@ from swarm import slow_pool
 from swarm.plan import ENGINES
 from swarm.slow_pool import Holder
 
-from mpreg_admin_http import routes_locks
+from mpreg_admin_http.routes import locks as routes_locks
 from mpreg_core.errors import ExistsError, LeaseLostError, MpregError, NoQuorumError, NotFoundError, UnavailableError
 
 pytestmark = pytest.mark.slow

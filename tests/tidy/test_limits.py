@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from mpreg_admin_http.zeros import LABELLED
+from mpreg_admin_http.metrics.zeros import LABELLED
 from mpreg_node.features.operations import kinds
 from mpreg_node.features.operations.overflows import COUNTER, LOST
 
@@ -64,4 +64,4 @@ def test_each_bound_that_is_reported_as_exceeded_is_counted_and_explained():
     reporting = [text for text in sources("*.py") if ".exceeded(" in text and "\nLOST = " not in text]
     counted = {name for text in reporting for name in re.findall(r'"([A-Z_]+)"', text)} & BOUNDS.keys()
     assert counted | {"MEMBERS_PER_POOL_MAX"} == named, "call `state.exceeded` where something is dropped"
-    assert {*LABELLED[COUNTER, "limit"]} == counted, "add it to `mpreg_admin_http/zeros.py`"
+    assert {*LABELLED[COUNTER, "limit"]} == counted, "add it to `mpreg_admin_http/metrics/zeros.py`"

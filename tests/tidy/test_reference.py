@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from mpreg_admin_http import metrics
-from mpreg_admin_http.zeros import LABELLED, zeros
+from mpreg_admin_http.metrics import metrics
+from mpreg_admin_http.metrics.zeros import LABELLED, zeros
 from mpreg_cli.run.option_docs import rows
 from mpreg_client.wire.outcomes import ERRORS
 from mpreg_core.contracts import events
@@ -64,14 +64,14 @@ def test_the_pages_of_what_a_node_shows_are_up_to_date():
 def test_every_metric_that_the_core_counts_is_explained():
     counted = {name for name in writer("surface_reference").counted() if "_" in name}
     assert len(counted) > 20
-    assert counted <= metrics._HELP.keys(), "explain it in `mpreg_admin_http/metrics.py`"
+    assert counted <= metrics._HELP.keys(), "explain it in `mpreg_admin_http/metrics/metrics.py`"
 
 
 def test_every_counter_begins_with_0_and_has_its_labels_then():
     pool = SimpleNamespace(id="p", strategies=DEFAULT_STRATEGIES)
     begun = {name: {label for label, _ in pairs} for name, pairs in zeros([pool], ["custom:highest"])}
     counted = {name: labels for name, labels in writer("surface_reference").counted().items() if "_" in name}
-    assert begun == counted, "add it to `mpreg_admin_http/zeros.py`"
+    assert begun == counted, "add it to `mpreg_admin_http/metrics/zeros.py`"
     outcomes = LABELLED["mpreg_requests_total", "outcome"]
     assert set(outcomes) == {"ok", "cancelled", *ERRORS}
 

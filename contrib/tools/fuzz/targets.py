@@ -17,10 +17,10 @@ import msgspec
 from playing import Target
 from whole_node import WholeNode
 
-from mpreg_admin_http.call import decode_body, decode_query
-from mpreg_admin_http.errors import error_body
-from mpreg_admin_http.payloads import PublishBody, RequestBody, payload_in
-from mpreg_admin_http.routes import ROUTES
+from mpreg_admin_http.asgi.call import decode_body, decode_query
+from mpreg_admin_http.asgi.errors import error_body
+from mpreg_admin_http.routes.payloads import PublishBody, RequestBody, payload_in
+from mpreg_admin_http.routes.table import ROUTES
 from mpreg_client.wire.frames import TO_CLIENT, Answer, Done
 from mpreg_client.wire.outcomes import error_in
 from mpreg_client.wire.payload import decode_payload, encode_payload

@@ -8,12 +8,12 @@ from typing import cast
 import anyio
 from anyio.abc import TaskGroup
 
+from mpreg_admin_http.asgi.concurrency import ConcurrencyLimiter
+from mpreg_admin_http.asgi.sse import Streams
 from mpreg_admin_http.bounds import requests_max
-from mpreg_admin_http.concurrency import ConcurrencyLimiter
 from mpreg_admin_http.federation_events import FederationEvents
-from mpreg_admin_http.scrape_targets import ScrapeTargets
-from mpreg_admin_http.sse import Streams
-from mpreg_admin_http.traffic import Traffic
+from mpreg_admin_http.metrics.scrape_targets import ScrapeTargets
+from mpreg_admin_http.metrics.traffic import Traffic
 from mpreg_client.keys.base import KeyValueBase
 from mpreg_client.queues.queue import QueueChannel
 from mpreg_core import ANYBODY, MpregError, NodeApi, ServiceContext

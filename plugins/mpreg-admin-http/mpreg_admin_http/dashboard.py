@@ -9,12 +9,12 @@ from importlib.resources.abc import Traversable
 
 from starlette.responses import Response
 
-from mpreg_admin_http.browser import POLICY
-from mpreg_admin_http.call import Call
-from mpreg_admin_http.errors import HEADERS
+from mpreg_admin_http.asgi.browser import POLICY
+from mpreg_admin_http.asgi.call import Call
+from mpreg_admin_http.asgi.errors import HEADERS
+from mpreg_admin_http.asgi.route import AnyRoute, Route
+from mpreg_admin_http.asgi.rules import NO_GRANT
 from mpreg_admin_http.messages import Nothing
-from mpreg_admin_http.route import AnyRoute, Route
-from mpreg_admin_http.rules import NO_GRANT
 from mpreg_core import NotFoundError
 
 MEDIA_TYPES = {

@@ -17,16 +17,16 @@ import msgspec
 from anyio.abc import TaskGroup
 from starlette.types import ASGIApp, Scope
 
-from mpreg_admin_http.audit import Audit
+from mpreg_admin_http.asgi.audit import Audit
+from mpreg_admin_http.asgi.call import bearer_token, certificate_of, headers_of
+from mpreg_admin_http.asgi.concurrency import ConcurrencyLimiter
+from mpreg_admin_http.asgi.exposure import allowed_hosts, refuse_exposure, serves_anybody
+from mpreg_admin_http.asgi.guard import Guard, host_name
+from mpreg_admin_http.asgi.reverse_proxy import ReverseProxy
 from mpreg_admin_http.bounds import requests_max
-from mpreg_admin_http.call import bearer_token, certificate_of, headers_of
-from mpreg_admin_http.concurrency import ConcurrencyLimiter
-from mpreg_admin_http.exposure import allowed_hosts, refuse_exposure, serves_anybody
-from mpreg_admin_http.guard import Guard, host_name
+from mpreg_admin_http.metrics.zeros import OF_HTTP
 from mpreg_admin_http.options import AdminHttpOptions
-from mpreg_admin_http.reverse_proxy import ReverseProxy
-from mpreg_admin_http.server import bind, endpoint_of, is_address, serve, server_for
-from mpreg_admin_http.zeros import OF_HTTP
+from mpreg_admin_http.server.server import bind, endpoint_of, is_address, serve, server_for
 from mpreg_client.runtime.teardown import only
 from mpreg_core import (
     ANYBODY,

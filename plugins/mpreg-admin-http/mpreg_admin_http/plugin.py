@@ -19,8 +19,8 @@ async def run(
 
 def check(plan: ServicePlan, options: AdminHttpOptions) -> None:
     """Raise `ConfigError` if unauthenticated peers could reach it, or if the event loop's server is missing."""
-    from mpreg_admin_http.exposure import refuse_plan
-    from mpreg_admin_http.server import server_for
+    from mpreg_admin_http.asgi.exposure import refuse_plan
+    from mpreg_admin_http.server.server import server_for
 
     server_for(plan.backend)
     refuse_plan(plan, options)

@@ -10,19 +10,19 @@ import anyio
 from anyio.abc import TaskStatus
 from msgspec import structs
 
-from mpreg_admin_http.app import build_app
-from mpreg_admin_http.audit import Audit
+from mpreg_admin_http.asgi.app import build_app
+from mpreg_admin_http.asgi.audit import Audit
+from mpreg_admin_http.asgi.exposure import SETTINGS, allowed_hosts, refuse_exposure, serves_anybody
+from mpreg_admin_http.asgi.guard import Guard
+from mpreg_admin_http.asgi.reverse_proxy import ReverseProxy
 from mpreg_admin_http.backend import Backend
-from mpreg_admin_http.exposure import SETTINGS, allowed_hosts, refuse_exposure, serves_anybody
-from mpreg_admin_http.guard import Guard
-from mpreg_admin_http.metrics import MEASURED, NodeMetrics
-from mpreg_admin_http.metrics_page import metrics_routes
+from mpreg_admin_http.metrics.metrics import MEASURED, NodeMetrics
+from mpreg_admin_http.metrics.page import metrics_routes
+from mpreg_admin_http.metrics.request_batches import Batch, RequestBatches
+from mpreg_admin_http.metrics.scrape_targets import ScrapeTarget
 from mpreg_admin_http.options import AdminHttpOptions
-from mpreg_admin_http.request_batches import Batch, RequestBatches
-from mpreg_admin_http.reverse_proxy import ReverseProxy
-from mpreg_admin_http.routes import ROUTES
-from mpreg_admin_http.scrape_targets import ScrapeTarget
-from mpreg_admin_http.server import bind, endpoint_of, serve
+from mpreg_admin_http.routes.table import ROUTES
+from mpreg_admin_http.server.server import bind, endpoint_of, serve
 from mpreg_client.wire.services import SCRAPE_TARGET, to_json
 from mpreg_core import Endpoint, Json, NodeApi, Request, ServiceContext
 from mpreg_node import Authentication

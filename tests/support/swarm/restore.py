@@ -9,7 +9,7 @@ from unittest.mock import patch
 
 import msgspec
 
-from mpreg_admin_http.routes_backup import ROUTES
+from mpreg_admin_http.routes.backup import ROUTES
 from mpreg_cli.operate import restore as command
 from swarm.federation import NodeHost
 

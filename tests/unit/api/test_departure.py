@@ -10,7 +10,7 @@ from cancelling import each_run, ways_to_cancel
 from free_ports import free_ports
 from real_nodes import lasting_ports, port_of, until
 
-from mpreg_admin_http.routes import ROUTES
+from mpreg_admin_http.routes.table import ROUTES
 from mpreg_client import Client
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.errors import PayloadTooLargeError, UnavailableError

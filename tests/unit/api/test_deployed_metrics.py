@@ -10,8 +10,8 @@ import pytest
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
-from mpreg_admin_http.metrics import NodeMetrics
-from mpreg_admin_http.request_batches import Batch
+from mpreg_admin_http.metrics.metrics import NodeMetrics
+from mpreg_admin_http.metrics.request_batches import Batch
 from mpreg_core import Occurrence, RoundTrip
 
 ROOT = Path(__file__).resolve().parents[3]

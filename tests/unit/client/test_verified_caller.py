@@ -11,7 +11,7 @@ from applications import Application
 from msgspec import msgpack
 from real_nodes import port_of
 
-from mpreg_admin_http.routes_backup import RestoreBody
+from mpreg_admin_http.routes.backup import RestoreBody
 from mpreg_cli.services.serve.command import _run
 from mpreg_client import Client, Cluster, Principal, Request, request_body, serving_body
 from mpreg_client.wire.jobs import QUEUES, End, NewJob, Put, Settle, encode

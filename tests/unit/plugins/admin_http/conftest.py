@@ -13,12 +13,12 @@ from certificates import files, others
 from msgspec import structs
 from starlette.testclient import TestClient
 
-from mpreg_admin_http.app import build_app
+from mpreg_admin_http.asgi.app import build_app
+from mpreg_admin_http.asgi.guard import Guard
 from mpreg_admin_http.backend import Backend
-from mpreg_admin_http.guard import Guard
 from mpreg_admin_http.options import AdminHttpOptions
 from mpreg_admin_http.plugin import SPEC
-from mpreg_admin_http.routes import ROUTES
+from mpreg_admin_http.routes.table import ROUTES
 from mpreg_client import Federation
 from mpreg_client.messages.feeds import Feed
 from mpreg_client.wire.catalog import CatalogCall

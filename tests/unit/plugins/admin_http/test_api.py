@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from mpreg_admin_http.routes import ROUTES
+from mpreg_admin_http.routes.table import ROUTES
 from mpreg_core import Candidate, Cluster, Coordinates, HubView, MemberView, NetworkCoordinates, NoQuorumError, Reply
 
 SURFACE = [
@@ -439,7 +439,7 @@ def test_a_long_list_is_read_page_by_page(client):
 
 @pytest.mark.slow
 def test_a_page_of_a_list_has_a_bounded_size(client, monkeypatch):
-    monkeypatch.setattr("mpreg_admin_http.routes_state.PAGE_BYTES_MAX", 2_500)
+    monkeypatch.setattr("mpreg_admin_http.routes.state.PAGE_BYTES_MAX", 2_500)
     for name in "abcd":
         client.put(f"/api/state/{name}", json={"value": "x" * 1_000})
     page = client.get("/api/state").json()

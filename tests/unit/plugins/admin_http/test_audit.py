@@ -9,8 +9,8 @@ import httpx2
 import pytest
 from starlette.testclient import TestClient
 
-from mpreg_admin_http.audit import Audit
-from mpreg_admin_http.guard import Guard
+from mpreg_admin_http.asgi.audit import Audit
+from mpreg_admin_http.asgi.guard import Guard
 from mpreg_core import ConfigError, Identity, UnauthenticatedError
 
 SECRET = "hunter2"

@@ -6,8 +6,8 @@ import logging
 import pytest
 
 import mpreg_core.errors
-from mpreg_admin_http.call import HTTP_BODY_BYTES_MAX
-from mpreg_admin_http.errors import STATUS_OF, error_response
+from mpreg_admin_http.asgi.call import HTTP_BODY_BYTES_MAX
+from mpreg_admin_http.asgi.errors import STATUS_OF, error_response
 from mpreg_core import (
     BudgetSpentError,
     HandlerError,
@@ -252,7 +252,7 @@ def test_the_nodes_own_page_may_write(client):
 
 
 def test_a_route_without_a_role_cannot_be_made():
-    from mpreg_admin_http.route import Route
+    from mpreg_admin_http.asgi.route import Route
 
     with pytest.raises(TypeError, match="role"):
         Route(method="GET", path="/x", handler=None, query=None, body=None, response=None, summary="")

@@ -14,9 +14,9 @@ from msgspec import structs
 from real_nodes import anyio_backend  # noqa: F401  # a fixture
 
 from mpreg_admin_http import bounds
-from mpreg_admin_http.exposure import refuse_plan
+from mpreg_admin_http.asgi.exposure import refuse_plan
 from mpreg_admin_http.options import AdminHttpOptions
-from mpreg_admin_http.protocol import HttpConnection
+from mpreg_admin_http.server.protocol import HttpConnection
 from mpreg_core import ConfigError, Endpoint, ServicePlan
 from mpreg_core.errors import UnauthenticatedError
 from mpreg_node.config.load import read_config
@@ -176,7 +176,7 @@ async def test_a_renewed_certificate_is_shown_without_a_restart(node, service, f
 async def test_an_authority_that_counts_no_more_opens_nothing_on_an_open_connection(
     node, service, files, others, config, tmp_path, monkeypatch
 ):
-    monkeypatch.setattr("mpreg_admin_http.sse.GRANTS_CHECK_S", 0.02)
+    monkeypatch.setattr("mpreg_admin_http.asgi.sse.GRANTS_CHECK_S", 0.02)
     both = tmp_path / "both.pem"
     both.write_text(Path(files.ca).read_text() + Path(others.ca).read_text())
     config = structs.replace(config, security=structs.replace(config.security, ca_file=str(both)))
@@ -217,7 +217,7 @@ def test_https_needs_the_certificate_of_the_node():
 
 @pytest.mark.slow
 async def test_a_stream_says_that_its_certificate_was_revoked(node, service, files, config, monkeypatch):
-    monkeypatch.setattr("mpreg_admin_http.sse.GRANTS_CHECK_S", 0.05)
+    monkeypatch.setattr("mpreg_admin_http.asgi.sse.GRANTS_CHECK_S", 0.05)
     async with (
         service(node, tls=certificates_of(config)) as running,
         client_of(running.http, files, files.client("ada", "admin")) as client,

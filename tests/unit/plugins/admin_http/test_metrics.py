@@ -7,8 +7,8 @@ import pytest
 from msgspec import structs
 from prometheus_client.parser import text_string_to_metric_families
 
-from mpreg_admin_http.metrics import MEASURED, SERIES_MAX, Histogram, NodeMetrics
-from mpreg_admin_http.request_batches import batches_of
+from mpreg_admin_http.metrics.metrics import MEASURED, SERIES_MAX, Histogram, NodeMetrics
+from mpreg_admin_http.metrics.request_batches import batches_of
 from mpreg_core import (
     Address,
     Check,

@@ -7,7 +7,7 @@ import anyio
 import pytest
 
 from mpreg_admin_http.bounds import HEADER_BYTES_MAX
-from mpreg_admin_http.protocol import HttpConnection
+from mpreg_admin_http.server.protocol import HttpConnection
 
 pytestmark = pytest.mark.anyio
 

@@ -4,9 +4,9 @@ import re
 
 import pytest
 
-from mpreg_admin_http import routes
 from mpreg_admin_http.dashboard import ROUTES as PAGE
-from mpreg_admin_http.routes import ROUTES
+from mpreg_admin_http.routes import table as routes
+from mpreg_admin_http.routes.table import ROUTES
 
 
 @pytest.fixture

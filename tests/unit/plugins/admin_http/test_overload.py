@@ -5,8 +5,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from mpreg_admin_http.concurrency import ConcurrencyLimiter
-from mpreg_admin_http.connections import Connections
+from mpreg_admin_http.asgi.concurrency import ConcurrencyLimiter
+from mpreg_admin_http.server.connections import Connections
 from mpreg_core import OverloadedError
 
 

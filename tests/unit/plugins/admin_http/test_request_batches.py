@@ -5,8 +5,8 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
-from mpreg_admin_http import request_batches
-from mpreg_admin_http.request_batches import BATCH_SIZE, RequestBatches
+from mpreg_admin_http.metrics import request_batches
+from mpreg_admin_http.metrics.request_batches import BATCH_SIZE, RequestBatches
 from mpreg_core import Occurrence, RequestDone
 from mpreg_node.api.event_streams import Broadcast
 

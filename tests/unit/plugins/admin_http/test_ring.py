@@ -7,8 +7,8 @@ import msgspec
 import pytest
 from anyio.lowlevel import checkpoint
 
+from mpreg_admin_http.asgi.sse import BATCH_BYTES, Sink, frame
 from mpreg_admin_http.backend import Backend
-from mpreg_admin_http.sse import BATCH_BYTES, Sink, frame
 from mpreg_client.wire.payload import encode_payload
 from mpreg_core import (
     Address,

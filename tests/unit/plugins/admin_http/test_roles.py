@@ -4,8 +4,8 @@ import time
 
 import pytest
 
-from mpreg_admin_http.metrics_page import metrics_routes
-from mpreg_admin_http.routes import ROUTES
+from mpreg_admin_http.metrics.page import metrics_routes
+from mpreg_admin_http.routes.table import ROUTES
 from mpreg_core import ForbiddenError, Identity, UnauthenticatedError
 
 ORDER = ("none", "viewer", "operator", "admin")
@@ -109,7 +109,7 @@ def test_a_stream_ends_when_its_token_does(client, monkeypatch):
 
 
 def test_a_stream_ends_when_its_token_is_revoked(client, monkeypatch):
-    monkeypatch.setattr("mpreg_admin_http.sse.GRANTS_CHECK_S", 0.05)
+    monkeypatch.setattr("mpreg_admin_http.asgi.sse.GRANTS_CHECK_S", 0.05)
     with client.stream("GET", "/api/events", headers={"authorization": "Bearer viewer:60"}) as stream:
         lines = stream.iter_lines()
         assert next(lines) == ": open"

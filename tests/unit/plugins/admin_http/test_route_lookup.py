@@ -5,9 +5,9 @@ from urllib.parse import unquote
 
 import pytest
 
-from mpreg_admin_http.errors import HttpError
-from mpreg_admin_http.router import Router
-from mpreg_admin_http.routes import ROUTES
+from mpreg_admin_http.asgi.errors import HttpError
+from mpreg_admin_http.asgi.router import Router
+from mpreg_admin_http.routes.table import ROUTES
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from mpreg_admin_http.scrape_targets import ScrapeTarget, ScrapeTargets
+from mpreg_admin_http.metrics.scrape_targets import ScrapeTarget, ScrapeTargets
 from mpreg_client.wire.services import MEMBERS
 from mpreg_core import MemberSeen, NoRouteError, NotFoundError, PoolSeen
 

@@ -13,12 +13,12 @@ from anyio.streams.buffered import BufferedByteReceiveStream
 from real_nodes import anyio_backend  # noqa: F401  # a fixture
 
 from mpreg_admin_http import bounds
-from mpreg_admin_http.call import HTTP_BODY_BYTES_MAX
-from mpreg_admin_http.exposure import allowed_hosts
+from mpreg_admin_http.asgi.call import HTTP_BODY_BYTES_MAX
+from mpreg_admin_http.asgi.exposure import allowed_hosts
 from mpreg_admin_http.options import AdminHttpOptions
 from mpreg_admin_http.plugin import SPEC
-from mpreg_admin_http.protocol import LogThrottle
-from mpreg_admin_http.server import bind
+from mpreg_admin_http.server.protocol import LogThrottle
+from mpreg_admin_http.server.server import bind
 from mpreg_core import (
     ConfigError,
     Endpoint,
@@ -249,7 +249,7 @@ def test_a_configuration_that_opens_the_node_to_strangers_is_refused_before_it_r
 
 
 def test_a_backend_whose_server_is_not_installed_is_refused_before_it_runs(monkeypatch):
-    monkeypatch.setitem(sys.modules, "mpreg_admin_http.trio_server", None)
+    monkeypatch.setitem(sys.modules, "mpreg_admin_http.server.trio_server", None)
     place = Endpoint("127.0.0.1", 8080)
     plans = [ServicePlan(http=place, metrics=place, backend=name, config={}, authenticated=False) for name in BACKENDS]
     SPEC.check(plans[0], AdminHttpOptions())
@@ -304,7 +304,7 @@ async def test_a_body_over_the_limit_is_413_on_the_wire(node, service):
 
 @pytest.mark.slow_except_first
 async def test_a_body_that_does_not_come_is_given_up(node, service, monkeypatch):
-    monkeypatch.setattr("mpreg_admin_http.call.BODY_S_MAX", 0.05)
+    monkeypatch.setattr("mpreg_admin_http.asgi.call.BODY_S_MAX", 0.05)
     async with service(node) as running, await anyio.connect_tcp(*running.http) as stream:
         await stream.send(b"POST /api/requests HTTP/1.1\r\nhost: localhost\r\ncontent-length: 9\r\n\r\n{")
         answer = b""
@@ -340,7 +340,7 @@ async def test_garbage_on_the_port_is_refused_and_harms_nobody(node, service):
 async def test_broken_requests_do_not_fill_the_log(node, service, monkeypatch, caplog, anyio_backend_name):
     if anyio_backend_name == "trio":
         pytest.skip("hypercorn does not log them")
-    monkeypatch.setattr("mpreg_admin_http.protocol.LOG_THROTTLE.logged_at", {})
+    monkeypatch.setattr("mpreg_admin_http.server.protocol.LOG_THROTTLE.logged_at", {})
     async with service(node) as running:
         for _ in range(5):
             async with await anyio.connect_tcp(*running.http) as stream:
@@ -351,7 +351,7 @@ async def test_broken_requests_do_not_fill_the_log(node, service, monkeypatch, c
 
 @pytest.mark.slow
 async def test_an_error_that_only_the_server_sees_has_an_event(node, service, monkeypatch, caplog, anyio_backend_name):
-    monkeypatch.setattr("mpreg_admin_http.guard.is_foreign", lambda *_: 1 // 0)
+    monkeypatch.setattr("mpreg_admin_http.asgi.guard.is_foreign", lambda *_: 1 // 0)
     async with service(node) as running, client_of(running.http) as client:
         assert (await client.get("/api/status")).status_code == 500
     assert [line.event for line in caplog.records if line.exc_info] == ["HttpBroke"]
@@ -549,7 +549,7 @@ async def test_a_request_whose_client_is_gone_ends_with_the_service(node, servic
 
 @pytest.mark.slow_except_first
 async def test_a_quiet_stream_shows_that_it_is_alive(node, service, monkeypatch):
-    monkeypatch.setattr("mpreg_admin_http.sse.HEARTBEAT_S", 0.02)
+    monkeypatch.setattr("mpreg_admin_http.asgi.sse.HEARTBEAT_S", 0.02)
     async with service(node) as running, streaming(running.http, "/api/events") as stream:
         assert await stream.line() == ""
         assert await stream.line() == ": alive"
@@ -595,7 +595,7 @@ async def test_a_health_check_is_answered_before_requests_that_came_earlier(
 
 @pytest.mark.slow
 async def test_silent_connections_keep_nobody_out(node, service, monkeypatch):
-    monkeypatch.setattr("mpreg_admin_http.guard.connections_max", lambda at_most: 8)
+    monkeypatch.setattr("mpreg_admin_http.asgi.guard.connections_max", lambda at_most: 8)
     async with service(node) as running, AsyncExitStack() as silent, streaming(running.http, "/api/events") as stream:
         for number in range(30):
             connection = await silent.enter_async_context(await anyio.connect_tcp(*running.http))
@@ -609,7 +609,7 @@ async def test_silent_connections_keep_nobody_out(node, service, monkeypatch):
 
 @pytest.mark.slow
 async def test_connections_that_read_nothing_make_room(node, service, monkeypatch):
-    monkeypatch.setattr("mpreg_admin_http.guard.connections_max", lambda at_most: 3)
+    monkeypatch.setattr("mpreg_admin_http.asgi.guard.connections_max", lambda at_most: 3)
     async with service(node) as running, AsyncExitStack() as unread:
         for _ in range(3):
             await unread.enter_async_context(streaming(running.http, "/api/messages/stream?pattern=x"))

@@ -1,7 +1,15 @@
 """Requests by service: the labels are bounded, and no request is left out."""
 
-from mpreg_admin_http.request_batches import Batch
-from mpreg_admin_http.service_metrics import ERRORS, IDLE_S, LATENCY, OTHER, REQUESTS, SERVICES_MAX, ServiceMetrics
+from mpreg_admin_http.metrics.request_batches import Batch
+from mpreg_admin_http.metrics.service_metrics import (
+    ERRORS,
+    IDLE_S,
+    LATENCY,
+    OTHER,
+    REQUESTS,
+    SERVICES_MAX,
+    ServiceMetrics,
+)
 
 
 def scrape(metrics, name, now_s=0.0, **labels):

@@ -7,7 +7,7 @@ import httpx2
 import pytest
 from msgspec.structs import replace
 
-from mpreg_admin_http import routes_services
+from mpreg_admin_http.routes import services as routes_services
 from mpreg_core import Instance, Traffic
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from mpreg_admin_http.request_batches import Batch
-from mpreg_admin_http.traffic import KEPT_MAX, STEP_S, Traffic
+from mpreg_admin_http.metrics.request_batches import Batch
+from mpreg_admin_http.metrics.traffic import KEPT_MAX, STEP_S, Traffic
 
 NOON = 1_000_000.0
 

@@ -69,7 +69,7 @@ def test_validate_says_what_run_says(case, tmp_path, capsys, monkeypatch):
         case "a transport for another event loop":
             backend = "trio"
         case "a backend without a server":
-            monkeypatch.setitem(sys.modules, "mpreg_admin_http.trio_server", None)
+            monkeypatch.setitem(sys.modules, "mpreg_admin_http.server.trio_server", None)
             backend = "trio"
     monkeypatch.setattr("mpreg_cli.program.log.configure", lambda *how: None)  # it would outlive the test
     assert run(str(file), sets, backend=backend) == exits.REFUSED

@@ -1,0 +1,1 @@
+"""The HTTP servers below the ASGI application: sockets, connections and their limits."""
