@@ -15,7 +15,7 @@ from mpreg_client.wire import services as calls
 from mpreg_client.wire.frames import FROM_CLIENT, ClientHello, FindShortcut, Offer, Subscribe
 from mpreg_core import ForbiddenError, InvalidInputError, MpregError
 from mpreg_node import Node, tokens_of
-from mpreg_node.api.key_access import PrefixView
+from mpreg_node.api.access.key_access import PrefixView
 from mpreg_node.config.load import read_config
 from mpreg_node.features.clients.access import RULES
 

@@ -10,8 +10,8 @@ from mpreg_core import ForbiddenError, Identity, NotFoundError, StateEntry
 from mpreg_node.access.authorization import BUILT_IN, Authorization
 from mpreg_node.access.enforcement import Access
 from mpreg_node.access.grants import Grants
-from mpreg_node.api.event_access import ABOUT_INSTANCES, may_see_event
-from mpreg_node.api.key_access import as_written, require_shown, require_write
+from mpreg_node.api.access.event_access import ABOUT_INSTANCES, may_see_event
+from mpreg_node.api.access.key_access import as_written, require_shown, require_write
 from mpreg_node.features.clients.access import RULES
 
 ENTRY = StateEntry(key="key", value="hidden", version="1", revision=1, policy="consensus", scope="pool")

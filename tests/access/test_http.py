@@ -26,8 +26,8 @@ from mpreg_client import Client
 from mpreg_core import Cluster, Event, NoReceiversError
 from mpreg_core.contracts import events
 from mpreg_node import tokens_of
-from mpreg_node.api import event_access
-from mpreg_node.api.event_ring import MEASUREMENTS
+from mpreg_node.api.access import event_access
+from mpreg_node.api.events.ring import MEASUREMENTS
 
 pytestmark = pytest.mark.anyio
 
@@ -339,7 +339,7 @@ async def test_no_response_names_another_team(node):
 
 @pytest.mark.slow
 async def test_pages_are_full_and_their_cursors_are_visible(node, monkeypatch):
-    monkeypatch.setattr("mpreg_node.api.visibility.SERVICES_LISTED", 2)
+    monkeypatch.setattr("mpreg_node.api.access.visibility.SERVICES_LISTED", 2)
     async with Door(node, {"some": dict.fromkeys(("call", "read"), tuple("dhil"))}) as door:
         for name in "abcdefghijklmno":
             await door.node.register(Cluster(id=f"{name}-1", services=[name]))

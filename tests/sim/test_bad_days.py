@@ -16,7 +16,7 @@ from seeds import seeds
 
 from mpreg_client.keys.watch_progress import HOLD_S
 from mpreg_core.errors import MpregError
-from mpreg_node.api.watch_catchup import CatchUp
+from mpreg_node.api.state.watch_catchup import CatchUp
 from mpreg_node.crdt.clock import stamp_ms
 from mpreg_node.crdt.keys import full_key
 from mpreg_node.crdt.store import StateStore

@@ -5,10 +5,10 @@ from collections import Counter
 import pytest
 
 from mpreg_core import HealthReport
-from mpreg_node.kernel.admission import children
 from mpreg_node.kernel.events import Examined
-from mpreg_node.kernel.join import Joiner
-from mpreg_node.kernel.overcommit import ChildLimit
+from mpreg_node.kernel.hierarchy.admission import children
+from mpreg_node.kernel.hierarchy.join import Joiner
+from mpreg_node.kernel.hierarchy.overcommit import ChildLimit
 
 pytestmark = pytest.mark.slow
 

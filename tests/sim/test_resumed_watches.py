@@ -6,8 +6,8 @@ import pytest
 from bad_days import HUBS, LEAF, Connection, Day
 
 from mpreg_core.errors import InvalidInputError, UnavailableError
-from mpreg_node.api import watch_catchup
-from mpreg_node.api import watches as watching
+from mpreg_node.api.state import watch_catchup
+from mpreg_node.api.state import watches as watching
 from mpreg_node.crdt import tombstones
 
 FIRST, SECOND, THIRD = HUBS

@@ -19,9 +19,9 @@ from mpreg_client.wire.payload import decode_payload, encode_payload
 from mpreg_client.wire.services import WatchAnswer, WatchCall, to_json
 from mpreg_core.contracts.events import StateChanged
 from mpreg_core.errors import MpregError, RequestTimeoutError, UnavailableError
-from mpreg_node.api.linearizable import StateCall
-from mpreg_node.api.state import Keys
-from mpreg_node.api.watch_catchup import VERSIONS_SERVICE, VersionsCall
+from mpreg_node.api.state.linearizable import StateCall
+from mpreg_node.api.state.state import Keys
+from mpreg_node.api.state.watch_catchup import VERSIONS_SERVICE, VersionsCall
 from mpreg_node.features.state.scopes import STATE_SERVICE
 from mpreg_node.kernel.actions import Abandon
 

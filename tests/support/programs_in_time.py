@@ -16,8 +16,8 @@ from mpreg_core.api.state import StateChange
 from mpreg_core.errors import MpregError, RequestTimeoutError, UnavailableError
 from mpreg_core.units import NS_PER_S
 from mpreg_node.api.commands import Commands
-from mpreg_node.api.linearizable import LinearizableAccess, StateCall
-from mpreg_node.api.state import Keys
+from mpreg_node.api.state.linearizable import LinearizableAccess, StateCall
+from mpreg_node.api.state.state import Keys
 from mpreg_node.builtin.locks.api import LocksApi
 from mpreg_node.crdt.keys import full_key
 from mpreg_node.features.state.scopes import STATE_SERVICE

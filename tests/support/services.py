@@ -10,7 +10,7 @@ from mpreg_client.wire.services import CLUSTERS, ClustersCall
 from mpreg_core.api.clusters import Cluster
 from mpreg_core.contracts.events import BreakerChanged
 from mpreg_core.units import ns
-from mpreg_node.api.discovery import discover_here, instances_here, samples, through
+from mpreg_node.api.catalog.discovery import discover_here, instances_here, samples, through
 
 
 def discovered(core, service):

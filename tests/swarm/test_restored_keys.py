@@ -8,7 +8,7 @@ from swarm.newcomers import MBIT_S, newcomer, noise
 from swarm.restore import back_up, restore
 
 from mpreg_core import ConflictError, ExistsError, NoQuorumError, NotFoundError
-from mpreg_node.api.restored_keys import RestoredKeys
+from mpreg_node.api.state.restored_keys import RestoredKeys
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_testkit.sim.network import Link
 

@@ -35,11 +35,11 @@ from mpreg_core.toolbox import compression
 from mpreg_dns.responder import Responder
 from mpreg_gateway import proxy as gateway_proxy
 from mpreg_node import Access
+from mpreg_node.api.access.key_access import PrefixView
+from mpreg_node.api.access.service_access import ServiceAccess
 from mpreg_node.api.commands import Commands
-from mpreg_node.api.key_access import PrefixView
-from mpreg_node.api.restored_keys import RestoredKeys
 from mpreg_node.api.security.anti_entropy import AntiEntropy
-from mpreg_node.api.service_access import ServiceAccess
+from mpreg_node.api.state.restored_keys import RestoredKeys
 from mpreg_node.builtin.backup.api import BackupApi
 from mpreg_node.features.backup.feature import Backup
 from mpreg_node.features.messages.bound_queues import BoundQueues

@@ -6,7 +6,7 @@ from swarm.transfers import Sites, measure
 
 from mpreg_core import InvalidInputError
 from mpreg_core.toolbox import ItemFetcher
-from mpreg_node.api.linearizable import LinearizableAccess
+from mpreg_node.api.state.linearizable import LinearizableAccess
 from mpreg_node.features.shared import tables
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]

@@ -2,6 +2,7 @@
 
 import ast
 import re
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -33,3 +34,9 @@ def test_every_file_that_a_page_names_is_there(page):
 def test_every_link_leads_somewhere(page):
     for target in re.findall(r"\]\(([^)#:]+)\)", (ROOT / page).read_text()):
         assert (ROOT / target).exists(), target
+
+
+def test_no_folder_of_a_distribution_has_over_30_modules():
+    paths = [*ROOT.glob("mpreg_core/**/*.py"), *ROOT.glob("plugins/*/mpreg_*/**/*.py")]
+    modules = Counter(path.parent.relative_to(ROOT) for path in paths if path.stem != "__init__")
+    assert {folder: count for folder, count in modules.items() if count > 30} == {}, "give it folders by topic"

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from mpreg_core import DECODE_ERRORS, Endpoint, Member, MemberChanged, NodeId, Occurrence
-from mpreg_node.api.event_log import EventLogger
+from mpreg_node.api.events.log import EventLogger
 from mpreg_recorder.replay import Step
 
 SENT_MAX = 1_000

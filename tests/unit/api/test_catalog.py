@@ -8,7 +8,7 @@ from real_nodes import port_of, until
 
 from mpreg_client import Client, Cluster, InvalidInputError, NotFoundError, UnavailableError, sync
 from mpreg_client.wire.services import CATALOG_GATHER
-from mpreg_node.api import instance_fetch as fetcher
+from mpreg_node.api.catalog import instance_fetch as fetcher
 
 pytestmark = pytest.mark.anyio
 

@@ -11,8 +11,8 @@ from msgspec import structs
 from real_nodes import until
 
 from mpreg_core import Backoff, Catalog, Cluster, Instance, TransportError, UnavailableError
-from mpreg_node.api import catalog_cache
-from mpreg_node.api.catalog_cache import CachedService
+from mpreg_node.api.catalog import cache as catalog_cache
+from mpreg_node.api.catalog.cache import CachedService
 from mpreg_node.api.listeners import listening
 from mpreg_node.features.registry.failover import Failover
 from mpreg_node.runtime import supervisor
@@ -244,7 +244,7 @@ ports = {f"{each}_port": 0 for each in ("listen", "gossip", "membership", "conse
 data = {"node": {"id": "n"}, "network": {"listen_host": "127.0.0.1", **ports}, "monitoring": {"metrics_port": 0}}
 async def main():
     async with Node(read_config(data=data, env={})[0], services=True):
-        prefixes = "dns", "mpreg_dns.", "mpreg_consul.", "mpreg_node.api.catalog_cache"
+        prefixes = "dns", "mpreg_dns.", "mpreg_consul.", "mpreg_node.api.catalog.cache"
         print(*sorted(name for name in sys.modules if name.startswith(prefixes)))
 anyio.run(main)
 """

@@ -35,7 +35,7 @@ from mpreg_core.contracts.events import (
 )
 from mpreg_core.contracts.members import Address, Member
 from mpreg_core.units import NS_PER_S
-from mpreg_node.api.event_log import EventLogger
+from mpreg_node.api.events.log import EventLogger
 
 STRANDED = Check("degraded", {"reasons": ["no parent hub", "nobody answers"]})
 

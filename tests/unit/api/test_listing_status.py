@@ -4,8 +4,8 @@ import pytest
 
 from mpreg_client.wire.catalog import CatalogCall
 from mpreg_core.api.catalog import Instance
-from mpreg_node.api.catalog import catalog_of
-from mpreg_node.api.instance_fetch import Gathered
+from mpreg_node.api.catalog.catalog import catalog_of
+from mpreg_node.api.catalog.instance_fetch import Gathered
 from mpreg_node.features.registry.selection import CallerLocation
 
 

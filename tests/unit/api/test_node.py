@@ -25,7 +25,7 @@ from mpreg_core.errors import (
 )
 from mpreg_core.limits import REQUEST_BYTES_MAX
 from mpreg_core.units import NS_PER_S
-from mpreg_node.api.linearizable import StateCall
+from mpreg_node.api.state.linearizable import StateCall
 from mpreg_node.features.locks.leases import RENEW_NS
 from mpreg_node.plugins.discovery import load_plugins
 from mpreg_node.plugins.registry import Plugins

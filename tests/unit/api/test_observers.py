@@ -7,7 +7,7 @@ import anyio
 import pytest
 
 from mpreg_core import Occurrence, PoolLeft
-from mpreg_node.api.event_streams import Broadcast
+from mpreg_node.api.events.streams import Broadcast
 from mpreg_node.api.node import OBSERVED_MAX, observe
 from mpreg_node.plugins.registry import Found, Loaded
 

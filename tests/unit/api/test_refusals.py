@@ -18,7 +18,7 @@ from mpreg_core.errors import (
     RequestTimeoutError,
     UnavailableError,
 )
-from mpreg_node.api import linearizable as deciding
+from mpreg_node.api.state import linearizable as deciding
 from mpreg_node.features.state.decisions import DecisionMade
 from mpreg_node.runtime import clock
 

@@ -8,7 +8,7 @@ from mpreg_core.contracts.consensus import Proposal, ProposalView
 from mpreg_core.errors import NoRouteError
 from mpreg_core.units import NS_PER_S
 from mpreg_node import registry_status, topology
-from mpreg_node.api.discovery import named
+from mpreg_node.api.catalog.discovery import named
 from mpreg_node.api.views import NodeViews
 
 

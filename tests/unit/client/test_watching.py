@@ -11,7 +11,7 @@ from mpreg_client.keys.watch import Watch
 from mpreg_client.wire.services import WatchAnswer, WatchCall
 from mpreg_core.api.state import StateEntry
 from mpreg_core.errors import ConflictError, InvalidInputError, OverloadedError, UnavailableError
-from mpreg_node.api import watches as watching
+from mpreg_node.api.state import watches as watching
 
 pytestmark = pytest.mark.anyio
 

@@ -12,7 +12,7 @@ from mpreg_client import Client
 from mpreg_client.keys.write_order import STAMPS_PER_MS, WriteOrder
 from mpreg_client.wire.services import CLUSTERS, Late
 from mpreg_core import Cluster, InvalidInputError, NotFoundError, RequestTimeoutError
-from mpreg_node.api.linearizable import LinearizableAccess
+from mpreg_node.api.state.linearizable import LinearizableAccess
 
 pytestmark = [pytest.mark.anyio, pytest.mark.parametrize("anyio_backend", ["asyncio"])]
 consistencies = pytest.mark.parametrize("consistency", ["eventual", "linearizable"])

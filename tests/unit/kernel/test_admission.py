@@ -8,9 +8,9 @@ from msgspec.structs import replace
 from mpreg_core.contracts.members import Address
 from mpreg_core.frames.codec import MessageDecoder, decode_frame
 from mpreg_core.limits import WIRE_VERSION
-from mpreg_node.kernel import admission
 from mpreg_node.kernel.actions import Transmit
 from mpreg_node.kernel.frames import Hello, Mark, Refused, Welcome, WhoIsThere
+from mpreg_node.kernel.hierarchy import admission
 from mpreg_node.wire.channels import CONTROL_CHANNEL
 
 CONTROL = MessageDecoder((Welcome, Refused, WhoIsThere, Mark))

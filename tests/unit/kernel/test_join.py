@@ -8,11 +8,11 @@ from mpreg_core.contracts.events import JoinRefused, NodeStateChanged, Occurrenc
 from mpreg_core.contracts.members import Address
 from mpreg_core.frames.codec import MessageDecoder, decode_frame
 from mpreg_core.units import NEVER_NS, NS_PER_S
-from mpreg_node.kernel import join as module
 from mpreg_node.kernel.actions import Transmit
 from mpreg_node.kernel.frames import Hello, Refused, WhoIsThere
-from mpreg_node.kernel.join import CHECK_NS, FIRST_WAIT_NS, HOME_TRIES, REFUSED_LOG_NS, STAND_IN_NS
-from mpreg_node.kernel.uplink import MOVED_NS, MOVING_NS
+from mpreg_node.kernel.hierarchy import join as module
+from mpreg_node.kernel.hierarchy.join import CHECK_NS, FIRST_WAIT_NS, HOME_TRIES, REFUSED_LOG_NS, STAND_IN_NS
+from mpreg_node.kernel.hierarchy.uplink import MOVED_NS, MOVING_NS
 from mpreg_node.wire.channels import CONTROL_CHANNEL
 from mpreg_node.wire.hub_summary import HubSummary
 from mpreg_testkit.sim.world import address_of

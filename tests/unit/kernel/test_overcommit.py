@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from mpreg_core.contracts.members import Address, Member
-from mpreg_node.kernel.overcommit import ChildLimit, placement
+from mpreg_node.kernel.hierarchy.overcommit import ChildLimit, placement
 from mpreg_node.wire.hub_summary import HubSummary
 
 ADDRESS = Address("host", 1, 2)

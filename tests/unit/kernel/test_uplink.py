@@ -9,10 +9,10 @@ from mpreg_core.contracts.members import Address
 from mpreg_core.frames.codec import MessageDecoder, decode_frame
 from mpreg_core.limits import POOLS_MAX
 from mpreg_core.names import Endpoint, pool_id
-from mpreg_node.kernel import admission
 from mpreg_node.kernel.actions import Transmit
 from mpreg_node.kernel.frames import Hello, Refused, Welcome
-from mpreg_node.kernel.uplink import MOVED_NS
+from mpreg_node.kernel.hierarchy import admission
+from mpreg_node.kernel.hierarchy.uplink import MOVED_NS
 from mpreg_node.wire.channels import CONTROL_CHANNEL
 
 CONTROLS = MessageDecoder((Refused, Welcome))

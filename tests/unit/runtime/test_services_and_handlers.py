@@ -12,7 +12,7 @@ from mpreg_core import Backoff
 from mpreg_core.contracts.events import Occurrence, PoolLeft, RoundTrip
 from mpreg_core.errors import InvalidInputError, UnavailableError
 from mpreg_core.limits import REQUEST_BYTES_MAX
-from mpreg_node.api.event_streams import Broadcast
+from mpreg_node.api.events.streams import Broadcast
 from mpreg_node.kernel.actions import Invoke
 from mpreg_node.runtime import clock, supervisor
 from mpreg_node.runtime.callers import Callers

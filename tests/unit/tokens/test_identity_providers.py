@@ -228,7 +228,7 @@ def test_the_configuration_says_when_keys_are_fetched(issuer):
 @pytest.mark.usefixtures("virtual_clock")
 async def test_a_node_follows_its_provider(issuer, monkeypatch):
     monkeypatch.setattr(issuer_keys, "REFETCH_S", 0.0)
-    monkeypatch.setattr("mpreg_node.api.authentication.KEYS_WAIT_S", 20.0)
+    monkeypatch.setattr("mpreg_node.api.access.authentication.KEYS_WAIT_S", 20.0)
     issuer.is_down = True
     config, _ = configured(issuer=issuer.url)
     embedded = Node(config, services=True)

@@ -31,7 +31,7 @@ from mpreg_core import ANYBODY, Identity, MpregError, UnavailableError
 from mpreg_core.api.identity import ROLES
 from mpreg_core.text_files import NOT_DECODED
 from mpreg_node import Access
-from mpreg_node.api.state import Keys
+from mpreg_node.api.state.state import Keys
 
 _log = logging.getLogger("mpreg_admin_http.app")
 

@@ -28,7 +28,7 @@ from mpreg_core import (
     to_http,
 )
 from mpreg_node import Access
-from mpreg_node.api.visibility import Visible
+from mpreg_node.api.access.visibility import Visible
 
 QueryT = TypeVar("QueryT", bound=Struct)
 BodyT = TypeVar("BodyT", bound=Struct)

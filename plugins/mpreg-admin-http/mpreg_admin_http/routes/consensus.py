@@ -17,7 +17,7 @@ from mpreg_admin_http.messages import (
 )
 from mpreg_admin_http.routes.state import scope_of
 from mpreg_core import Decision, Json, NoQuorumError, NotFoundError
-from mpreg_node.api.key_access import may_list, require_write
+from mpreg_node.api.access.key_access import may_list, require_write
 
 
 def proposal_response(decision: Decision) -> ProposalAnswer:

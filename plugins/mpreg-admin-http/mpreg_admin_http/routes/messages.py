@@ -27,7 +27,7 @@ from mpreg_admin_http.routes.payloads import (
 )
 from mpreg_client.federation import LOCKS
 from mpreg_core import Json, TraceView
-from mpreg_node.api.granted_subscription import GrantedSubscription
+from mpreg_node.api.access.granted_subscription import GrantedSubscription
 
 
 async def request(call: Call[Nothing, RequestBody]) -> ReplyAnswer:

@@ -37,7 +37,7 @@ from mpreg_core import (
 )
 from mpreg_node import EventRing, event_json
 from mpreg_node import topology as topology_of
-from mpreg_node.api.event_access import may_see_entry, may_see_event
+from mpreg_node.api.access.event_access import may_see_entry, may_see_event
 from mpreg_node.api.running_node import starting_listeners
 
 ECHO_TIMEOUT_S = 3.0

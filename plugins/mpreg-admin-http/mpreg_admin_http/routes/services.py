@@ -21,7 +21,7 @@ from mpreg_core import (
     Traffic,
     sum_traffic,
 )
-from mpreg_node.api.visibility import Visible
+from mpreg_node.api.access.visibility import Visible
 
 PAGE = 500
 """Services that are read from the node at once."""

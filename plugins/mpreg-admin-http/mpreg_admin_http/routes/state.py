@@ -35,7 +35,14 @@ from mpreg_core import (
     UnavailableError,
 )
 from mpreg_core.limits import STATE_KEY_BYTES_MAX
-from mpreg_node.api.key_access import PrefixView, as_written, may_list, require_read, require_shown, require_write
+from mpreg_node.api.access.key_access import (
+    PrefixView,
+    as_written,
+    may_list,
+    require_read,
+    require_shown,
+    require_write,
+)
 from mpreg_node.api.running_node import RunningNode
 
 PAGE_BYTES_MAX = 4 * 1024 * 1024

@@ -8,7 +8,7 @@ from mpreg_client.wire.services import EventsAnswer, EventsCall, ListCall, Membe
 from mpreg_core.api.members import MemberSeen
 from mpreg_core.api.state import StateEntry
 from mpreg_core.units import MS_PER_S
-from mpreg_node.api.event_ring import Entry
+from mpreg_node.api.events.ring import Entry
 from mpreg_node.api.rpc import fitting
 from mpreg_node.api.running_node import RunningNode
 from mpreg_node.api.views import all_members

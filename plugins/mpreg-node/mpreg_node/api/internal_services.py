@@ -14,12 +14,12 @@ from mpreg_core.api.messages import Handler, Json, Request
 from mpreg_core.errors import InvalidInputError, NoQuorumError
 from mpreg_core.limits import NAME_CHARACTERS_MAX
 from mpreg_node.api import client_views
-from mpreg_node.api.discovery import caller_of
-from mpreg_node.api.instance_fetch import GatherCall, NodeLocation
-from mpreg_node.api.linearizable import StateCall
+from mpreg_node.api.catalog.discovery import caller_of
+from mpreg_node.api.catalog.instance_fetch import GatherCall, NodeLocation
 from mpreg_node.api.rpc import answering, decode_call
 from mpreg_node.api.running_node import RunningNode
-from mpreg_node.api.watch_catchup import VERSIONS_SERVICE, VersionsCall
+from mpreg_node.api.state.linearizable import StateCall
+from mpreg_node.api.state.watch_catchup import VERSIONS_SERVICE, VersionsCall
 from mpreg_node.compat.peers import as_cluster
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.state.scopes import STATE_SERVICE

@@ -12,7 +12,7 @@ from mpreg_core.api.clusters import Cluster
 from mpreg_core.api.node import Check, NodeApi
 from mpreg_core.names import Endpoint
 from mpreg_node.access.enforcement import Access
-from mpreg_node.api.catalog_cache import CatalogCache
+from mpreg_node.api.catalog.cache import CatalogCache
 from mpreg_node.api.running_node import RunningNode
 from mpreg_node.kernel.context import CounterKey
 

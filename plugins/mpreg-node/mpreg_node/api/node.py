@@ -19,9 +19,10 @@ from mpreg_core.ids import Plane
 from mpreg_core.names import Endpoint
 from mpreg_core.sockets import running_asyncio_loop
 from mpreg_core.units import ns
-from mpreg_node.api.authentication import CurrentAuthenticator
-from mpreg_node.api.event_log import LINES, EventLogger
-from mpreg_node.api.event_streams import Broadcast
+from mpreg_node.api.access.authentication import CurrentAuthenticator
+from mpreg_node.api.access.service_access import ServiceAccess
+from mpreg_node.api.events.log import LINES, EventLogger
+from mpreg_node.api.events.streams import Broadcast
 from mpreg_node.api.features import open_features
 from mpreg_node.api.internal_services import handlers
 from mpreg_node.api.overflows import DriverOverflows
@@ -29,7 +30,6 @@ from mpreg_node.api.reload import change, changed_services, moves_services, refu
 from mpreg_node.api.running_node import RunningNode, starting_listeners
 from mpreg_node.api.security.replica import Replica
 from mpreg_node.api.security.service import Security
-from mpreg_node.api.service_access import ServiceAccess
 from mpreg_node.api.shutdown import finish, leave
 from mpreg_node.assembly import assemble
 from mpreg_node.config.checks import check

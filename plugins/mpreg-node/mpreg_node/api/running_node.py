@@ -97,17 +97,17 @@ from mpreg_core.errors import (
 from mpreg_core.limits import NAME_CHARACTERS_MAX, STREAMS_OPEN_MAX
 from mpreg_core.units import ns
 from mpreg_node.access.enforcement import Access
-from mpreg_node.api.catalog import catalog_of, check_call, once_each
+from mpreg_node.api.access.key_access import RoleHistory
+from mpreg_node.api.catalog.catalog import catalog_of, check_call, once_each
+from mpreg_node.api.catalog.discovery import caller_of, discover_here
+from mpreg_node.api.catalog.instance_fetch import GatherCall, Gathered, InstanceFetcher
+from mpreg_node.api.catalog.registration import Registrations
 from mpreg_node.api.commands import Commands
-from mpreg_node.api.discovery import caller_of, discover_here
-from mpreg_node.api.event_ring import MEASUREMENTS, EventRing
-from mpreg_node.api.event_streams import Broadcast
-from mpreg_node.api.instance_fetch import GatherCall, Gathered, InstanceFetcher
-from mpreg_node.api.key_access import RoleHistory
-from mpreg_node.api.registration import Registrations
-from mpreg_node.api.security_digests import digests_of
+from mpreg_node.api.events.ring import MEASUREMENTS, EventRing
+from mpreg_node.api.events.streams import Broadcast
+from mpreg_node.api.security.digests import digests_of
 from mpreg_node.api.shutdown import remaining
-from mpreg_node.api.state import Keys
+from mpreg_node.api.state.state import Keys
 from mpreg_node.api.topology import registry_status, topology
 from mpreg_node.api.views import NodeViews, all_members, read_decree
 from mpreg_node.api.vitals import counters, health
@@ -126,7 +126,7 @@ from mpreg_node.runtime.driver import Answer, Driver
 from mpreg_node.runtime.shared_step import SharedStep
 
 if TYPE_CHECKING:
-    from mpreg_node.api.catalog_cache import CatalogCache
+    from mpreg_node.api.catalog.cache import CatalogCache
     from mpreg_node.observe.traces import Traces
 
 
@@ -209,7 +209,7 @@ class RunningNode(Federation, NodeApi):
 
         :meta private:
         """
-        from mpreg_node.api.catalog_cache import CatalogCache  # imported by the nodes that have a listener
+        from mpreg_node.api.catalog.cache import CatalogCache  # imported by the nodes that have a listener
 
         return CatalogCache(self, self._core, self.fetcher, self.commands)
 

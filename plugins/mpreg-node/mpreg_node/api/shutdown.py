@@ -9,7 +9,7 @@ from mpreg_core.api.node import Remaining
 from mpreg_core.ids import NodeId
 from mpreg_core.units import ns, seconds
 from mpreg_node.features.node_core import NodeCore
-from mpreg_node.kernel.admission import children
+from mpreg_node.kernel.hierarchy.admission import children
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.runtime import clock

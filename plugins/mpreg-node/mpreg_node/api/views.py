@@ -20,14 +20,14 @@ from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_core.ids import Family, NodeId, PoolId
 from mpreg_core.names import Endpoint
 from mpreg_core.units import NS_PER_MS, seconds
-from mpreg_node.api.discovery import named
+from mpreg_node.api.catalog.discovery import named
 from mpreg_node.crdt.value import decode_value
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.registry.health import redacted
 from mpreg_node.features.requests.lifecycle.frames import FlowKey
 from mpreg_node.features.requests.routing.next_hop import NextHop
 from mpreg_node.features.state.decisions import Decree
-from mpreg_node.kernel.admission import children
+from mpreg_node.kernel.hierarchy.admission import children
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.runtime import clock

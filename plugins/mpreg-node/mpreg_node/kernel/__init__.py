@@ -5,8 +5,8 @@
 3. `state`: the state that all parts of a node share. `context` is the part of it that a pool sees.
 4. `strategy_runner`, `pool_stack`, `pools`: one strategy's machine, a pool with its four machines, all pools of a node.
 5. `kernel`: one step of a node. `ingress` dispatches frames, `topics` gossip items, and `timers` deadlines.
-6. `uplink`, `join`, `admission`: the parent hub, how a node finds one, and how a hub admits a node. `known_hubs` and
-   `host_names` supply the candidates, and `overcommit` limits a hub's children.
+6. `hierarchy/`: the parent hub (`uplink`), how a node finds one (`join`), and how a hub admits a node (`admission`).
+   `known_hubs` and `host_names` supply the candidates, and `overcommit` limits a hub's children.
 7. `feature`: the interface of the features in `features/`.
 
 For look-up: `frames` and `events` (the kernel's own messages), `item_store` (a pool's gossip replica), `pool_keys`

@@ -30,13 +30,14 @@ from mpreg_core.limits import EVENTS_PER_STEP_MAX, WIRING_ROUNDS_MAX
 from mpreg_core.names import Endpoint, pool_id
 from mpreg_core.units import NEVER_NS, NS_PER_S
 from mpreg_node.kernel.actions import Action
-from mpreg_node.kernel.admission import Admission
 from mpreg_node.kernel.bindings import NODE_JOURNAL, PersistentState
 from mpreg_node.kernel.events import KernelEvent, PositionChanged, VotersDue
 from mpreg_node.kernel.feature import CONTROL, Feature, OnEvent, OnFrame
 from mpreg_node.kernel.frames import Goodbye, Hello, Mark, MarkEcho, PoolKeys, Refused, Welcome
+from mpreg_node.kernel.hierarchy.admission import Admission
+from mpreg_node.kernel.hierarchy.join import Joiner
+from mpreg_node.kernel.hierarchy.uplink import Uplink
 from mpreg_node.kernel.ingress import Ingress
-from mpreg_node.kernel.join import Joiner
 from mpreg_node.kernel.pacer import Pacer
 from mpreg_node.kernel.pool_keys import DatagramVerifier
 from mpreg_node.kernel.pool_stack import MEMBER, PoolStack
@@ -44,7 +45,6 @@ from mpreg_node.kernel.pools import VOTERS_REMEMBERED, Pools
 from mpreg_node.kernel.state import IMPOSTOR, NodeState
 from mpreg_node.kernel.timers import Round, Scheduler
 from mpreg_node.kernel.topics import Topic, Topics
-from mpreg_node.kernel.uplink import Uplink
 from mpreg_node.kernel.witness import WITNESS, Witness
 
 STILL_NS = 3 * NS_PER_S // 2  # a node that runs has a step each second

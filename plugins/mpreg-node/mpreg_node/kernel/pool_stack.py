@@ -23,10 +23,10 @@ from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.kernel.context import NodeContext
 from mpreg_node.kernel.events import HubRecovered, IdConflictSeen, MoveSeen, VotersDue
 from mpreg_node.kernel.frames import Goodbye, Welcome
+from mpreg_node.kernel.hierarchy.roster import Roster
 from mpreg_node.kernel.item_store import ItemStore, make_item
 from mpreg_node.kernel.member_table import MemberEntry, MemberTable, MergeResult
 from mpreg_node.kernel.record_trust import ProofChain
-from mpreg_node.kernel.roster import Roster
 from mpreg_node.kernel.strategy_runner import StrategyRunner
 from mpreg_node.kernel.unverified_quota import UnverifiedQuota
 from mpreg_node.wire.hub_summary import HubSummary

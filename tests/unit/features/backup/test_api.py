@@ -7,7 +7,7 @@ import pytest
 from real_nodes import until
 
 from mpreg_core import ConflictError, NoQuorumError, NotFoundError, RequestTimeoutError, UnavailableError
-from mpreg_node.api.watch_catchup import CatchUp
+from mpreg_node.api.state.watch_catchup import CatchUp
 from mpreg_node.crdt.copies import Copies
 from mpreg_node.features.backup.feature import Backup
 from mpreg_node.kernel.pool_stack import PoolStack

@@ -4,7 +4,7 @@ import pytest
 
 from mpreg_core import NotFoundError, UnavailableError
 from mpreg_core.contracts.events import Decided
-from mpreg_node.api.linearizable import StateCall
+from mpreg_node.api.state.linearizable import StateCall
 from mpreg_node.features.state.decisions import DecisionMade
 from mpreg_node.plugins.discovery import load_plugins
 

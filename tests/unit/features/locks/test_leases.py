@@ -11,7 +11,7 @@ from fleets import formed
 from mpreg_core.contracts.events import Decided
 from mpreg_core.errors import ConflictError, NoQuorumError, UnavailableError
 from mpreg_core.units import NEVER_NS, NS_PER_S
-from mpreg_node.api.linearizable import StateCall
+from mpreg_node.api.state.linearizable import StateCall
 from mpreg_node.crdt.keys import full_key
 from mpreg_node.crdt.registers import Lease, holder_of
 from mpreg_node.features.locks.leases import CHECK_NS, RENEW_NS, SESSION_NS, TRY_NS, TURN_NS, term_ns

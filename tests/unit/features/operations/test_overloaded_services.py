@@ -7,9 +7,9 @@ from services import Services
 
 from mpreg_client.wire.catalog import CatalogCall
 from mpreg_core import Concurrency, NotFoundError
-from mpreg_node.api.catalog import catalog_of
-from mpreg_node.api.discovery import caller_of, instances_here
-from mpreg_node.api.instance_fetch import Gathered
+from mpreg_node.api.catalog.catalog import catalog_of
+from mpreg_node.api.catalog.discovery import caller_of, instances_here
+from mpreg_node.api.catalog.instance_fetch import Gathered
 from mpreg_node.features.requests.capacity.overload_counts import CALM_NS, SERVICES_MAX, OverloadCounts
 
 

@@ -85,7 +85,7 @@ def as_of_an_earlier_release(finding):
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["shop", "service", "healthy"])
 def test_a_dead_node_explains_the_services_that_it_served_whatever_its_name(federation, name, monkeypatch):
-    monkeypatch.setattr("mpreg_node.features.operations.service_findings.failed_node_in", lambda reason: "")
+    monkeypatch.setattr("mpreg_node.features.operations.services.service_findings.failed_node_in", lambda reason: "")
     fed = formed(federation, regions=("us",), hubs=1, clusters=3)
     fed.add(name, "cluster", "us", "l-us-1")
     shop = Cluster(id="shop-1", services=("shop",), endpoints=("http://127.0.0.1/shop",), status="unhealthy")

@@ -7,7 +7,7 @@ from mpreg_core.api.clusters import Cluster
 from mpreg_node.features.operations.finding import OTHER_SERVICES
 from mpreg_node.features.operations.findings import FINDING, FINDINGS_PER_NOTICE_MAX
 from mpreg_node.features.operations.kinds import OF_SERVICES
-from mpreg_node.features.operations.service_index import LABELLED_MAX, ServiceIndex
+from mpreg_node.features.operations.services.service_index import LABELLED_MAX, ServiceIndex
 from mpreg_node.features.registry.instances import LocalInstance
 from mpreg_node.features.shared.tables import Table
 

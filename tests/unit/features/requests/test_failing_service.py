@@ -6,8 +6,8 @@ from played_requests import RequestHub, attempts_in
 from services import Services
 
 from mpreg_client.wire.frames import ClientRequest
-from mpreg_node.api.catalog import CatalogCall, _service
-from mpreg_node.api.discovery import instances_here
+from mpreg_node.api.catalog.catalog import CatalogCall, _service
+from mpreg_node.api.catalog.discovery import instances_here
 
 
 @pytest.fixture

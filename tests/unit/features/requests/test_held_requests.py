@@ -5,7 +5,7 @@ from fleets import formed
 
 from mpreg_core.units import NS_PER_S
 from mpreg_node.kernel.frames import Hello
-from mpreg_node.kernel.uplink import MOVED_NS
+from mpreg_node.kernel.hierarchy.uplink import MOVED_NS
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 from services import Services
 
-from mpreg_node.api.discovery import instances_here, through
+from mpreg_node.api.catalog.discovery import instances_here, through
 
 pytestmark = pytest.mark.slow
 

@@ -69,9 +69,9 @@ from mpreg_core import (
     TraceView,
 )
 from mpreg_core.api.node import Status
-from mpreg_node.api.catalog import catalog_of, check_call
-from mpreg_node.api.event_ring import EventRing
-from mpreg_node.api.instance_fetch import Gathered
+from mpreg_node.api.catalog.catalog import catalog_of, check_call
+from mpreg_node.api.catalog.instance_fetch import Gathered
+from mpreg_node.api.events.ring import EventRing
 from mpreg_node.builtin.operations.calls import FederationCalls, NodeCalls
 from mpreg_node.features.locks.views import LockSeen, Waiting
 from mpreg_node.features.registry.selection import CallerLocation

@@ -8,7 +8,7 @@ import pytest
 from mpreg_admin_http.metrics import request_batches
 from mpreg_admin_http.metrics.request_batches import BATCH_SIZE, RequestBatches
 from mpreg_core import Occurrence, RequestDone
-from mpreg_node.api.event_streams import Broadcast
+from mpreg_node.api.events.streams import Broadcast
 
 pytestmark = pytest.mark.anyio
 DONE = Occurrence(0, "n", "", RequestDone("s", "ok", 1, 1000))

@@ -25,7 +25,7 @@ from mpreg_core import (
     SnapshotInstalled,
     StateChanged,
 )
-from mpreg_node.api.event_ring import KEPT_MAX, REST_S, REST_S_MAX, EventRing, event_json
+from mpreg_node.api.events.ring import KEPT_MAX, REST_S, REST_S_MAX, EventRing, event_json
 
 
 def change(revision):

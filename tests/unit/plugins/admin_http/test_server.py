@@ -419,7 +419,7 @@ async def test_events_stream_as_they_happen_and_resume_after_the_last_id(node, s
 
 @pytest.mark.slow
 async def test_a_reader_that_fell_behind_is_told_how_much_it_lost(node, service, monkeypatch):
-    monkeypatch.setattr("mpreg_node.api.event_ring.KEPT_MAX", 2)
+    monkeypatch.setattr("mpreg_node.api.events.ring.KEPT_MAX", 2)
     node.recent = EventRing("e")
     async with service(node) as running:
         async with streaming(running.http, "/api/events") as stream:

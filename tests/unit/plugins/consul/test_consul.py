@@ -15,7 +15,7 @@ from mpreg_consul import checks, results
 from mpreg_consul.views import Views
 from mpreg_core import Cluster
 from mpreg_node import ConfigProblems
-from mpreg_node.api import catalog_cache
+from mpreg_node.api.catalog import cache as catalog_cache
 
 pytestmark = pytest.mark.anyio
 

@@ -23,7 +23,7 @@ from mpreg_dns.options import DnsOptions
 from mpreg_dns.remote_nodes import NotFetchedError, RemoteNodes
 from mpreg_dns.responder import Responder
 from mpreg_node import ConfigProblems
-from mpreg_node.api import catalog_cache
+from mpreg_node.api.catalog import cache as catalog_cache
 
 pytestmark = pytest.mark.anyio
 

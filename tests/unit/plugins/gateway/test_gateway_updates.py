@@ -7,7 +7,7 @@ from msgspec import structs
 from real_nodes import until
 
 from mpreg_client.wire.services import GATEWAY_PICK
-from mpreg_node.api import instance_fetch
+from mpreg_node.api.catalog import instance_fetch
 from mpreg_node.features.requests.routing import hold_policy
 
 pytestmark = pytest.mark.anyio

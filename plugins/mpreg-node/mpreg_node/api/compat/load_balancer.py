@@ -10,7 +10,7 @@ from mpreg_client.wire.selectors import selector_of
 from mpreg_core.api.node import NodeApi
 from mpreg_core.errors import NoRouteError
 from mpreg_core.units import ns, seconds
-from mpreg_node.api.catalog_cache import MOVING_S
+from mpreg_node.api.catalog.cache import MOVING_S
 from mpreg_node.api.proxied_request import check_result
 from mpreg_node.api.running_node import RunningNode
 from mpreg_node.features.requests.compat.attempts import Verdict

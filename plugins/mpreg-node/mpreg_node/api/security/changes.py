@@ -17,9 +17,9 @@ from mpreg_core.errors import ConflictError, InvalidInputError, NotFoundError, d
 from mpreg_core.ids import NodeId
 from mpreg_core.units import MS_PER_S
 from mpreg_node.api.running_node import RunningNode
+from mpreg_node.api.security.digests import PART_OF_RING, ROLES, digests_of
 from mpreg_node.api.security.replica import Replica
 from mpreg_node.api.security.roster import Visit
-from mpreg_node.api.security_digests import PART_OF_RING, ROLES, digests_of
 from mpreg_node.config.model import AuthorizationSection
 from mpreg_node.runtime import clock
 from mpreg_node.security import keyring

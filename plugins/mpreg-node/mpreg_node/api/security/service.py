@@ -16,11 +16,11 @@ from mpreg_core.errors import ConflictError, NotFoundError, in_words
 from mpreg_node.api.running_node import RunningNode
 from mpreg_node.api.security.anti_entropy import AntiEntropy
 from mpreg_node.api.security.changes import Changes
+from mpreg_node.api.security.digests import digests_of
 from mpreg_node.api.security.messages import Call, Follow, Followed, Sync
 from mpreg_node.api.security.replica import Replica
 from mpreg_node.api.security.roster import known_nodes, nodes_cut_off, visit_all
 from mpreg_node.api.security.tunnel import Peer, Tunnel
-from mpreg_node.api.security_digests import digests_of
 from mpreg_node.features.spec import OPERATIONS
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.security.record import EMPTY, SecurityRecord

@@ -28,8 +28,8 @@ from mpreg_core import (
 )
 from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_node import FeatureAccess
-from mpreg_node.api.linearizable import StateCall, forward
 from mpreg_node.api.rpc import answering, fitting
+from mpreg_node.api.state.linearizable import StateCall, forward
 from mpreg_node.crdt.registers import Lease
 from mpreg_node.features.locks.feature import Locks
 from mpreg_node.features.locks.leases import TRY_NS

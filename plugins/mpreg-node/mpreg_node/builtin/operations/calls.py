@@ -18,7 +18,7 @@ from mpreg_core.limits import REQUEST_BYTES_MAX
 from mpreg_core.names import Name
 from mpreg_node import FeatureAccess, FeatureContext
 from mpreg_node.builtin.operations.overview import Overview
-from mpreg_node.features.operations.service_loads import load_of
+from mpreg_node.features.operations.services.service_loads import load_of
 from mpreg_node.kernel.call_counts import STEP_S, STEPS, WITHOUT_SERVICE, CallKey, Load, Step, coarsened
 
 QUERY_S, ALL_S = 1.5, 4.0

@@ -4,7 +4,7 @@ A handler would cost each write a task and two more steps. Here, the puts of one
 record, a batch of gossip and a write of the responses.
 
 A put is plain if it waits for nothing but this node's disk or engine. All other calls go on to their handler
-(`api/state.py`), which also says what is wrong with an invalid or forbidden one.
+(`api/state/state.py`), which also says what is wrong with an invalid or forbidden one.
 """
 
 from functools import partial

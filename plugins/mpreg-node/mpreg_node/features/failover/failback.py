@@ -11,11 +11,11 @@ from mpreg_core.contracts.events import ParentChanged
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.kernel.events import HomeLost, HubRecovered
 from mpreg_node.kernel.feature import Feature
-from mpreg_node.kernel.join import Joiner
+from mpreg_node.kernel.hierarchy.join import Joiner
+from mpreg_node.kernel.hierarchy.uplink import MOVED_NS, Uplink
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Scheduled
-from mpreg_node.kernel.uplink import MOVED_NS, Uplink
 
 PROBE_NS = 5 * NS_PER_S
 

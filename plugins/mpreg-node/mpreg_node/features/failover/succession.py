@@ -17,12 +17,12 @@ from mpreg_core.units import NS_PER_MS, NS_PER_S
 from mpreg_node.features.state.decisions import DecisionMade, Decisions
 from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.frames import Hello
-from mpreg_node.kernel.join import Joiner
+from mpreg_node.kernel.hierarchy.join import Joiner
+from mpreg_node.kernel.hierarchy.uplink import MOVED_NS, serves
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.pools import Pools
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Round
-from mpreg_node.kernel.uplink import MOVED_NS, serves
 
 LEAD_KEY = "mpreg.lead"
 """The replicated key, of the pool's region or the federation, that says who took over last."""

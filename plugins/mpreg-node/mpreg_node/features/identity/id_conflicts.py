@@ -25,18 +25,18 @@ from mpreg_core.names import Endpoint, Plane
 from mpreg_core.units import NEVER_NS, NS_PER_S
 from mpreg_node.features.probes.reachability import Reachability
 from mpreg_node.kernel.actions import Transmit
-from mpreg_node.kernel.admission import Admission
 from mpreg_node.kernel.events import IdConflictSeen, MemberIdContested, MoveSeen, NodeIdentified, NonMemberSeen
 from mpreg_node.kernel.feature import CONTROL, Feature
 from mpreg_node.kernel.frames import NodeHere, Refused, WhoIsThere
-from mpreg_node.kernel.join import Joiner
+from mpreg_node.kernel.hierarchy.admission import Admission
+from mpreg_node.kernel.hierarchy.join import Joiner
+from mpreg_node.kernel.hierarchy.uplink import Uplink
 from mpreg_node.kernel.member_table import listens_at
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.pools import Pools
 from mpreg_node.kernel.record_trust import place_of
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Scheduled
-from mpreg_node.kernel.uplink import Uplink
 from mpreg_node.wire.channels import CONTROL_CHANNEL
 
 ANSWER_NS = NS_PER_S

@@ -5,9 +5,9 @@ from collections.abc import Iterator, Sequence
 from mpreg_core import Member
 from mpreg_node.features.operations.finding import Finding, subjects
 from mpreg_node.features.operations.kinds import finding_of
-from mpreg_node.kernel.admission import children
-from mpreg_node.kernel.known_hubs import hubs_in
-from mpreg_node.kernel.overcommit import is_guest, room_for_orphans
+from mpreg_node.kernel.hierarchy.admission import children
+from mpreg_node.kernel.hierarchy.known_hubs import hubs_in
+from mpreg_node.kernel.hierarchy.overcommit import is_guest, room_for_orphans
 from mpreg_node.kernel.state import NodeState
 
 LIMIT_KEYS = {"global": "hubs.max_regional_hubs", "regional": "hubs.max_child_hubs", "local": "hubs.max_clusters"}

@@ -26,8 +26,8 @@ from mpreg_node.features.operations.remote_diagnosis import RemoteDiagnosis
 from mpreg_node.features.operations.restore_progress import incomplete_replicas
 from mpreg_node.features.operations.scheduling_lag import SchedulingLag
 from mpreg_node.features.operations.separate_pools import SeparatePools
-from mpreg_node.features.operations.service_findings import ServiceFindings
-from mpreg_node.features.operations.service_loads import sample_loads
+from mpreg_node.features.operations.services.service_findings import ServiceFindings
+from mpreg_node.features.operations.services.service_loads import sample_loads
 from mpreg_node.features.operations.spread import GossipTest
 from mpreg_node.features.operations.tolerance import tolerated
 from mpreg_node.features.probes.strategies import mismatches, stopped
@@ -36,7 +36,7 @@ from mpreg_node.features.spec import FeatureContext
 from mpreg_node.kernel.context import CounterKey
 from mpreg_node.kernel.events import Examined
 from mpreg_node.kernel.feature import Feature
-from mpreg_node.kernel.known_hubs import hubs_in
+from mpreg_node.kernel.hierarchy.known_hubs import hubs_in
 from mpreg_node.kernel.pool_stack import PoolStack
 
 AHEAD_MS_MAX = 100 * 365 * 24 * 3600 * 1000

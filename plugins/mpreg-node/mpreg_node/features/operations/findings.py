@@ -43,7 +43,7 @@ from mpreg_node.features.operations.moved_nodes import (
     run_version_of,
     seen_later,
 )
-from mpreg_node.features.operations.service_reports import REPORTS_MAX, ServiceReport, merged
+from mpreg_node.features.operations.services.service_reports import REPORTS_MAX, ServiceReport, merged
 from mpreg_node.features.probes.links import LinkReport
 from mpreg_node.features.shared.notices import Notice, Notices, is_present
 from mpreg_node.features.spec import FeatureContext

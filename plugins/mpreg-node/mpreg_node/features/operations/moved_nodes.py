@@ -13,8 +13,8 @@ from msgspec import Struct, structs
 from mpreg_core import Member, NodeId
 from mpreg_core.frames.numbers import Natural
 from mpreg_core.names import Name
+from mpreg_node.kernel.hierarchy.roster import has_joined
 from mpreg_node.kernel.pool_stack import PoolStack
-from mpreg_node.kernel.roster import has_joined
 
 RunVersion: TypeAlias = tuple[Natural, Natural]
 """Start time of a process run by its own clock, and its incarnation. The higher one is later."""

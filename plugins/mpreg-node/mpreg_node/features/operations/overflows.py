@@ -10,7 +10,7 @@ from typing import NamedTuple
 from mpreg_core import MEMBERS_PER_POOL_MAX, NS_PER_S
 from mpreg_node.features.operations.finding import Finding, listed
 from mpreg_node.features.operations.kinds import finding_of
-from mpreg_node.kernel.admission import children
+from mpreg_node.kernel.hierarchy.admission import children
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.wire.hub_summary import listed_nodes, nodes_below
 

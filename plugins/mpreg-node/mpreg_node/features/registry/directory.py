@@ -34,10 +34,10 @@ from mpreg_node.features.registry.instances import Instances
 from mpreg_node.features.shared.bounded_cache import BoundedCache
 from mpreg_node.features.shared.tables import Tables, difference
 from mpreg_node.kernel.feature import Feature
+from mpreg_node.kernel.hierarchy.uplink import MOVING_NS
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Round, Timer
-from mpreg_node.kernel.uplink import MOVING_NS
 from mpreg_node.wire.directory_rows import (
     BREAKDOWN,
     COUNT,

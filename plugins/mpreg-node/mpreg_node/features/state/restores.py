@@ -1,7 +1,7 @@
 """Tracks the restored domains of which this node may lack keys.
 
 A restore bypasses the engine, so a member can vote before it has the restored keys. It has them all if it made the
-restore, or once a comparison with a member that has them all has ended (`api/restored_keys.py`, `mpreg restore`).
+restore, or once a comparison with a member that has them all has ended (`api/state/restored_keys.py`, `mpreg restore`).
 
 `JOURNAL` lists the domains for which that is still to come, and exists only meanwhile. So a restore that is on the disk
 at the start, and is not listed, is complete.

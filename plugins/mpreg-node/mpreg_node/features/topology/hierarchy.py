@@ -15,10 +15,10 @@ from mpreg_core.contracts.router import View
 from mpreg_core.ids import UPPER_POOL, NodeId
 from mpreg_core.limits import MEMBERS_PER_POOL_MAX, UNHEARD_HUBS_BYTES_MAX
 from mpreg_core.units import NS_PER_MS, NS_PER_S
-from mpreg_node.kernel.admission import children_of
 from mpreg_node.kernel.feature import Feature
+from mpreg_node.kernel.hierarchy.admission import children_of
+from mpreg_node.kernel.hierarchy.known_hubs import hubs_in
 from mpreg_node.kernel.item_store import make_item
-from mpreg_node.kernel.known_hubs import hubs_in
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Scheduled

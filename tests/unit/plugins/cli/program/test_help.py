@@ -172,7 +172,7 @@ def test_the_words_of_the_options_are_those_of_the_contracts(repeated, original)
 @pytest.mark.skipif(find_spec("mpreg_admin_http") is None, reason="the HTTP API is not installed")
 def test_the_bounds_of_the_options_are_those_of_the_api():
     from mpreg_admin_http import messages
-    from mpreg_node.api import event_ring as ring
+    from mpreg_node.api.events import ring
 
     assert events.KEPT_MAX == ring.KEPT_MAX
     assert messages.Timeout.__metadata__[0].le == options.TIMEOUT_S_MAX

@@ -28,9 +28,9 @@ from mpreg_node.features.requests.lifecycle.frames import FlowKey
 from mpreg_node.features.requests.lifecycle.request_state import PendingRequest
 from mpreg_node.features.shared.bounded_cache import BoundedCache
 from mpreg_node.features.topology.hierarchy import VIEW_NS
+from mpreg_node.kernel.hierarchy.uplink import MOVING_NS, Uplink
 from mpreg_node.kernel.member_table import MemberEntry
 from mpreg_node.kernel.state import NodeState
-from mpreg_node.kernel.uplink import MOVING_NS, Uplink
 from mpreg_node.wire.directory_rows import INSTANCE, SERVICE
 
 LOST_NS = 5 * NS_PER_S

@@ -39,8 +39,8 @@ from mpreg_node.features.requests.routing.planner import Demand, InstanceScope, 
 from mpreg_node.features.requests.routing.rendezvous import by_key, uniform
 from mpreg_node.features.requests.routing.splits import Splits
 from mpreg_node.features.requests.routing.subsets import EVERY_INSTANCE, Selection
+from mpreg_node.kernel.hierarchy.uplink import Uplink
 from mpreg_node.kernel.state import NodeState
-from mpreg_node.kernel.uplink import Uplink
 from mpreg_node.wire.directory_rows import InstanceGroup, Labels, unavailable
 
 

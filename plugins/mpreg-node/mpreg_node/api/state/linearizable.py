@@ -34,7 +34,7 @@ from mpreg_core.frames.numbers import Seconds
 from mpreg_core.ids import NodeId
 from mpreg_core.units import ns, seconds
 from mpreg_node.api.commands import Commands
-from mpreg_node.api.restored_keys import RestoredKeys
+from mpreg_node.api.state.restored_keys import RestoredKeys
 from mpreg_node.compat.versions import legacy_version_of
 from mpreg_node.crdt.keys import FullKey
 from mpreg_node.crdt.registers import Decision, FWWRegister, Lease, LWWRegister, holder_of

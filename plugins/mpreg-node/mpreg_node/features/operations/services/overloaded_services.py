@@ -8,7 +8,7 @@ from mpreg_core.api.catalog import Concurrency, sum_traffic
 from mpreg_core.units import MS_PER_S
 from mpreg_node.features.operations.finding import OTHER_SERVICES, Finding
 from mpreg_node.features.operations.kinds import finding_of
-from mpreg_node.features.operations.service_index import LABELLED_MAX
+from mpreg_node.features.operations.services.service_index import LABELLED_MAX
 from mpreg_node.features.requests.capacity.overload_counts import SHED_OUTCOMES, OverloadCounts
 from mpreg_node.features.requests.health.breakers import Backend, CircuitBreakers
 from mpreg_node.kernel.context import CounterKey

@@ -13,7 +13,7 @@ import anyio
 
 from mpreg_core.backoff import Backoff
 from mpreg_core.errors import MpregError, NoQuorumError
-from mpreg_node.api.watch_catchup import CatchUp, Span
+from mpreg_node.api.state.watch_catchup import CatchUp, Span
 from mpreg_node.crdt.clock import Stamp
 from mpreg_node.crdt.keys import FullKey
 from mpreg_node.crdt.restore import RESTORED

@@ -18,8 +18,8 @@ from mpreg_core.api.catalog import (
 from mpreg_core.errors import InvalidInputError, NotFoundError, UnavailableError, did_you_mean
 from mpreg_core.ids import Region
 from mpreg_core.limits import NAME_CHARACTERS_MAX
-from mpreg_node.api.instance_fetch import SERVICES_MAX, Gathered
-from mpreg_node.features.operations.service_reports import ServiceReport
+from mpreg_node.api.catalog.instance_fetch import SERVICES_MAX, Gathered
+from mpreg_node.features.operations.services.service_reports import ServiceReport
 from mpreg_node.features.registry.selection import CallerLocation
 
 NAMED_MAX = 12

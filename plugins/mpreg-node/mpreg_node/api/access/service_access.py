@@ -24,11 +24,18 @@ from mpreg_core.frames.codec import DECODE_ERRORS
 from mpreg_node.access.authorization import Action
 from mpreg_node.access.enforcement import Access
 from mpreg_node.api import client_views
-from mpreg_node.api.event_access import may_see_entry
-from mpreg_node.api.key_access import PrefixView, as_written, may_list, require_read, require_shown, require_write
+from mpreg_node.api.access.event_access import may_see_entry
+from mpreg_node.api.access.key_access import (
+    PrefixView,
+    as_written,
+    may_list,
+    require_read,
+    require_shown,
+    require_write,
+)
+from mpreg_node.api.access.visibility import Visible
 from mpreg_node.api.rpc import decode_call
 from mpreg_node.api.running_node import RunningNode
-from mpreg_node.api.visibility import Visible
 from mpreg_node.features.clients.session import ClientSession
 from mpreg_node.features.node_core import NodeCore
 

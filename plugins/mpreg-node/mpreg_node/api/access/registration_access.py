@@ -10,8 +10,8 @@ from mpreg_core.api.identity import ROLES
 from mpreg_core.errors import NotFoundError, UnavailableError
 from mpreg_core.limits import NAME_CHARACTERS_MAX
 from mpreg_node.access.enforcement import Access
-from mpreg_node.api.discovery import reserved_tags
-from mpreg_node.api.instance_fetch import GatherCall, Gathered, InstanceFetcher
+from mpreg_node.api.catalog.discovery import reserved_tags
+from mpreg_node.api.catalog.instance_fetch import GatherCall, Gathered, InstanceFetcher
 from mpreg_node.features.node_core import NodeCore
 
 LOOKUP_S = 1.5

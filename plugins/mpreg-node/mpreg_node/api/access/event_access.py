@@ -5,7 +5,7 @@ from typing import Any
 
 from mpreg_node.access.authorization import Action
 from mpreg_node.access.enforcement import Access
-from mpreg_node.api.event_ring import INSTANCE_EVENTS, Entry
+from mpreg_node.api.events.ring import INSTANCE_EVENTS, Entry
 
 ABOUT_NODES = frozenset((
     "ChannelRefused", "JoinRefused", "LeaderChanged", "MemberChanged", "NameConflict", "NodeStateChanged",

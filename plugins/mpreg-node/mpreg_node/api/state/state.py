@@ -42,10 +42,10 @@ from mpreg_core.errors import InvalidInputError, NotFoundError
 from mpreg_core.ids import PoolId
 from mpreg_core.units import NS_PER_S
 from mpreg_node.api.commands import Commands
-from mpreg_node.api.linearizable import LinearizableAccess, StateCall
-from mpreg_node.api.restored_keys import RestoredKeys
-from mpreg_node.api.watch_catchup import CatchUp, Span
-from mpreg_node.api.watches import Watchers
+from mpreg_node.api.state.linearizable import LinearizableAccess, StateCall
+from mpreg_node.api.state.restored_keys import RestoredKeys
+from mpreg_node.api.state.watch_catchup import CatchUp, Span
+from mpreg_node.api.state.watches import Watchers
 from mpreg_node.crdt.clock import Stamp
 from mpreg_node.crdt.store import ABSENT
 from mpreg_node.features.node_core import NodeCore

@@ -33,9 +33,9 @@ from mpreg_core.contracts.events import ClusterChanged
 from mpreg_core.contracts.members import Member
 from mpreg_core.errors import InvalidInputError, MpregError, NoRouteError, NotFoundError
 from mpreg_core.ids import NodeId, Region, Tier
+from mpreg_node.api.catalog.discovery import named
+from mpreg_node.api.catalog.instance_fetch import GatherCall, InstanceFetcher, NodeLocation
 from mpreg_node.api.commands import Commands
-from mpreg_node.api.discovery import named
-from mpreg_node.api.instance_fetch import GatherCall, InstanceFetcher, NodeLocation
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.registry.failover import Failover
 from mpreg_node.features.registry.health import node_failed

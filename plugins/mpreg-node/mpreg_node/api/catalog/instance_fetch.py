@@ -24,8 +24,7 @@ from mpreg_core.frames.numbers import Seconds
 from mpreg_core.ids import NodeId
 from mpreg_core.names import Name
 from mpreg_core.units import MIB, NS_PER_MS, NS_PER_S
-from mpreg_node.api.commands import Commands
-from mpreg_node.api.discovery import (
+from mpreg_node.api.catalog.discovery import (
     instances_here,
     lost_elsewhere,
     lost_here,
@@ -35,6 +34,7 @@ from mpreg_node.api.discovery import (
     through,
     with_id,
 )
+from mpreg_node.api.commands import Commands
 from mpreg_node.compat.peers import has_tables
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.registry.directory import Advertisement

@@ -12,8 +12,8 @@ from mpreg_core.api.clusters import Candidate, Cluster, Coordinates
 from mpreg_core.api.node import HubView, NodeApi
 from mpreg_core.limits import SERVICES_PER_CLUSTER_MAX
 from mpreg_node.access.enforcement import Access
-from mpreg_node.api.catalog import check_call
-from mpreg_node.api.instance_fetch import GatherCall, Gathered
+from mpreg_node.api.catalog.catalog import check_call
+from mpreg_node.api.catalog.instance_fetch import GatherCall, Gathered
 from mpreg_node.api.running_node import RunningNode
 
 

@@ -21,15 +21,15 @@ from mpreg_core.limits import WIRE_VERSION
 from mpreg_core.names import Endpoint, tier_name
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.kernel.frames import Goodbye, Hello, NodeHere, Refused, Welcome, WhoIsThere
-from mpreg_node.kernel.host_names import HostNames, is_loopback
-from mpreg_node.kernel.known_hubs import KnownHubs
+from mpreg_node.kernel.hierarchy.host_names import HostNames, is_loopback
+from mpreg_node.kernel.hierarchy.known_hubs import KnownHubs
+from mpreg_node.kernel.hierarchy.overcommit import placement
+from mpreg_node.kernel.hierarchy.uplink import MOVING_NS, Uplink, serves
 from mpreg_node.kernel.member_table import listens_at, supersedes
-from mpreg_node.kernel.overcommit import placement
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.pools import Pools
 from mpreg_node.kernel.state import NodeState
 from mpreg_node.kernel.timers import Timer
-from mpreg_node.kernel.uplink import MOVING_NS, Uplink, serves
 from mpreg_node.wire.hub_summary import HubSummary
 
 FIRST_WAIT_NS = 250 * NS_PER_MS

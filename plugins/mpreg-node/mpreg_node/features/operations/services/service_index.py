@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from mpreg_core import BODY, NS_PER_MS, PARTS
 from mpreg_core.units import NEVER_NS
 from mpreg_node.features.operations.finding import OTHER_SERVICES
-from mpreg_node.features.operations.service_reports import ServiceReport
+from mpreg_node.features.operations.services.service_reports import ServiceReport
 from mpreg_node.features.registry.directory import Directory
 from mpreg_node.features.requests.health.breakers import Backend
 from mpreg_node.features.shared.notices import is_present

@@ -12,9 +12,9 @@ from mpreg_client.wire.services import Rank, WatchAnswer, WatchCall
 from mpreg_core.api.state import StateChange
 from mpreg_core.contracts.events import StateChanged
 from mpreg_core.errors import CompactedError
-from mpreg_node.api.event_ring import rest_s
+from mpreg_node.api.events.ring import rest_s
 from mpreg_node.api.rpc import fitting
-from mpreg_node.api.watch_catchup import CatchUp, Span, rank_of
+from mpreg_node.api.state.watch_catchup import CatchUp, Span, rank_of
 from mpreg_node.crdt.clock import COUNTER_BITS
 from mpreg_node.crdt.policies import entry_of
 from mpreg_node.features.node_core import NodeCore

@@ -13,13 +13,13 @@ from msgspec.structs import replace
 from mpreg_core import NS_PER_MS, NS_PER_S, PARTS
 from mpreg_core.api.clusters import NODE_SERVICE
 from mpreg_node.features.operations.compat import failed_node_in
-from mpreg_node.features.operations.failing_services import FailingServices
 from mpreg_node.features.operations.finding import Finding, listed, subjects
 from mpreg_node.features.operations.findings import summed_up
 from mpreg_node.features.operations.kinds import UNSEEN, finding_of
-from mpreg_node.features.operations.overloaded_services import overload_findings, overload_metrics
-from mpreg_node.features.operations.service_index import ServiceIndex, counts_of
-from mpreg_node.features.operations.service_reports import ServiceReport, merged
+from mpreg_node.features.operations.services.failing_services import FailingServices
+from mpreg_node.features.operations.services.overloaded_services import overload_findings, overload_metrics
+from mpreg_node.features.operations.services.service_index import ServiceIndex, counts_of
+from mpreg_node.features.operations.services.service_reports import ServiceReport, merged
 from mpreg_node.features.requests.capacity.overload_counts import SHED_OUTCOMES
 from mpreg_node.features.requests.health.breakers import FAULTS, Backend
 from mpreg_node.features.requests.lifecycle.demand import Backlog, backlogs

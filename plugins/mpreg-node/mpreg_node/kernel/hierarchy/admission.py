@@ -10,13 +10,13 @@ from mpreg_core.names import tier_name
 from mpreg_core.units import NS_PER_S
 from mpreg_node.kernel.events import MemberIdContested
 from mpreg_node.kernel.frames import Hello, NodeHere, Refused, Welcome
-from mpreg_node.kernel.known_hubs import KnownHubs
+from mpreg_node.kernel.hierarchy.known_hubs import KnownHubs
+from mpreg_node.kernel.hierarchy.overcommit import ChildLimit
+from mpreg_node.kernel.hierarchy.uplink import Uplink
 from mpreg_node.kernel.member_table import is_credible, listens_at
-from mpreg_node.kernel.overcommit import ChildLimit
 from mpreg_node.kernel.pacer import Pacer
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState
-from mpreg_node.kernel.uplink import Uplink
 
 PAGE_BYTES_MAX = FRAME_BYTES_MAX * 7 // 8
 """Limit of the member records and items in a `Welcome`. The rest of the frame is for its other fields."""

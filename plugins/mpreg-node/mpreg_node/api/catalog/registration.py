@@ -24,10 +24,10 @@ from mpreg_core.errors import (
     UnavailableError,
 )
 from mpreg_core.ids import ClusterId, NodeId
+from mpreg_node.api.access.registration_access import RegistrationAccess
+from mpreg_node.api.catalog.discovery import lost_elsewhere
+from mpreg_node.api.catalog.instance_fetch import GatherCall, InstanceFetcher
 from mpreg_node.api.commands import Commands
-from mpreg_node.api.discovery import lost_elsewhere
-from mpreg_node.api.instance_fetch import GatherCall, InstanceFetcher
-from mpreg_node.api.registration_access import RegistrationAccess
 from mpreg_node.compat.peers import has_tables
 from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.registry.health import maintenance_of

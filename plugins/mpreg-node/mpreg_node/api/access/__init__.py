@@ -1,0 +1,1 @@
+"""Authentication of callers, and the grants that each of their operations needs."""

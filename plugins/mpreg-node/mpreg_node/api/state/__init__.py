@@ -1,0 +1,1 @@
+"""Replicated keys as programs see them: reads, writes and watches."""

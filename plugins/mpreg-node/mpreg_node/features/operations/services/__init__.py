@@ -1,0 +1,1 @@
+"""The health and load of services, and the findings about them."""
