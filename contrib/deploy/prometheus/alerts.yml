@@ -1,1 +1,1 @@
-../../../plugins/mpreg-cli/mpreg_cli/init/alerts.yml
+../../../plugins/mpreg-cli/mpreg_cli/operate/init/alerts.yml
