@@ -176,7 +176,7 @@ def test_a_welcome_has_fewer_members_if_their_tags_would_not_fit_into_a_frame(wo
 
 
 def test_a_pool_that_has_all_the_members_it_can_have_refuses_the_next(world, monkeypatch):
-    for module in ("member_table", "admission"):
+    for module in ("member_table", "hierarchy.admission"):
         monkeypatch.setattr(f"mpreg_node.kernel.{module}.MEMBERS_PER_POOL_MAX", 1)
     _, refused = answer(world, "l-us-2", hello(newcomer(world)))
     assert refused.code == "full"

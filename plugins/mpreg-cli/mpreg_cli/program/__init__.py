@@ -2,5 +2,3 @@
 
 The commands are in the folders beside this one. They import what they need when they run, so that help is quick.
 """
-
-import mpreg_core.deprecation  # noqa: F401  # resolves the old names of these modules
