@@ -95,7 +95,8 @@ def _checked(name: str, spec: "Checked", options: dict[str, Any], deep: bool, th
 
 def _run(command: Sequence[str], limit_s: float) -> "subprocess.CompletedProcess[str]":
     """Run a command. On a signal or a timeout, kill it and its children."""
-    told = [(number, signal.signal(number, _exit)) for number in (signal.SIGTERM, signal.SIGHUP)]
+    ending = [it for it in (signal.SIGTERM, signal.SIGHUP) if signal.getsignal(it) is not signal.SIG_IGN]  # `nohup`
+    told = [(number, signal.signal(number, _exit)) for number in ending]
     try:
         with subprocess.Popen(
             command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, start_new_session=True

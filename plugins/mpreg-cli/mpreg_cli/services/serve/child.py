@@ -32,16 +32,25 @@ def activated_sockets() -> range:
 
 
 @asynccontextmanager
-async def supervised(program: Sequence[str], env: Mapping[str, str]) -> AsyncIterator[Process]:
-    """Run a program in its own session, out of the reach of Ctrl-C. At the end, terminate what is left of its group."""
+async def supervised(
+    program: Sequence[str], env: Mapping[str, str], ignored: Sequence[signal.Signals] = ()
+) -> AsyncIterator[Process]:
+    """Run a program in its own session, out of the reach of Ctrl-C. At the end, terminate what is left of its group.
+
+    It starts with these signals `ignored`, as it would under `nohup`, although this process has handlers for them.
+    """
     sockets = activated_sockets()
     command = (*AS_LISTENER, *program) if sockets else program
+    handlers = {number: signal.signal(number, signal.SIG_IGN) for number in ignored}
     try:
         child = await anyio.open_process(
             command, pass_fds=sockets, stdin=None, stdout=None, stderr=None, env=env, start_new_session=True
         )
     except OSError as error:
         raise InvalidInputError(f"{program[0]} cannot be run: {error.strerror}") from None
+    finally:
+        for number, handler in handlers.items():
+            signal.signal(number, handler)
     watchdog = "/bin/sh", "-c", WATCHDOG, str(child.pid)
     async with child, await anyio.open_process(watchdog, stdout=DEVNULL, stderr=DEVNULL, start_new_session=True):
         yield child
