@@ -52,6 +52,17 @@ def test_a_program_accepts_its_files(name):
     run(*LINTED[name])
 
 
+def test_the_unit_lets_a_node_write_where_the_manual_says():
+    unit = dict(line.split("=", 1) for line in UNIT.read_text().splitlines() if re.match(r"\w+=", line))
+    writable = [f"/var/lib/{unit['StateDirectory']}", f"/var/log/{unit['LogsDirectory']}"]
+    writable += [it.lstrip("-") for it in unit["ReadWritePaths"].split()]
+    pages = {it.name: it.read_text() for it in DEPLOY.parents[1].glob("docs/*.md")}
+    written = re.findall(r"(?:data_dir|directory|audit_file): (/[\w/.-]+)", "".join(pages.values()))
+    written += re.findall(r"cert_file: (\S+)", pages["PRODUCTION_DEPLOYMENT.md"])
+    paths = {Path(unit["WorkingDirectory"], it) for it in written}
+    assert (len(paths) >= 4, [it for it in paths if not any(map(it.is_relative_to, writable))]) == (True, [])
+
+
 @pytest.mark.slow
 def test_systemd_accepts_the_unit_and_finds_it_well_protected(tmp_path):
     unit = tmp_path / "mpreg@hub.service"
