@@ -1,10 +1,13 @@
 """Checks that a node is healthy, and that its pools would keep a quorum after the loss of one more node."""
 
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from mpreg_cli.common.http import NodeHttp
+
+OVERDUE = frozenset(("backup", "certificates", "credentials"))
+"""These checks are degraded before anything fails, and an update may be one step of their remedy."""
 
 
 class Pool(NamedTuple):
@@ -17,7 +20,7 @@ class Pool(NamedTuple):
 
 
 class NodeHealth(NamedTuple):
-    """A snapshot of a node. `ill` says why it is unhealthy.
+    """A snapshot of a node. `failing` has the reasons of each check that is not healthy.
 
     Its process began between `started_min` and `started_max`, by this machine's clock: a response takes time.
     """
@@ -26,9 +29,19 @@ class NodeHealth(NamedTuple):
     version: str
     started_min: float
     started_max: float
-    ill: str
+    status: str
+    failing: Mapping[str, Sequence[str]]
     pools: Mapping[str, Pool]
     is_catching_up: bool = False
+
+    def illness(self, before: "NodeHealth | None") -> str:
+        """Return why the node is not well after a restart, or an empty text. What was overdue before does not count."""
+        excused = OVERDUE & before.failing.keys() if before and self.status == "degraded" else set()
+        failing = {name: reasons for name, reasons in self.failing.items() if name not in excused}
+        if self.status == "healthy" or (excused and not failing):
+            return ""
+        why = "; ".join(reason for reasons in failing.values() for reason in reasons) or ", ".join(failing)
+        return f"it is {self.status}" + (why and f": {why}")
 
 
 def look(node: NodeHttp) -> NodeHealth:
@@ -39,7 +52,7 @@ def look(node: NodeHttp) -> NodeHealth:
     started_min, started_max = asked_at - status["uptime_seconds"], time.time() - status["uptime_seconds"]
     health = node.get("/health", also=(503,))
     checks = {name: check["details"] for name, check in health["checks"].items() if check["status"] != "healthy"}
-    reasons = [reason for details in checks.values() for reason in details.get("reasons", ())]
+    failing = {name: details.get("reasons", ()) for name, details in checks.items()}
     quorums = health["checks"]["consensus_manager"]["details"]
     engines = {engine["pool"]: engine["voters"] for engine in node.get("/api/consensus/status")["pools"]}
     pools = {
@@ -47,9 +60,9 @@ def look(node: NodeHttp) -> NodeHealth:
         for pool, quorum in quorums.items()
         if isinstance(quorum, dict)
     }
-    is_well = health["status"] == "healthy"
-    ill = "" if is_well else f"it is {health['status']}: {'; '.join(reasons) or ', '.join(checks) or status['state']}"
-    return NodeHealth(status["id"], status["version"], started_min, started_max, ill, pools, is_catching_up)
+    return NodeHealth(
+        status["id"], status["version"], started_min, started_max, health["status"], failing, pools, is_catching_up
+    )
 
 
 def weak(now: Mapping[str, Pool], before: Mapping[str, Pool]) -> str:

@@ -143,6 +143,8 @@ class NodeUpdate:
         if code:
             raise ProblemError(f"the command exited with {code}")
         after = self._wait_healthy(before.pools if before else {}, before, must_be_well=True)
+        if after.failing:
+            self._tell(f"the update goes on, although {after.illness(None)}")
         if after.is_catching_up:
             risk = "If all hubs return with empty disks, eventual keys can be lost: set `waits_for_catch_up: true`"
             self._tell(f"{CATCHING_UP}, and the update goes on. {risk}")
@@ -168,7 +170,7 @@ class NodeUpdate:
             try:
                 now = look(self._node)
                 is_old = old is not None and now.started_min < old.started_max + JITTER_S
-                ill = now.ill if must_be_well else ""
+                ill = now.illness(old) if must_be_well else ""
                 if now.is_catching_up and self._update.waits_for_catch_up:
                     ill = ill or CATCHING_UP
                 why = "the command has not restarted it" if is_old else ill or weak(now.pools, usual)

@@ -103,6 +103,31 @@ def test_a_slow_response_does_not_pass_for_a_restart(cli, nodes, slow_path):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    ("check", "before", "after", "updated"),
+    [
+        ("certificates", "degraded", "degraded", "abc"),
+        ("backup", "degraded", "degraded", "abc"),
+        ("backup", "healthy", "degraded", "a"),
+        ("certificates", "degraded", "unhealthy", "a"),
+        ("storage", "degraded", "degraded", "a"),
+    ],
+)
+def test_what_was_only_overdue_before_does_not_stop_the_update(cli, nodes, check, before, after, updated):
+    answer = nodes.answer
+
+    def with_check(name, path):
+        body, status = answer(name, path), after if name in nodes.order() else before
+        if path == "health":
+            body["status"], body["checks"][check] = status, {"status": status, "details": {"reasons": ["it is late"]}}
+        return body
+
+    nodes.answer = with_check
+    done = cli("rolling-update", nodes.file())
+    assert ("".join(nodes.order()), f"it is {after}: it is late" in done.stderr) == (updated, True)
+
+
+@pytest.mark.slow
 def test_each_node_is_drained_restarted_and_waited_for(cli, nodes, capfd):
     done = cli("rolling-update", nodes.file())
     assert done.exit_code == 0, done.stderr
