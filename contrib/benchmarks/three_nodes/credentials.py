@@ -6,7 +6,7 @@ from ssl import SSLContext
 
 from mpreg_cli.operate.init import output
 from mpreg_cli.operate.init.layout import Machine
-from mpreg_cli.operate.security.ca_defaults import CA_CERT, CERT_DAYS
+from mpreg_cli.operate.security.ca_defaults import CA, CA_CERT, CERT_DAYS, CONFIG
 from mpreg_cli.operate.security.issuance import issue_files, signing_authority
 from mpreg_cli.operate.security.revocation import REVOKED
 from mpreg_client import tls_context
@@ -19,7 +19,7 @@ class Credentials:
     """A new CA in `folder`, and one operator's certificate for clients, which is also valid for servers on `hosts`."""
 
     def __init__(self, folder: Path, *hosts: str) -> None:
-        self._folder, ca = folder, folder / output.CA
+        self._folder, ca = folder, folder / CA
         output.write_ca(folder, FEDERATION)
         self._authority = signing_authority(ca, CERT_DAYS)
         self.ca, self.revoked = ca / CA_CERT, ca / REVOKED
@@ -42,4 +42,4 @@ class Credentials:
             "plugins": {"options": {"admin-http": {"tls": True}}},
         }
         output.write_machine(self._folder, self._authority, Machine(node, host, region, ""), {**config, **secured})
-        return self._folder / node / output.CONFIG
+        return self._folder / node / CONFIG

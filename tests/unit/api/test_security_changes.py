@@ -2,6 +2,7 @@
 
 import base64
 import shutil
+import ssl
 import time
 from contextlib import AsyncExitStack
 from datetime import UTC, datetime, timedelta
@@ -37,7 +38,7 @@ from mpreg_node import certificates_of, tokens_of
 from mpreg_node.api.security import changes, service
 from mpreg_node.api.security.messages import Renew
 from mpreg_node.config.model import AuthorizationSection, RoleSection
-from mpreg_node.security.authority import Authority, certificate_pem, issue, lifetime_days
+from mpreg_node.security.authority import Authority, certificate_pem, issue, lifetime_days, next_serial, renewed
 from mpreg_node.security.keyring import fingerprint
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.timeout(90)]
@@ -259,10 +260,28 @@ async def test_a_renewal_keeps_name_key_and_lifetime_and_the_offline_ca_still_co
         revoke(tree.ca, tree.folder, node_uri("mpreg", "l"), datetime.now(UTC))
         with pytest.raises(MpregError, match="revoked"):
             await connect(tls=tls()).__aenter__()
+        standard = ssl.create_default_context(cafile=tree.folder / "ca.pem")
+        standard.load_verify_locations(tree.folder / "revoked.pem")
+        standard.check_hostname, standard.verify_flags = False, ssl.VERIFY_CRL_CHECK_CHAIN
+        with pytest.raises(MpregError, match="revoked"):
+            await connect(tls=standard).__aenter__()
+        async with Client(port_of(tree.hubs["g"]), token=tree.token(), tls=standard):
+            pass
     with pytest.raises(ConfigError, match="revoked"):
         certificates_of(tree.api["l"].plan.config)
     with pytest.raises(ConfigError, match="revoked"):
         check_good(tree.folder, tree.folder / "l.pem")
+
+
+def test_a_list_has_the_serial_number_of_each_renewal_and_ten_years_use_none_twice(tree):
+    ensure_issuer(tree.folder)
+    assert revoke(tree.ca, tree.folder, node_uri("mpreg", "l"), datetime.now(UTC)) == 1
+    listed = {it.serial_number for it in x509.load_pem_x509_crl((tree.folder / "revoked.pem").read_bytes())}
+    (certificate,), serials = tree.chain("l"), []
+    for _ in range(150):
+        serials.append(certificate.serial_number)
+        certificate = renewed(tree.ca, certificate, datetime.now(UTC), 90, next_serial(certificate))
+    assert ({*serials}, len({*serials[:62]})) == (listed, 62)
 
 
 async def test_the_certificates_of_0_3_are_renewed_and_those_of_other_tools_are_not(tree):

@@ -9,6 +9,7 @@ from mpreg_node.api.security.placement import configuration, default_address, pl
 from mpreg_node.config.load import read_config
 from mpreg_node.config.model import NodeSection
 from mpreg_node.config.values import differing
+from mpreg_node.security.record import EMPTY, SecurityRecord
 
 LOCAL = Invitation("eu", "local", VALID_MS)
 NODES = {
@@ -24,12 +25,12 @@ async def test_a_token_works_once_for_an_hour_also_across_a_restart(tmp_path):
     hub = NodeSection(id="hub", data_dir=str(tmp_path))
     token = await Invitations(hub).create(LOCAL, 0)
     assert token not in (tmp_path / "security/hub.invitations.json").read_text()
-    assert Invitations(hub).find(token, "a", VALID_MS - 1) == LOCAL
+    assert Invitations(hub).find(token, "", "a", EMPTY, VALID_MS - 1) == LOCAL
     with pytest.raises(UnauthenticatedError, match="expired at 1970-01-01 01:00 UTC"):
-        Invitations(hub).find(token, "a", VALID_MS)
-    await Invitations(hub).spend(token, "eu-local-2")
+        Invitations(hub).find(token, "", "a", EMPTY, VALID_MS)
+    await Invitations(hub).spend(token, "", "eu-local-2", 5)
     with pytest.raises(UnauthenticatedError, match="used already, by eu-local-2"):
-        Invitations(hub).find(token, "a", 1)
+        Invitations(hub).find(token, "", "a", EMPTY, 1)
 
 
 @pytest.mark.anyio
@@ -38,10 +39,10 @@ async def test_wrong_tokens_lock_out_their_source_for_a_minute_and_no_other():
     token = await tokens.create(LOCAL, 0)
     for _ in range(FAILURES_MAX):
         with pytest.raises(UnauthenticatedError, match="hub did not make this join token"):
-            tokens.find("wrong", "a", 1)
+            tokens.find("wrong", "", "a", EMPTY, 1)
     with pytest.raises(OverloadedError):
-        tokens.find(token, "a", 2)
-    assert tokens.find(token, "b", 2) == tokens.find(token, "a", WINDOW_MS) == LOCAL
+        tokens.find(token, "", "a", EMPTY, 2)
+    assert tokens.find(token, "", "b", EMPTY, 2) == tokens.find(token, "", "a", EMPTY, WINDOW_MS) == LOCAL
 
 
 @pytest.mark.parametrize(
@@ -81,3 +82,19 @@ def test_a_new_hub_gets_a_free_id_and_the_shared_settings(region, tier, replaces
 def test_no_host_gets_the_name_of_another(invitation, host, error):
     with pytest.raises(ConflictError, match=error):
         place(invitation, host, NODES)
+
+
+@pytest.mark.anyio
+async def test_a_used_token_works_for_the_same_attempt_until_its_hub_is_revoked_or_an_hour_is_over(hub):
+    token = await (tokens := Invitations(hub)).create(LOCAL, 0)
+    await tokens.spend(token, "secret", "eu-local-1", 5)
+    before, since = (SecurityRecord(revoked_owners={"node eu-local-1": at_ms}) for at_ms in (4, 5))
+    assert Invitations(hub).find(token, "secret", "a", before, 9).used_by == "eu-local-1"
+    for attempt, record, now_ms in (
+        ("", EMPTY, 9),
+        ("other", EMPTY, 9),
+        ("secret", since, 9),
+        ("secret", EMPTY, VALID_MS),
+    ):
+        with pytest.raises(UnauthenticatedError):
+            tokens.find(token, attempt, "a", record, now_ms)

@@ -145,8 +145,8 @@ async def root(call: Call[Nothing, Nothing]) -> RootAnswer:
 
 
 async def join(call: Call[Nothing, JoinBody]) -> Admitted:
-    body = call.body
-    return await _security(call).admission.admit(body.token, body.public_key, body.host, call.access.actor.source)
+    body, source, key = call.body, call.access.actor.source, call.headers.get("idempotency-key", "")
+    return await _security(call).admission.admit(body.token, body.public_key, body.host, source, key)
 
 
 ROUTES: tuple[AnyRoute, ...] = (
@@ -187,7 +187,8 @@ ROUTES: tuple[AnyRoute, ...] = (
     ),
     Route(
         method="POST", path="/join", role="none", handler=join, query=Nothing, body=JoinBody, response=dict[str, Json],
-        summary="Exchanges a join token for a certificate and a configuration. 401: it is wrong, used or expired.",
+        summary="Exchanges a join token for a certificate and a configuration. 401: it is wrong, used or expired. "
+        "A request with a secret `Idempotency-Key` can be repeated until its hub starts.",
         rule=NO_GRANT,
     ),
 )  # fmt: skip

@@ -21,6 +21,9 @@ BACKDATED = timedelta(minutes=5)
 BACKDATED_PARTS = 20
 """A short-lived certificate is backdated by only one such part of its lifetime."""
 
+RENEWAL_SERIALS = 64
+"""The serial numbers that automatic renewal uses for one key. They are enough for ten years of the default lifetime."""
+
 
 @dataclass(frozen=True, slots=True)
 class Authority:
@@ -102,11 +105,12 @@ def sign(
     now: datetime,
     days: float,
     *,
+    serial: int = 0,
     first_serial: int = 0,
     issued_ms: int = 0,
 ) -> x509.Certificate:
     """Return a certificate for both server and client authentication. By default, it begins a lineage now."""
-    serial, lifetime_s = x509.random_serial_number(), round(timedelta(days=days).total_seconds())
+    serial, lifetime_s = serial or x509.random_serial_number(), round(timedelta(days=days).total_seconds())
     lineage = Lineage(first_serial or serial, issued_ms or int(now.timestamp() * MS_PER_S))
     subject = x509.Name([x509.NameAttribute(NameOID.DN_QUALIFIER, str(lineage))])
     begins = now - min(BACKDATED, timedelta(seconds=lifetime_s // BACKDATED_PARTS))
@@ -124,12 +128,30 @@ def sign(
     return _signed(builder, authority)
 
 
-def renewed(authority: Authority, old: x509.Certificate, now: datetime, days: float) -> x509.Certificate:
-    """Return a certificate with the names, the key and the lineage of an older one."""
+def renewed(
+    authority: Authority, old: x509.Certificate, now: datetime, days: float, serial: int = 0
+) -> x509.Certificate:
+    """Return a certificate with the names, the key and the lineage of an older one. By default, `serial` is random."""
     key, first = old.public_key(), lineage_of(old)
     assert isinstance(key, ec.EllipticCurvePublicKey), "the CA signs no other certificates"
     names = old.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    return sign(authority, names, key, now, days, first_serial=first.serial, issued_ms=first.issued_ms)
+    return sign(authority, names, key, now, days, serial=serial, first_serial=first.serial, issued_ms=first.issued_ms)
+
+
+def renewal_serials(first_serial: int) -> range:
+    """Return the serial numbers that hubs give to the renewals of a certificate.
+
+    A CRL revokes only the numbers that it lists (RFC 5280, 6.3.3), and the offline CA never learns of a renewal. So it
+    lists all of these. After as many renewals, the number of a certificate that has long expired is used again.
+    """
+    start = first_serial - first_serial % RENEWAL_SERIALS
+    return range(max(start, 1), start + RENEWAL_SERIALS)
+
+
+def next_serial(old: x509.Certificate) -> int:
+    """Return the serial number of a certificate's automatic renewal."""
+    serials = renewal_serials(lineage_of(old).serial)
+    return serials[(old.serial_number + 1 - serials.start) % len(serials)]
 
 
 def lifetime_days(certificate: x509.Certificate) -> float:

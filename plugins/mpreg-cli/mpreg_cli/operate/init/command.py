@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from mpreg_cli.operate.security.ca_defaults import CA_KEY, ISSUER
+from mpreg_cli.operate.security.ca_defaults import CA, CA_KEY, CONFIG, ISSUER
 from mpreg_cli.program.exits import fail, say
 from mpreg_cli.program.files import read_record
 from mpreg_client.compat.switches import is_on
@@ -53,7 +53,7 @@ def _write(file: str, out: Path) -> tuple[list["Machine"], bool]:
     from mpreg_cli.operate.init.operator import write_operator
     from mpreg_cli.operate.security.issuance import signing_authority
 
-    written, ca = output.read_machines(out), out / output.CA
+    written, ca = output.read_machines(out), out / CA
     inventory = read_record(file, Inventory, lambda it: list(check_inventory(it)) or check_written(it, written))
     if not written and not ca.exists():
         if not all(inventory.federation.split(".")):
@@ -91,7 +91,6 @@ def _print_operator_steps(out: Path) -> None:
 
 def _print_steps(added: Sequence["Machine"], out: Path) -> None:
     from mpreg_cli.operate.init.operator import OPERATOR
-    from mpreg_cli.operate.init.output import CA, CONFIG
 
     root, width = quote(str(out)), max(len(it.host) for it in added)
     print("Copy each directory to its host, to any path. Start the nodes there, in any order:\n")

@@ -14,7 +14,7 @@ from mpreg_cli.operate.security.issuance import issue_files
 from mpreg_cli.operate.security.revocation import REVOKED
 from mpreg_cli.program.exits import say
 from mpreg_core import Endpoint, client_uri
-from mpreg_core.durable_files import creating, make_folder
+from mpreg_core.durable_files import make_folder, replacing
 from mpreg_node.config.model import Peer
 from mpreg_node.security.authority import Authority
 
@@ -40,11 +40,11 @@ def write_operator(out: Path, ca: Path, authority: Authority, hubs: Sequence[str
     }
     for name, content in contents.items():
         if (file := directory / name) not in before:
-            with creating(file) as opened:
+            with replacing(file) as opened:
                 opened.write(content)
         elif file.read_bytes() != content:
             say(f"kept {file}, which is edited or out of date; for a current one, delete it and run this again")
-    return set(directory.iterdir()) != before
+    return bool(set(directory.iterdir()) - before)
 
 
 def _api(host: str) -> str:

@@ -9,6 +9,7 @@ Each directory appears whole or not at all, so an interrupted run can be repeate
 `ConfigError`.
 """
 
+import glob
 import shutil
 import tempfile
 from collections.abc import Iterator, Mapping
@@ -20,7 +21,7 @@ import yaml
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from mpreg_cli.operate.init.layout import DATA, Machine, beside_config, on_host
-from mpreg_cli.operate.security.ca_defaults import CA_CERT, CA_DAYS, CERT_DAYS, ISSUER
+from mpreg_cli.operate.security.ca_defaults import CA, CA_CERT, CA_DAYS, CERT_DAYS, CONFIG, ISSUER, SECRETS
 from mpreg_cli.operate.security.issuance import ensure_issuer, issue_files, write_authority
 from mpreg_cli.operate.security.keys import new_key
 from mpreg_cli.operate.security.revocation import REVOKED
@@ -36,8 +37,7 @@ from mpreg_node.security import secret_files
 from mpreg_node.security.authority import Authority, hub_hosts, key_pem
 from mpreg_node.security.joining import Admitted
 
-CA, SECRETS = "ca", "secrets.yaml"
-CONFIG, CERT, KEY = "node.yaml", "node.pem", "node.key"
+CERT, KEY = "node.pem", "node.key"
 TLS_FILES = {"cert_file": CERT, "key_file": KEY, "ca_file": CA_CERT, "crl_file": REVOKED}
 TOKEN_FILES = {"keys_file": "token-keys.json", "revoked_file": "revoked-tokens.txt"}
 
@@ -114,7 +114,9 @@ def _write_node(directory: Path, host: str, config: Mapping[str, Any], files: Ma
 def new_directory(path: Path) -> Iterator[Path]:
     """Yield an owner-only directory, and then rename it to `path`. That fails if `path` has any contents."""
     make_folder(path.parent, 0o700)
-    part = Path(tempfile.mkdtemp(prefix=f".{path.name}.", dir=path.parent))
+    for left in path.parent.glob(f".{glob.escape(path.name)}.{'?' * 8}.part"):  # a killed run has left secrets there
+        shutil.rmtree(left, ignore_errors=True)
+    part = Path(tempfile.mkdtemp(".part", f".{path.name}.", path.parent))
     try:
         yield part
         rename(part, path)

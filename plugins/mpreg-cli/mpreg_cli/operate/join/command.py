@@ -1,13 +1,19 @@
 """`mpreg join`: writes the directory of a new hub, as `mpreg init` would have."""
 
+import os
 import re
+import secrets
+from contextlib import suppress
 from pathlib import Path
 from shlex import quote
 from typing import Annotated
 
 import typer
 
+from mpreg_cli.operate.security.ca_defaults import CONFIG
 from mpreg_cli.program.exits import fail
+
+ATTEMPT_BYTES = 32
 
 
 def command(
@@ -27,11 +33,13 @@ def command(
 ) -> None:
     """Join a federation with the line that `mpreg invite` printed. The private key never leaves this host.
 
+    If it is interrupted, run the same line again.
+
     Example: mpreg join https://10.0.1.1:8080 --token TOKEN --root sha256:HASH
     """
     from cryptography.hazmat.primitives.asymmetric import ec
 
-    from mpreg_cli.operate.init.output import CONFIG, new_directory, write_joined
+    from mpreg_cli.operate.init.output import new_directory, write_joined
     from mpreg_cli.operate.join.pinned_hub import PinnedHub
     from mpreg_core import StorageError, is_id
 
@@ -40,15 +48,37 @@ def command(
     if zone and not is_id(zone):
         raise typer.BadParameter(f"expected letters, digits, '.', '_' or '-', got {zone!r:.80}", param_hint="--zone")
     hub, key = PinnedHub(url, root), ec.generate_private_key(ec.SECP256R1())
+    directory = out.resolve()
+    attempt = directory.parent / f".{directory.name}.join"
+    is_repeated = os.path.exists(attempt)
     try:
-        if out.exists() and any(out.iterdir()):
+        if is_repeated and (directory / CONFIG).exists():  # the earlier run was killed at its very end
+            done = "This host has joined"
+        elif out.exists() and any(out.iterdir()):
             fail(f"expected a new or empty directory, but {out} has files: move it away, or choose another --out")
-        with new_directory(out.resolve()) as directory:  # first, so that a wrong path does not spend the token
-            admitted = hub.join(token, key.public_key(), host)
-            write_joined(directory, admitted, key, zone)
+        else:
+            with new_directory(directory) as part:
+                admitted = hub.join(token, key.public_key(), host, _idempotency_key(attempt))
+                write_joined(part, admitted, key, zone)
+            done = f"This host is {admitted.config['node']['id']}, at {admitted.host}"
+        attempt.unlink()
     except OSError as error:
-        fail(f"cannot write to {out}: {(error.strerror or '').lower()}")
+        fail(f"cannot write to {out}: {(error.strerror or '').lower()}; mend that, and run the same line again")
     except StorageError as error:
-        fail(str(error))
-    print(f"This host is {admitted.config['node']['id']}, at {admitted.host}. Start it:\n")
+        fail(f"{error}; mend that, and run the same line again")
+    finally:
+        if not (is_repeated or hub.may_be_admitted):
+            with suppress(OSError):
+                attempt.unlink()
+    print(f"{done}. Start it:\n")
     print(f"  mpreg run --config {quote(str(out / CONFIG))}")
+
+
+def _idempotency_key(file: Path) -> str:
+    """Return the secret with which the hub lets this host use its token again. The file keeps it until the end."""
+    from mpreg_core.durable_files import OWNER_ONLY, replacing
+
+    if not file.exists():
+        with replacing(file, OWNER_ONLY) as opened:
+            opened.write(secrets.token_bytes(ATTEMPT_BYTES))
+    return file.read_bytes()[:ATTEMPT_BYTES].hex()

@@ -32,7 +32,12 @@ _UNSENT = "the token was not sent; check the URL and --root"
 
 
 class PinnedHub:
-    """The hub at `url`, whose root CA must have the hash `pin`. A failure ends the program."""
+    """The hub at `url`, whose root CA must have the hash `pin`. A failure ends the program.
+
+    `may_be_admitted` is true if the token was sent, and the hub has not refused it.
+    """
+
+    may_be_admitted = False
 
     def __init__(self, url: str, pin: str) -> None:
         try:
@@ -44,7 +49,7 @@ class PinnedHub:
             raise typer.BadParameter(f"expected a URL such as https://HOST:8080, got {url!r:.80}", param_hint="URL")
         self._url, self._pin, self._host, self._path = url, pin, host, f"{parts.path.rstrip('/')}/join"
 
-    def join(self, token: str, key: ec.EllipticCurvePublicKey, host: str) -> Admitted:
+    def join(self, token: str, key: ec.EllipticCurvePublicKey, host: str, idempotency_key: str) -> Admitted:
         """Spend the token. Without a `host`, this machine's address on the connection counts."""
         with self._connected(self._fetch_root()) as connection:
             shown = identify(connection.sock.getpeercert(), "")
@@ -53,20 +58,23 @@ class PinnedHub:
             pem = key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
             body = {"token": token, "public_key": pem, "host": host or connection.sock.getsockname()[0]}
             connection.sock.settimeout(TIMEOUT_S_MAX)
-            return msgspec.convert(self._call(connection, "POST", json.dumps(body)), Admitted)
+            self.may_be_admitted = True
+            connection.request("POST", self._path, json.dumps(body), {"Idempotency-Key": idempotency_key})
+            return msgspec.convert(self._read(connection), Admitted)
 
     def _fetch_root(self) -> x509.Certificate:
         with self._connected(None) as connection:
-            root = x509.load_pem_x509_certificate(str(self._call(connection, "GET")["root"]).encode())
+            connection.request("GET", self._path)
+            root = x509.load_pem_x509_certificate(str(self._read(connection)["root"]).encode())
         if pin_of(root) != self._pin:
             fail(f"{self._url}: expected the root {self._pin}, got another; {_UNSENT}")
         return root
 
-    def _call(self, connection: HTTPSConnection, method: str, body: str | None = None) -> Answer:
-        connection.request(method, self._path, body)
+    def _read(self, connection: HTTPSConnection) -> Answer:
         response = connection.getresponse()
         answer = json.loads(response.read(EVENT_BYTES_MAX))
         if response.status != 200:
+            self.may_be_admitted &= response.status >= 500
             fail(clean(error_text(answer["error"])))
         return answer
 

@@ -3,6 +3,7 @@
 import errno
 import os
 from collections.abc import Callable
+from contextlib import ExitStack
 from datetime import datetime
 from pathlib import Path
 from typing import TypeAlias
@@ -93,16 +94,30 @@ def write(
     key_file: Path,
     record: Record = lambda _: None,
 ) -> None:
-    """Write both as PEM, the key with owner-only access. Raises `OSError`; never overwrites (`FileExistsError`)."""
-    if cert_file.exists():
-        raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(cert_file))
-    with creating(key_file, OWNER_ONLY) as file:
-        file.write(key_pem(key))
-    try:
-        with creating(cert_file) as file:
-            record(certificate)
-            file.write(certificate.public_bytes(serialization.Encoding.PEM))
-    except BaseException:
-        if not cert_file.exists():
-            key_file.unlink()  # it would block the next attempt
-        raise
+    """Write both as PEM, the key with owner-only access. Raises `OSError`; never overwrites (`FileExistsError`).
+
+    The certificate is `KEY_FILE.pending` until the end. So a key beside that file is from a run that was killed.
+    """
+    pending = Path(f"{key_file}.pending")
+    was_killed = pending.exists()
+    _require_absent(cert_file, *(() if was_killed else (key_file,)))
+    with ExitStack() as undo, replacing(cert_file, part=pending) as file:
+        _require_absent(cert_file)  # another command may have finished meanwhile
+        if was_killed:
+            key_file.unlink(missing_ok=True)
+        with creating(key_file, OWNER_ONLY) as opened:
+            opened.write(key_pem(key))
+        undo.callback(_remove_unused, key_file, cert_file)
+        record(certificate)
+        file.write(certificate.public_bytes(serialization.Encoding.PEM))
+
+
+def _remove_unused(key_file: Path, cert_file: Path) -> None:
+    """A key without its certificate would block the next attempt."""
+    if not cert_file.exists():
+        key_file.unlink()
+
+
+def _require_absent(*files: Path) -> None:
+    for file in filter(os.path.lexists, files):
+        raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(file))

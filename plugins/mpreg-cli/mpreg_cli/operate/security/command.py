@@ -1,6 +1,7 @@
 """`mpreg security`: changes that are made once, at any node, and that all nodes follow."""
 
 import re
+from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 from urllib.parse import urlsplit
@@ -12,6 +13,7 @@ from mpreg_cli.common.options import API_URL, TIMEOUT_S_MAX, ApiOption, TokenOpt
 from mpreg_cli.common.output import Asked
 from mpreg_cli.common.poll import show
 from mpreg_cli.common.render import Rows
+from mpreg_cli.operate.security.ca_defaults import CA, CA_CERT, SECRETS
 from mpreg_cli.operate.security.tls import DirOption
 from mpreg_cli.program.exits import NO, REFUSED, fail, say
 from mpreg_cli.program.groups import group
@@ -38,7 +40,8 @@ SecretsArgument = Annotated[
     Path,
     typer.Argument(
         metavar="FILE",
-        help="Your copy of the secrets, such as federation/ca/secrets.yaml. It is updated or created.",
+        help="Your copy of the secrets, which is updated or created. Or the directory of `mpreg init`: its "
+        "ca/secrets.yaml and its hosts' configurations are updated.",
         show_default=False,
     ),
 ]
@@ -116,7 +119,7 @@ def rotate_gossip_key(
 ) -> None:
     """Give all nodes a new gossip key, and remove the old one. After an interruption, run it again.
 
-    Example: mpreg security rotate-gossip-key federation/ca/secrets.yaml
+    Example: mpreg security rotate-gossip-key federation
     """
     _report(lambda node: _rotate(node, "gossip_keys", file, 0), Asked(api, token, output))
 
@@ -131,9 +134,9 @@ def rotate_token_secret(
     token: TokenOption = "",
     output: OutputOption = None,
 ) -> None:
-    """Give all nodes a new token secret. Then issue new tokens with FILE. After an interruption, run it again.
+    """Give all nodes a new token secret. Then issue new tokens with your copy. After an interruption, run it again.
 
-    Example: mpreg security rotate-token-secret federation/ca/secrets.yaml --overlap 2h
+    Example: mpreg security rotate-token-secret federation --overlap 2h
     """
     from mpreg_node.config.quantities import parse_quantity
 
@@ -162,29 +165,17 @@ def enable_renewal(
 
 
 def _read_issuer(directory: Path) -> str:
-    """If the intermediate CA is new, update the copies of the CA's files that `mpreg init` gave the operator."""
+    """If the root's certificate changes, so does the copy that `mpreg init` gave the operator."""
     from mpreg_cli.operate.init.operator import OPERATOR
-    from mpreg_cli.operate.security.ca_defaults import CA_CERT
     from mpreg_cli.operate.security.issuance import ensure_issuer
-    from mpreg_cli.operate.security.revocation import REVOKED
     from mpreg_core import ConfigError
-    from mpreg_core.durable_files import replacing
 
-    readers = {directory / CA_CERT: "Go programs such as Prometheus", directory / REVOKED: "clients with a crl_file"}
     try:
-        before = {file: file.read_bytes() for file in readers if file.exists()}
-        pem = ensure_issuer(directory).read_text(errors="replace")
-        for file, old in before.items():
-            if (new := file.read_bytes()) != old:
-                say(f"{file} has changed for the intermediate CA: give it to {readers[file]}")
-                if (copy := directory.resolve().parent / OPERATOR / file.name).exists() and copy.read_bytes() == old:
-                    with replacing(copy) as opened:
-                        opened.write(new)
+        return ensure_issuer(directory, directory.resolve().parent / OPERATOR / CA_CERT).read_text(errors="replace")
     except ConfigError as error:
         fail(str(error))
     except OSError as error:
         fail(f"cannot use {error.filename or directory}: {(error.strerror or '').lower()}")
-    return pem
 
 
 def _read_roles(file: str) -> object:
@@ -218,17 +209,37 @@ def _concerns_roles(path: str) -> bool:
     return bool(section) and section not in SECTIONS
 
 
-def _rotate(node: NodeHttp, ring: "RingName", file: Path, overlap_s: float) -> Answer:
+def _rotate(node: NodeHttp, ring: "RingName", path: Path, overlap_s: float) -> Answer:
     """The new secret is saved before any node depends on it."""
-    from mpreg_cli.operate.security.secrets_file import read_secrets, save_secret
+    from mpreg_cli.operate.security.secrets_file import outdated_hosts, read_secrets, save_secret
 
     _require_privacy(node)
+    file = path / CA / SECRETS if (path / CA / SECRETS).is_file() else path
     saved = read_secrets(file, node.get("/api/status")["node"]["federation"])
     begun = _call(node, "POST", "/rotation", {"secrets": ring})
     save_secret(file, saved, ring, begun["secret"], begun["claims"])
-    return _call(
+    progress = _call(
         node, "POST", "/rotation/finish", {"secrets": ring, "fingerprint": begun["fingerprint"], "overlap": overlap_s}
     )
+    if progress["finished"] and file.parts[-2:] == (CA, SECRETS):
+        outdated = outdated_hosts(out := file.parent.parent, ring, begun["secret"])
+        if file != path:
+            _replace_all(outdated)
+        elif outdated:
+            risk = "it is valid again if all nodes lose their disks; to update them too, rotate with that directory"
+            say(f"mpreg: the hosts' configurations in {out.resolve()} keep an old secret, and {risk}")
+    return progress
+
+
+def _replace_all(texts: Mapping[Path, str]) -> None:
+    from mpreg_core.durable_files import replacing
+
+    for file, text in texts.items():
+        try:
+            with replacing(file) as opened:
+                opened.write(text.encode())
+        except OSError as error:
+            fail(f"the nodes have the new secret, but {file} cannot be written: {error.strerror}; copy it by hand")
 
 
 def _require_privacy(node: NodeHttp) -> None:

@@ -7,10 +7,10 @@ from pathlib import Path
 
 from mpreg_cli.operate.security.authority import load_authority, write
 from mpreg_cli.operate.security.ca_defaults import CA_CERT, CA_KEY, ISSUER
-from mpreg_cli.operate.security.revocation import note, rewrite_revoked, write_revoked
+from mpreg_cli.operate.security.revocation import note, write_revoked
 from mpreg_cli.program.exits import fail, say
 from mpreg_core import ConfigError
-from mpreg_core.durable_files import OWNER_ONLY, creating, replacing
+from mpreg_core.durable_files import OWNER_ONLY, replacing
 from mpreg_node.security.authority import (
     Authority,
     allowing_intermediate,
@@ -26,24 +26,26 @@ def write_authority(directory: Path, federation: str, days: int) -> None:
     """Write a new CA and its empty CRL. Raises `OSError`."""
     now = datetime.now(UTC)
     authority = create_authority(federation, now, days)
-    write(authority.certificate, authority.key, directory / CA_CERT, directory / CA_KEY)
-    write_revoked(authority, directory, [], now)
+    files = directory / CA_CERT, directory / CA_KEY
+    write(authority.certificate, authority.key, *files, lambda _: write_revoked(authority, directory, [], now))
 
 
-def ensure_issuer(directory: Path) -> Path:
+def ensure_issuer(directory: Path, *copies: Path) -> Path:
     """Return the file with the hubs' intermediate CA and its key, and create it if it is missing.
 
-    The root's certificate and its CRL then change to allow for it. Raises `ConfigError` and `OSError`.
+    The root's certificate may then change to allow for it, and its `copies` with it. Raises `ConfigError`, `OSError`.
     """
     if not (directory / ISSUER).exists():
         root = signing_authority(directory, 0)
         if (certificate := allowing_intermediate(root)) != root.certificate:
-            with replacing(directory / CA_CERT) as file:
-                file.write(certificate_pem(certificate))
+            old = (directory / CA_CERT).read_bytes()
+            for path in (*(it for it in copies if it.exists() and it.read_bytes() == old), directory / CA_CERT):
+                with replacing(path) as file:
+                    file.write(certificate_pem(certificate))
+            say(f"{directory / CA_CERT} has changed for the intermediate CA: give it to Go programs such as Prometheus")
         issuer = create_intermediate(root, datetime.now(UTC))
-        with creating(directory / ISSUER, OWNER_ONLY) as file:
+        with replacing(directory / ISSUER, OWNER_ONLY, mode_max=OWNER_ONLY) as file:
             file.write(certificate_pem(issuer.certificate) + key_pem(issuer.key))
-        rewrite_revoked(root, directory, datetime.now(UTC))
     return directory / ISSUER
 
 

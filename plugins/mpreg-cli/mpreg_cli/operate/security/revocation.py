@@ -8,12 +8,12 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
-from mpreg_cli.operate.security.authority import load_authority, read_pem
+from mpreg_cli.operate.security.authority import read_pem
 from mpreg_cli.operate.security.ca_defaults import ISSUER
-from mpreg_core import ConfigError
+from mpreg_core import ConfigError, node_uri
 from mpreg_core.durable_files import appending, replacing
 from mpreg_core.text_files import PEM_BYTES_MAX, read_text_file
-from mpreg_node.security.authority import Authority, lineage_of
+from mpreg_node.security.authority import Authority, lineage_of, renewal_serials
 
 ISSUED, REVOKED = "issued.txt", "revoked.pem"
 JOINED = "a host from `mpreg join` needs `mpreg security revoke --node`"
@@ -38,7 +38,10 @@ def check_good(directory: Path, cert_file: Path) -> None:
 
 
 def revoke(authority: Authority, directory: Path, owner: str, now: datetime) -> int:
-    """Revoke all certificates whose URI begins with `owner`; gives their number. Raises `ConfigError`, `OSError`."""
+    """Revoke all certificates whose URI begins with `owner`, and those that hubs renew from them.
+
+    Return how many of them this CA has signed. Raises `ConfigError` and `OSError`.
+    """
     crl_file, noted = directory / REVOKED, directory / ISSUED
     rows = [line.split() for line in _text(noted).splitlines() if line.strip()] if noted.exists() else []
     try:
@@ -47,11 +50,13 @@ def revoke(authority: Authority, directory: Path, owner: str, now: datetime) -> 
         raise ConfigError("expected a serial number and a URI on each line", where=str(noted)) from None
     if not serials:
         raise ConfigError(f"this CA has issued no certificate for {owner}; {JOINED}", where=str(noted))
+    is_renewed = (directory / ISSUER).exists() and owner.startswith(node_uri(authority.federation, ""))
+    listed = {each for serial in serials for each in renewal_serials(serial)} if is_renewed else serials
     with noted.open("rb") as lock:  # two commands at once would each write the list without the other's entries
         with suppress(OSError):  # the file system has no locks
             fcntl.flock(lock, fcntl.LOCK_EX)
         entries = {entry.serial_number: entry for entry in _read(crl_file)} if crl_file.exists() else {}
-        for serial in serials - set(entries):
+        for serial in sorted(listed - set(entries)):
             entries[serial] = x509.RevokedCertificateBuilder().serial_number(serial).revocation_date(now).build()
         try:
             write_revoked(authority, directory, list(entries.values()), now)
@@ -80,22 +85,9 @@ def _read(crl_file: Path) -> x509.CertificateRevocationList:
 def write_revoked(authority: Authority, directory: Path, entries: list[x509.RevokedCertificate], now: datetime) -> None:
     """Write the CRL. It expires with the CA, so that a stale copy does not reject valid certificates.
 
-    An empty list of the hubs' intermediate CA follows it, because OpenSSL demands one of a certificate's direct issuer.
+    It also covers what the hubs' intermediate CA signs, because that has the root's name (RFC 5280, 6.3.3). A list of
+    the intermediate CA itself would hide this one from OpenSSL and Java.
     """
-    lists = [_crl_pem(authority, entries, now)]
-    if (file := directory / ISSUER).exists():
-        lists.append(_crl_pem(load_authority(file, file), [], now))
-    with replacing(directory / REVOKED) as opened:
-        opened.writelines(lists)
-
-
-def rewrite_revoked(authority: Authority, directory: Path, now: datetime) -> None:
-    """Write the CRL again with the same entries. Raises `ConfigError`, `OSError`."""
-    crl_file = directory / REVOKED
-    write_revoked(authority, directory, list(_read(crl_file)) if crl_file.exists() else [], now)
-
-
-def _crl_pem(authority: Authority, entries: list[x509.RevokedCertificate], now: datetime) -> bytes:
     issuer = authority.certificate
     identifier = issuer.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
     builder = (
@@ -106,4 +98,5 @@ def _crl_pem(authority: Authority, entries: list[x509.RevokedCertificate], now: 
         .add_extension(x509.CRLNumber(int(now.timestamp() * 1000)), critical=False)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(identifier), critical=False)
     )
-    return builder.sign(authority.key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+    with replacing(directory / REVOKED) as file:
+        file.write(builder.sign(authority.key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))

@@ -1,11 +1,13 @@
 """The operator's copy of the shared secrets. `mpreg init` gives them to new hosts, and `mpreg token issue` reads it."""
 
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import yaml
 
+from mpreg_cli.operate.security.ca_defaults import CONFIG
 from mpreg_cli.program.exits import REFUSED, fail
 from mpreg_cli.program.files import write_atomically
 from mpreg_core import ConfigError
@@ -50,3 +52,20 @@ def save_secret(file: Path, data: dict[str, Any], ring: RingName, secret: str, c
         case [str(only)] if (written := decode_text(file.read_bytes())).count(only) == 1:
             text = written.replace(only, secret)
     write_atomically(file, text.splitlines(), "new secret", lambda _: None, OWNER_ONLY)
+
+
+def outdated_hosts(out: Path, ring: RingName, secret: str) -> dict[Path, str]:
+    """Return each configuration in a directory of `mpreg init` that has one other secret, with this one in its place.
+
+    A node ignores that secret while any disk of the federation has the rotation. After that, it would be valid again.
+    """
+    found = {}
+    for file in sorted(out.glob(f"[!.]*/{CONFIG}")):
+        with suppress(ConfigError, OSError):
+            match ring, read_file(file)[0]:
+                case ("gossip_keys", {"security": {"gossip_keys": [str(old)]}}) | (
+                    "token_secrets",
+                    {"security": {"authentication": {"secret_key": str(old)}}},
+                ) if old != secret and "${" not in old and (text := decode_text(file.read_bytes())).count(old) == 1:
+                    found[file] = text.replace(old, secret)
+    return found

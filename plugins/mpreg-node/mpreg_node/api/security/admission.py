@@ -13,6 +13,7 @@ from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from msgspec.structs import replace
 
 from mpreg_core.api.identity import node_uri
 from mpreg_core.errors import ConfigError, InvalidInputError, NotFoundError, UnauthenticatedError, did_you_mean
@@ -82,17 +83,23 @@ class Admission:
         url = f"https://{Endpoint(own.host, own.http)}{getattr(api, 'path_prefix', '') or ''}"
         return Invited(url, token, authority.pin_of(self._chain()[-1]), region, tier, invitation.expires_ms / MS_PER_S)
 
-    async def admit(self, token: str, public_key: str, host: str, source: str) -> Admitted:
-        """Spend a token. A refusal leaves it valid. `source` is the caller's address."""
+    async def admit(self, token: str, public_key: str, host: str, source: str, idempotency_key: str = "") -> Admitted:
+        """Spend a token. A refusal leaves it valid. `source` is the caller's address.
+
+        A host that has lost the response asks again with the same `idempotency_key`. It then replaces its first hub.
+        """
+        attempt = idempotency_key and f"{idempotency_key} {host}"
         async with self._turn:
             try:
-                invitation = self._invitations.find(token, source, clock.wall_ms())
+                invitation = self._invitations.find(token, attempt, source, self._replica.record, clock.wall_ms())
             except UnauthenticatedError as error:
                 logger.warning("refused a join from %s: %s", source, error, extra={"event": "JoinRefused"})
                 raise
             if not is_host(host := canonical_host(host)):
                 raise InvalidInputError(f"expected one machine's name or IP address, got {host!r:.80}", where="host")
             nodes = await self._nodes(invitation.replaces)
+            if unstarted := placement.unstarted(invitation, host, nodes, self._replica.record):
+                invitation = replace(invitation, replaces=unstarted)
             new = placement.place(invitation, host, nodes)
             change = self._entry(new, invitation)
             admitted = Admitted(
@@ -102,7 +109,7 @@ class Admission:
                 files=self._shared_files() | {"cert_file": self._certify(new, public_key, change.joined[new.id].at_ms)},
                 record=self._replica.record.merge(change).without_issuer_key(),
             )
-            await self._invitations.spend(token, new.id)
+            await self._invitations.spend(token, attempt, new.id, change.joined[new.id].at_ms)
             await self._replica.change(change)
         logger.info("admitted %s as %s, from %s", host, new.id, source, extra={"event": "JoinAdmitted"})
         return admitted

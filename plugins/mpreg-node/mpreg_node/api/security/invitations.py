@@ -15,7 +15,7 @@ from mpreg_core.errors import OverloadedError, UnauthenticatedError
 from mpreg_core.units import MS_PER_S
 from mpreg_node.config.model import NodeSection
 from mpreg_node.security import secret_files
-from mpreg_node.security.record import HubTier
+from mpreg_node.security.record import HubTier, SecurityRecord
 
 VALID_MS = 3600 * MS_PER_S
 KEPT_MS = 24 * VALID_MS
@@ -30,13 +30,18 @@ SOURCES_MAX = 1_000
 
 
 class Invitation(Struct, frozen=True):
-    """What a token allows. `replaces` is the id of a hub that is gone. `used_by` is the id that the token gave."""
+    """What a token allows. `replaces` is the id of a hub that is gone. `used_by` is the id that the token gave.
+
+    `attempt` is the hash of the secret with which that host may ask again, and `used_ms` the time of its certificate.
+    """
 
     region: str
     tier: HubTier
     expires_ms: int
     replaces: str = ""
     used_by: str = ""
+    attempt: str = ""
+    used_ms: int = 0
 
 
 class Invitations:
@@ -55,8 +60,11 @@ class Invitations:
         await self._store(kept | {_hash(token): invitation})
         return token
 
-    def find(self, token: str, source: str, now_ms: int) -> Invitation:
-        """Return what a token allows. Raises `UnauthenticatedError`, and `OverloadedError` after too many of those."""
+    def find(self, token: str, attempt: str, source: str, record: SecurityRecord, now_ms: int) -> Invitation:
+        """Return what a token allows. Raises `UnauthenticatedError`, and `OverloadedError` after too many of those.
+
+        A used token works for a repetition of its `attempt`, unless the hub that it made was revoked or replaced since.
+        """
         if abs(now_ms - self._window_ms) >= WINDOW_MS:
             self._failures, self._window_ms = {}, now_ms
         if source not in self._failures and len(self._failures) >= SOURCES_MAX:
@@ -68,7 +76,9 @@ class Invitations:
         found = self._by_hash.get(_hash(token))
         if found is None:
             why = f"{self._node.id} did not make this join token: copy the whole line, or print another"
-        elif found.used_by:
+        elif found.used_by and (
+            found.attempt != _hash(attempt) or record.node_revoked_ms(found.used_by) >= found.used_ms
+        ):
             why = f"this join token was used already, by {found.used_by}: print another"
         elif now_ms >= found.expires_ms:
             at = datetime.fromtimestamp(found.expires_ms / MS_PER_S, UTC)
@@ -78,9 +88,10 @@ class Invitations:
         self._failures[source] = self._failures.get(source, 0) + 1
         raise UnauthenticatedError(f"{why} with `mpreg invite`")
 
-    async def spend(self, token: str, node: str) -> None:
-        """Mark a token as used."""
-        await self._store(self._by_hash | {_hash(token): replace(self._by_hash[_hash(token)], used_by=node)})
+    async def spend(self, token: str, attempt: str, node: str, at_ms: int) -> None:
+        """Mark a token as used. An empty `attempt` cannot be repeated."""
+        used = replace(self._by_hash[_hash(token)], used_by=node, attempt=attempt and _hash(attempt), used_ms=at_ms)
+        await self._store(self._by_hash | {_hash(token): used})
 
     async def _store(self, by_hash: dict[str, Invitation]) -> None:
         await anyio.to_thread.run_sync(secret_files.store, self._node, secret_files.INVITATIONS, by_hash)

@@ -14,11 +14,20 @@ from mpreg_core.names import Endpoint
 from mpreg_node.api.security.invitations import Invitation
 from mpreg_node.api.security.messages import KnownNode
 from mpreg_node.config.model import SECTION_OF, Choice, NodeConfig, Peer, Section
+from mpreg_node.security.record import SecurityRecord
 
 
 def default_address(host: str) -> Address:
     it = Peer()
     return Address(host, it.gossip_port, it.membership_port, it.consensus_port, it.routing_port, it.listen_port)
+
+
+def unstarted(invitation: Invitation, host: str, nodes: Mapping[NodeId, KnownNode], record: SecurityRecord) -> NodeId:
+    """Return the hub of the invited kind that this host has joined as before, if no pool has seen it. Else nothing."""
+    kind = invitation.tier, invitation.region, host
+    earlier = (nodes.get(name) for name, it in record.joined.items() if (it.tier, it.region, it.host) == kind)
+    unseen = (it.id for it in earlier if it is not None and not it.is_present and not it.started_ms)
+    return "" if invitation.replaces else next(unseen, "")
 
 
 def place(invitation: Invitation, host: str, nodes: Mapping[NodeId, KnownNode]) -> KnownNode:

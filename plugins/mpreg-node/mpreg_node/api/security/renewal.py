@@ -52,7 +52,7 @@ def renewed_chain(issuer: Issuer, peer: Peer) -> str:
     if not issuers.renews(issuer, peer.chain):
         raise ForbiddenError("expected a certificate of mpreg's own CA, got one that another CA must renew")
     old = x509.load_der_x509_certificate(peer.chain[0])
-    new = authority.renewed(signer, old, datetime.now(UTC), authority.lifetime_days(old))
+    new = authority.renewed(signer, old, datetime.now(UTC), authority.lifetime_days(old), authority.next_serial(old))
     text = "issued certificate %x to %s, valid until %s"
     logger.info(
         text, new.serial_number, peer.identity.subject, new.not_valid_after_utc, extra={"event": "CertificateIssued"}
