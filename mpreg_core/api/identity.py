@@ -19,6 +19,20 @@ SCHEME = "spiffe"
 CERTIFICATE_EXPIRED = "its certificate has expired"
 """The `detail` with which a transport reports a peer whose certificate has expired."""
 
+WARNING_S_MAX = 14 * 86_400
+WARNING_SHARE = 1 / 6
+"""A credential's renewal is overdue if less than both is left of its life. It is due when a third is left."""
+
+
+def warning_s(life_s: float, at_most_s: float = WARNING_S_MAX) -> float:
+    """Return how long before its end a credential counts as overdue."""
+    return min(at_most_s, WARNING_SHARE * life_s)
+
+
+def overdue_ms(begins_s: float, ends_s: float) -> int:
+    """Return `Identity.overdue_ms`. Programs renew a short-lived credential by themselves, often at its very end."""
+    return round((ends_s - warning_s(ends_s - begins_s)) * 1000) if ends_s - begins_s > WARNING_S_MAX else 0
+
 
 def node_uri(federation: str, node: str, tier: str = "") -> str:
     """The URI that names a node in its certificate. Without `tier`, the certificate is good for all tiers."""
@@ -56,6 +70,7 @@ class Identity(Struct, frozen=True):
     `role` is its built-in role, or `none` if it has only roles with grants. `claimed` are the role names in its
     credential, known here or not. If that `is_token`, they also decide its built-in role after a reload.
     `secret_id` stands for the node's secret that verified its token, if one did.
+    From `overdue_ms` on, `mpreg doctor` warns that a caller's credential expires; 0: never.
     """
 
     subject: str
@@ -67,6 +82,7 @@ class Identity(Struct, frozen=True):
     claimed: tuple[str, ...] = ()
     is_token: bool = False
     secret_id: str = ""
+    overdue_ms: int = 0
 
     @property
     def node(self) -> str:
@@ -87,17 +103,20 @@ def identify(certificate: Mapping[str, object] | None, federation: str) -> Ident
         return None
     names = certificate.get("subjectAltName", ())
     uris = [value for kind, value in names if kind == "URI"]  # type: ignore[attr-defined]
-    expires_ms = int(ssl.cert_time_to_seconds(str(certificate["notAfter"])) * 1000)
+    ends_s = ssl.cert_time_to_seconds(str(certificate["notAfter"]))
+    expires_ms = int(ends_s * 1000)
     match uris[0].split("/") if len(uris) == 1 else ():
         case [scheme, "", domain, "node", node, *tier] if _is_ours(scheme, domain, federation) and node:
             if not tier or (len(tier) == 1 and tier[0] in TIERS):
                 return Identity(f"node {node}", "admin", expires_ms, is_node=True, tier="".join(tier))
         case [scheme, "", domain, "client", name, role] if _is_ours(scheme, domain, federation) and name:
+            begins = certificate.get("notBefore")
+            late_ms = overdue_ms(ssl.cert_time_to_seconds(str(begins)), ends_s) if begins else 0
             for known in ROLES:
                 if role == known:
-                    return Identity(name, known, expires_ms)
+                    return Identity(name, known, expires_ms, overdue_ms=late_ms)
             if is_id(role):
-                return Identity(name, "none", expires_ms, claimed=(role,))
+                return Identity(name, "none", expires_ms, claimed=(role,), overdue_ms=late_ms)
     one, got = f"{SCHEME}://{federation or 'FEDERATION'}", ", ".join(uris)[:200] or "none"
     raise ForbiddenError(f"expected a certificate with one name, {one}/node/ID or {one}/client/NAME/ROLE, got {got}")
 

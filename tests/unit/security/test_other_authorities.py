@@ -62,7 +62,7 @@ def start(directory, chain, authorities, crl):
     (directory / "crl").write_bytes(crl)
     cert, key, ca, crl_file = (str(directory / name) for name in ("cert", "key", "ca", "crl"))
     tls = Certificates(cert, key, ca, "planet", crl_file if crl else None)
-    check_own(tls, "hub", "global", cert)
+    check_own(tls, "hub", "global", cert, ca)
     return tls
 
 

@@ -48,6 +48,7 @@ _HELP = {
     "mpreg_backup_timestamp_seconds": "When the pool's newest scheduled backup was taken, in Unix time, or 0.",
     "mpreg_certificate_expiry_timestamp_seconds": "When the node's certificate expires, in Unix time. Only with TLS.",
     "mpreg_certificate_renewal_overdue": "1 in the last sixth of its life, at most the last 14 days. Only with TLS.",
+    "mpreg_security_warning": "1 while `mpreg doctor` has a warning of this `kind` about the node's credentials.",
     "mpreg_check_healthy": "1 if the health check is healthy.",
     "mpreg_child_hubs": "Hubs and nodes attached to this hub.",
     "mpreg_client_strangers_total": "Messages from clients that have not completed the handshake.",

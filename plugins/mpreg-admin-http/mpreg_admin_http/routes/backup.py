@@ -51,12 +51,14 @@ class RestoreBody(Input, frozen=True):
 class RestoreAnswer(Struct, frozen=True):
     """`missed`: the number of keys that can take the backup's version only after `end`. Put them again then.
 
-    `needs` answers `check`. For each limit, it has how much the checked data takes, and how much is left.
+    `needs` answers `check`. For each limit, it has how much the checked data takes, and how much is left. So does
+    `other_bindings`, with the queue and the pattern of each binding of the pool that is not among the checked keys.
     """
 
     epoch: int
     missed: int = 0
     needs: dict[str, tuple[int, int]] = {}
+    other_bindings: list[tuple[str, str]] = []
 
 
 class DifferentAnswer(Struct, frozen=True):
@@ -105,7 +107,8 @@ async def copy(call: Call[PoolQuery, Nothing]) -> EventStream:
 async def restore(call: Call[Nothing, RestoreBody]) -> RestoreAnswer:
     backup, body = _backup(call), call.body
     if body.step == "check":
-        return RestoreAnswer(body.epoch, needs=await backup.check(body.pool, body.keys, body.memory, body.jobs))
+        needs = await backup.check(body.pool, body.keys, body.memory, body.jobs)
+        return RestoreAnswer(body.epoch, needs=needs, other_bindings=backup.other_bindings(body.pool, body.keys))
     if body.step == "begin":
         return RestoreAnswer(await backup.begin(body.pool))
     if body.step == "put":

@@ -88,6 +88,7 @@ class CredentialSource:
         except ConfigError as error:
             raise _wrong_use(error) from None
         self.cert_file = self._tls.files.cert if self._tls else ""
+        self.ca_file = self._tls.files.ca if self._tls else ""
 
     def current(self) -> Credentials:
         """Read what has changed."""

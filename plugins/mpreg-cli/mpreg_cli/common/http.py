@@ -216,13 +216,13 @@ class NodeHttp:
         except (httpx2.ConnectError, httpx2.ConnectTimeout) as error:
             reason = _REASON.sub("", str(error)).lower() or f"no connection within {CONNECT_S:.0f} s"
             advice = "check that a node with mpreg-admin-http runs there, or set --api or MPREG_API"
-            if trouble := _tls_trouble(error):
+            if trouble := _tls_trouble(error, self._source.ca_file):
                 self._source.require_tls()
             raise Unreachable(f"cannot reach {self.url}: {trouble or f'{reason}; {advice}'}") from None
         except httpx2.ReadTimeout:
             raise Unreachable(f"{self.url}: no response within {timeout_s:g} s{effect}", quiet=True) from None
         except (httpx2.TransportError, httpx2.DecodingError) as error:
-            if trouble := _tls_trouble(error):
+            if trouble := _tls_trouble(error, self._source.ca_file):
                 self._source.require_tls()
                 raise Unreachable(f"cannot reach {self.url}: {trouble}") from None
             reason = (_REASON.sub("", str(error)) or type(error).__name__).rstrip(".")
@@ -233,12 +233,12 @@ class NodeHttp:
         from mpreg_client.connection.remedies import REPLACE_OWN, invalid_period
 
         cert_file = self._source.cert_file
-        if cert_file and (problem := invalid_period(cert_file)):
+        if cert_file and (problem := invalid_period(cert_file, self._source.ca_file)):
             return f"; {problem}"
         return "" if self._has_responded else f"; {REPLACE_OWN if cert_file else _CHECK_URL}"
 
 
-def _tls_trouble(error: BaseException | None) -> str:
+def _tls_trouble(error: BaseException | None, ca_file: str) -> str:
     """Return the reason and the remedy if a TLS handshake caused the error, and else an empty text."""
     from ssl import SSLError
 
@@ -250,7 +250,7 @@ def _tls_trouble(error: BaseException | None) -> str:
 
     if getattr(error, "reason", None) in _NOT_TLS:
         return f"the port does not speak TLS; {_CHECK_URL}"
-    remedy = remedy_of(error)
+    remedy = remedy_of(error, ca_file)
     return remedy and f"{_REASON.sub('', str(error)).lower()}; {remedy}"
 
 

@@ -64,6 +64,12 @@ def check(file: Path) -> Copy:
     return Copy(**{name: header[name] for name in ("pool", "node", "taken", "complete")}, **end)
 
 
+def header_of(file: Path) -> dict[str, Any]:
+    """The first line of a copy that was checked."""
+    with file.open("rb") as lines:
+        return _json(lines.readline(HEADER_BYTES_MAX))
+
+
 def parts(file: Path, kind: str) -> Iterator[dict[str, Any]]:
     """The lines of a copy that was checked, with `keys` or `jobs`, in parts that fit into a request."""
     with file.open("rb") as lines:

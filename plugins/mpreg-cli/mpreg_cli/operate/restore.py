@@ -10,11 +10,12 @@ from typing import Annotated, Any
 import typer
 
 from mpreg_cli.common.confirmation import sure
-from mpreg_cli.common.http import NodeHttp, Refused, reaching
+from mpreg_cli.common.http import Answer, NodeHttp, Refused, reaching
 from mpreg_cli.common.options import API_URL, ApiOption, TokenOption, YesOption
-from mpreg_cli.operate.copyfile import Copy, check, parts
+from mpreg_cli.operate.copyfile import Copy, check, header_of, parts
 from mpreg_cli.program.exits import NO, fail, say
 from mpreg_cli.program.progress_bar import waiting
+from mpreg_cli.program.text import clean
 
 AGREE_S = 120.0
 """Time for the other members to take the backup."""
@@ -44,7 +45,9 @@ def command(
     with reaching(api, token) as node:
         _check_members(node, copy.pool)
         with waiting(f"checking {file}"):
-            _check_content(node, Path(file), copy.pool)
+            removed = _check_content(node, Path(file), copy.pool)
+        for queue, pattern in removed:
+            say(clean(f"mpreg: the restore removes the binding of queue {queue} to {pattern}: bind it again later"))
         sure(f"Restore {copy.pool} to the backup of {copy.taken}? All newer data is lost.", yes=yes)
         with waiting(f"restoring {copy.pool}"):
             _restore(node, Path(file), copy)
@@ -78,16 +81,21 @@ def _step(node: NodeHttp, pool: str, name: str, **more: Any) -> Any:
     return node.call("POST", "/admin/restore", body={"pool": pool, "step": name, **more}, timeout_s=PUT_S)
 
 
-def _check_content(node: NodeHttp, file: Path, pool: str) -> None:
-    """Have the node check all keys and jobs. Raises `Refused` if it would refuse one, or lacks the room for all."""
-    name, needed, left = "check", Counter[str](), dict[str, int]()
+def _check_content(node: NodeHttp, file: Path, pool: str) -> list[tuple[str, str]]:
+    """Have the node check all keys and jobs. Return the queue and the pattern of each binding that the backup lacks.
+
+    Raises `Refused` if the node would refuse a key or a job, or lacks the room for all.
+    """
+    name, needed, left, removed = "check", Counter[str](), dict[str, int](), set[tuple[str, str]]()
     try:
-        _step(node, pool, name)
+        removed = _other_bindings(_step(node, pool, name))
     except Refused:
         name = "begin"  # a node of an older release checks only the form of a step, and this one changes nothing
     try:
         for part in chain(parts(file, "keys"), parts(file, "jobs")):
-            for limit, (more, room) in _step(node, pool, name, **part).get("needs", {}).items():
+            answer = _step(node, pool, name, **part)
+            removed &= _other_bindings(answer)
+            for limit, (more, room) in answer.get("needs", {}).items():
                 needed[limit] += more
                 left[limit] = max(0, room)
     except Refused as error:
@@ -97,6 +105,11 @@ def _check_content(node: NodeHttp, file: Path, pool: str) -> None:
         if count > left[limit]:
             lack = f"{pool} has room for {left[limit]} more {limit}, and the backup needs {count}"
             raise Refused(f"{file}: {lack}; make room, or raise the limit; nothing changed")
+    return sorted(removed)
+
+
+def _other_bindings(answer: Answer) -> set[tuple[str, str]]:
+    return {(queue, pattern) for queue, pattern in answer.get("other_bindings", ())}
 
 
 def _restore(node: NodeHttp, file: Path, copy: Copy) -> None:
@@ -104,7 +117,8 @@ def _restore(node: NodeHttp, file: Path, copy: Copy) -> None:
     step = partial(_step, node, copy.pool)
     epoch = step("begin")["epoch"]
     missed = [part for part in parts(file, "keys") if step("put", epoch=epoch, **part)["missed"]]
-    step("end", epoch=epoch, source={"taken": copy.taken, "node": copy.node, "sha256": copy.sha256})
+    described = {name: it for name, it in header_of(file).items() if name in ("taken", "node", "security")}
+    step("end", epoch=epoch, source=described | {"sha256": copy.sha256})
     for part in missed:
         step("put", epoch=epoch, **part)
     for part in parts(file, "jobs"):

@@ -8,7 +8,7 @@ import anyio
 from anyio.abc import TaskGroup
 
 from mpreg_client.connection.link import MAYBE_REVOKED, MAYBE_TLS, BrokenLinkError, Link
-from mpreg_client.connection.reloading import ReloadingContext
+from mpreg_client.connection.reloading import files_of
 from mpreg_client.connection.remedies import invalid_period
 from mpreg_core.errors import ConfigError, MpregError, UnauthenticatedError, UnavailableError, in_words
 from mpreg_core.names import Endpoint, is_id
@@ -89,8 +89,8 @@ class HubSelector:
             raise
         self.refusal = None if found else refusals[-1] if refusals else self.refusal
         is_locked_out = isinstance(self.refusal, UnauthenticatedError) and not refusals
-        cert_file = self._tls.files.cert if isinstance(self._tls, ReloadingContext) else ""
-        if is_locked_out and cert_file and (problem := invalid_period(cert_file)):
+        files = files_of(self._tls)
+        if is_locked_out and files.cert and (problem := invalid_period(files.cert, files.ca)):
             self.refusal = UnauthenticatedError(problem)  # the hub that ended the session cannot name the file
         lasting = [refusal for refusal in refusals if not refusal.retryable]
         self.refused_for_good = len(lasting) == len(self._addresses)

@@ -20,6 +20,7 @@ from anyio.abc import TaskGroup
 from msgspec import Struct
 
 from mpreg_client.connection.clock_offset import ClockOffset
+from mpreg_client.connection.reloading import files_of
 from mpreg_client.connection.remedies import explain, remedy_of
 from mpreg_client.flow_control.call_windows import CallWindows
 from mpreg_client.keys.write_order import HubClock
@@ -152,7 +153,7 @@ class Link:
         try:
             connected = await _connect(Endpoint(host, port), federation, tls)
         except (OSError, ValueError) as error:
-            raise BrokenLinkError(explain(error)) from error
+            raise BrokenLinkError(explain(error, files_of(tls).ca)) from error
         link = cls(connected, FrameEncoder(CLIENT_CHANNEL, name), partial(_connect_again, connected, federation, tls))
         link.name, hint = name, MAYBE_TLS if tls is None else MAYBE_REVOKED
         try:

@@ -49,3 +49,8 @@ class ReloadingContext(ssl.SSLContext):
     def wrap_socket(self, *args: Any, **options: Any) -> ssl.SSLSocket:
         """See `SSLContext`."""
         return self.current().wrap_socket(*args, **options)
+
+
+def files_of(context: ssl.SSLContext | None) -> TlsFiles:
+    """Return the files of a context. They are empty if a program has built it."""
+    return context.files if isinstance(context, ReloadingContext) else TlsFiles("", "", "", "")

@@ -5,8 +5,11 @@ from contextlib import suppress
 from datetime import UTC, datetime
 
 from mpreg_client.connection.revocation import CRL_EXPIRED, CRL_INVALID, NO_CRL, REVOKED
-from mpreg_client.connection.x509 import parse_certificate, read_blocks
+from mpreg_client.connection.x509 import Certificate, parse_certificate, read_blocks
 from mpreg_core.sockets import reason_of
+
+EXPIRED = 10
+"""A code of OpenSSL's X509_verify_cert(3)."""
 
 CHECK_CLOCKS = "check the clocks of both machines"
 RENEW_OWN = "renew the client's certificate (MPREG_CERT_FILE), as with `mpreg tls cert renew`"
@@ -27,7 +30,8 @@ _BY_CODE = {
     ),
     **dict.fromkeys((62, 64), _OTHER_HOST),
     9: CHECK_CLOCKS,
-    10: "renew the node's certificate, as with `mpreg tls cert renew`; if it is valid, check its CA's and this clock",
+    EXPIRED: "renew the node's certificate, as with `mpreg tls cert renew`; "
+    "if it is valid, check its CA's and this clock",
     REVOKED: "use another node, and give this one a new certificate and key",
     25: "the node's root CA allows no intermediate CA: sign with the root, or replace it",
     26: "give the node a certificate whose extendedKeyUsage has serverAuth and clientAuth",
@@ -44,27 +48,52 @@ _BY_ALERT = {
 """For the client's certificate, by the node's alert (RFC 8446, 6.2)."""
 
 
-def remedy_of(error: BaseException) -> str:
+def remedy_of(error: BaseException, ca_file: str = "") -> str:
     """Return what to do about a refused certificate. For any other error, return an empty text."""
-    if isinstance(error, ssl.SSLCertVerificationError):  # on macOS and Windows, the system's verifier sets no code
-        return _BY_CODE.get(getattr(error, "verify_code", 20), "give the node a new certificate")
+    if isinstance(error, ssl.SSLCertVerificationError):
+        code = getattr(error, "verify_code", 20)  # on macOS and Windows, the system's verifier sets no code
+        return (code == EXPIRED and expired_authority(ca_file)) or _BY_CODE.get(code, "give the node a new certificate")
     if isinstance(error, ssl.SSLError):
         return _BY_ALERT.get((error.reason or "").partition("ALERT_")[2], "")
     return ""
 
 
-def explain(error: Exception) -> str:
+def explain(error: Exception, ca_file: str = "") -> str:
     """Return the reason of a socket's error, and its remedy if there is one."""
-    return "; ".join(filter(None, (reason_of(error), remedy_of(error))))
+    return "; ".join(filter(None, (reason_of(error), remedy_of(error, ca_file))))
 
 
-def invalid_period(cert_file: str) -> str:
+def invalid_period(cert_file: str, ca_file: str) -> str:
     """Return the problem and its remedy if the client's certificate is not valid now, and else an empty text."""
     now = datetime.now(UTC)
-    with suppress(OSError, ValueError):
-        for it in map(parse_certificate, read_blocks(cert_file, "CERTIFICATE")[:1]):
-            if it.ends < now:
-                return f"{cert_file} expired on {it.ends:%Y-%m-%d %H:%M} UTC; {RENEW_OWN}"
-            if now < it.begins:
-                return f"{cert_file} is not valid before {it.begins:%Y-%m-%d %H:%M} UTC; {CHECK_CLOCKS}"
+    if expired := expired_authority(ca_file) or expired_intermediate(cert_file):
+        return expired
+    for it in _certificates(cert_file)[:1]:
+        if it.ends < now:
+            return f"{cert_file} expired on {it.ends:%Y-%m-%d %H:%M} UTC; {RENEW_OWN}"
+        if now < it.begins:
+            return f"{cert_file} is not valid before {it.begins:%Y-%m-%d %H:%M} UTC; {CHECK_CLOCKS}"
     return ""
+
+
+def expired_authority(ca_file: str) -> str:
+    """Return the problem and its remedy if all CAs of a file have expired, and else an empty text."""
+    ends = max((it.ends for it in _certificates(ca_file)), default=None)
+    if ends is None or ends > datetime.now(UTC):
+        return ""
+    remedy = "replace the authority, as with `mpreg tls ca create`, and all certificates with it"
+    return f"the CA in {ca_file} expired on {ends:%Y-%m-%d %H:%M} UTC; {remedy}"
+
+
+def expired_intermediate(cert_file: str) -> str:
+    """Return the problem and its remedy if a CA after a file's first certificate has expired, and else nothing."""
+    ends = min((it.ends for it in _certificates(cert_file)[1:]), default=None)
+    if ends is None or ends > datetime.now(UTC):
+        return ""
+    return f"the intermediate CA in {cert_file} expired on {ends:%Y-%m-%d %H:%M} UTC; get a certificate from a valid CA"
+
+
+def _certificates(file: str) -> list[Certificate]:
+    with suppress(OSError, ValueError):
+        return [parse_certificate(it) for it in read_blocks(file, "CERTIFICATE")] if file else []
+    return []

@@ -169,7 +169,7 @@ class Node:
                 core.puts.serve()
         open_features(node, driver, self._plugins.of(FeatureSpec), self._internal.serve)
         node.keys.restored.compare()  # `node` has missed the `PoolJoined` of the pool that this hub leads
-        security = node.features["security"] = Security(node, driver.core.itself.state, self._security)
+        security = node.features["security"] = Security(node, driver.core.itself, self._security)
         tasks.start_soon(security.run)
         self._watch_token_files()
         tasks.start_soon(self._watch_health, node, plan.tls)

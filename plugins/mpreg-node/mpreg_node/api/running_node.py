@@ -105,6 +105,7 @@ from mpreg_node.api.catalog.registration import Registrations
 from mpreg_node.api.commands import Commands
 from mpreg_node.api.events.ring import MEASUREMENTS, EventRing
 from mpreg_node.api.events.streams import Broadcast
+from mpreg_node.api.security.callers import ExpiringCallers
 from mpreg_node.api.security.digests import digests_of
 from mpreg_node.api.shutdown import remaining
 from mpreg_node.api.state.state import Keys
@@ -191,6 +192,7 @@ class RunningNode(Federation, NodeApi):
         self.outages: dict[str, str] = {}  # service that does not listen -> its last failure, or "" while it starts
         self.has_served = False  # all services have started once
         self.role_history = RoleHistory()
+        self.callers = ExpiringCallers()
         self.features: dict[str, Any] = {}  # the outer parts of plugins' features; None if one failed
 
     def _check_loop(self) -> None:
@@ -277,9 +279,9 @@ class RunningNode(Federation, NodeApi):
 
     def examine(self) -> HealthReport:
         """Run the health checks, and pass the report to the features."""
-        report = self.health()
+        report, warnings = self.health(), self.feature("security").warnings.review()
         with self._driver.step() as core:
-            core.state.emit(None, Examined(report, digests_of(self.plan)))
+            core.state.emit(None, Examined(report, digests_of(self.plan), tuple(map(tuple, warnings))))
         return report
 
     def feature(self, name: str) -> Any:
@@ -420,6 +422,7 @@ class RunningNode(Federation, NodeApi):
 
         :meta private:
         """
+        self.callers.note(identity)
         return Access(identity, door, source, self._core.clients.authorization, self.audit)
 
     def audit(self, event: AccessRefused | ServingChanged) -> None:

@@ -18,6 +18,7 @@ class Examined(KernelEvent, frozen=True):
 
     report: HealthReport
     security: dict[str, int] | None = None  # hashes of the security settings in force
+    warnings: tuple[tuple[str, ...], ...] = ()  # a `Problem` for each warning about them
 
 
 class HubRecovered(KernelEvent, frozen=True):

@@ -23,7 +23,7 @@ def certificates_of(config: NodeConfig) -> Certificates | None:
             if file is None:
                 raise ConfigError("expected a path, because tls_enabled is true", where=f"security.{key}")
         made = Certificates(**files, federation=federation, crl_file=security.crl_file)
-        check_own(made, config.node.id, config.node.hub_tier, str(security.cert_file))
+        check_own(made, config.node.id, config.node.hub_tier, str(security.cert_file), str(security.ca_file))
     elif security.gossip_keys:
         from mpreg_node.security.derived_certificates import (
             certificate_file,  # it loads cryptography, which takes a while
@@ -71,4 +71,7 @@ def own_certificate(tls: Certificates, now_ms: int) -> Certificate | None:
     """Return the own certificate's state for health checks, or None for a derived one, which never expires."""
     if not tls.ends_ms:
         return None
-    return Certificate((now_ms - tls.begins_ms) / MS_PER_S, (tls.ends_ms - now_ms) / MS_PER_S, tls.refused)
+    ends_s, file = tls.ends_ms / MS_PER_S, ""
+    if tls.authority is not None and tls.authority.ends_s <= ends_s:
+        file, _, ends_s = tls.authority
+    return Certificate((now_ms - tls.begins_ms) / MS_PER_S, ends_s - now_ms / MS_PER_S, tls.refused, file)

@@ -19,7 +19,7 @@ from joserfc.jwk import GuestProtocol, Key, KeySet, OctKey
 from joserfc.jws import JWSRegistry
 
 from mpreg_client.connection.files import version_of
-from mpreg_core.api.identity import ROLES, Identity, Role
+from mpreg_core.api.identity import ROLES, Identity, Role, overdue_ms
 from mpreg_core.errors import ConfigError, ForbiddenError, UnauthenticatedError, UnavailableError
 from mpreg_node.access.authorization import built_in_role
 from mpreg_node.security.claims import role_names
@@ -170,8 +170,17 @@ class Tokens:
             names = self._names(subject, claims, is_own=bool(signer))
             token_id = str(claims.get("jti", claims.get("uti", "")))
             role = built_in_role(names, self._roles)
+            issued_s = claims.get("iat")
+            late_ms = overdue_ms(issued_s, expires_s) if isinstance(issued_s, int) and issued_s > 0 else 0
             identity = Identity(
-                subject, role, expires_s * MS_PER_S, token_id=token_id, claimed=names, is_token=True, secret_id=signer
+                subject,
+                role,
+                expires_s * MS_PER_S,
+                token_id=token_id,
+                claimed=names,
+                is_token=True,
+                secret_id=signer,
+                overdue_ms=late_ms,
             )
             if len(self._known) >= REMEMBERED_MAX:
                 self._known.clear()

@@ -1,19 +1,23 @@
 """TLS from PEM files: the node's own certificate, the identities in peers' certificates, and revocation (CRL)."""
 
 import ssl
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from types import MappingProxyType
-from typing import Any
+from typing import Any, NamedTuple, cast
 
 from mpreg_client.connection.files import Version
 from mpreg_client.connection.lineage import first_issued_ms
+from mpreg_client.connection.remedies import EXPIRED, expired_authority, expired_intermediate
 from mpreg_client.connection.tls import context_of, reason_of
+from mpreg_client.connection.x509 import parse_certificate
 from mpreg_core.api.identity import Identity, identify
 from mpreg_core.errors import ConfigError, ForbiddenError
 from mpreg_core.names import Plane, Tier, tier_name
 from mpreg_core.sockets import certificate_of
 
 _NO_ISSUER = "its issuer is not in ca_file: put the root CA there, and append the intermediate CAs to cert_file"
+_RENEW = "renew it, as with `mpreg tls cert renew`"
 _REMEDIES = {
     2: _NO_ISSUER,
     18: "sign it with the CA in ca_file",
@@ -27,13 +31,22 @@ _REMEDIES = {
 """OpenSSL's X509_V_ERR code -> what the operator must do."""
 
 
+class ExpiringCa(NamedTuple):
+    """The file of a CA's certificate, and its validity period in Unix seconds."""
+
+    file: str
+    begins_s: float
+    ends_s: float
+
+
 class Certificates:
     """Implements `Tls` from PEM files. Raises `ConfigError`, naming the file that is no good.
 
     `begins_ms` and `ends_ms` say when the node's own certificate is valid, in Unix milliseconds. Both are 0 if it
     follows from a key. `version` tells other files with the same names from those that were read. `refused` says why
     the newest ones are not used. `own` is the node's verified certificate from a file, as `certificate_of` gives it.
-    `revoked_owners` is that of the security record. `become` keeps it.
+    `authority` is the CA of its chain that expires first. `revoked_owners` is that of the security record.
+    `become` keeps it.
     """
 
     optional = False
@@ -44,6 +57,7 @@ class Certificates:
         self, cert_file: str, key_file: str, ca_file: str | None, federation: str, crl_file: str | None = None
     ) -> None:
         self.begins_ms = self.ends_ms = 0
+        self.authority: ExpiringCa | None = None
         self.refused = ""
         self.own: Mapping[str, Any] = {}
         self.version: Version = ()
@@ -94,12 +108,17 @@ class Certificates:
         """A hash of the serial numbers in `crl_file`. It is empty if there are none."""
         return self._revoked.digest if self._revoked is not None else b""
 
+    @property
+    def crl_periods(self) -> Sequence[tuple[float, float]]:
+        """The `thisUpdate` and `nextUpdate` of the newest list of each CA in `crl_file`, in Unix seconds."""
+        return self._revoked.periods if self._revoked is not None else ()
+
     def become(self, other: "Certificates") -> None:
         """Use another one's certificates for new connections. Transports end those whose certificate was revoked."""
         vars(self).update(vars(other))
 
 
-def check_own(tls: Certificates, node: str, tier: Tier, cert_file: str) -> None:
+def check_own(tls: Certificates, node: str, tier: Tier, cert_file: str, ca_file: str) -> None:
     """Raise `ConfigError` if other nodes would refuse this node's certificate, by an in-memory handshake.
 
     It also sets the validity period in `tls`.
@@ -119,6 +138,8 @@ def check_own(tls: Certificates, node: str, tier: Tier, cert_file: str) -> None:
         reason = reason_of(error)
         if isinstance(error, ssl.SSLCertVerificationError):
             reason = "; ".join(filter(None, (error.verify_message, _REMEDIES.get(error.verify_code))))
+            if error.verify_code == EXPIRED:
+                reason += f"; {expired_authority(ca_file) or expired_intermediate(cert_file) or _RENEW}"
         raise ConfigError(f"other nodes would refuse {cert_file}: {reason}", where="security.cert_file") from None
     if shown is None or not shown.is_node or shown.subject != f"node {node}":
         whose = shown.subject if shown else "nobody"
@@ -131,3 +152,12 @@ def check_own(tls: Certificates, node: str, tier: Tier, cert_file: str) -> None:
     assert certificate, "it named its owner"
     tls.begins_ms = int(ssl.cert_time_to_seconds(str(certificate["notBefore"])) * 1000)
     tls.ends_ms, tls.own = shown.expires_ms, certificate
+    with suppress(ValueError):  # OpenSSL accepts encodings that are no DER
+        chain = map(
+            parse_certificate, reversed(cast("Sequence[bytes]", certificate["chain"])[1:])
+        )  # from the root down
+        cas = (
+            ExpiringCa(cert_file if at else ca_file, it.begins.timestamp(), it.ends.timestamp())
+            for at, it in enumerate(chain)
+        )
+        tls.authority = min(cas, key=lambda it: it.ends_s, default=None)

@@ -24,7 +24,7 @@ class RevokedCertificates:
     """The certificates in `crl_file`: PEM lists of several CAs, or one DER list. Raises `ConfigError`.
 
     The CA of each list must be in `ca_file`, or among the intermediate CAs in `cert_file`. An empty list may also
-    be of an unknown CA with the name of a known one, as that of the hubs' intermediate CA is.
+    be of an unknown CA with the name of a known one: 0.4.0 wrote such a list for the hubs' intermediate CA.
     """
 
     def __init__(self, crl_file: str, ca_file: str, cert_file: str) -> None:
@@ -45,6 +45,7 @@ class RevokedCertificates:
                 self._issuers_of.setdefault(entry.serial_number, set()).add(each.issuer)
         self.digest = sha256(str(sorted(self._issuers_of)).encode()).digest() if self._issuers_of else b""
         self._revoke_subordinates(authorities)
+        self.periods = _periods(signed)
 
     def _revoke_subordinates(self, authorities: Sequence[x509.Certificate]) -> None:
         """Revoke the CAs below a revoked one. A verified chain ends at the first CA in `ca_file`, so it may lack it."""
@@ -77,6 +78,13 @@ class RevokedCertificates:
 def _issuer_and_serial(der: bytes) -> tuple[x509.Name, int]:
     certificate = x509.load_der_x509_certificate(der)
     return certificate.issuer, certificate.serial_number
+
+
+def _periods(lists: Sequence[x509.CertificateRevocationList]) -> list[tuple[float, float]]:
+    newest = {it.issuer: it for it in sorted(lists, key=lambda it: it.last_update_utc)}
+    return [
+        (it.last_update_utc.timestamp(), ends.timestamp()) for it in newest.values() if (ends := it.next_update_utc)
+    ]
 
 
 def _is_signed(crl: x509.CertificateRevocationList, authorities: Sequence[x509.Certificate]) -> bool:

@@ -3,6 +3,7 @@
 import json
 from hashlib import sha256
 
+import httpx2
 import pytest
 
 POOL = "local:hub"
@@ -36,6 +37,21 @@ def test_a_pool_goes_back_to_its_copy(ask, copy):
     assert ask("state", "get", "added", "--scope", "pool").exit_code == 1
     source = json.loads(ask("state", "get", "mpreg.restored", "--scope", "pool").stdout)["value"]
     assert source["node"] == "hub"
+
+
+@pytest.mark.slow
+def test_a_restore_names_the_bindings_that_it_removes_before_it_asks(ask, api, copy):
+    def bind(pattern):
+        body = {"pattern": pattern, "scope": "pool"}
+        httpx2.post(f"{api}/api/queues/billing/bind", json=body, trust_env=False).raise_for_status()
+
+    bind("kept.#")
+    assert ask("backup", str(copy), "--pool", POOL).exit_code == 0
+    bind("newer.#")
+    told = [line for line in ask("restore", str(copy)).stderr.splitlines() if "binding" in line]
+    assert told == ["mpreg: the restore removes the binding of queue billing to newer.#: bind it again later"]
+    for pattern in ("kept.#", "newer.#"):
+        assert ask("queues", "unbind", "billing", pattern, "--scope", "pool").exit_code == 0
 
 
 def extend(copy, **part):

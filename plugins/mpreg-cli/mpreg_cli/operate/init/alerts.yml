@@ -55,6 +55,11 @@ groups:
         expr: mpreg_certificate_expiry_timestamp_seconds - time() < 14 * 86400 unless mpreg_certificate_renewal_overdue == 0
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }}: the certificate expires in {{ $value | humanizeDuration }}"}
+      - alert: MpregSecurityWarning
+        expr: mpreg_security_warning == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }}: mpreg doctor reports {{ $labels.kind }}"}
       - alert: MpregCertificateRefused
         expr: increase(mpreg_frames_dropped_total{reason="certificate"}[2m]) > 0
         for: 3m

@@ -20,7 +20,7 @@ from mpreg_node.api.running_node import RunningNode
 from mpreg_node.api.security.digests import PART_OF_RING, ROLES, digests_of
 from mpreg_node.api.security.replica import Replica
 from mpreg_node.api.security.roster import Visit
-from mpreg_node.config.model import AuthorizationSection
+from mpreg_node.config.model import AuthorizationSection, SecuritySection
 from mpreg_node.runtime import clock
 from mpreg_node.security import keyring
 from mpreg_node.security.overlay import secrets_of, with_roles
@@ -168,9 +168,7 @@ class Changes:
         return await self._spread([PART_OF_RING[ring]])
 
     def _pending(self, ring: RingName) -> keyring.Secret | None:
-        """Return the new secret of an unfinished rotation, unless files have replaced it since."""
-        pending = keyring.unfinished(self._ring(ring))
-        return pending if pending and pending.value in secrets_of(self._node.plan.config.security, ring) else None
+        return pending_secret(self._replica.record, self._node.plan.config.security, ring)
 
     def _ring(self, ring: RingName) -> keyring.Keyring:
         return self._replica.record.gossip_keys if ring == "gossip_keys" else self._replica.record.token_secrets
@@ -219,6 +217,12 @@ class Changes:
                 )
             )
         return Progress(nodes)
+
+
+def pending_secret(record: SecurityRecord, in_force: SecuritySection, ring: RingName) -> keyring.Secret | None:
+    """Return the new secret of an unfinished rotation, unless files have replaced it since."""
+    pending = keyring.unfinished(getattr(record, ring))
+    return pending if pending and pending.value in secrets_of(in_force, ring) else None
 
 
 def _leads_others(visit: Visit) -> bool:

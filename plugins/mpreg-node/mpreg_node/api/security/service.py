@@ -21,9 +21,11 @@ from mpreg_node.api.security.messages import Call, Follow, Followed, Sync
 from mpreg_node.api.security.replica import Replica
 from mpreg_node.api.security.roster import known_nodes, nodes_cut_off, visit_all
 from mpreg_node.api.security.tunnel import Peer, Tunnel
+from mpreg_node.api.security.warnings import SecurityWarnings
+from mpreg_node.features.node_core import NodeCore
 from mpreg_node.features.spec import OPERATIONS
-from mpreg_node.kernel.state import NodeState
 from mpreg_node.security.record import EMPTY, SecurityRecord
+from mpreg_node.security.summary import ChangeSummary, summary_of
 
 if TYPE_CHECKING:  # they load cryptography, which takes a while
     from mpreg_node.api.security.admission import Admission
@@ -41,9 +43,9 @@ RESTART_S = 10.0
 class Security:
     """`changes` and `admission` are for the HTTP API."""
 
-    def __init__(self, node: RunningNode, state: NodeState, replica: Replica) -> None:
+    def __init__(self, node: RunningNode, core: NodeCore, replica: Replica) -> None:
         self._node = node
-        self._state = state
+        self._state = state = core.state
         self._replica = replica
         self._tunnel = Tunnel(node, self._answer)
         self._anti_entropy = AntiEntropy(state, replica, self._tunnel)
@@ -52,6 +54,8 @@ class Security:
         self._failure = ""
         self._woken = anyio.Event()
         self.changes = Changes(node, replica, self._visit_all)
+        self.warnings = SecurityWarnings(node, core, replica)
+        node.added_gauges.append(self.warnings.gauges)
         replica.on_change = self.wake
         node.after_reload.append(self.wake)
         node.add_handler(SECURITY_ISSUERS, self._list_issuers)
@@ -61,6 +65,10 @@ class Security:
         from mpreg_node.api.security.admission import Admission
 
         return Admission(self._node, self._replica, self._visit_all)
+
+    def summary(self) -> ChangeSummary:
+        """Describe the changes in force, for a backup."""
+        return summary_of(self._replica.record)
 
     def wake(self) -> None:
         """The record, the configuration or a member has changed."""

@@ -92,6 +92,8 @@ class BackupApi:
             "taken": datetime.now(UTC).isoformat(timespec="milliseconds"),
             "complete": is_complete,
         }
+        if security := msgspec.to_builtins(self._access.node.feature("security").summary()):
+            header["security"] = security
         line, digest, counts = json.dumps(header).encode(), sha256(), Counter(total=0)
         digest.update(line + b"\n")
         yield line
@@ -182,6 +184,11 @@ class BackupApi:
             queues: Any = self._access.node.feature("queues")
             needs |= await queues.needs(pool, memory, jobs)
         return needs
+
+    def other_bindings(self, pool: PoolId, keys: Sequence[CopyEntry]) -> list[tuple[str, str]]:
+        """Return the queue and the pattern of each binding of the pool that is not in a checked chunk."""
+        with self._access.step():
+            return self._backup.other_bindings(pool, keys)
 
     async def begin(self, pool: PoolId) -> int:
         """The epoch of a restore that begins now."""

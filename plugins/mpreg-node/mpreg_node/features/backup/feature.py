@@ -65,6 +65,7 @@ class Backup(Feature):
         self._replication = context.replication
         self._decisions = context.decisions
         self._future_writes = context.future_writes
+        self._bound = context.messages.fanout.bound
         self._copies = Copies(context.replication.store)
         self.frames = {CONTROL: {PutBack: lambda source, _, message: self._on_put_back(source, message)}}
 
@@ -121,6 +122,11 @@ class Backup(Feature):
             "keys": (keys, limits.STATE_KEYS_MAX * 9 // 8 - store.keys_used),
             "bytes of keys": (size, limits.STATE_BYTES_MAX * 9 // 8 - store.bytes),
         }
+
+    def other_bindings(self, pool: PoolId, part: Sequence[CopyEntry]) -> list[tuple[str, str]]:
+        """Return the queue and the pattern of each binding of the pool that is not in a checked part of a copy."""
+        keys = {read_path(scope, path).key for scope, path, _ in part}
+        return sorted((it.queue, it.pattern) for it in self._bound.of_pool(pool) if it.key not in keys)
 
     def put_back(self, pool: PoolId, epoch: int, part: Sequence[CopyEntry], answer: Answer) -> None:
         """Take a part of a copy. Answers when it is durable: how many keys have to be put back again at the end."""

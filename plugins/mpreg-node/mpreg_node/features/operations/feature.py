@@ -1,6 +1,6 @@
 """State machine of the feature `operations`: combines the diagnostics of one node."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -35,7 +35,7 @@ from mpreg_node.features.shared.notices import is_present
 from mpreg_node.features.spec import FeatureContext
 from mpreg_node.kernel.context import CounterKey
 from mpreg_node.kernel.events import Examined
-from mpreg_node.kernel.feature import Feature
+from mpreg_node.kernel.feature import Feature, Problem
 from mpreg_node.kernel.hierarchy.known_hubs import hubs_in
 from mpreg_node.kernel.pool_stack import PoolStack
 
@@ -50,6 +50,7 @@ class Operations(Feature):
         self.state = context.state
         self.requests = context.requests
         self.context = context
+        self._warnings: Sequence[Problem] = ()
         self.services = ServiceFindings(context)
         self.findings = Findings(context, self.services.look, lambda: self.services.reports)
         self.remote = RemoteDiagnosis(context.state, self.findings)
@@ -81,7 +82,7 @@ class Operations(Feature):
         """Turn the node's health report into findings, which are published to the federation."""
         sample_loads(self.context)
         if event.security is not None:
-            self.checkups.security = event.security
+            self.checkups.security, self._warnings = event.security, [Problem(*it) for it in event.warnings]
         own = findings_of(event.report, self.state.id, self.state.wall_ms, self._evidence())
         found = [*own, *self._paths(), *self.checkups.found(), *self.refusals.found(), *self.lateness.found()]
         found += capacity_findings(self.state)
@@ -112,6 +113,7 @@ class Operations(Feature):
 
     def _of_plugins(self) -> list[Finding]:
         state, found = self.state, [*self.context.balancers.problems(), *self.context.messages.problems()]
+        found += self._warnings
         for name, feature in self.context.plugin_features.items():
             state.core_errors.attempt(f"the checks of feature {name}", lambda it: found.extend(it.problems()), feature)
         return [finding_of(kind, where, state.wall_ms, what=what) for kind, where, what in found]

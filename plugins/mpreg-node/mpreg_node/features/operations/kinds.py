@@ -318,6 +318,37 @@ KINDS: dict[str, Kind] = {
         "Run `mpreg security status` to see which nodes differ from most. Copy the files to them, or make the change "
         "with `mpreg security`.",
     ),
+    "authority_expires": Kind(
+        "{why}",
+        "All certificates end with their CA. Every node then loses its connections at the same moment.",
+        "Replace the authority: create one with `mpreg tls ca create`, let all nodes and clients trust both, and then "
+        "give each a new certificate. A renewal does not help.",
+        about="setting",
+    ),
+    "crl_expires": Kind(
+        "{why}",
+        "Nodes go on using an expired list. A client that has it refuses every hub.",
+        "Get the current list from the CA, and copy it to the nodes and the clients.",
+        about="setting",
+    ),
+    "caller_expires": Kind(
+        "{why}",
+        "The caller is refused from then on.",
+        "Renew its certificate with `mpreg tls cert renew`, or issue a new token. The finding ends a minute after the "
+        "caller has connected with the new one.",
+    ),
+    "unfinished_rotation": Kind(
+        "{why}",
+        "The old secret is still valid.",
+        "Run `mpreg security status`, and mend, start or remove the nodes that it names. Then run the rotation again.",
+        about="setting",
+    ),
+    "security_lost": Kind(
+        "{why}",
+        "They were on the disks that are lost. Retired secrets and revoked callers are accepted again.",
+        "Make the changes again with `mpreg security`. Rotate the token secret with `--overlap 0`.",
+        about="setting",
+    ),
     "broken_strategy": Kind(
         "{where}: a strategy stopped after errors: {names}",
         "That strategy no longer runs on the node in that pool.",
@@ -444,7 +475,8 @@ KINDS: dict[str, Kind] = {
     "certificates": Kind(
         "the certificate of {where} at {host} has expired, and {at} refuses it",
         "Other nodes and clients refuse the node as soon as its certificate has expired.",
-        "Write a new certificate over the old file: the node reloads it without a restart.",
+        "Write a new certificate over the old file: the node reloads it without a restart. If its CA has expired, "
+        "replace the authority.",
         cause="certificate",
         follows=("certificate",),
     ),

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import NamedTuple, TypeAlias
 
+from mpreg_core.api.identity import WARNING_S_MAX, warning_s
 from mpreg_core.api.messages import Json
 from mpreg_core.api.node import AddedCheck, Check, Health, HealthReport, PoolStatus, Status
 from mpreg_core.errors import in_words, place_of
@@ -30,10 +31,6 @@ STOPPED = "stopped after errors; restart the node, or give the pool another stra
 
 LOCKED_OUT_S = 10.0
 """If others have the same keys, some datagram can be opened in this time."""
-
-CERTIFICATE_DAYS_MIN = 14
-CERTIFICATE_SHARE_MIN = 1 / 6
-"""Renewal is overdue if less than both is left of a certificate's life. It is due when a third is left."""
 
 MIB = 1 << 20
 DISK_FREE_BYTES_MIN = 1024 * MIB
@@ -57,16 +54,20 @@ class Quorum(NamedTuple):
 
 
 class Certificate(NamedTuple):
-    """This node's own: valid for `age_s` already and `left_s` more. `refused`: why newer files are not used."""
+    """This node's own: valid for `age_s` already and `left_s` more. `refused`: why newer files are not used.
+
+    If it ends with a CA, then a renewal does not help, and `authority` is the file of that CA.
+    """
 
     age_s: float
     left_s: float
     refused: str = ""
+    authority: str = ""
 
     @property
     def is_overdue(self) -> bool:
         """True if it should have been renewed by now."""
-        return self.left_s <= min(CERTIFICATE_DAYS_MIN * DAY_S, CERTIFICATE_SHARE_MIN * (self.age_s + self.left_s))
+        return self.left_s <= warning_s(self.age_s + self.left_s)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -285,12 +286,13 @@ def judge(own: Certificate) -> Finding | None:
     span = f"{abs(days):.1f} days" if abs(days) >= 1 else f"{24 * abs(days):.1f} hours"
     if abs(own.left_s) < 600:
         span = f"{abs(own.left_s):.0f} s"
+    remedy = f"it ends with its CA in {own.authority}, so replace the authority" if own.authority else "renew it"
     if days <= 0:
-        return "unhealthy", f"this node's certificate expired {span} ago, and other nodes refuse it: renew it"
+        return "unhealthy", f"this node's certificate expired {span} ago, and other nodes refuse it: {remedy}"
     if own.age_s < 0:
         return "unhealthy", "this node's certificate is not valid yet: compare the clock of this machine with others"
-    if days < CERTIFICATE_DAYS_MIN:
-        return "degraded", f"this node's certificate expires in {span}: renew it"
+    if own.left_s < WARNING_S_MAX:
+        return "degraded", f"this node's certificate expires in {span}: {remedy}"
     return None
 
 
