@@ -9,7 +9,8 @@ import inspect
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from importlib import import_module
-from itertools import pairwise, zip_longest
+from itertools import groupby, pairwise, zip_longest
+from operator import attrgetter
 from pathlib import Path
 from runpy import run_path
 from types import ModuleType
@@ -57,6 +58,8 @@ from mpreg_node.kernel.feature import Feature
 from mpreg_node.kernel.timers import Timed
 from mpreg_node.plugins import hookspecs as node_hookspecs
 from mpreg_node.plugins.discovery import load_plugins
+from mpreg_testkit.conformance.kit import CHECKS, OF_ROUTES
+from mpreg_testkit.sim.faults import KINDS
 
 ROOT = Path(__file__).resolve().parents[2]
 FOLDER = ROOT / "docs" / "reference"
@@ -205,8 +208,10 @@ NOT_CONSTRUCTED = (
 def pages() -> dict[str, str]:
     """Every generated page, by its file name."""
     return {
+        "checks.md": checks(),
         "configuration.md": configuration(),
         "contracts.md": contracts(),
+        "faults.md": faults(),
         "hooks.md": hooks(),
         "effects.md": effects_page(),
         "events.md": events_page(),
@@ -216,6 +221,25 @@ def pages() -> dict[str, str]:
         "services.md": services(),
         "toolbox.md": toolbox(),
     }
+
+
+def checks() -> str:
+    """The checks of the conformance kit, by the families that get them."""
+    text = f"# Conformance checks\n\n{NOTE}\n[The kit](conformance.md) runs these checks.\n"
+    for families, of_them in groupby((*CHECKS, *OF_ROUTES), attrgetter("families")):
+        text += f"\n## {', '.join(families) or 'gateway_route'}\n\n| check | requirement |\n|---|---|\n"
+        text += "".join(f"| {check.name} | {check.says} |\n" for check in of_them)
+    return text
+
+
+def faults() -> str:
+    """The faults of the simulator."""
+    text = f"# Faults\n\n{NOTE}\n[`mpreg simulate --faults`](../simulation.md#faults) takes these kinds.\n\n"
+    text += "| kind | target | effect | default amount |\n|---|---|---|---|\n"
+    for name, it in KINDS.items():
+        target, amount = it.wants.replace("pair", "node>node"), f"{it.amount:g}" if it.amount else ""
+        text += f"| `{name}` | {target or '-'} | {it.says} | {amount or '-'} |\n"
+    return text
 
 
 def hooks() -> str:

@@ -2,7 +2,6 @@
 
 import os
 import re
-from pathlib import Path
 
 import pytest
 from planted import GAPS, PLANTED, NeverTells, gossip
@@ -64,11 +63,3 @@ def test_an_engine_may_leave_gaps_between_the_indexes_of_its_decisions():
     checks = ("decisions are ordered", "compare and set", "a restart of all forgets nothing")
     report = check_strategy(GAPS, only=checks)
     assert [finding.verdict for finding in report.findings] == ["passed"] * 3, str(report)
-
-
-@pytest.mark.slow
-def test_every_check_is_documented():
-    page = (Path(__file__).resolve().parents[2] / "docs" / "reference" / "conformance.md").read_text()
-    assert [
-        f"| {check.name} | {check.says} |" for check in CHECKS if f"| {check.name} | {check.says} |" not in page
-    ] == []

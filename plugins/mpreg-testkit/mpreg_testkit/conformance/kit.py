@@ -151,6 +151,8 @@ CHECKS: Sequence[Check] = (
 
 FIGURES = {"consensus": join_figures, "gossip": join_figures, "transport": transport_figures}
 
+OF_ROUTES: Sequence[Check] = _checks((), *ROUTE_CHECKS)
+
 
 def check_strategy(
     spec: Checked,
@@ -173,7 +175,7 @@ def check_strategy(
     made = options_of(spec, options)
     if isinstance(spec, GatewayRouteSpec):
         route = RouteSubject(spec, made if spec.options else None, SEEDS[0])
-        findings = [_played(it, route) for it in _checks((), *ROUTE_CHECKS) if not only or it.name in only]
+        findings = [_played(it, route) for it in OF_ROUTES if not only or it.name in only]
         return Report(spec.name, "gateway_route", command_for(name or name_of(spec), made), findings)
     subject = Subject(spec, made, DEEP_SEEDS if deep else SEEDS, deep, name or name_of(spec))
     report = Report(spec.name, spec.family, command_for(subject.name, made, deep=deep))

@@ -1,7 +1,6 @@
 """Faults: every kind does something and ends again; what is written is what happens; nonsense is told."""
 
 from dataclasses import astuple
-from pathlib import Path
 
 import pytest
 
@@ -79,8 +78,3 @@ def test_nonsense_is_told(text, words):
     with pytest.raises(InvalidInputError) as caught:
         parse_faults(text, NODES, 1, 60)
     assert words in str(caught.value)
-
-
-def test_every_kind_is_documented():
-    page = (Path(__file__).resolve().parents[4] / "docs" / "reference" / "sim.md").read_text()
-    assert [name for name, kind in KINDS.items() if f"| `{name}` | " not in page or kind.says not in page] == []
