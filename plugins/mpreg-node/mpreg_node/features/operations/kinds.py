@@ -346,7 +346,8 @@ KINDS: dict[str, Kind] = {
     "security_lost": Kind(
         "{why}",
         "They were on the disks that are lost. Retired secrets and revoked callers are accepted again.",
-        "Make the changes again with `mpreg security`. Rotate the token secret with `--overlap 0`.",
+        "Copy the current secrets from your secrets.yaml into the file of each node, and reload it. Make the other "
+        "changes again with `mpreg security`.",
         about="setting",
     ),
     "broken_strategy": Kind(
