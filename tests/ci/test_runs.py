@@ -102,6 +102,16 @@ def test_a_failure_stays_until_it_has_passed(project):
     assert "nothing to run again" in project.run("--failed")[1]
 
 
+def test_a_failure_that_is_skipped_or_deselected_on_its_repetition_stays(project, monkeypatch):
+    project.commit({FILE: "import os, pytest\ndef test_it(): assert os.environ.get('SKIP') and pytest.skip()"})
+    monkeypatch.setenv("PYTEST_ADDOPTS", "-k another")
+    assert project.run("slow")[0] == 1
+    monkeypatch.setenv("SKIP", "1")
+    project.run("--failed")
+    monkeypatch.delenv("SKIP")
+    assert "test_it" in project.run("--failed")[1]
+
+
 def test_a_run_that_was_killed_goes_on_where_it_was(project, tools):
     edit_stages(project, "test ! -e broken", "test ! -e broken || kill -KILL $PPID")
     project.commit({"broken": ""})

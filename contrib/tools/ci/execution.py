@@ -156,6 +156,7 @@ def execute(root: Path, job: Job, interrupts: Sequence[int]) -> Result:
         "TOX_RESULT_JSON": str(root / of_tox),
         "TOXENV": ",".join(job.environments),
         "TOX_SKIP_ENV": "",
+        "PYTEST_ADDOPTS": "",
     }
     began = time.monotonic()
     verdict = _call(job.stage.command, root, variables, HUNG_FACTOR * job.expected_s + HUNG_EXTRA_S, interrupts)

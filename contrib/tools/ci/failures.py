@@ -61,12 +61,15 @@ def _without(job: Job, files: set[str]) -> Job | None:
 def _not_run(earlier: Job, result: Result) -> Job | None:
     """What a result has not run of an earlier job."""
     job, ids = result.job, {case["id"] for case in result.cases}
+    skipped = set(result.ids("skipped"))
     if earlier.stage is not job.stage:
         return earlier
     if not job.stage.files:
         return None
 
     def has_run(wanted: dict[str, Any], selected: dict[str, Any]) -> bool:
+        if skipped.intersection(wanted.get("cases", ())):  # as for lack of a program, which shows nothing
+            return False
         is_whole_file = "shards" in selected and len(selected["indexes"]) == selected["shards"]
         return is_whole_file or wanted == selected or ("cases" in wanted and ids.issuperset(wanted["cases"]))
 
