@@ -162,7 +162,7 @@ tests:
       - eval_time: 30m
         alertname: MpregSuspicions
         exp_alerts:
-          - exp_labels: {severity: warning, instance: a, pool: global, change: refuted}
+          - exp_labels: {severity: warning, instance: a, pool: global}
             exp_annotations: {summary: "a: live members of global are suspected"}
 
   - name: services are in trouble

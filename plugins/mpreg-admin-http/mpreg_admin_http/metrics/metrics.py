@@ -12,7 +12,7 @@ from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
 from mpreg_admin_http.metrics.request_batches import Batch, add_to_buckets
-from mpreg_admin_http.metrics.service_metrics import ServiceMetrics
+from mpreg_admin_http.metrics.service_metrics import RecentServices, ServiceMetrics
 from mpreg_admin_http.metrics.zeros import OF_HTTP, zeros
 from mpreg_core import (
     NS_PER_MS,
@@ -164,6 +164,7 @@ class NodeMetrics(Collector):
         )
         self._request_hops = Histogram("mpreg_request_hops", "Nodes on a request's route, by outcome.", HOPS, "outcome")
         self._services = ServiceMetrics()
+        self._recent = RecentServices()
         self._registry = CollectorRegistry()
         self._registry.register(self)
 
@@ -189,6 +190,7 @@ class NodeMetrics(Collector):
         self._requests.observe_sorted(batch.durations_ns, NS_PER_S, batch.outcome)
         self._request_hops.observe(batch.hops, batch.outcome, len(batch.durations_ns))
         self._services.observe(batch, self._wall())
+        self._recent.observe(batch, self._wall())
 
     def exposition(self, accept: str) -> tuple[bytes, str]:
         """Return the page and its content type: OpenMetrics if the `Accept` header has it, else Prometheus text."""
@@ -207,12 +209,14 @@ class NodeMetrics(Collector):
         ):  # fmt: skip
             yield histogram.family()
         yield from self._services.families(self._wall())
+        yield self._recent.family(self._wall())
         yield from REGISTRY.collect()
 
     def _zeros(self, pools: Sequence[PoolStatus]) -> Numbers:
         """Return the counters that may not have counted yet."""
-        policies = (str(policy) for plugin in self._plugins for policy in plugin.get("policies", ()))
-        return zeros(pools, policies)
+        policies = [str(policy) for plugin in self._plugins for policy in plugin.get("policies", ())]
+        strategies = (it for plugin in self._plugins for it in plugin.get("strategies", ()))
+        return zeros(pools, [*policies, *(it["name"] for it in strategies if it["family"] == "balancer")])
 
     def _gauges(self) -> Numbers:
         """Return the gauges from the node's status, and the counters that may not have counted yet."""

@@ -1,5 +1,6 @@
 """Requests, errors and latency by service, for a bounded number of services."""
 
+from collections import OrderedDict
 from collections.abc import Iterator
 from itertools import accumulate
 
@@ -7,6 +8,7 @@ from prometheus_client.core import CounterMetricFamily, HistogramMetricFamily, M
 
 from mpreg_admin_http.metrics.request_batches import Batch, add_to_buckets
 from mpreg_core import BODY, INTERNAL, NS_PER_S, PARTS
+from mpreg_node.features.requests.lifecycle.demand import LABELLED_MAX
 
 SERVICES_MAX = 32
 """Services that have series of their own."""
@@ -21,11 +23,15 @@ SECONDS = (0.001, 0.005, 0.025, 0.1, 0.25, 1.0, 5.0)
 
 REQUESTS, ERRORS = "mpreg_service_requests_total", "mpreg_service_errors_total"
 LATENCY = "mpreg_service_request_seconds"
+RECENT = "mpreg_service_recent_requests_total"
+
+RECENT_S = 300.0
 
 HELP = {
     REQUESTS: f"Requests from this node, for {SERVICES_MAX} services (failing ones first) and `{OTHER}`.",
     ERRORS: f"Those of `{REQUESTS}` that ended with an error.",
     LATENCY: f"Latency of the requests in `{REQUESTS}`, in seconds.",
+    RECENT: f"Requests from this node, for {LABELLED_MAX:,} services. A series ends after five minutes without one.",
 }
 
 
@@ -80,3 +86,28 @@ class ServiceMetrics:
             errors.add_metric([name], series.errors)
             latency.add_metric([name], list(zip(edges, accumulate(series.buckets), strict=True)), series.seconds)
         yield from (requests, errors, latency)
+
+
+class RecentServices:
+    """Tells an autoscaler which services are in use. A scrape of `mpreg_service_demand` misses most short calls."""
+
+    def __init__(self) -> None:
+        self._used: OrderedDict[str, tuple[int, float]] = OrderedDict()  # the count and the last use, oldest first
+
+    def observe(self, done: Batch, now_s: float) -> None:
+        """Count requests. Beyond `LABELLED_MAX`, the least recently used service loses its series."""
+        if not done.service.startswith((INTERNAL, PARTS)):
+            service = done.service.removeprefix(BODY)
+            self._used[service] = self._used.pop(service, (0, 0.0))[0] + len(done.durations_ns), now_s
+            if len(self._used) > LABELLED_MAX:
+                self._used.popitem(last=False)
+
+    def family(self, now_s: float) -> Metric:
+        """Return the metric family at a scrape, and drop the series of idle services."""
+        family = CounterMetricFamily(RECENT, HELP[RECENT], labels=["service"])
+        for service, (count, used_s) in sorted(self._used.items()):
+            if now_s - used_s > RECENT_S:
+                del self._used[service]
+            else:
+                family.add_metric([service], count)
+        return family

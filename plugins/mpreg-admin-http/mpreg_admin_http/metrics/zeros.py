@@ -66,12 +66,12 @@ ALERTED = ("certificate", "forged", "impostor", "unsealed")
 ENDS = ("committed", "rejected", "timeout")
 
 
-def zeros(pools: Iterable[PoolStatus], policies: Iterable[str]) -> dict[CounterKey, float]:
-    """Return 0 for each counter with known labels. `policies` are those of plugins, such as `custom:highest`."""
-    return dict.fromkeys(_keys(pools, policies), 0.0)
+def zeros(pools: Iterable[PoolStatus], plugins: Iterable[str]) -> dict[CounterKey, float]:
+    """Return 0 for each counter with known labels. `plugins` run outside of pools: balancers and merge policies."""
+    return dict.fromkeys(_keys(pools, plugins), 0.0)
 
 
-def _keys(pools: Iterable[PoolStatus], policies: Iterable[str]) -> Iterator[CounterKey]:
+def _keys(pools: Iterable[PoolStatus], plugins: Iterable[str]) -> Iterator[CounterKey]:
     for name in PLAIN:
         yield name, ()
     for (name, label), values in LABELLED.items():
@@ -85,8 +85,8 @@ def _keys(pools: Iterable[PoolStatus], policies: Iterable[str]) -> Iterator[Coun
             yield "mpreg_frames_dropped_total", (("plane", plane), ("reason", reason))
         for reason in UNSENT:
             yield "mpreg_frames_out_dropped_total", (("plane", plane), ("reason", reason))
-    for policy in policies:
-        yield "mpreg_plugin_errors_total", (("plugin", policy), ("pool", ""))
+    for plugin in plugins:
+        yield "mpreg_plugin_errors_total", (("plugin", plugin), ("pool", ""))
     for status in pools:
         pool = ("pool", status.id)
         for name in OF_POOLS:

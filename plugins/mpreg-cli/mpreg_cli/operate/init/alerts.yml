@@ -75,7 +75,7 @@ groups:
         labels: {severity: critical}
         annotations: {summary: "{{ $labels.instance }}: a node used the id of another node"}
       - alert: MpregSuspicions
-        expr: rate(mpreg_member_changes_total{change="refuted"}[5m]) > 0.01
+        expr: sum without (change) (rate(mpreg_member_changes_total{change=~"refuted|recovered"}[5m])) > 0.01
         for: 10m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }}: live members of {{ $labels.pool }} are suspected"}
@@ -85,7 +85,8 @@ groups:
         labels: {severity: critical}
         annotations: {summary: "{{ $labels.service }} has no healthy instance"}
       - alert: MpregServicesDegraded
-        expr: max by (job) (mpreg_services{scope="federation", status="degraded"}) > 0
+        # An ejected instance counts as healthy for a moment whenever its breaker tries it again.
+        expr: max by (job) (max_over_time(mpreg_services{scope="federation", status="degraded"}[1m])) > 0
         for: 10m
         labels: {severity: warning}
         annotations: {summary: "{{ $value }} services have an instance that is not healthy: `mpreg doctor` names them"}
@@ -95,7 +96,10 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }}: {{ $value }} circuit breakers are open ({{ $labels.reason }})"}
       - alert: MpregServiceErrors
-        expr: sum by (service) (rate(mpreg_service_errors_total[2m])) / sum by (service) (rate(mpreg_service_requests_total[2m])) > 0.05
+        # `mpreg.other` also has the operations on keys, such as a read of an absent one.
+        expr: >-
+          sum by (service) (rate(mpreg_service_errors_total{service!="mpreg.other"}[2m]))
+          / sum by (service) (rate(mpreg_service_requests_total[2m])) > 0.05
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.service }} fail"}
@@ -110,7 +114,8 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} refuses retries: too many requests fail"}
       - alert: MpregRequestsFail
-        expr: sum(rate(mpreg_requests_total{outcome!="ok"}[2m])) / sum(rate(mpreg_requests_total[2m])) > 0.01
+        # An absent key and a conditional write that does not apply are answers.
+        expr: sum(rate(mpreg_requests_total{outcome!~"ok|not_found|exists|conflict"}[2m])) / sum(rate(mpreg_requests_total[2m])) > 0.01
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $value | humanizePercentage }} of the requests fail"}
