@@ -5,6 +5,7 @@ import logging
 import random
 import time
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from urllib.parse import quote
 
 import anyio
@@ -136,9 +137,9 @@ class Door:
         self.config = self.build(roles)._config
         await self.node.reload()
 
-    def open(self, role, method, path, body=None, **query):
+    def open(self, role, method, path, body=None, last_id="", **query):
         headers = {"authorization": f"Bearer {self.token(role)}"}
-        headers |= {"last-event-id": "all"} if path == "/api/events" else {}
+        headers["last-event-id"] = "all" if path == "/api/events" else str(last_id)
         url = f"http://127.0.0.1:{self.metrics if path == '/metrics' else self.port}{path}"
         return self.http.stream(method, url, json=body, params=query, headers=headers)
 
@@ -525,6 +526,36 @@ async def test_a_prefix_stream_resumes_after_a_change_of_another_role_and_outliv
             assert [(await anext(changes)).get("value") for _ in range(2)] == [1, 2]
             await door.reload({"blog": {"read": ["blog/a"]}})
             assert [(await anext(changes)).get("value") for _ in range(2)] == [None, 2]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("path", "query", "left"),
+    [("blog", {"prefix": True}, ["blog/a"]), ("blog", {"prefix": True}, ["other"]), ("blog/b", {}, ["blog/a"])],
+)
+async def test_a_watch_that_resumes_after_it_has_lost_keys_is_refused(node, path, query, left):
+    async with Door(node, {"blog": {"read": ["blog"]}}) as door:
+        for key in ("blog/a", "blog/b"):
+            last = (await door.node.state.put(key, 1)).revision
+        ask = partial(door.ask, "blog", "GET", f"/api/state/{path}/watch", **query)
+        assert (await ask(upto=f"id: {last}"))[0] == 200
+        await door.reload({"blog": {"read": left}})
+        for _ in range(2):
+            status, text = await ask(last_id=last)
+            assert (status, "forbidden" in text) == (403, True)
+
+
+@pytest.mark.slow
+async def test_a_watch_that_began_after_a_loss_of_keys_resumes(node):
+    async with Door(node, {"blog": {"read": ["blog"]}}) as door:
+        for key in ("blog/b", "blog/a"):
+            last = (await door.node.state.put(key, 1)).revision
+        ask = partial(door.ask, "blog", "GET", "/api/state/blog/watch", upto="blog/a", prefix=True)
+        await ask()
+        await door.reload({"blog": {"read": ["blog/a"]}})
+        await ask()
+        status, text = await ask(last_id=last)
+        assert (status, "forbidden" in text, "blog/b" in text) == (200, False, False)
 
 
 async def test_a_role_that_is_not_enforced_does_what_an_operator_does(node):

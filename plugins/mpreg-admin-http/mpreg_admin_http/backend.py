@@ -14,6 +14,7 @@ from mpreg_admin_http.bounds import requests_max
 from mpreg_admin_http.federation_events import FederationEvents
 from mpreg_admin_http.metrics.scrape_targets import ScrapeTargets
 from mpreg_admin_http.metrics.traffic import Traffic
+from mpreg_admin_http.watch_views import WatchViews
 from mpreg_client.keys.base import KeyValueBase
 from mpreg_client.queues.queue import QueueChannel
 from mpreg_core import ANYBODY, MpregError, NodeApi, ServiceContext
@@ -36,6 +37,7 @@ class Backend:
     limiter: ConcurrencyLimiter = field(default_factory=lambda: ConcurrencyLimiter(requests_max()))
     turns: anyio.Lock = field(default_factory=anyio.Lock)
     federation_events: FederationEvents = field(default_factory=FederationEvents)
+    watch_views: WatchViews = field(default_factory=WatchViews)
     authentication: Authentication = field(init=False)
     anybody: Access = field(init=False)
     queues: QueueChannel = field(init=False)

@@ -128,7 +128,8 @@ async def watch(call: Call[WatchQuery, Nothing]) -> EventStream:
     """Every change once, in order. A frame's id is the revision, which a later watch goes on from.
 
     In a listing, only the last frame has that id. The others have one that is compacted, so that a stream which breaks
-    there begins the listing again. So does a stream whose caller may now read other keys.
+    there begins the listing again. So does a stream whose caller may now read other keys. One that
+    resumes after it has lost keys of its view is refused, as it would have been while open.
     """
     key, query, state, ring = key_of(call.path), call.query, call.node.state, call.node.recent
     resumed = _revision(call.last_event_id)
@@ -136,6 +137,14 @@ async def watch(call: Call[WatchQuery, Nothing]) -> EventStream:
     scope = scope_of(call.node, query.scope)
     pool, view = state.pool(scope), PrefixView.of(call.access, key)
     idle: anyio.CancelScope | None = None
+    views, watched = call.backend.watch_views, (call.identity.subject, call.identity.claimed, key, scope)
+    former = views.at(watched, resumed) if query.prefix and resumed is not None else None
+    if former is not None and former != view:
+        former.require(call.access, state, key, scope)
+
+    def note_view(revision: int) -> None:
+        if query.prefix:
+            views.note(watched, view, revision)
 
     def gone(key: str, revision: int) -> DeletedAnswer:
         return DeletedAnswer(key, True, revision, scope, pool)
@@ -150,6 +159,7 @@ async def watch(call: Call[WatchQuery, Nothing]) -> EventStream:
     async def show_all(sink: Sink) -> int:
         """Send the current entries and return the revision. An entry that changes meanwhile follows as a change."""
         found, revision = state.iterate(key, scope=scope)
+        note_view(revision)
         if not query.prefix:
             call.access.require("read", key)
             first = next(takewhile(lambda entry: entry.key == key, found), None)
@@ -209,6 +219,7 @@ async def watch(call: Call[WatchQuery, Nothing]) -> EventStream:
             except CompactedError as error:  # the reader was away, or has fallen behind
                 after = await show_again(sink, error.oldest, error.revision)
                 continue
+            note_view(after)
             await sink.write_all(_frame(change.entry, gone(change.key, change.revision)) for change in recent)
             if after == before:
                 with anyio.CancelScope() as idle:
