@@ -3,7 +3,8 @@
 import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import cast
+from typing import Any, cast
+from weakref import WeakKeyDictionary
 
 import anyio
 from anyio.abc import TaskGroup
@@ -37,6 +38,7 @@ class Backend:
     limiter: ConcurrencyLimiter = field(default_factory=lambda: ConcurrencyLimiter(requests_max()))
     turns: anyio.Lock = field(default_factory=anyio.Lock)
     federation_events: FederationEvents = field(default_factory=FederationEvents)
+    traffic_summaries: WeakKeyDictionary[object, Any] = field(default_factory=WeakKeyDictionary)  # by gathered calls
     watch_views: WatchViews = field(default_factory=WatchViews)
     authentication: Authentication = field(init=False)
     anybody: Access = field(init=False)

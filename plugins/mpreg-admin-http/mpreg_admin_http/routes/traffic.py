@@ -3,6 +3,7 @@
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from typing import Annotated, TypeVar
+from weakref import WeakKeyDictionary
 
 from msgspec import Meta, Struct, structs
 
@@ -12,17 +13,24 @@ from mpreg_admin_http.asgi.rules import SHOWS_SERVICES
 from mpreg_admin_http.messages import Input, Nothing
 from mpreg_core import Instance, NotFoundError, UnavailableError
 from mpreg_core.api.catalog import traffic_of
-from mpreg_node.builtin.operations.calls import CallGroup, FederationCalls, Point
+from mpreg_node.builtin.operations.calls import CallCollector, CallGroup, FederationCalls, Point
 from mpreg_node.kernel.call_counts import STEP_S, STEPS
 
 K = TypeVar("K")
 
+ROWS_MAX = 1_000
+"""Entries of each list in a `bounded` response."""
+
 
 class TrafficQuery(Input, frozen=True):
-    """The calls that ended in the last `window` seconds, of one `service` or of all."""
+    """The calls that ended in the last `window` seconds, of one `service` or of all.
+
+    The dashboard sets `bounded`. The node then limits what it fetches for all such readers, and cuts long lists.
+    """
 
     service: Annotated[str, Meta(max_length=256)] = ""
     window: Annotated[int, Meta(ge=STEP_S, le=STEP_S * STEPS, multiple_of=STEP_S)] = 60
+    bounded: bool = False
 
 
 class Figures(Struct, frozen=True):
@@ -81,6 +89,8 @@ class FederationTraffic(Struct):
     `unanswered` is the part of the `total` that no instance answered.
     Only a query for one service fills the fields from `instances` on. `versions` is by the tag `version`, and
     `history` has five minutes in steps of `step` seconds. `balancers` are those that its callers' nodes use.
+    A `bounded` response may be `delayed`: it is then an earlier one, or has no calls and the `end` 0. It has `omitted`
+    the entries with the fewest errors and calls from long lists. The `total` still counts them.
     """
 
     end: float
@@ -99,13 +109,50 @@ class FederationTraffic(Struct):
     errors: list[ErrorSource] = []
     history: list[TrafficStep] = []
     balancers: list[str] = []
+    delayed: bool = False
+    omitted: int = 0
 
 
 async def federation_traffic(call: Call[TrafficQuery, Nothing]) -> FederationTraffic:
     service, sees_all = call.query.service, call.access.has_role("viewer")
     if service and not sees_all:
         call.access.require("discover", service)
-    found: FederationCalls = await call.node.feature("operations").calls.collect(service, call.query.window)
+    collector: CallCollector = call.node.feature("operations").calls
+    if not call.query.bounded:
+        return await _summed_up(call, await collector.collect(service, call.query.window))
+    found, is_delayed = await collector.collect_within_budget(service, call.query.window)
+    summaries = call.backend.traffic_summaries if sees_all else WeakKeyDictionary()
+    if found not in summaries:
+        summaries[found] = _cut(await _summed_up(call, found))
+    answer: FederationTraffic = structs.replace(summaries[found], delayed=is_delayed)
+    return answer
+
+
+def _cut(whole: FederationTraffic) -> FederationTraffic:
+    """Keep `ROWS_MAX` entries of each list. The lists are sorted by their calls, and errors come before that."""
+
+    def of_names(named: dict[str, Figures]) -> dict[str, Figures]:
+        kept = {*sorted(named, key=lambda name: -named[name].errors)[:ROWS_MAX]}
+        return {name: figures for name, figures in named.items() if name in kept}
+
+    def of_nodes(named: list[NamedFigures]) -> list[NamedFigures]:
+        return sorted(named, key=lambda it: -it.figures.errors)[:ROWS_MAX] if len(named) > ROWS_MAX else named
+
+    lists = whole.services, whole.versions, whole.instances, whole.callers, whole.errors, whole.flows
+    return structs.replace(
+        whole,
+        services=of_names(whole.services),
+        versions=of_names(whole.versions),
+        instances=of_nodes(whole.instances),
+        callers=of_nodes(whole.callers),
+        errors=whole.errors[:ROWS_MAX],
+        flows=whole.flows[:ROWS_MAX],
+        omitted=sum(max(0, len(it) - ROWS_MAX) for it in lists),
+    )
+
+
+async def _summed_up(call: Call[TrafficQuery, Nothing], found: FederationCalls) -> FederationTraffic:
+    service, sees_all = call.query.service, call.access.has_role("viewer")
     groups = [it for node in found.nodes for it in node.groups if sees_all or call.access.may("discover", it.service)]
     regions = defaultdict(str, found.regions)
     located = [it for it in groups if regions[it.node] or not it.instance]  # the others would look unanswered

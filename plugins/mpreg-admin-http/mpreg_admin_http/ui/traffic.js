@@ -52,10 +52,10 @@ export class Traffic {
 
   /** Until the reader chooses a window, the longest replaces an empty one. So a burst is still there when they look. */
   async #readTraffic(service) {
-    const read = (window) => this.#read("/api/federation/traffic", { service, window });
+    const read = (window) => this.#read("/api/federation/traffic", { service, window, bounded: true });
     if (this.#isWindowChosen) return read(byId("window").value);
     const recent = await read(WINDOWS[0]);
-    if (recent.error || recent.total.requests) return recent;
+    if (recent.error || !recent.end || recent.total.requests) return recent;
     const longest = await read(WINDOWS.at(-1));
     return longest.total?.requests ? longest : recent;
   }
@@ -95,7 +95,7 @@ export class Traffic {
   }
 }
 
-function drawTiles({ total, services, window, end, error, unreachable, older, unlisted }) {
+function drawTiles({ total, services, window, end, error, unreachable, older, unlisted, delayed, omitted }) {
   const [worst] = Object.keys(services).sort((a, b) => services[b].errors - services[a].errors);
   const tiles = {
     Requests: window ? rate(total.requests / window) : "–",
@@ -112,6 +112,8 @@ function drawTiles({ total, services, window, end, error, unreachable, older, un
     unreachable.length && `Requests from ${listed(unreachable)} are missing: no response.`,
     older.length && `Requests from ${listed(older)} are missing: older releases do not count them.`,
     unlisted && `Requests from ${count(unlisted, "more node")} are missing: the federation is too large to ask all.`,
+    delayed && `The traffic is ${end ? "refreshed less often" : "not loaded yet"}: this node limits what its open pages fetch from the others.`,
+    omitted && `The lists leave out ${count(omitted, "row")} with the fewest errors and requests. The totals include them.`,
   ];
   byId("lead-note").textContent = notes.filter(Boolean).join(" ");
 }

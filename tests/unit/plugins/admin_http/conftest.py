@@ -247,10 +247,12 @@ class FakeNode:
     async def federation(self) -> Sequence[PoolSeen]:
         return [PoolSeen(POOL, "local", "a", 5.0, [MemberSeen("a", "local", "eu", "alive", None, "0.1.0", 4.0)])]
 
+    is_over_budget = False
+
     def feature(self, name: str) -> Any:
         if name == "operations":
             others = SimpleNamespace(fetch=self._no_member)
-            calls = SimpleNamespace(collect=self._calls)
+            calls = SimpleNamespace(collect=self._calls, collect_within_budget=self._calls_within_budget)
             return SimpleNamespace(
                 tolerance=self._tolerance, calls=calls, force_leave=self._no_member, registrations=others
             )
@@ -262,6 +264,9 @@ class FakeNode:
             for node in self.calls.nodes
         ]
         return structs.replace(self.calls, nodes=nodes)
+
+    async def _calls_within_budget(self, service: str, window_s: int) -> tuple[FederationCalls, bool]:
+        return await self.feature("operations").calls.collect(service, window_s), self.is_over_budget
 
     async def _no_member(self, node: str, *_: object) -> None:
         raise NotFoundError(f"there is no member {node!r}")

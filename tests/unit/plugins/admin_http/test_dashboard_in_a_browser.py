@@ -439,7 +439,7 @@ def test_a_past_burst_between_regions_without_coordinates_is_on_the_map(node, se
     async def collect(service, window):
         return node.calls if window > 60 else replace(node.calls, nodes=[])
 
-    operations.calls = SimpleNamespace(collect=collect)
+    operations.calls.collect = collect
     node.feature = lambda name: operations if name == "operations" else feature(name)
     with served() as running:
         page.open(running.url)
@@ -466,6 +466,18 @@ def test_it_says_that_there_are_no_services_and_whose_calls_are_missing(node, se
         called(node, "constructor", unreachable=["x"], older=["y"])
         assert rows(page, "services")[0][:4] == ["constructor", "no instance", "0/0", "20"]
         assert all(f"Requests from {it} are missing" in page.text("#lead-note") for it in "xy")
+
+
+def test_it_says_that_a_bound_has_delayed_or_cut_the_traffic(node, served, page, monkeypatch):
+    monkeypatch.setattr("mpreg_admin_http.routes.traffic.ROWS_MAX", 2)
+    show(node)
+    called(node, "chat")
+    node.is_over_budget = True
+    with served() as running:
+        page.open(running.url)
+        note = page.wait("document.getElementById('lead-note').innerText")
+    assert "refreshed less often" in note
+    assert "leave out 1 row " in note
 
 
 def test_pools_with_the_same_strategies_share_a_row(node, served, page):

@@ -3,8 +3,10 @@
 No hub adds up the responses of others, so one of an older release hides only its own callers.
 """
 
+import time
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
+from math import inf
 from statistics import fmean
 from typing import Annotated
 
@@ -18,13 +20,20 @@ from mpreg_core.limits import REQUEST_BYTES_MAX
 from mpreg_core.names import Name
 from mpreg_node import FeatureAccess, FeatureContext
 from mpreg_node.builtin.operations.overview import Overview
+from mpreg_node.builtin.operations.query_budget import QueryBudget
 from mpreg_node.features.operations.services.service_loads import load_of
 from mpreg_node.kernel.call_counts import STEP_S, STEPS, WITHOUT_SERVICE, CallKey, Load, Step, coarsened
 
 QUERY_S, ALL_S = 1.5, 4.0
 """Time-outs for one node, and for all."""
 
-ASKED_AT_ONCE, QUERIES_AT_ONCE, CACHED_QUERIES = 64, 4, 16
+ASKED_AT_ONCE, QUERIES_AT_ONCE, CACHED_QUERIES, CACHED_VIEWS = 64, 4, 16, 32
+
+GATHERED_BYTES_MAX = 8 * 1024 * 1024
+"""After so many bytes, a bounded query asks no further node."""
+
+QUERY_BYTES = 500
+"""About the size of a query, and of the frame around its response."""
 
 LEVEL_BYTES = REQUEST_BYTES_MAX // 5
 """Room in a response for the groups of each level of `coarsened`. The history takes the fifth part."""
@@ -69,10 +78,11 @@ class NodeCalls(Struct, frozen=True):
     balancer: str = ""
 
 
-class FederationCalls(Struct):
+class FederationCalls(Struct, eq=False, weakref=True):
     """The responses of all nodes, up to the wall-clock time `end`. `regions` has the region of each node.
 
     The calls of the `unreachable` nodes, those of an `older` release and the `unlisted` ones are missing.
+    `size` is about the bytes that it took to gather them.
     """
 
     end: float
@@ -81,6 +91,7 @@ class FederationCalls(Struct):
     unreachable: list[NodeId] = []
     older: list[NodeId] = []
     unlisted: int = 0
+    size: int = 0
 
 
 class _Shared(Struct):
@@ -102,6 +113,8 @@ class CallCollector:
         self._results: dict[CallsQuery, _Shared] = {}
         self._older: dict[NodeId, int] = {}
         self._turns = anyio.Semaphore(QUERIES_AT_ONCE)
+        self._budget = QueryBudget()
+        self._views: dict[tuple[str, int], _Shared] = {}
 
     async def collect(self, service: str, window_s: int) -> FederationCalls:
         """Return the calls of the last complete steps. Without a `service`, return those of all services."""
@@ -116,13 +129,32 @@ class CallCollector:
                     shared.calls = await self._gather(query)
             return shared.calls
 
+    async def collect_within_budget(self, service: str, window_s: int) -> tuple[FederationCalls, bool]:
+        """As `collect`, for a reader that polls. Also return whether the budget has delayed the result.
+
+        It is then the last one of this view, or an empty one.
+        """
+        view = service, window_s
+        shared = self._views[view] = self._views.pop(view, None) or _Shared()
+        if len(self._views) > CACHED_VIEWS:
+            del self._views[next(iter(self._views))]
+        async with shared.lock:
+            query = CallsQuery(service, window_s // STEP_S, self._current_step())
+            if shared.calls is None or shared.calls.end != query.end * STEP_S:
+                async with self._turns:
+                    if not self._budget.admits(view, time.monotonic()):
+                        return shared.calls or FederationCalls(0), True
+                    shared.calls = await self._gather(query, GATHERED_BYTES_MAX)
+                    self._budget.spend(shared.calls.size, time.monotonic())
+            return shared.calls, False
+
     def _current_step(self) -> int:
         state = self._context.state
         with self._access.step() as core:  # the recorder logs only the calls of `core`
             core.state.calls.advance(state.now_ns, state.wall_offset_ns)
         return state.calls.number
 
-    async def _gather(self, query: CallsQuery) -> FederationCalls:
+    async def _gather(self, query: CallsQuery, bytes_max: float = inf) -> FederationCalls:
         current, earlier = await self._overview.current_and_silent()
         pools, limiter = [*earlier, *current], anyio.CapacityLimiter(ASKED_AT_ONCE)
         members = [it for pool in pools for it in pool.members]
@@ -134,12 +166,18 @@ class CallCollector:
         async def ask(node: NodeId) -> None:
             try:
                 async with limiter:
+                    if found.size >= bytes_max:
+                        found.unlisted += 1
+                        silent.remove(node)
+                        return
+                    found.size += QUERY_BYTES
                     calls = await self._access.ask(node, CALLS, query, NodeCalls, timeout_s=QUERY_S, idempotent=True)
             except MpregError as error:
                 if isinstance(error, NotFoundError):
                     self._older[node] = query.end
             else:
                 found.nodes.append(calls)
+                found.size += len(json.encode(calls))
                 silent.remove(node)
 
         with anyio.move_on_after(ALL_S):
@@ -147,7 +185,7 @@ class CallCollector:
                 for node in sorted(asked):
                     tasks.start_soon(ask, node)
         found.unreachable, found.older = sorted(silent - self._older.keys()), sorted(silent & self._older.keys())
-        found.unlisted = sum(pool.unlisted for pool in pools)
+        found.unlisted += sum(pool.unlisted for pool in pools)
         return found
 
     async def on_query(self, query: CallsQuery) -> NodeCalls:
