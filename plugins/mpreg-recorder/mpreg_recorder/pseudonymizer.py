@@ -8,7 +8,7 @@ are, and so does all that a node publishes about itself and its pools, except th
 import io
 import re
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from hashlib import shake_128
 from math import isfinite
 from pickletools import genops
@@ -36,6 +36,9 @@ LETTERS = bytes(b"abcdefghijklmnopqrstuvwxyz"[each % 26] for each in range(256))
 DIGITS = bytes(b"123456789"[each % 9] for each in range(256))
 MARK, ASCII = 0, 0x80
 TRIES = 50
+
+NEVER_USED = b"\xc1"
+"""Neither MessagePack nor UTF-8 begins with this byte."""
 
 ZEROS = re.compile(r"-?0\.0*(?=[1-9])")
 """The leading zeros of a small number are kept. Other digits there could exceed the precision of a float."""
@@ -113,11 +116,11 @@ class Pseudonymizer:
         return type(value)(0)
 
     def text(self, data: bytes) -> bytes:
-        """Pseudonymize JSON text."""
+        """Pseudonymize JSON text. Other text becomes letters, which are no JSON either."""
         try:
             found = json.encode(self.value(json.decode(data)), order="deterministic")
         except (MsgspecError, UnicodeError):
-            return data
+            return self.noise(data).translate(LETTERS)
         except RecursionError:
             found = b""
         if len(found) == len(data):
@@ -132,17 +135,18 @@ class Pseudonymizer:
             return self.noise(data)
         head = opaque.HEAD_BYTES + (data[0] == MARK)
         if data.startswith(opaque.MARK, data[0] == MARK) and opaque.is_read_by_nodes(data[head : head + 2]):
-            return data[:head] + self._packed(data[head:], own=False)
+            return data[:head] + self._decoded(self._packed, data[head:], own=False)
         if data[0] == MARK:
             return data[:1] + self.noise(data[1:])
         if data.startswith(opaque.MARK):
             return data[: opaque.HEAD_BYTES].ljust(len(data), b"\0")
+        return self._decoded(self._packed if data[0] >= ASCII else self._json, data, own=own)
+
+    def _decoded(self, pseudonymize: Callable[[bytes, bool], bytes], data: bytes, *, own: bool) -> bytes:
         try:
-            if data[0] >= ASCII:
-                return self._packed(data, own=own)
-            return _without_passwords(data) if own else self.text(data)
-        except DECODE_ERRORS:  # they began as a value, so they may have a secret
-            return self.noise(data)
+            return pseudonymize(data, own)
+        except (*DECODE_ERRORS, UnicodeError, TypeError):  # they may have a secret, and a node must still refuse them
+            return (NEVER_USED + self.noise(data))[: len(data)]
 
     def put(self, payload: bytes) -> bytes:
         """Pseudonymize a client's put. A node executes it in the step that reads it, so it stays a `PutCall`."""
@@ -154,12 +158,13 @@ class Pseudonymizer:
         except (*DECODE_ERRORS, UnicodeError):
             return self.content(payload)
 
-    def _packed(self, data: bytes, *, own: bool) -> bytes:
-        try:
-            found = msgpack.decode(data)
-            return msgpack.encode(self.message(found, own=own)) if msgpack.encode(found) == data else data
-        except (MsgspecError, RecursionError, UnicodeError, TypeError):
-            return data
+    def _json(self, data: bytes, own: bool) -> bytes:
+        return json.encode(redact(json.decode(data)), order="deterministic") if own else self.text(data)
+
+    def _packed(self, data: bytes, own: bool) -> bytes:
+        found = msgpack.decode(data)
+        hidden = msgpack.encode(self.message(found, own=own))
+        return data if hidden == msgpack.encode(found) else hidden
 
     def message(self, value: Any, *, own: bool = False) -> Any:
         """Pseudonymize a decoded MessagePack value."""
@@ -304,13 +309,6 @@ class _Freezer(Freezer):
         if not changed or is_own(f"/{getattr(value, 'key', '')}"):
             return super().reducer_override(value)
         return (structs.replace if isinstance(value, Struct) else kind._replace)(value, **changed).__reduce_ex__(5)
-
-
-def _without_passwords(text: bytes) -> bytes:
-    try:
-        return json.encode(redact(json.decode(text)), order="deterministic")
-    except MsgspecError:
-        return text
 
 
 def is_own(name: object) -> bool:

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
-from msgspec import json, msgpack
+from msgspec import DecodeError, json, msgpack
 
 from mpreg_client.wire.error_details import ErrorDetails
 from mpreg_core.api.state import StateEntry
@@ -153,3 +153,32 @@ def test_the_entry_of_a_key_has_neither_its_value_nor_the_values_that_conflict_w
 def test_a_huge_number_and_a_very_deep_value_are_hidden(text):
     hidden = PSEUDONYMIZER.content(text)
     assert (len(hidden), hidden == text, b"PLANTED" in hidden) == (len(text), False, False)
+
+
+UNDECODABLE = {
+    "NaN": b'{"password":"PLANTED","a":NaN}',
+    "a number out of range": b'{"password":"PLANTED","a":1e999}',
+    "a lone surrogate": b'{"password":"PLANTED\\ud800"}',
+    "cut JSON": b'{"password":"PLANTED',
+    "invalid UTF-8": b'{"password":"PLANTED\xff"}',
+    "no JSON": b"password=PLANTED",
+    "cut MessagePack": msgpack.encode([b'"PLANTED"', 1])[:-1],
+    "MessagePack with a rest": msgpack.encode([b'"PLANTED"']) + b"\1",
+    "deep MessagePack": b"\x91" * 20_000 + msgpack.encode(b'"PLANTED"'),
+    "invalid UTF-8 in MessagePack": b"\x92\xa1\xff" + msgpack.encode(b'"PLANTED"'),
+}
+
+
+@pytest.mark.parametrize("own", [False, True])
+@pytest.mark.parametrize("name", UNDECODABLE)
+def test_what_cannot_be_decoded_is_hidden_and_still_cannot_be_decoded(name, own):
+    hidden = PSEUDONYMIZER.content(UNDECODABLE[name], own=own)
+    assert (b"PLANTED" in hidden, len(hidden)) == (False, len(UNDECODABLE[name]))
+    for decode in (json.decode, msgpack.decode):
+        with pytest.raises(DecodeError):
+            decode(hidden)
+
+
+def test_a_value_is_hidden_in_messagepack_of_another_encoder():
+    longer_than_needed = b"\xdc\0\1" + msgpack.encode(b'"PLANTED"')
+    assert msgpack.decode(PSEUDONYMIZER.content(longer_than_needed)) == [PSEUDONYMIZER.content(b'"PLANTED"')]
