@@ -26,6 +26,8 @@ if TYPE_CHECKING:
     from mpreg_recorder.recording import Recording
     from mpreg_recorder.replay import Replay, Step
 
+NAMED_MAX = 5
+
 
 class Run(NamedTuple):
     """A replay that has stopped at an event or at the end, and its observers. `rest` are the remaining steps."""
@@ -239,7 +241,9 @@ def _warn_of_other_code(recording: "Recording") -> bool:
     """Name the modules whose code differs from the node's. Return True if there are any."""
     if differing := recording.differing():
         release = recording.head.exact_release
-        say(f"mpreg: the node ran release {release}, and this machine has other code for {', '.join(differing)}")
+        more = f" and {len(differing) - NAMED_MAX} more" if len(differing) > NAMED_MAX else ""
+        modules = ", ".join(differing[:NAMED_MAX]) + more
+        say(f"mpreg: the node ran release {release}, and this machine has other code for {modules}")
         say("mpreg: so the replay may diverge, or fail: install the release of the node")
     return bool(differing)
 

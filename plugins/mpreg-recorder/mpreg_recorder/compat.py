@@ -1,4 +1,4 @@
-"""Support for recordings of 0.1.0, which this release cannot replay: a summary from their inputs alone.
+"""Support for recordings of other releases, which this one cannot replay: a summary from their inputs alone.
 
 The snapshot is never unpickled here. Events are outputs of the node, so only a replay has them.
 """

@@ -68,13 +68,13 @@ class Head(Struct, frozen=True, kw_only=True):
 
     @property
     def is_replayable(self) -> bool:
-        """False for a recording of 0.1.0: its snapshot names modules and classes that have been moved since."""
-        return bool(self.build)
+        """False for a recording of another minor release: its snapshot has other modules, classes and fields."""
+        return bool(self.build) and self.release.split(".")[:2] == __version__.split(".")[:2]
 
     @property
     def exact_release(self) -> str:
         """The release that wrote the recording, with its commit and build as far as they are known."""
-        commit = self.commit if self.is_replayable else FIRST_COMMIT
+        commit = self.commit if self.build else FIRST_COMMIT
         details = [f"{name} {value}" for name, value in (("commit", commit), ("build", self.build)) if value]
         return f"{self.release} ({', '.join(details)})"
 

@@ -82,9 +82,23 @@ async def test_old_and_new_recordings_of_a_rolling_update_are_shown_together(old
 @pytest.mark.slow
 def test_a_recording_of_another_build_that_cannot_run_names_that_build(old, tmp_path):
     head, rest = old.read_text().split("\n", 1)
+    other, named = tmp_path / "other.rec", {"release": __version__, "build": "ab12", "commit": "cd34"}
+    other.write_text(json.dumps(json.loads(head) | named) + f"\n{rest}")
+    said = replay(other).stderr
+    assert f"the node ran release {__version__} (commit cd34, build ab12)" in said
+    assert len(said) < 1000
+
+
+@pytest.mark.slow
+@pytest.mark.anyio
+async def test_a_recording_of_another_minor_release_is_shown_and_not_run(node, tmp_path):
+    async with node("g", "global", "world") as g:
+        head, *rest = [line async for line in g.feature("recorder").recording()]
     other = tmp_path / "other.rec"
-    other.write_text(json.dumps(json.loads(head) | {"release": "9.0", "build": "ab12", "commit": "cd34"}) + f"\n{rest}")
-    assert "the node ran release 9.0 (commit cd34, build ab12)" in replay(other).stderr
+    other.write_text("\n".join((json.dumps(json.loads(head) | {"release": "0.4.0", "build": "ab12"}), *rest, "")))
+    ended = replay(other)
+    assert (ended.returncode, json.loads(ended.stdout)["same"], ended.stderr.count("\n")) == (1, None, 1)
+    assert "replay it with mpreg 0.4.0 (build ab12)" in ended.stderr
 
 
 @pytest.mark.slow
