@@ -32,6 +32,7 @@ class Replay:
 
     def __init__(self, frozen: bytes) -> None:
         self._stubs: dict[int, ExternalStub] = {}
+        self._fed: list[ExternalStub] = []
         self.core = thaw(frozen, self._stubs)
         self._handles: dict[int, Any] = vars(self.core).pop(HANDLES, {})
         self.differs_ns: int | None = None
@@ -63,7 +64,9 @@ class Replay:
             actions = core.on_handled(now_ns, *arguments[:4], delivered=arguments[4], headers=b"".join(arguments[5:]))
         elif name == RESULT:
             number, outcome, is_error = arguments
-            self._stubs.setdefault(number, ExternalStub(number)).outcomes.append((outcome, is_error))
+            stub = self._stubs.setdefault(number, ExternalStub(number))
+            stub.outcomes.append((outcome, is_error))
+            self._fed.append(stub)
             return ()
         elif name == SET:
             self._set(*arguments)
@@ -78,6 +81,8 @@ class Replay:
         else:
             given, named = arguments
             actions = getattr(core, name)(now_ns, *given, **named)
+        while self._fed:  # what is left was read between two steps, and is out of date for a later one
+            self._fed.pop().outcomes.clear()
         return actions
 
     def _call(self, path: str, given: Any, named: Mapping[str, Any] | None, number: int = 0) -> None:
