@@ -7,8 +7,9 @@ from pathlib import Path
 from typing import Any
 
 from mpreg_core import MemberChanged, StrategyFailed, ns
-from mpreg_node import Feature, FeatureContext, NodeConfig
+from mpreg_node import FeatureContext, NodeConfig
 from mpreg_recorder.autosave import Saver
+from mpreg_recorder.gaps import GapReport
 from mpreg_recorder.input_log import HANDLES, InputLog, Segment, record_results
 from mpreg_recorder.proxy import NodeProxy
 from mpreg_recorder.ring import Ring
@@ -24,7 +25,7 @@ UPTIME_S_MIN = 10.0
 """A node that ends sooner saves nothing: it could not start, and may try that again and again."""
 
 
-class Recorder(Feature):
+class Recorder(GapReport):
     """The recorder of one node. `log` and `ring` exist while it records, `saver` if it has a folder.
 
     None of them is part of a snapshot.
@@ -36,12 +37,13 @@ class Recorder(Feature):
 
     def __init__(self, context: FeatureContext) -> None:
         """Subscribe to the events that trigger a save."""
+        self.state = context.state
         self.events = {MemberChanged: self.on_member, StrategyFailed: self.on_strategy}
         self._has_failed = False
         self._why = ("", "")  # the reason to save the ring after this step, in one word and for people
 
-    def __getstate__(self) -> None:
-        return None
+    def __getstate__(self) -> dict[str, Any]:
+        return {"state": self.state, "shown_until_ns": self.shown_until_ns}
 
     def watch(self, core: Any, log: InputLog, minutes: float, bytes_max: int) -> NodeProxy:
         """Start recording. Return the proxy that the driver calls instead of the node."""
@@ -98,6 +100,8 @@ class Recorder(Feature):
         assert self.log is not None
         assert self.ring is not None
         ring, (reason, what) = self.ring, self._why
+        if ring.is_full:
+            self.on_gap()
         if not (reason and ring.is_full):  # else a new snapshot could evict all that there is to save
             ring.keep(segment)
         self.log.is_paused = ring.is_full

@@ -23,11 +23,11 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from mpreg_node import Feature
 from mpreg_node.plugins.discovery import load_plugins
 from mpreg_node.plugins.registry import Plugins
 from mpreg_node.wire.seal import Sealer
 from mpreg_recorder.allowlist import NotAllowedError, find, maker, may_make, part_module, struct
+from mpreg_recorder.gaps import GapReport
 
 DRIVER = "mpreg_node.runtime.driver"
 
@@ -107,7 +107,7 @@ class ExternalStub:
         return self
 
 
-class NullRecorder(Feature):
+class NullRecorder(GapReport):
     """Stands in a thawed node for its recorder."""
 
     def on_member(self, stack: object, event: object) -> None:

@@ -267,6 +267,11 @@ KINDS: dict[str, Kind] = {
         follows=OUTAGE,
         unseen="on this side, {what}",
     ),
+    "recording_gap": Kind(
+        "{why}",
+        "Requests are not affected. A recording of an incident may lack its decisive seconds.",
+        "Raise `recorder.bytes_max` and restart the node. If you need no recordings, set `recorder.minutes` to 0.",
+    ),
     "dead_letters": Kind(
         "{why}",
         "These jobs were not done. They are deleted after the `max_age` of queues.",
