@@ -11,7 +11,7 @@ from mpreg_node.features.probes.health import Observed, Quorum, assess
 from mpreg_node.features.probes.strategies import incompatible, mismatches, stopped
 from mpreg_node.features.requests.lifecycle.demand import demand_by_service
 from mpreg_node.kernel.context import CounterKey
-from mpreg_node.kernel.pool_stack import PoolStack
+from mpreg_node.kernel.pool_stack import LEAVING_NS, PoolStack
 from mpreg_node.runtime import clock
 from mpreg_node.runtime.driver import Driver
 from mpreg_node.security.certificates import Certificates, own_certificate
@@ -36,12 +36,15 @@ def health(driver: Driver, tls: Certificates | None, status: Status, added: Mapp
 def observed_in(core: NodeCore, status: Status, now_ns: int) -> Observed:
     """Collect the inputs that need no driver, so that the simulator can run the checks, too."""
     stacks, probes = core.state.lowest_first(), core.probes
+    quorums = {stack.pool: _quorum(core, stack) for stack in stacks}
     return Observed(
         status=status,
         gossip_age_s={stack.pool: _age_s(now_ns, stack.gossip.heard_ns, stack) for stack in stacks},
         heard_age_s={stack.pool: _age_s(now_ns, max(it.heard_ns for it in stack.hosted), stack) for stack in stacks},
-        quorums={stack.pool: _quorum(core, stack) for stack in stacks},
-        being_updated={stack.pool for stack in stacks if stack.is_being_updated()},
+        quorums=quorums,
+        being_updated={
+            it.pool for it in stacks if it.is_being_updated() or _is_handed_over(it, quorums[it.pool], now_ns)
+        },
         undecided={
             stack.pool: why
             for stack in stacks
@@ -81,6 +84,13 @@ def _quorum(core: NodeCore, stack: PoolStack) -> Quorum:
     views = core.decisions.views(stack)
     is_of_these = views and views[-1].voters == len(voters)
     return Quorum(views[-1].needed if is_of_these else len(voters) // 2 + 1, reachable)
+
+
+def _is_handed_over(stack: PoolStack, quorum: Quorum, now_ns: int) -> bool:
+    """True if voters that have just left make up the quorum. They still vote, but a guard must not count on them."""
+    entries = filter(None, map(stack.table.get, stack.counted()))
+    leaving = sum(it.member.status == "left" and now_ns - it.since_ns <= LEAVING_NS for it in entries)
+    return quorum.reachable < quorum.needed <= quorum.reachable + leaving
 
 
 def _age_s(now_ns: int, heard_ns: int, stack: PoolStack) -> float:

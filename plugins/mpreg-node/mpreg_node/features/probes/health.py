@@ -81,7 +81,7 @@ class Observed:
     """Seconds since any frame of a pool arrived."""
     quorums: Mapping[PoolId, Quorum] = field(default_factory=dict)
     being_updated: Collection[PoolId] = ()
-    """Pools whose quorum this node cannot judge, because it is catching up."""
+    """Pools whose quorum this node cannot judge, because it is catching up or a voter is leaving."""
     undecided: Mapping[PoolId, str] = field(default_factory=dict)
     """Why a pool commits nothing, according to its engine."""
     storage_error: str = ""
