@@ -1,5 +1,17 @@
-"""`python -m mpreg_cli` is `mpreg`."""
+"""The entry point of `mpreg`, and of `python -m mpreg_cli`."""
 
-from mpreg_cli.program.main import run
+import signal
 
-run()
+
+def main() -> None:
+    """Run the command line. Ctrl-C during its imports ends it as quietly as it does later."""
+    try:
+        from mpreg_cli.program.main import run
+
+        run()
+    except KeyboardInterrupt:
+        raise SystemExit(128 + signal.SIGINT) from None
+
+
+if __name__ == "__main__":
+    main()
