@@ -201,7 +201,9 @@ KINDS: dict[str, Kind] = {
         "service {where} is overloaded: of the requests from {at}, {how}",
         "Its instances are at their limits. The surplus takes longer in another region, or fails with `overloaded`.",
         "Add instances near the callers, or send less. `mpreg services NAME` shows the limits and queues. If the "
-        "instances have capacity to spare, raise their `concurrency`. If they have become slower, read their logs.",
+        "instances have capacity to spare, raise their `concurrency`. If they have become slower, read their logs. "
+        "If other regions have room, the service's balancer or failover policy may keep requests from spilling there: "
+        "`mpreg strategy list` names the balancer.",
         about="service",
         follows=SERVICE,
         summary=(3, "overloaded"),
