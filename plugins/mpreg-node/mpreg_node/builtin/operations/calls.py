@@ -135,7 +135,7 @@ class CallCollector:
         It is then the last one of this view, or an empty one.
         """
         view = service, window_s
-        shared = self._views[view] = self._views.pop(view, None) or _Shared()
+        shared = self._views[view] = self._views.pop(view, _Shared())
         if len(self._views) > CACHED_VIEWS:
             del self._views[next(iter(self._views))]
         async with shared.lock:
