@@ -14,11 +14,11 @@ from mpreg_node.security.authority import create_authority, issue
 class Files:
     """PEM files of one authority below a folder."""
 
-    def __init__(self, folder, federation="mpreg"):
+    def __init__(self, folder, federation="mpreg", age_days=0):
         self.folder, self.federation = folder, federation
         folder.mkdir()
         self._now = datetime.now(UTC)
-        self._authority = create_authority(federation, self._now, 30)
+        self._authority = create_authority(federation, self._now - timedelta(days=age_days), 30)
         self.ca = str(folder / "ca.pem")
         write(self._authority.certificate, self._authority.key, folder / "ca.pem", folder / "ca.key")
 

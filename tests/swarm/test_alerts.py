@@ -15,7 +15,7 @@ from typing import NamedTuple
 import anyio
 import pytest
 import yaml
-from certificates import files, others
+from certificates import Files, files, others
 from real_nodes import node, plugins
 from scrapes import FOLDER, INTERVAL_S, Scrapes, needs_promtool
 from swarm.http_api import METRICS_PORT, served
@@ -423,7 +423,13 @@ def ending(files):
     return files.security("b", cert_file=cert, key_file=private)
 
 
+def of_an_ending_root(files):
+    old = Files(files.folder.with_name("ending"), age_days=28)
+    return old.security("a"), old.security("b")
+
+
 SECURITY = {
+    "the root ends": (lambda files, others: of_an_ending_root(files), {"MpregSecurityWarning"}),
     "all is well": (lambda files, others: (files.security("a"), files.security("b")), set()),
     "a certificate ends": (
         lambda files, others: (files.security("a"), ending(files)),
@@ -466,7 +472,7 @@ async def test_a_fault_of_keys_or_certificates_fires_its_alert(name, node, files
 
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(run, hub := node("a", "global", "us", security=of_hub))
-        for number in range(20):
+        for number in range(24):
             await anyio.sleep(INTERVAL_S)
             scrapes.add(({"instance": at}, page.exposition("")[0]) for at, page in pages.items())
             if number == 0:
