@@ -139,7 +139,7 @@ def test_a_node_tells_its_numbers_as_of_now(federation):
         outbox=SimpleNamespace(waiting_bytes=9),
         transport=SimpleNamespace(stats=lambda: {"connections_open": 2, "dials": 3}),
     )
-    told = counters(driver, SimpleNamespace(begins_ms=0, ends_ms=5_000, refused=""))
+    told = counters(driver, SimpleNamespace(authority=None, begins_ms=0, ends_ms=5_000, refused=""))
     numbers = {(name, *(value for _, value in labels)): number for (name, labels), number in told.items()}
     expected = {
         ("federation_nodes_total",): 4.0,
