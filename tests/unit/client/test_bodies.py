@@ -15,6 +15,7 @@ from mpreg_client.bodies.compat import replies as reply_bodies
 from mpreg_client.bodies.compat import server as polled_server
 from mpreg_client.bodies.compat.messages import AHEAD, Part, Stay
 from mpreg_client.bodies.parts import PART_BYTES
+from mpreg_client.bodies.requests import run_handler
 from mpreg_client.compat import polling as asking
 from mpreg_client.connection import link
 from mpreg_core.api.messages import Reply
@@ -336,12 +337,49 @@ async def copier(request, node, monkeypatch):
 
         return copies()
 
+    async def convert(request, body):
+        async def upper(first):
+            yield first
+            async for part in body:
+                yield part.upper()
+
+        return body if request.payload == "itself" else upper(await anext(body) if request.payload == "begun" else b"")
+
     async with (
         hub_and_client(node) as (hub, asker),
         Client(hub.status().node.routing) as other,
         serving_body(hub if request.param == "a node serves" else other, "copy", copy),
+        serving_body(hub if request.param == "a node serves" else other, "convert", convert),
     ):
         yield asker
+
+
+@pytest.mark.slow_except_first
+async def test_a_reply_may_read_the_body_of_its_request(copier):
+    assert await fetched(copier, "convert", None, [b"ab", BIG]) == b"AB" + BIG.upper()
+    assert await fetched(copier, "convert", "begun", [b"ab", b"cd"]) == b"abCD"
+    assert await fetched(copier, "convert", "itself", [b"ab", b"cd"]) == b"abcd"
+    assert await fetched(copier, "convert", None, []) == b""
+
+
+@pytest.mark.slow
+async def test_a_reply_that_reads_a_body_over_the_limit_fails(copier, monkeypatch):
+    for server in (body_server, polled_server):
+        monkeypatch.setattr(server, "BODY_BYTES_MAX", 3)
+    with pytest.raises(PayloadTooLargeError, match="a body of at most 3"):
+        await fetched(copier, "convert", None, [b"ab", b"cd"])
+
+
+async def test_a_reply_that_cannot_read_the_body_does_not_wait_for_it():
+    async def endless():
+        await anyio.sleep_forever()
+        yield b""
+
+    async def download(request, body):
+        return reply
+
+    async with aclosing(endless()) as reply:
+        assert await run_handler(download, None, endless()) is reply
 
 
 @pytest.mark.slow

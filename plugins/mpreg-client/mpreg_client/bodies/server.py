@@ -11,6 +11,7 @@ from anyio.abc import TaskGroup
 
 from mpreg_client.bodies.compat.server import PolledBodies
 from mpreg_client.bodies.parts import BODY_FOLLOWS, WINDOW_BYTES, BodyHandler, Open, opening, pieces
+from mpreg_client.bodies.requests import run_handler
 from mpreg_client.middleware.chain import bypass, middleware_of
 from mpreg_client.parts.messages import STOP_S
 from mpreg_client.parts.server import CallServer, IncomingCall, served_path
@@ -75,10 +76,7 @@ class BodyServer:
 
     async def _exchange(self, request: Request, call: IncomingCall) -> Payload:
         upload = Upload(call)
-        async with aclosing(upload.read()) as body:
-            result = await self._handler(request, body)
-        if result is body:
-            raise HandlerError("expected a reply, got the request's body, which ends with the handler: read it first")
+        result = await run_handler(self._handler, request, upload.read())
         upload.check_size()  # the handler may have caught that error
         if not isinstance(result, AsyncIterator):
             await call.send(_encode_reply(result))
@@ -88,7 +86,7 @@ class BodyServer:
 
 
 class Upload:
-    """The body of a request, as its handler reads it."""
+    """The body of a request, as its parts arrive."""
 
     def __init__(self, call: IncomingCall) -> None:
         self._call = call
@@ -149,7 +147,7 @@ async def serving_body(
     :param service: the name of the service.
     :param handler: an async function that takes the `Request` and an async iterator over the parts of its body. It
         returns the reply's payload, or an iterator over the parts of a reply body, which is closed if the caller goes
-        away.
+        away. If that iterator holds the request's body, the rest of the body is read into memory before it starts.
     :param concurrency: the most bodies that are open at once. Further ones wait, or go to another instance.
     :param drain_timeout: seconds to wait for open bodies when the context ends. After an exception, it does not wait.
     :returns: a context manager.

@@ -2,7 +2,7 @@
 
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from functools import partial
 from uuid import uuid4
 
@@ -13,6 +13,7 @@ from anyio.abc import TaskGroup
 from mpreg_client.bodies.compat.messages import AHEAD, Ended, Fetch, Part, Stay
 from mpreg_client.bodies.compat.replies import Outgoing
 from mpreg_client.bodies.parts import BodyHandler
+from mpreg_client.bodies.requests import run_handler
 from mpreg_client.runtime.background import run_contained, spawn_detached
 from mpreg_client.runtime.handler_call import stops_task
 from mpreg_client.runtime.nesting import OpenCall, running_call
@@ -174,8 +175,7 @@ class PolledBodies:
         running_call.set(None)  # the body outlives the call that opened it
         try:
             with incoming.scope:
-                async with aclosing(incoming.read()) as body:
-                    result = await self._handler(request, body)
+                result = await run_handler(self._handler, request, incoming.read())
                 if isinstance(result, AsyncIterator):
                     incoming.outgoing = Outgoing()
                     incoming.end(Ended(None, body_follows=True))
