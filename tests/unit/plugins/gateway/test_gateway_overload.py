@@ -6,7 +6,7 @@ from http_peers import response
 from real_nodes import until
 
 from mpreg_core import OverloadedError
-from mpreg_core.units import NEVER_NS, NS_PER_S
+from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_gateway import server
 from mpreg_gateway.client_timeouts import FORGET_NS, ClientTimeouts
 from mpreg_recorder.recording import read
@@ -142,6 +142,33 @@ def test_an_estimate_spares_other_callers_and_ends():
     assert [timeouts.timeout_ns("web", it) for it in "ab"] == [NS_PER_S, NEVER_NS]
     timeouts.sweep(FORGET_NS)
     assert timeouts.timeout_ns("web", "a") == NEVER_NS
+
+
+def test_a_program_that_exits_with_requests_in_flight_has_no_timeout():
+    timeouts = ClientTimeouts()
+    for exit_s in (0, 2, 4):
+        for number, waited_ms in enumerate((300, 310, 290, 120, 450, 80)):
+            timeouts.on_disconnect("web", "a", waited_ms * NS_PER_MS, exit_s * NS_PER_S + number * NS_PER_MS)
+        assert timeouts.timeout_ns("web", "a") == NEVER_NS
+
+
+def test_exits_do_not_keep_an_estimate():
+    timeouts = ClientTimeouts()
+    for _ in range(3):
+        timeouts.on_disconnect("web", "a", NS_PER_S, 0)
+    for exit_s in (2, 4):
+        for waited_ms in (140, 150, 20):
+            timeouts.on_disconnect("web", "a", waited_ms * NS_PER_MS, exit_s * NS_PER_S)
+        assert timeouts.timeout_ns("web", "a") == NS_PER_S
+    timeouts.sweep(FORGET_NS)
+    assert timeouts.timeout_ns("web", "a") == NEVER_NS
+
+
+def test_the_different_timeouts_of_one_caller_count_if_they_go_on():
+    timeouts = ClientTimeouts()
+    for number in range(60):
+        timeouts.on_disconnect("web", "a", (1, 1, 5)[number % 3] * NS_PER_S, number * 10 * NS_PER_MS)
+    assert timeouts.timeout_ns("web", "a") == NS_PER_S
 
 
 def test_its_own_refusals_do_not_keep_an_estimate_for_ever():
