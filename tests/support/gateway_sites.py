@@ -48,6 +48,9 @@ class Site:
         async with connected(self.port) as client:
             return await client.ask(*given, **named)
 
+    def ejections(self):
+        return sum(count for (name, _), count in self.hub.api.counters().items() if "ejections" in name)
+
     def count(self, name, **labels):
         return self.gateway.api.counters().get((f"mpreg_gateway_{name}_total", tuple(labels.items())), 0)
 

@@ -1,5 +1,6 @@
 """An HTTP request as a request of the node: its options on the way in, and its response as a result on the way out."""
 
+import re
 import time
 
 from msgspec import Struct
@@ -22,6 +23,12 @@ NO_OPTIONS = ProxyOptions()
 
 PROGRESS_NS = ns(2)
 """Interval at which the node learns that a body still moves."""
+
+STALLED_NS = ns(0.5)
+"""A body of a known length has stalled if its instance was silent for this time, and for most of the attempt."""
+
+EVENT_STREAM = re.compile(r"stream|ndjson|jsonl|json-seq|mixed-replace|grpc", re.IGNORECASE)
+"""Part of the `Content-Type` of a response that may wait for an event."""
 
 SERVICE_ERRORS = {
     "bad_gateway": "unavailable",
@@ -64,6 +71,9 @@ class Call(Struct, eq=False):
     """The result, the message and the code by the response's status."""
     moved_ns: int = 0
     """When the node last learnt of bytes of the body."""
+    response: Head | None = None
+    silent_ns: int = 0
+    """Since when the gateway waits for the instance to go on with the body. 0 if it does not."""
 
     @property
     def waited_ns(self) -> int:
@@ -80,7 +90,7 @@ class Call(Struct, eq=False):
 
     def on_response(self, head: Head, *, has_body: bool, is_last: bool) -> None:
         """A status of 4xx or 501 blames the request."""
-        status = head.status
+        status, self.response = head.status, head
         if status == 429 or (status == 503 and (b"retry-after" in head.noted or self.proxy.busy_on_503)):
             self.at_node.end("rejected", code="overloaded")
             return
@@ -106,18 +116,41 @@ class Call(Struct, eq=False):
             return
         if is_last:
             self.at_node.end(self.verdict[0], self.verdict[1], code=self.verdict[2])
-        elif (now_ns := time.monotonic_ns()) - self.moved_ns >= PROGRESS_NS or not self.moved_ns:
+            return
+        now_ns = time.monotonic_ns()
+        self.silent_ns = self.silent_ns and now_ns
+        if now_ns - self.moved_ns >= PROGRESS_NS or not self.moved_ns:
             self.moved_ns = now_ns
             self.at_node.on_response(has_body=True)
+
+    def on_waiting(self, *, is_for_instance: bool) -> None:
+        self.silent_ns = time.monotonic_ns() if is_for_instance else 0
 
     def close(self, late_ns: int) -> None:
         """End a call whose client or tunnel is gone. `late_ns` is the client's timeout if that is up, and else 0."""
         if self.verdict is None:
             self.at_node.end("abandoned" if self.is_delivered else None, timeout_s=seconds(late_ns))
-        elif self.moved_ns or self.verdict[0] != "ok":
+        elif self.verdict[0] != "ok":
             self.on_body(is_last=True)
-        else:  # the instance may hang, or have had no event
-            self.at_node.end(None)
+        elif not self.moved_ns:
+            self.at_node.on_response(has_body=False)
+            self.at_node.end("abandoned" if self._awaits_body() else None)
+        elif self._has_stalled():
+            self.at_node.end("error", "its response stalled", code="timeout")
+        else:
+            self.on_body(is_last=True)
+
+    def _awaits_body(self) -> bool:
+        """Return True if the instance owes bytes. It does not before it has the whole request, or an event."""
+        if self.response is None or not (self.silent_ns and self.body.is_complete):
+            return False
+        return self.response.length > 0 or not EVENT_STREAM.search(self.response.header("content-type") or "")
+
+    def _has_stalled(self) -> bool:
+        """A body without a length may be a stream of any type, once it has had bytes."""
+        if self.response is None or self.response.length < 0 or not self._awaits_body():
+            return False
+        return time.monotonic_ns() - self.silent_ns >= max(STALLED_NS, self.silent_ns - self.sent_ns)
 
 
 def admit(

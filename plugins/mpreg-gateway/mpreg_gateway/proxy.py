@@ -237,7 +237,7 @@ class Proxy:
                 call.at_node.end("ok")  # the requests in the tunnel count in the metrics
         elif relay.is_broken:
             client.stream.reset_on_close()
-            raise ClientGoneError
+            raise ClientGoneError if relay.fault is None else self._give_up(call, ticket, relay.fault)
         return None
 
     def _fail(self, call: Call, ticket: Ticket, error: OSError) -> RefusalError:

@@ -64,6 +64,9 @@ class Progress(Protocol):
     def on_body(self, *, is_last: bool) -> None:
         """Further bytes of the body have come."""
 
+    def on_waiting(self, *, is_for_instance: bool) -> None:
+        """The rest of the body waits for the instance, or else for room at the client."""
+
 
 class Exchange:
     """Forwards a request whose `body` may still be arriving.
@@ -161,11 +164,13 @@ class Exchange:
         fields = client.connection_line(is_modern=request.is_modern)
         await self._to_client(_head(response, fields + b"Transfer-Encoding: chunked\r\n" * as_chunks) + first)
         while not body.is_complete:
+            progress.on_waiting(is_for_instance=True)
             if not await self._upstream.relay(partial(self._pass_on, body, progress), idle_s):
                 self._unsent = body.on_eof()
                 progress.on_body(is_last=True)
             if self._unsent:
                 rest, self._unsent = self._unsent, b""
+                progress.on_waiting(is_for_instance=False)
                 await self._to_client(rest)
         if self._is_sent and response.keeps_alive and response.length != UNTIL_CLOSE and not self._reader.buffer:
             self.reusable_after = response.length < 0, response.status >= 400
@@ -217,7 +222,10 @@ class Exchange:
         client.keeps_alive, client.stream.on_end = False, None
         protocol = b", ".join(response.noted.get(b"upgrade", ())) or self._request.upgrade
         await self._to_client(_head(response, b"Connection: Upgrade\r\nUpgrade: %b\r\n" % protocol))
-        await Relay(client.reader, self._reader, self._options.idle_timeout).run()
+        relay = Relay(client.reader, self._reader, self._options.idle_timeout)
+        await relay.run()
+        if relay.fault is not None:
+            raise relay.fault
 
     async def _to_client(self, data: bytes) -> None:
         try:

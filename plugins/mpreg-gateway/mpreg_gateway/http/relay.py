@@ -32,13 +32,17 @@ _TAIL_BYTES = 32
 
 
 class Relay:
-    """Two connections, with the bytes that each has already sent. `is_broken` if one has failed."""
+    """Two connections, with the bytes that each has already sent. `is_broken` if one has failed.
+
+    `fault` is the error of the instance's connection, unless the client had ended its direction before.
+    """
 
     def __init__(self, client: Reader, instance: Reader, idle_s: float) -> None:
         self._client = client
         self._instance = instance
         self._idle_s = idle_s
-        self.is_broken = False
+        self.is_broken = self._has_client_ended = False
+        self.fault: OSError | None = None
 
     async def run(self) -> None:
         """Relay until both directions have ended, one breaks, or both are idle."""
@@ -56,6 +60,7 @@ class Relay:
             data = data or await source.stream.receive(self._idle_s)
             while self._passes(source, data):
                 if not data:
+                    self._has_client_ended |= source is self._client
                     await target.send_eof()
                     return
                 try:
@@ -67,6 +72,9 @@ class Relay:
                 data = await source.stream.receive(self._idle_s)
         except OSError as error:
             self.is_broken = not isinstance(error, TimeoutError)
+            is_of_instance = source is self._instance or isinstance(error, RelayError)
+            if self.is_broken and is_of_instance and not self._has_client_ended:
+                self.fault = error
         both.cancel()
 
 

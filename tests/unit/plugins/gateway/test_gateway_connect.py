@@ -24,6 +24,7 @@ from mpreg_node.security.jwt import LEEWAY_S
 pytestmark = pytest.mark.anyio
 
 PATHS = pytest.mark.parametrize("path", ["own", "hubs"])
+UPGRADE = b"Connection: Upgrade\r\nUpgrade: chat\r\n\r\n"
 
 
 async def connect(it, service="web", fields="", early=b"", status=200):
@@ -35,6 +36,14 @@ async def connect(it, service="web", fields="", early=b"", status=200):
 
 async def rest(client):
     return client.rest + b"".join([data async for data in client.stream])
+
+
+def reset(stream):
+    stream.extra(anyio.abc.SocketAttribute.raw_socket).setsockopt(
+        socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)
+    )
+    if hasattr(stream, "_transport"):  # asyncio would send an end first
+        stream._transport.abort()
 
 
 @pytest.fixture
@@ -49,10 +58,7 @@ def echoing(monkeypatch):
                     await stream.send(b"!")
                 async for data in stream:
                     if data == b"reset":
-                        raw = stream.extra(anyio.abc.SocketAttribute.raw_socket)
-                        raw.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-                        if hasattr(stream, "_transport"):  # asyncio would send an end first
-                            stream._transport.abort()
+                        reset(stream)
                         return
                     await stream.send(data)
                 await stream.send(app.name.encode())
@@ -80,6 +86,47 @@ async def test_bytes_pass_with_early_data_half_close_and_reset_whoever_speaks_fi
         await client.send(b"reset")
         with pytest.raises(anyio.BrokenResourceError):
             await client.stream.receive()
+
+
+@pytest.mark.slow
+@PATHS
+@pytest.mark.parametrize("kind", ["connect", "upgrade"])
+@pytest.mark.parametrize("by", ["the instance", "the client"])
+async def test_a_reset_tunnel_is_a_failure_only_if_its_instance_has_reset_it(site, path, kind, by, monkeypatch):
+    async def serve(app, stream):
+        with suppress(*BROKEN):
+            async with stream:
+                await stream.receive()
+                await stream.send(b"HTTP/1.1 101 X\r\nConnection: Upgrade\r\nUpgrade: chat\r\n\r\n")
+                if await stream.receive() and app.name == "web-1":
+                    reset(stream)
+
+    async def use_tunnel():
+        if kind == "connect":
+            client = await connect(it, early=b"\0\n")
+        else:
+            client = await it.client()
+            await client.send(b"GET / HTTP/1.1\r\nHost: web.service.mpreg\r\n" + UPGRADE)
+        received = client.rest
+        while b"chat" not in received:
+            received += await client.stream.receive()
+        with suppress(*BROKEN):
+            if by == "the client":
+                reset(client.stream)
+            else:
+                await client.send(b"go")
+                await rest(client)
+        await client.stream.aclose()
+        await until(lambda: not it.gateway.api.feature("gateway").in_flight)
+
+    monkeypatch.setattr(Application, "on_connection", serve)
+    async with site(path) as it:
+        await it.application("web-2", it.hub)
+        for _ in range(30 if by == "the client" else 300):
+            if not it.ejections():
+                await use_tunnel()
+        assert bool(it.ejections()) == (by == "the instance")
+        await until(lambda: bool(it.count("responses_cut_off")) == (by == "the instance"))
 
 
 @pytest.mark.slow

@@ -1,6 +1,8 @@
 """A response is in flight until it ends, and then has an outcome. Headers select its instance."""
 
+import anyio
 import pytest
+from http_peers import connected
 from real_nodes import until
 from swarm.slots import gauge, miscounts
 
@@ -41,7 +43,7 @@ async def test_a_response_that_breaks_off_counts_against_its_instance_and_servic
     async with site(path) as it, it.gateway.api.events(RequestDone) as events:
         await it.application("web-2", it.hub)
         it.app.handle = breaks
-        while not any(count for (name, _), count in it.hub.api.counters().items() if "ejections" in name):
+        while not it.ejections():
             client = await begin(it, "web")
             await until(lambda: not it.gateway.api.feature("gateway").in_flight)
             await client.stream.aclose()
@@ -49,6 +51,68 @@ async def test_a_response_that_breaks_off_counts_against_its_instance_and_servic
         while not seen >= {("web", "ok"), ("web", "unavailable")}:
             done = (await anext(events)).event
             seen.add((done.service, done.outcome))
+
+
+async def stall(it, begun, responses):
+    """Have `web-1` send only the beginning of so many responses. Its clients leave after a while."""
+
+    async def wait_and_leave():
+        async with connected(it.port) as client:
+            with anyio.move_on_after(0.7):
+                await client.ask()
+
+    async def hang(peer, request):
+        stalled.append(request)
+        await peer.send(b"HTTP/1.1 200 X\r\n" + begun)
+
+    await it.application("web-2", it.hub)
+    it.app.handle, stalled = hang, []
+    while not it.ejections() and len(stalled) < responses:
+        async with anyio.create_task_group() as tasks:
+            for _ in range(8):
+                tasks.start_soon(wait_and_leave)
+        await until(lambda: not it.gateway.api.feature("gateway").in_flight)
+
+
+@PATHS
+@pytest.mark.parametrize(
+    "begun", [b"Content-Length: 9\r\n\r\n", b"Content-Length: 9\r\n\r\nhalf", b"Transfer-Encoding: chunked\r\n\r\n"]
+)
+async def test_an_application_that_hangs_after_its_head_is_ejected(site, path, begun):
+    async with site(path) as it:
+        await stall(it, begun, responses=30)
+        (service,) = await it.hub.api.services("web")
+        assert [each.id for each in service.instances if each.breaker != "closed"] == ["web-1"]
+
+
+@pytest.mark.parametrize(
+    "begun",
+    [
+        b"Content-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n",
+        b"Content-Type: application/x-ndjson\r\n\r\n",
+        b"Transfer-Encoding: chunked\r\n\r\n1\r\nx\r\n",
+    ],
+)
+async def test_a_quiet_event_stream_ejects_nobody(site, begun):
+    async with site("own") as it:
+        await stall(it, begun, responses=12)
+        assert not it.ejections()
+
+
+async def test_a_client_that_stops_reading_a_download_ejects_nobody(site):
+    async def download(peer, request):
+        await peer.send(b"HTTP/1.1 200 X\r\nContent-Length: 1000000000\r\n\r\n")
+        while True:
+            await peer.send(bytes(1_000_000))
+
+    async with site("own") as it, it.gateway.api.events(RequestDone) as events:
+        it.app.handle = download
+        client = await begin(it, "web")
+        await anyio.sleep(1.5)
+        await client.stream.aclose()
+        while (done := (await anext(events)).event).service != "web":
+            pass
+        assert done.outcome == "ok"
 
 
 @PATHS

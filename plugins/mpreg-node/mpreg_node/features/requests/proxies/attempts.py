@@ -60,6 +60,7 @@ class ProxyAttempt(Struct, eq=False):
             if it is None or it.backend is None or judge is None:
                 continue
             it.opened = self.opener.open(judge, it.backend, self.sample, it.sent_ns, it.budget_ms, it.in_flight)
+            it.opened.owes_item = not self.is_uploading
             if self.is_uploading:
                 it.opened.on_idle()
             elif it is self.at_instance and not it.backend.limiter.is_adaptive:

@@ -6,6 +6,9 @@ One event may reach the oldest streams first, so a long latency counts only afte
 
 The breaker gets the result at the end. A stream may never end, so after `SETTLED_NS` it counts as a success, which ends
 a probe and makes it a witness. If it fails later, that counts too. Once it has had no item for that long, it is quiet.
+
+If a caller leaves before the first item, that says nothing, unless the item was owed, as the body of most HTTP
+responses is. The attempt is then abandoned as any other, provided that its instance has answered no later call.
 """
 
 from dataclasses import dataclass
@@ -72,6 +75,7 @@ class OpenAttempt:
     item_ns: int | None = None
     is_judged: bool = False
     is_quiet: bool = False
+    owes_item: bool = False
 
     def __post_init__(self) -> None:
         self.load.limiter.parallelism.on_open(self.sent_ns)
@@ -130,8 +134,10 @@ class OpenAttempt:
         load.limiter.parallelism.on_closed(self.sent_ns)
         if result == "ok":
             self.on_item()
-        elif result == "abandoned":
-            result = None if self.item_ns is None else "ok"
+        elif result == "abandoned" and self.item_ns is not None:
+            result = "ok"
+        elif result == "abandoned" and (not self.owes_item or load.limiter.answered_sent_ns > self.sent_ns):
+            result = None
         self.owner.timers.cancel(self)
         self._confirm()
         self._judge(result, message)
