@@ -7,6 +7,7 @@ from msgspec import structs
 from real_nodes import until
 
 from mpreg_client.wire.services import GATEWAY_PICK
+from mpreg_core import UnavailableError
 from mpreg_node.api.catalog import instance_fetch
 from mpreg_node.features.requests.routing import hold_policy
 
@@ -54,6 +55,26 @@ async def test_a_regional_hub_hands_its_applications_to_a_hub_of_its_region_in_t
         await until(lambda: listed(it) == [(successor, "healthy")])
         await regional.leave()
         assert ((await it.ask()).status, statuses) == (200, {("healthy",)})
+
+
+@pytest.mark.slow
+async def test_an_application_is_listed_once_if_the_hub_that_has_handed_it_over_stops_responding(site, monkeypatch):
+    async def fetch(node, *given):
+        if node == "r":
+            raise UnavailableError("it has stopped")
+        return await real(node, *given)
+
+    async with site() as it:
+        top = await it.node("g", "global", "us", gateway={}, options=DNS)
+        regional, cache = await it.node("r", "regional", "us", above=top), top.api.catalog_cache
+        await it.application("web-1", regional)
+        await until(lambda: listed(it) and "g" in {each.member.id for each in regional.api.members()})
+        await regional.finish(10)
+        await until(lambda: listed(it) == [("g", "healthy")])
+        real = cache._fetcher.fetch
+        monkeypatch.setattr(cache._fetcher, "fetch", fetch)
+        await cache.refresh("web")
+        assert listed(it) == [("g", "healthy")]
 
 
 @pytest.mark.slow

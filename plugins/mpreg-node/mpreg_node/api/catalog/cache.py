@@ -350,7 +350,12 @@ class CatalogCache:
             self._notify(index, None if names_changed else changed)
 
     def _with_moving(self, name: str, found: Sequence[Instance]) -> Sequence[Instance]:
-        """Add the last known applications of the nodes that a read has missed, for `MOVING_S` at most."""
+        """Add the last known applications of the nodes that a read has missed, for `MOVING_S` at most.
+
+        A hub that has handed an application over still advertises it. If it does not respond, that is no second one.
+        """
+        known = {(it.id, it.region) for it in found if it.status != "unknown"}
+        found = [it for it in found if it.status != "unknown" or (it.id, it.region) not in known]
         moving, now_s = {it.id: it for it in self._missed(name, found)}, anyio.current_time()
         if not moving or now_s - self._missed_s.setdefault(name, now_s) >= MOVING_S:
             self._missed_s.pop(name, None)
