@@ -36,6 +36,9 @@ from mpreg_node import Access, Listener
 AGAIN_S = 0.05
 """Interval of the reads after a write that has moved a node: the hubs above may have cached it at its last hub."""
 
+REPLICATED_S = 5.0
+"""Time that a write waits for the id of a record which it has just removed at another hub."""
+
 
 class _Check(NamedTuple):
     service_id: str
@@ -208,7 +211,7 @@ class ExternalNodes:
             with suppress(NotFoundError):
                 await self._node.deregister(record.id)
         for record in changed:
-            await self._node.register(record)
+            await self._register(record, is_moved=record.id in moved)
             for check in held[record.id].checks if record.id in held else ():
                 if check.id == MAINTENANCE:
                     await self._node.maintenance(record.id, check.notes)
@@ -219,6 +222,16 @@ class ExternalNodes:
             while any(it.id in moved and it.hub != hub for it in self._cached(services)):
                 await anyio.sleep(AGAIN_S)
                 await refresh(self._catalog, services)
+
+    async def _register(self, record: Cluster, *, is_moved: bool) -> None:
+        """The id of a moved record stays taken until its deregistration has been replicated to this hub."""
+        until_s = anyio.current_time() + (REPLICATED_S if is_moved else 0)
+        while anyio.current_time() < until_s:
+            with suppress(ConflictError):
+                await self._node.register(record)
+                return
+            await anyio.sleep(AGAIN_S)
+        await self._node.register(record)
 
     def _cached(self, services: Iterable[str]) -> Iterator[Instance]:
         known = self._catalog.services

@@ -1,12 +1,14 @@
 """Checks, maintenance, tags and external nodes in Consul's API, at real nodes."""
 
+from contextlib import suppress
+
 import anyio
 import pytest
 from applications import Application
 from real_nodes import until
 
 from mpreg_consul import filters
-from mpreg_core import HealthCheck
+from mpreg_core import HealthCheck, NotFoundError
 
 pytestmark = pytest.mark.anyio
 
@@ -123,6 +125,34 @@ async def test_only_tags_with_override_change_through_the_catalog(serving):
             assert (await other.http.put("catalog/register", json=entry)).status_code == status
             assert ((await it.get("agent/service/web"))["Tags"], await checks(it)) == (tags, {"service:web": "passing"})
         assert (await it.http.put("catalog/deregister", json={"Node": "g", "ServiceID": "web"})).status_code == 409
+
+
+async def until_known(reader, hub):
+    """Wait until a node finds both records of the external node at a hub. A write spreads after it has returned."""
+    with anyio.fail_after(20):
+        while True:
+            cached = [it for service in reader.node.catalog_cache.services.values() for it in service.instances]
+            if [it.hub for it in cached] == [hub.runner.id] * 2:
+                with suppress(NotFoundError):
+                    return [await reader.node.heartbeat(it.id) for it in cached]
+            await anyio.sleep(0.02)
+
+
+@pytest.mark.slow
+async def test_an_external_node_moves_although_its_old_copy_lingers(serving, monkeypatch):
+    def copies(name):
+        return lingering.get(name, []) if anyio.current_time() < until_s else []
+
+    async with serving("a", "regional") as one, serving("b", "local", above=one.runner) as other:
+        await one.put("catalog/register", DB)
+        store = other.node._driver.core.itself.registrations
+        names = [it.id for it in await until_known(other, one)]
+        await until(lambda: all(map(store.copies, names)))
+        lingering, until_s = {name: store.copies(name) for name in names}, anyio.current_time() + 1
+        monkeypatch.setattr(store, "copies", copies)
+        monkeypatch.setattr(store, "is_tombstoned", lambda *_: False)
+        await other.put("catalog/register", {"Node": "rds", "Address": "10.0.0.6"})
+        await until_known(other, other)
 
 
 @pytest.mark.slow
