@@ -166,7 +166,7 @@ async def test_an_external_node_is_written_through_any_node_of_its_region(servin
         await until(other.node.ready)
         check = {"Name": "sql", "ServiceID": "db", "Status": "passing", "Definition": {"TCP": "db.test:1"}}
         await one.put("catalog/register", {**DB, "Check": check})
-        await until(lambda: "db" in other.node.catalog_cache.services)
+        await until_known(other, one)
         (found,) = await other.get("health/service/db?passing&node-meta=kind:a:b")
         assert [(each["Type"], each["Definition"]) for each in found["Checks"]] == [("tcp", check["Definition"])]
         await other.put("catalog/register", {"Node": "rds", "SkipNodeUpdate": True, "Check": {"Name": "ping"}})
@@ -174,10 +174,12 @@ async def test_an_external_node_is_written_through_any_node_of_its_region(servin
             {"ping": "critical", "sql": "passing"},
             [],
         )
+        await until_known(one, between if tiers[2] == "cluster" else other)
         await one.put("catalog/register", {"Node": "rds", "Address": "10.0.0.6"})
         await one.put("catalog/deregister", {"Node": "rds", "CheckID": "ping"})
         (instance,) = one.node.catalog_cache.services["db"].instances
         assert (instance.endpoints, instance.status) == (("http://10.0.0.6:5432/",), "healthy")
+        await until_known(other, one)
         await other.put("catalog/deregister", {"Node": "rds", "ServiceID": "db"})
         await until(lambda: "db" not in other.node.catalog_cache.services)
         assert (await other.get("catalog/node/rds"))["Services"] == {}
