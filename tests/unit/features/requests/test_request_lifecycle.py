@@ -38,6 +38,13 @@ def test_a_request_goes_to_another_instance_if_the_chosen_one_no_longer_serves_i
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("given", [1, "yes", 0, None])
+def test_a_program_of_the_node_may_give_any_truth_value_as_idempotent(desk, given):
+    ((_, frame),) = desk.does(lambda requests: requests.ask(desk.tell, "pay", b"1", NS_PER_S, idempotent=given))
+    assert frame.idempotent is bool(given)
+
+
+@pytest.mark.slow
 def test_when_both_ways_failed_the_caller_is_told_once(desk):
     id, first, second = desk.asks(idempotent=True, hedge_ns=50 * NS_PER_MS)
     desk.later(60)

@@ -179,7 +179,7 @@ class Requests(Feature):
             path=(state.id,),
             started_ns=state.now_ns,
             deadline_ns=state.now_ns + timeout_ns,
-            idempotent=idempotent,
+            idempotent=bool(idempotent),  # the next hop would drop a frame with any other type
             hedge_ms=hedge_ns // NS_PER_MS,
             host=host,
             wait_for_ready=wait_for_ready,
