@@ -87,6 +87,23 @@ def test_proposers_do_not_preempt_each_other_for_ever(federation):
     assert holder.slowest_s < 20
 
 
+@pytest.mark.parametrize(("engine", "layout"), [("raft", "hubs:5")])
+@pytest.mark.parametrize("loses_leader", [False, True])
+def test_a_quorum_that_needs_slow_disks_elects_at_most_once(federation, loses_leader):
+    def status(hub):
+        return hub.stack().consensus.machine.snapshot()
+
+    assert federation.wait(lambda: len(federation.hubs[0].voters()) == 5, 100)
+    leader, fast, *slow = sorted(federation.hubs, key=lambda hub: status(hub).role != "leader")
+    term = status(fast).term
+    for hub in slow:
+        hub.machine.sync_s = 5
+    if loses_leader:
+        leader.kill()
+    federation.call(fast, lambda node: node.state.put("key", 2, consistency="linearizable", timeout=30))
+    assert status(fast).term == term + loses_leader
+
+
 @each_engine
 def test_a_slow_pool_passes_a_released_lock_on(federation):
     first, second = (

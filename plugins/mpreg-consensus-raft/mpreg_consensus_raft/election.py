@@ -19,7 +19,11 @@ class Election:
         self._elected = elected
         self._deposed = deposed
         self._granted: set[NodeId] = set()
-        """Voters that granted the current pre-vote or vote."""
+        """Voters that granted the current pre-vote."""
+        self._votes: set[NodeId] = set()
+        """Voters that granted their vote in this node's last campaign."""
+        self._campaign_term = 0
+        """The term of that campaign, until this node becomes a follower. Its votes count during a pre-vote, too."""
         self._self_vote_token = 0
         """The journal record that holds the candidate's vote for itself."""
         self._voted_ns = LONG_AGO_NS
@@ -40,8 +44,8 @@ class Election:
         """Start a pre-vote if this node may campaign. If it lost its state, announce that: no voter may be asking."""
         state = self._state
         state.reset_election_timer(now_ns)
-        if state.leader_contact_ns < self._voted_ns and now_ns - self._voted_ns < state.disk_grace_ns(now_ns):
-            return  # the votes of this term may still be on their way to the disks
+        if self._awaits_votes(now_ns):
+            return
         if state.role != "leader" and state.is_voter and state.cluster is not None:
             self._pre_campaign(now_ns)
         elif state.is_amnesiac and state.cluster is not None and state.config is not None:
@@ -49,6 +53,11 @@ class Election:
             for node in members(state.config) if state.me in members(state.config) else ():
                 if node != state.me:
                     state.send_after_persist(node, RequestVoteResponse(state.cluster, 0, False, True, forgot=True))
+
+    def _awaits_votes(self, now_ns: int) -> bool:
+        """True if the votes of this term may still be on their way to the disks."""
+        state = self._state
+        return state.leader_contact_ns < self._voted_ns and now_ns - self._voted_ns < state.disk_grace_ns(now_ns)
 
     def on_leader_failed(self, now_ns: int) -> None:
         """Shorten the election timeout, because the leader is reported as failed or has left."""
@@ -70,7 +79,7 @@ class Election:
         state.role = "candidate"
         state.set_leader("")
         state.reset_election_timer(now_ns)
-        self._granted, self._abstained = set(), set()
+        self._votes, self._abstained, self._campaign_term = set(), set(), state.term
         self._self_vote_token, self._voted_ns = state.last_token, now_ns
         request = RequestVote(state.cluster, state.term, state.log.last_index, state.log.last_term, forced=forced)
         for node in members(config):
@@ -80,8 +89,13 @@ class Election:
     def on_durable(self, now_ns: int) -> None:
         """A candidate's vote for itself counts when it is durable."""
         state = self._state
-        if state.role == "candidate" and state.is_durable(self._self_vote_token):
-            self._record_vote(now_ns, state.me)
+        if self._is_campaigning and state.is_durable(self._self_vote_token):
+            self._votes.add(state.me)
+            self._tally_votes(now_ns)
+
+    @property
+    def _is_campaigning(self) -> bool:
+        return self._state.role in ("candidate", "trying") and self._campaign_term == self._state.term > 0
 
     def on_request_vote_response(self, now_ns: int, sender: NodeId, response: RequestVoteResponse) -> None:
         """Count a vote or pre-vote, or become a follower on a higher term."""
@@ -96,9 +110,11 @@ class Election:
                 self.become_follower(now_ns, response.term)
         elif response.trial:
             if state.role == "trying" and response.term == state.term + 1:
-                self._record_vote(now_ns, sender)
-        elif state.role == "candidate" and response.term == state.term:
-            self._record_vote(now_ns, sender)
+                self._granted.add(sender)
+                self._tally_votes(now_ns)
+        elif self._is_campaigning and response.term == state.term:
+            self._votes.add(sender)
+            self._tally_votes(now_ns)
 
     def _pre_campaign(self, now_ns: int) -> None:
         """Become a pre-candidate and request pre-votes for the next term. No persistent state changes."""
@@ -108,7 +124,7 @@ class Election:
         assert state.cluster is not None
         state.role = "trying"
         state.set_leader("")
-        self._granted, self._abstained = set(), set()
+        self._granted, self._abstained = {state.me}, set()
         forgetful = tuple(sorted(self._forgetful))
         request = RequestVote(
             state.cluster, state.term + 1, state.log.last_index, state.log.last_term, trial=True, forgetful=forgetful
@@ -116,22 +132,20 @@ class Election:
         for node in members(config):
             if node != state.me:
                 state.send_after_persist(node, request)
-        self._record_vote(now_ns, state.me)
-
-    def _record_vote(self, now_ns: int, voter: NodeId) -> None:
-        self._granted.add(voter)
         self._tally_votes(now_ns)
 
     def _tally_votes(self, now_ns: int) -> None:
         """Campaign after winning the pre-vote; become the leader after winning the vote."""
         state = self._state
         config = state.config
-        if config is None or not is_elected(config, self._granted, self._abstained):
+        if config is None:
             return
-        if state.role == "trying":
-            self.campaign(now_ns)
-        elif state.role == "candidate" and state.is_durable(self._self_vote_token):
+        # those who abstain from a pre-vote have not adopted the term
+        abstained = self._abstained if state.role == "candidate" else set()
+        if self._is_campaigning and state.me in self._votes and is_elected(config, self._votes, abstained):
             self._elected(now_ns)
+        elif state.role == "trying" and is_elected(config, self._granted, self._abstained):
+            self.campaign(now_ns)
 
     # voter
 
@@ -141,6 +155,9 @@ class Election:
         assert state.cluster is not None
         if self._has_live_leader(now_ns) and not request.forced:
             state.drop("has_a_leader")
+            return
+        if request.trial and self._awaits_votes(now_ns):  # the sender's disk may be faster, so it does not wait itself
+            state.drop("has_voted")
             return
         if request.term < state.term or (request.trial and request.term == state.term):
             state.send_after_persist(sender, RequestVoteResponse(state.cluster, state.term, False, request.trial))
@@ -182,7 +199,7 @@ class Election:
             state.set_term(term)
         if state.role == "leader":
             self._deposed()
-        state.role = "follower"
+        state.role, self._campaign_term = "follower", 0
         state.timers.pop("heartbeat", None)
         state.set_leader(leader)
         state.reset_election_timer(now_ns)

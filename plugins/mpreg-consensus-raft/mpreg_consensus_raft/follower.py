@@ -81,11 +81,21 @@ class Follower:
             state.mark_caught_up()
         is_commit_notice = not request.entries and request.commit > state.commit
         self._commit_to(now_ns, min(request.commit, matched))
+        if not request.entries:
+            self._confirm_leader(now_ns, sender, request.round)
         response = state.append_response(True, matched, request.round)
         if is_commit_notice and response == self._acknowledged and now_ns - self._acknowledged_ns < state.heartbeat_ns:
             return  # the leader has just got the same response, and the next heartbeat repeats a lost one
         self._acknowledged, self._acknowledged_ns = response, now_ns
         state.send_after_persist(sender, response)
+
+    def _confirm_leader(self, now_ns: int, leader: NodeId, round_: int) -> None:
+        """Respond to a heartbeat at once if the disk is slow, or the leader would step down for lack of a quorum.
+
+        The response acknowledges no entry. It says only that this node is in no later term, which needs no sync.
+        """
+        if self._state.is_disk_slow(now_ns):
+            self._state.send(leader, self._state.append_response(True, 0, round_))
 
     def _reject_hint(self, index: int) -> int:
         """Return the index to retry after: the end of the log, or before the conflicting term (5.3)."""
@@ -122,6 +132,7 @@ class Follower:
             return
         self._on_leader_contact(now_ns, request.term, sender)
         if request.index <= state.commit:
+            self._confirm_leader(now_ns, sender, request.round)
             state.send_after_persist(sender, state.append_response(True, state.commit, request.round))
             return
         if self._incoming != (request.term, request.index) or request.offset == 0:

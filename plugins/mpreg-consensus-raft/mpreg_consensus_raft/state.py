@@ -1,7 +1,7 @@
 """State shared by all roles of one Raft node: the persistent state of figure 2, timers and pending effects.
 
 A message that depends on the persistent state is sent only after that state is durable (`send_after_persist`). The
-exception is the leader's `AppendEntries`: the leader writes to its own disk in parallel (thesis, 10.2.1).
+leader's `AppendEntries` does not wait: the leader writes to its own disk in parallel (thesis, 10.2.1).
 """
 
 from collections import Counter, deque
@@ -189,9 +189,18 @@ class RaftState:
         return token <= self._token and token < min(self._in_flight, default=inf)
 
     def disk_grace_ns(self, now_ns: int) -> int:
-        """Return how long slow disks may delay a response. The other disks are assumed to be like this node's."""
-        _, oldest_ns = next(iter(self._in_flight.values()), (0, now_ns))
-        return min(GRACE_SYNCS * max(self._sync_ns, now_ns - oldest_ns), GRACE_TIMEOUTS_MAX * self.election_ns)
+        """Return how long disks that are as slow as this node's may delay a response."""
+        return min(GRACE_SYNCS * max(self._sync_ns, self._writing_ns(now_ns)), GRACE_TIMEOUTS_MAX * self.election_ns)
+
+    def is_disk_slow(self, now_ns: int) -> bool:
+        """True if a write holds responses back for a good part of a heartbeat interval, but does not seem to hang."""
+        return self.heartbeat_ns // 2 <= self._writing_ns(now_ns) <= GRACE_TIMEOUTS_MAX * self.election_ns
+
+    def _writing_ns(self, now_ns: int) -> int:
+        """Return the age of the oldest write in flight, or 0."""
+        for _, written_ns in self._in_flight.values():
+            return now_ns - written_ns
+        return 0
 
     def is_too_high(self, now_ns: int, message: RaftMessage) -> bool:
         """True if a message carries a term or an index that no correct member can have reached."""

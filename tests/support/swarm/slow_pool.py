@@ -1,7 +1,7 @@
 """Liveness of leases in a pool that is slow, but decides.
 
-With slow disks, a lease is granted and kept whenever a decision takes less than a third of its TTL. With an import of
-large values, it is kept in any case: the importer must wait. A job's visibility timeout is a lease, too.
+If some or all disks are slow, a lease is granted and kept whenever a decision takes less than a third of its TTL. With
+an import of large values, it is kept in any case: the importer must wait. A job's visibility timeout is a lease, too.
 """
 
 from contextlib import suppress
@@ -123,7 +123,8 @@ def _check_slow_disks(federation: Federation, holder: Holder, rng: Random) -> No
     holder.acquire()
     if rng.random() < 0.7:  # else the grant is slow, too
         federation.wait(lambda: holder.holds, ttl_s)
-    for hub in federation.deciders:
+    hubs, which = federation.deciders, Random(f"{federation.plan.seed}/slow disks")
+    for hub in which.sample(hubs, which.choice((len(hubs), which.randint(1, len(hubs))))):
         hub.machine.sync_s = sync_s
     federation.wait(lambda: holder.holds, 8 * ttl_s)
     federation.wait(lambda: holder.loss, 2 * ttl_s)
