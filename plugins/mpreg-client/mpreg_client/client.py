@@ -42,6 +42,7 @@ from mpreg_client.middleware.consumers import receiving
 from mpreg_client.runtime.awaiters import self_test
 from mpreg_client.runtime.background import run_shielded, spawn_detached
 from mpreg_client.runtime.call_path import CallPath, Opening
+from mpreg_client.runtime.hub_hedge import hub_hedge
 from mpreg_client.runtime.nesting import running_call
 from mpreg_client.runtime.teardown import Teardown
 from mpreg_client.runtime.traces import current_trace
@@ -403,6 +404,9 @@ class Client(Federation):
         if flow and _may_cut_short(request) and (upstream := attached.shortcuts.pick(service, flow, begun_ns)):
             request = structs.replace(request, scope=upstream.scope)
             answer = await self._by_shortcut(request, flow, upstream, begun_ns, path)
+        elif self._selector.has_choice and (hedge := hub_hedge.get()) and attached.link is not None:
+            send = partial(self._outcome, timeout_s=it.timeout_s + SPARE_S, again=it.idempotent)
+            answer = await attached.other_hubs.hedged(request, hedge, attached.link, send)
         else:
             answer = await self._outcome(request, it.timeout_s + SPARE_S, again=it.idempotent, path=path)
         if len(answer.path) > 1 and service not in attached.shortcuts.flows and _may_cut_short(request):

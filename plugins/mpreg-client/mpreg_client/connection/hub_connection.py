@@ -21,6 +21,7 @@ from msgspec import Struct, structs
 
 from mpreg_client.connection.hub_selection import HubSelector
 from mpreg_client.connection.link import BrokenLinkError, Link
+from mpreg_client.connection.other_hubs import OtherHubs
 from mpreg_client.connection.pending_calls import PendingCalls
 from mpreg_client.connection.service_table import ServiceTable
 from mpreg_client.connection.shortcut_links import ClientShortcuts
@@ -94,6 +95,7 @@ class HubConnection:
         self.settled = anyio.Event()
         self.pending = PendingCalls()
         self.shortcuts = ClientShortcuts(selector, self.pending, lambda: self.link)
+        self.other_hubs = OtherHubs(selector, self.pending)
         self._selector = selector
         self._connect_timeout_s = connect_timeout_s
         self._serving = serving
@@ -182,6 +184,7 @@ class HubConnection:
         failures = 0
         async with anyio.create_task_group() as links:
             links.start_soon(self._send_reports)
+            links.start_soon(self.other_hubs.run)
             while True:
                 link = await self._selector.nearest(self._connect_timeout_s)
                 if link is None:

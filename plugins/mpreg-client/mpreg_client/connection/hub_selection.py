@@ -40,6 +40,11 @@ class HubSelector:
         self.refused_for_good = False
         self.trouble = ""
 
+    @property
+    def addresses(self) -> Sequence[tuple[str, int]]:
+        """The host and port of each hub."""
+        return self._addresses
+
     def why(self, timeout_s: float = 0.0) -> MpregError:
         """Return the error for a caller that waited this long for a hub. With 0, the hub was just lost, so TLS is not
         the cause.
@@ -99,10 +104,14 @@ class HubSelector:
     async def welcomes(self, timeout_s: float) -> bool:
         """True if the first address accepts a new connection in time. That connection is closed again."""
         with anyio.move_on_after(timeout_s), suppress(MpregError, BrokenLinkError):
-            link = await Link.open(*self._addresses[0], self._name, self._federation, self._fresh_token(), self._tls)
+            link = await self.open(self._addresses[0])
             await link.close()
             return True
         return False
+
+    async def open(self, address: tuple[str, int]) -> Link:
+        """Return a link to one of the hubs. Raises `BrokenLinkError`, or the hub's refusal."""
+        return await Link.open(*address, self._name, self._federation, self._fresh_token(), self._tls)
 
     async def shortcut(self, hub: str, at: Endpoint, federation: str, home: str) -> Link:
         """Return a link to the hub of a shortcut. Raises `BrokenLinkError`, or the hub's refusal."""

@@ -106,7 +106,8 @@ class Link:
     def __init__(
         self, connected: socket.socket, frames: FrameEncoder, dial_again: Callable[[], Awaitable[socket.socket]]
     ) -> None:
-        self.hub = self.next_hub = self.name = ""
+        self.hub = self.next_hub = self.name = self.region = ""
+        self.address = "", 0  # as it was dialed
         self.default_scope: Scope = "federation"  # the hub's
         self.clock = HubClock()
         self.has_shortcuts = self.has_metadata = self.has_balancers = False
@@ -155,7 +156,8 @@ class Link:
         except (OSError, ValueError) as error:
             raise BrokenLinkError(explain(error, files_of(tls).ca)) from error
         link = cls(connected, FrameEncoder(CLIENT_CHANNEL, name), partial(_connect_again, connected, federation, tls))
-        link.name, hint = name, MAYBE_TLS if tls is None else MAYBE_REVOKED
+        link.name, link.address = name, (host, port)
+        hint = MAYBE_TLS if tls is None else MAYBE_REVOKED
         try:
             padding = bytes(PADDING_BYTES if shortcut_to else 0)
             if shortcut_to and await link._exchange(Ping(True, padding), hint) != Pong(False, shortcut_to, padding):
@@ -197,7 +199,7 @@ class Link:
             advice = OTHER_FEDERATION if welcome.code == WrongFederationError.code else ""
             raise error_of(welcome.code, welcome.message + advice, welcome.node)
         self.hub, self.default_scope, self.has_shortcuts = welcome.node, welcome.default_scope, welcome.has_shortcuts
-        self.has_metadata, self.has_balancers = welcome.has_metadata, welcome.has_balancers
+        self.has_metadata, self.has_balancers, self.region = welcome.has_metadata, welcome.has_balancers, welcome.region
         self.clock.set(welcome.wall_ms)
         if welcome.now_ns:
             self._offset.on_round_trip(self._exchanged_s, seconds(welcome.now_ns), time.monotonic())

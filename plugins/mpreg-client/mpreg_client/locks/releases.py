@@ -11,6 +11,7 @@ import anyio
 
 from mpreg_client.keys.base import KeyValueBase
 from mpreg_client.runtime.background import spawn_detached
+from mpreg_client.runtime.hub_hedge import at_any_hub
 from mpreg_core.api.messages import Json
 from mpreg_core.api.state import Scope, StateEntry
 from mpreg_core.backoff import Backoff
@@ -21,6 +22,9 @@ logger = logging.getLogger("mpreg.leases")
 READ_S = 2.0
 GRANT_S = 3.0
 """Time in which a grant may still be committed after the wait of its request has ended."""
+
+HEDGE_S = 1.0
+"""Time after which a client asks its other hubs, too. A holder gives its first attempts 1.5 s."""
 
 RETRY_S = Backoff(0.25, 4.0)
 CLOSE_S = 2.0
@@ -49,13 +53,14 @@ class Release:
         """Try once. Return True if the program does not hold the key now, or if no attempt can succeed."""
         is_last = anyio.current_time() >= self.doubt_ends_at
         try:
-            held = self.entry or await self._keys.get(
-                self._key, scope=self._scope, consistency="linearizable", timeout=READ_S
-            )
-            if held.value == self._value:
-                await self._keys.delete(
-                    self._key, scope=self._scope, if_version=held.version, consistency="linearizable"
+            with at_any_hub(self._scope, HEDGE_S):
+                held = self.entry or await self._keys.get(
+                    self._key, scope=self._scope, consistency="linearizable", timeout=READ_S
                 )
+                if held.value == self._value:
+                    await self._keys.delete(
+                        self._key, scope=self._scope, if_version=held.version, consistency="linearizable"
+                    )
         except (ConflictError, NotFoundError):
             pass  # it is free, an earlier attempt did it, or its time was over
         except MpregError as error:

@@ -19,6 +19,7 @@ from mpreg_client.middleware.consumers import working
 from mpreg_client.queues.batcher import BATCH_BYTES_MAX, Batcher
 from mpreg_client.queues.unsettled_jobs import UnsettledJobs
 from mpreg_client.runtime.background import spawn_detached
+from mpreg_client.runtime.hub_hedge import at_any_hub
 from mpreg_client.runtime.loops import Loops, Source
 from mpreg_client.values.typed import check_job, typed_value
 from mpreg_client.wire import jobs as wire
@@ -67,6 +68,9 @@ ANSWER_S = 10.0
 
 LATE_S = 5.0
 """Time after an error in which the pool may still assign a job to this worker."""
+
+HEDGE_SHARE = 0.6
+"""Share of a decision's timeout after which a client settles its jobs at its other hubs, too."""
 
 UNFIT_MS = 5000
 """Redelivery delay of a job that is not of the queue's type: another worker may know a newer type."""
@@ -183,6 +187,11 @@ class QueueChannel:
         answer: Answer = wire.answers.decode(reply.payload)
         return answer
 
+    async def settle_at_any_hub(self, call: Settle, *, has_failed: bool = False) -> Answer:
+        """Call the hub, and the client's other hubs if it is slow. They are asked soon if an attempt `has_failed`."""
+        with at_any_hub(call.scope, RETRY_S if has_failed else HEDGE_SHARE * wire.decision_timeout_s(call.within_ms)):
+            return await self.ask(call)
+
     async def put(self, queue: str, scope: Scope, jobs: Sequence[NewJob], identity: Principal | None = None) -> None:
         """Enqueue jobs, in one call with those of concurrent tasks."""
         self.check_loop()
@@ -237,7 +246,7 @@ class QueueChannel:
 
     async def _give_back(self, take: Take, call: Settle | Withdraw) -> None:
         try:
-            await self.ask(call)
+            await (self.settle_at_any_hub(call) if isinstance(call, Settle) else self.ask(call))
         except MpregError as error:
             if not lacks_withdraw(error, call):
                 self.lose(take)
@@ -546,7 +555,7 @@ class Job(Generic[T]):
         """
         asked_at, take = anyio.current_time(), self._take
         end = End(self.given.id, self.given.attempt, take.within_ms, must=True)
-        await self._channel.ask(self._in_time(end))
+        await self._channel.settle_at_any_hub(self._in_time(end))
         self._ends_at = asked_at + take.within_ms / 1000
 
     def _in_time(self, end: End) -> Settle:
@@ -581,7 +590,7 @@ class Job(Generic[T]):
                 if not error.retryable or self.left_s <= 0:
                     raise
             await anyio.sleep(uniform(0, RETRY_S))
-            attempt = channel.ask(self._in_time(end))
+            attempt = channel.settle_at_any_hub(self._in_time(end), has_failed=True)
 
 
 class Jobs(Source[Job[T]]):

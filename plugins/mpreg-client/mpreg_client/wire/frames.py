@@ -222,7 +222,7 @@ class ClientWelcome(Struct, frozen=True, array_like=True, tag=8):
 
     If it `has_shortcuts`, it answers `FindShortcut`. `wall_ms` is its time; if that is 0, its writes take no `Window`.
     `now_ns` is its monotonic time, or 0. If it `has_metadata`, it knows headers, tags and keys.
-    If it `has_balancers`, it knows priorities, `wait_for_ready` and reported load.
+    If it `has_balancers`, it knows priorities, `wait_for_ready` and reported load. `region` is its own.
     """
 
     node: Name
@@ -234,6 +234,7 @@ class ClientWelcome(Struct, frozen=True, array_like=True, tag=8):
     now_ns: int = 0
     has_metadata: bool = False
     has_balancers: bool = False
+    region: Name = ""
 
 
 class Answer(Struct, frozen=True, array_like=True, tag=9, gc=False):

@@ -39,7 +39,9 @@ from mpreg_node.features.shared.journaled_store import CUSTODY_JOURNAL
 from mpreg_node.kernel.actions import Invoke, Transmit, WriteRecord
 
 FAR = Endpoint("10.0.0.9", 50_001)
-WELCOME = ClientWelcome("l-us-1", has_shortcuts=True, has_metadata=True, has_balancers=True, wall_ms=ANY, now_ns=ANY)
+WELCOME = ClientWelcome(
+    "l-us-1", has_shortcuts=True, has_metadata=True, has_balancers=True, wall_ms=ANY, now_ns=ANY, region="us"
+)
 
 
 @pytest.mark.slow

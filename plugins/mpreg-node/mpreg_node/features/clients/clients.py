@@ -241,6 +241,7 @@ class Clients(Feature):
             now_ns=state.now_ns,
             has_metadata=True,
             has_balancers=True,
+            region=state.settings.region,
         )
         send_to_client(state, source, welcome)
 
