@@ -12,6 +12,7 @@ from swarm.slow_pool import Holder
 
 from mpreg_admin_http.routes import locks as routes_locks
 from mpreg_core.errors import ExistsError, LeaseLostError, MpregError, NoQuorumError, NotFoundError, UnavailableError
+from mpreg_node.features.locks.wait_queues import WaitQueues
 
 pytestmark = pytest.mark.slow
 each_engine = pytest.mark.parametrize("engine", ENGINES)
@@ -102,6 +103,19 @@ def test_a_quorum_that_needs_slow_disks_elects_at_most_once(federation, loses_le
         leader.kill()
     federation.call(fast, lambda node: node.state.put("key", 2, consistency="linearizable", timeout=30))
     assert status(fast).term == term + loses_leader
+
+
+@pytest.mark.parametrize(("engine", "layout"), [("quorum", "hubs:1"), ("quorum", "hubs:3")])
+def test_a_slow_pool_revokes_no_permit_for_which_a_program_still_asks(federation, monkeypatch):
+    revoked = []
+    monkeypatch.setattr(WaitQueues, "_revoke", lambda queues, full: revoked.append(full.key))
+    holder = Holder(federation, connected(federation, "holder", federation.hubs[-1]), "semaphore", 60)
+    federation.world.run(1)
+    holder.stop()  # its own writes would double the time of each decision
+    slow_down(federation, 6)
+    holder.acquire()
+    assert federation.wait(lambda: holder.holds, 70)
+    assert revoked == []
 
 
 @each_engine

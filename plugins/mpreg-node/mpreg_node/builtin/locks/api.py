@@ -15,6 +15,7 @@ from mpreg_client.wire.services import LEASE_AGES
 from mpreg_core import (
     ConflictError,
     InvalidInputError,
+    Json,
     MpregError,
     NodeId,
     NoQuorumError,
@@ -48,6 +49,10 @@ OWNER_TIMEOUT_S = 1.0
 """Time-out of a call to a wait queue's owner, in addition to the time that the caller waits for the lock."""
 
 READ_S = 2.0
+"""Least time-out of the read barrier before a permit is taken."""
+
+CHECKED_MAX = 256
+"""Requests for permits that a hub remembers. One that it has forgotten is checked again."""
 
 GIVE_BACK_S = 1.0
 """Time that a leaving node allows for releasing its ephemeral linearizable keys."""
@@ -59,6 +64,7 @@ class LocksApi:
     def __init__(self, locks: Locks, access: FeatureAccess) -> None:
         self._locks = locks
         self._access = access
+        self._checked: dict[tuple[Scope, str], Json] = {}  # permit -> the last value whose size was checked
         access.serve(LOCKS, answering(LocksQuery, self._on_query))
         access.serve(LEASE_AGES, self._on_ages)
 
@@ -108,18 +114,26 @@ class LocksApi:
         """Raise `ConflictError` if a permit of the semaphore is held with another size.
 
         Only the holder of the semaphore's wait queue takes a permit, so no other one is taken after the read barrier.
+        A repeated request needs no second one. That would wait for the request's own grant, which is revoked meanwhile.
         """
         prefix, _, part = call.key.rpartition("/")
         size = size_of(call.value)
-        if part == LINE and self._other_size(call.scope, prefix, size) is None:
+        is_checked = part == LINE or self._checked.get((call.scope, call.key)) == call.value
+        if is_checked and self._other_size(call.scope, prefix, size) is None:
             return
-        await self._access.perform(lambda core, answer: core.decisions.read(answer, call.scope, ns(READ_S)))
+        end, read_ns = anyio.current_time() + call.timeout, ns(max(READ_S, call.timeout))
+        await self._access.perform(lambda core, answer: core.decisions.read(answer, call.scope, read_ns))
+        call.timeout = max(0.0, end - anyio.current_time())
         if (other := self._other_size(call.scope, prefix, size)) is not None:
             message = (
                 f"the semaphore {prefix.removeprefix(SEMAPHORES)!r} is held with the size {other}, got {size}; "
                 "pass the same size, or retry when no permit is held"
             )
             raise ConflictError(message, where=self._locks.node)
+        self._checked.pop((call.scope, call.key), None)
+        self._checked[call.scope, call.key] = call.value
+        if len(self._checked) > CHECKED_MAX:
+            del self._checked[next(iter(self._checked))]
 
     def _other_size(self, scope: Scope, prefix: str, size: object) -> object:
         """Return the size of a held permit that differs from `size`, if this node knows one."""
