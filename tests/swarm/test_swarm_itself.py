@@ -2,6 +2,7 @@
 
 import os
 import shlex
+import socket
 import subprocess
 import sys
 from contextlib import nullcontext
@@ -71,6 +72,19 @@ def test_a_seed_gives_the_same_run_in_another_process():
     run = Run(draw(33))
     run.play()
     assert run.digest == there.stdout.strip()
+
+
+@pytest.mark.slow
+def test_a_run_does_not_depend_on_the_host_or_the_process_id(monkeypatch):
+    """A client's default name has both."""
+    digests = set()
+    for host, process in (("a", 99), ("another", 100_000)):
+        monkeypatch.setattr(socket, "gethostname", lambda host=host: host)
+        monkeypatch.setattr(os, "getpid", lambda process=process: process)
+        run = Run(plan_with(("teams",), layout="hubs:1"))
+        assert run.play() is None
+        digests.add(run.digest)
+    assert len(digests) == 1
 
 
 def test_each_setting_is_in_the_manual_and_each_limit_in_the_code():

@@ -1,4 +1,4 @@
-"""Replaces what mpreg takes from the operating system: clocks, sockets, threads, syncs and randomness."""
+"""Replaces what mpreg takes from the operating system: clocks, sockets, threads, syncs, names and randomness."""
 
 import logging
 import os
@@ -159,6 +159,9 @@ def replaced(
         for name, read in CLOCKS.items():
             real = getattr(time, name)
             put_everywhere(time, name, lambda read=read, real=real: read(it) if (it := Process.current) else real())
+        for owner, name, value in ((os, "getpid", 1_000), (socket, "gethostname", "machine")):  # in a client's name
+            real = getattr(owner, name)
+            put_everywhere(owner, name, lambda value=value, real=real: value if Process.current else real())
         for name, value in small.items():
             put_everywhere(limits, name, value)
         if "STATE_HISTORY_MAX" in small:  # a draw of its own would change the plans of all seeds
