@@ -11,24 +11,34 @@ because they are in different slots. So each hub applies these rules to the deci
    (`Page.former`). These are the deduplication window.
 """
 
+from bisect import bisect_left
 from collections.abc import Iterator
+from operator import neg
 from typing import Literal
 
 from mpreg_queues.records import UNDELIVERED, Page
 from mpreg_queues.slot import PageSlot
 
 FORMER_MIN = 64
-"""A page remembers this many acknowledged jobs of its slot, or all of the previous page. Older ids count as new."""
+"""A page remembers this many acknowledged jobs of its slot, and further ones that are recent. Others count as new."""
+
+FORMER_MAX = 4_096
+"""Most ids that a page remembers. Slots are used in turn, so no slot gets such a share of the recent jobs."""
 
 
 class DeduplicationIndex:
-    """The ids of the jobs in all pages, and those that the pages remember. `contested` ids may have duplicates."""
+    """The ids of the jobs in all pages, and those that the pages remember. `contested` ids may have duplicates.
+
+    `finished` counts the jobs that this hub has seen end. It is the clock by which remembered ids age.
+    """
 
     def __init__(self) -> None:
         self._slots: dict[int, PageSlot] = {}  # job id -> slot of one copy
         self._more: dict[int, list[PageSlot]] = {}  # job id -> slots of further copies
         self._former: set[int] = set()
+        self._since: dict[int, list[int]] = {}  # slot -> for each id of `Page.former`, `finished` when it came there
         self.contested: dict[int, None] = {}
+        self.finished = 0
 
     def __contains__(self, job: int) -> bool:
         return job in self._slots or job in self._former
@@ -54,7 +64,10 @@ class DeduplicationIndex:
                     self._more[job.id] = rest
             else:
                 del self._slots[job.id]
-        self._former.difference_update(slot.page.former)
+        before = slot.page.former
+        new = page.former.index(before[0]) if before and before[0] in page.former else len(page.former)
+        self._since[slot.number] = ([self.finished] * new + self._since.get(slot.number, []))[: len(page.former)]
+        self._former.difference_update(before)
         self._former.update(page.former)
         self.contested.update(dict.fromkeys(filter(self._slots.__contains__, page.former)))
 
@@ -81,15 +94,15 @@ class DeduplicationIndex:
         may_be_with_worker = position in slot.invisible and slot.delivery(position) != UNDELIVERED
         return "discard" if min(ranks) < _rank(slot, position) and not may_be_with_worker else "wait"
 
+    def former_of(self, slot: PageSlot, window: int) -> tuple[int, ...]:
+        """Return `Page.former` for the next page of a slot whose jobs are all finished, newest first.
 
-def former_of(slot: PageSlot) -> tuple[int, ...]:
-    """Return `Page.former` for the next page of a slot whose jobs are all finished, newest first."""
-    page = slot.page
-    if not page.jobs:
-        return page.former
-    found = slot.all_deliveries()
-    done = [job.id for position, job in enumerate(page.jobs) if found.get(position, UNDELIVERED).is_acknowledged]
-    return (*reversed(done), *page.former)[: max(FORMER_MIN, len(done))]
+        An id is recent until `window` further jobs of the pool are finished.
+        """
+        page, found = slot.page, slot.all_deliveries()
+        done = [job.id for position, job in enumerate(page.jobs) if found.get(position, UNDELIVERED).is_acknowledged]
+        recent = bisect_left(self._since.get(slot.number, ()), window - self.finished, key=neg)
+        return (*reversed(done), *page.former)[: min(max(FORMER_MIN, len(done) + recent), FORMER_MAX)]
 
 
 def _rank(slot: PageSlot, position: int) -> tuple[int, int, int, int]:

@@ -13,7 +13,7 @@ from typing import TypeAlias
 
 from mpreg_client.wire.jobs import FOREVER, JOBS_MAX, PLACES_MAX, JobId, NewJob
 from mpreg_core import NS_PER_MS
-from mpreg_queues.deduplication import FORMER_MIN, DeduplicationIndex, former_of
+from mpreg_queues.deduplication import FORMER_MIN, DeduplicationIndex
 from mpreg_queues.records import DeliveryState, DeliveryStates, Page, dead_letter_id, size_of, total_size
 from mpreg_queues.slot import PageSlot
 
@@ -97,7 +97,7 @@ class JobIndex:
     def next_page(self, slot: PageSlot, queue: str, wall_ms: int) -> Page:
         """Return an empty page that may follow in a vacant slot."""
         self.newest = max(wall_ms, self.newest + 1)
-        return Page(self.newest, queue, former=former_of(slot))
+        return Page(self.newest, queue, former=self.ids.former_of(slot, VACANT_MIN * FORMER_MIN))
 
     def queue(self, name: str) -> QueueIndex:
         """Return the index of a queue. An empty one is not stored, because callers may name any number of queues."""
@@ -211,6 +211,7 @@ class JobIndex:
         if not slot.unconfirmed:
             queue.unconfirmed.pop(slot.number, None)
         queue.count -= len(jobs)
+        self.ids.finished += len(jobs)
         if not queue.count:
             self.queues.pop(queue.name, None)
         elif len(queue.ready) > 2 * queue.count + JOBS_MAX:  # the workers are at other hubs
