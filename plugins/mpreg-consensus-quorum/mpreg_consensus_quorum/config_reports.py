@@ -2,9 +2,9 @@
 
 A configuration is adopted if two members report it; this node counts as one if it accepted it. An older cluster is
 joined if two of its members are seen. One report is enough if no other member can know: all others reported that they
-know nothing, this node's fellow voters lost their state, it has none, or its own cluster has lost its quorum. Failed
-voters are not awaited for a configuration that keeps all other live voters, and in which known members have a quorum.
-It may lack this node, which must adopt it to catch up, and so to get its vote back.
+know nothing, this node's fellow voters lost their state, it has none, or its own cluster has lost its quorum. If
+known members have a quorum in a configuration, voters that are away are not awaited. It may lack this node, which must
+adopt it to catch up, and so to get its vote back. It must keep all other live voters.
 """
 
 from collections.abc import Mapping, Sequence
@@ -140,15 +140,15 @@ class ConfigReports:
                 return True
         present = set(state.voter_set.others) & set(self._desired.ids)
         knowing = present - self.unaware - state.forgetful
-        if self._keeps_live_voters(decision):
-            knowing -= self._desired.gone
+        away, voters = self._desired.away(now_ns), self._voters_if_they_can_decide(decision)
+        if voters and present - away <= voters:
+            knowing -= away
         return len(reporters) + has_voted > 1 or (knowing <= reporters and (bool(knowing) or not present))
 
-    def _keeps_live_voters(self, decision: Decision) -> bool:
+    def _voters_if_they_can_decide(self, decision: Decision) -> set[NodeId]:
         voter_config, voter_set = voter_config_of(decision.proposal), self._state.voter_set
         ids = set(voter_config.ids if voter_config is not None else ())
-        has_quorum = len(ids.intersection(self._desired.ids)) >= voter_set.needed_of(len(ids))
-        return has_quorum and set(voter_set.others).intersection(self._desired.present()) <= ids
+        return ids if len(ids.intersection(self._desired.ids)) >= voter_set.needed_of(len(ids)) else set()
 
     @property
     def is_new(self) -> bool:

@@ -22,6 +22,9 @@ SMALL_CONFIG = 3
 DEAD_NS = 60 * NS_PER_S
 """Time after which a failed voter is removed, provided that `SMALL_CONFIG` voters remain, with the new ones."""
 
+UNHEARD_NS = 5 * NS_PER_S
+"""Time after a start from which a voter that has not shown up counts as away."""
+
 CAUGHT_UP_NS = 5 * NS_PER_S
 """A member's report that it has caught up counts for so long. Then it is asked again."""
 
@@ -47,6 +50,7 @@ class DesiredVoters:
         self._gone_ns: dict[NodeId, int] = {}
         self._due_ns: dict[NodeId, int] = {}
         self._unseen_until_ns = started_ns + PROMOTION_DELAY_NS
+        self._unheard_ns = started_ns + UNHEARD_NS
 
     def on_members(self, now_ns: int, members: Sequence[Member]) -> bool:
         """Track the status and wire version of members. True if a voter failed, or a member returned."""
@@ -133,6 +137,14 @@ class DesiredVoters:
     def present(self) -> list[NodeId]:
         """Return the desired voters that have not failed or left."""
         return [node for node in self.ids if node not in self.gone]
+
+    def away(self, now_ns: int) -> set[NodeId]:
+        """Return the members that failed or left, and the voters that have not shown up since this node's start.
+
+        The node reports those as failed only beside a majority of the voters that it remembers, which may never return.
+        """
+        unseen = {*self._state.voter_set.others} - self._seen
+        return self.gone | unseen if now_ns >= self._unheard_ns else self.gone
 
     def promotable(self, now_ns: int) -> list[NodeId]:
         """Members that are to be made voters now."""
