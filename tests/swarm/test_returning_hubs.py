@@ -36,3 +36,12 @@ def test_the_hubs_that_were_stopped_first_decide_again(federation, returning):
     *others, last = federation.hubs
     stop(federation, *others)
     restart_and_write(federation, last, others[:returning])
+
+
+def test_two_hubs_that_were_removed_as_dead_do_not_wait_for_each_other(federation):
+    *others, last = federation.hubs
+    for hub in others[:2]:
+        hub.kill()
+    assert federation.wait(lambda: len(last.voters()) == 3, 100)
+    stop(federation, *others[2:])
+    restart_and_write(federation, last, others[:2])

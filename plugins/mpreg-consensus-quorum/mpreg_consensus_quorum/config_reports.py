@@ -4,7 +4,8 @@ A configuration is adopted if two members report it; this node counts as one if 
 joined if two of its members are seen. One report is enough if no other member can know: all others reported that they
 know nothing, this node's fellow voters lost their state, it has none, or its own cluster has lost its quorum. If
 known members have a quorum in a configuration, voters that are away are not awaited. It may lack this node, which must
-adopt it to catch up, and so to get its vote back. It must keep all other live voters.
+adopt it to catch up, and so to get its vote back. It may lack other live voters only if it could be decided without
+them, because its reporter and the voters that are away are a quorum.
 """
 
 from collections.abc import Mapping, Sequence
@@ -143,6 +144,8 @@ class ConfigReports:
         away, voters = self._desired.away(now_ns), self._voters_if_they_can_decide(decision)
         if voters and present - away <= voters:
             knowing -= away
+        elif voters and len(ids & (reporters | away)) >= state.voter_set.needed:
+            return True
         return len(reporters) + has_voted > 1 or (knowing <= reporters and (bool(knowing) or not present))
 
     def _voters_if_they_can_decide(self, decision: Decision) -> set[NodeId]:
