@@ -235,7 +235,7 @@ class PoolStack:
         """
         held, now_ns = self.table.member(member.id), self.state.now_ns
         if held is None and member.status in ("failed", "left"):
-            now_ns -= age_ns
+            now_ns -= max(0, age_ns)  # a wall clock may be behind the one that dated the failure
         if member.id == self.state.id and member.started_ms != self.state.settings.started_ms:
             self.state.is_remembered = True
         reporter = self.state.sender if cause == "gossip" else None
