@@ -57,7 +57,7 @@ def search(arguments: argparse.Namespace) -> int:
     first = random.randrange(10**9) if arguments.first is None else arguments.first
     seeds, end_s, done, failed = count(first), time.monotonic() + 60 * arguments.minutes, 0, 0
     running: set[Future[str]] = set()
-    with ProcessPoolExecutor(arguments.jobs, initializer=gc.set_threshold, initargs=(200_000,)) as pool:
+    with ProcessPoolExecutor(arguments.jobs) as pool:
         while running or time.monotonic() < end_s:
             while len(running) < arguments.jobs and time.monotonic() < end_s:
                 plan = draw(next(seeds), arguments.engine)

@@ -69,6 +69,7 @@ class Run:
             federation = self.federation = Federation(plan, folder)
             self.trouble = Trouble(federation, self._note)
             self.workloads = [WORKLOADS[name](name, self.trouble) for name in plan.workloads]
+            stack.enter_context(system.collected_on_schedule(federation.world))
             stack.enter_context(system.replaced(federation.internet, limits, self._on_log))
             try:
                 self._form()

@@ -1,5 +1,6 @@
 """Replaces what mpreg takes from the operating system: clocks, sockets, threads, syncs, names and randomness."""
 
+import gc
 import logging
 import os
 import pkgutil
@@ -9,6 +10,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
+from datetime import datetime, tzinfo
 from functools import cache
 from importlib import import_module
 from types import ModuleType
@@ -24,9 +26,11 @@ from mpreg_core.sockets import send_all
 from mpreg_core.sockets.dialer import dial
 from mpreg_gateway.connections import streams
 from mpreg_node.api.security import tunnel
+from mpreg_node.builtin.backup import api as backup
 from mpreg_node.security import derived_certificates
 from mpreg_node.storage.threads import DiskThreads
 from mpreg_queues import batcher
+from mpreg_testkit.sim.world import World
 from swarm.processes import Process
 from swarm.sockets import Internet, Socket
 
@@ -35,6 +39,8 @@ PACKAGES = (
     "detector_phi gossip_epidemic gossip_plumtree routing_hub routing_graph balancer_nearest balancer_prefix "
     "dns gateway route_openai"
 )
+
+EVENTS_PER_COLLECTION = 20_000
 
 CLOCKS: dict[str, Callable[[Process], float]] = {
     "monotonic": Process.time,
@@ -123,6 +129,14 @@ class PaddedSession(tunnel._Session):
         return super().receive(records.rstrip(b"\0")[:-1])
 
 
+class WallClock:
+    """Stands for `datetime` in backups. Certificates keep the real time, by which OpenSSL checks them."""
+
+    @staticmethod
+    def now(zone: tzinfo) -> datetime:
+        return datetime.fromtimestamp(time.time(), zone)
+
+
 class OrderedSet(dict):
     """For anyio and the gateway, which go through sets of objects. Their order is that of their addresses."""
 
@@ -136,6 +150,26 @@ class Forwarder(logging.Handler):
     def __init__(self, take: Callable[[logging.LogRecord], None]) -> None:
         super().__init__()
         self.emit = take
+
+
+@contextmanager
+def collected_on_schedule(world: World) -> Iterator[None]:
+    """Collect garbage by the world's progress. Else the process's past decides when weak references end."""
+
+    def collect(due: int) -> None:
+        if world.progress >= due:
+            gc.collect(1)
+            due = world.progress + EVENTS_PER_COLLECTION
+        world.later(1, lambda: collect(due))
+
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        collect(0)
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
 
 
 @contextmanager
@@ -168,6 +202,7 @@ def replaced(
             put(batcher, "BACKLOG_PAGES", 2)
         put(socket, "socket", Socket)
         put(tunnel, "_Session", PaddedSession)
+        put(backup, "datetime", WallClock)
         put(Socket, "internet", internet)
         put(_asyncio, "set", OrderedSet)
         put(streams, "set", OrderedSet)

@@ -123,7 +123,7 @@ def _instances(context: FeatureContext) -> Iterator[tuple[str, InstancePlace]]:
         return of_clients if local.kind == "client" else (local.node or me.id,)
 
     of_clients = with_spares(hubs if me.tier != "cluster" else [])
-    for service in directory.instances.services():
+    for service in sorted(directory.instances.services()):
         for local in directory.instances.of(service):
             if local.status != "unhealthy" and service != NODE_SERVICE:
                 yield service, InstancePlace(region, _zone(region, local.zone), nodes_of(local))
