@@ -105,7 +105,7 @@ class Overview:
         timeout_s = min(call.timeout, TIMEOUT_S) * LEFT_FOR_NEXT
         answers: list[list[PoolSeen]] = []
         async with anyio.create_task_group() as tasks:
-            for hub in hubs - {state.id}:
+            for hub in sorted(hubs - {state.id}):
                 tasks.start_soon(self._ask, hub, OverviewCall(not is_below_others, timeout_s), answers)
         return bounded([*map(self._seen, stacks), *(seen for answer in answers for seen in answer)])
 
