@@ -78,32 +78,37 @@ class DesiredVoters:
                 member.id
             )
         if any(member.status == "left" and member.id not in self._due_ns for member in members):
-            self._forget()  # a guest was never desired, so no `change` follows
+            self._forget(now_ns)  # a guest was never desired, so no `change` follows
         self._set_learners()
         return is_news
 
-    def change(self, voters: Voters, due_ns: int) -> None:
+    def change(self, now_ns: int, voters: Voters, due_ns: int) -> None:
         """Set the desired voters. New ones can be promoted from `due_ns` on."""
         self.ids = tuple(sorted(set(voters.ids)))
         self._placement.domains = dict(voters.domains if self._state.is_auto_voting else ())
-        self._forget()
+        self._forget(now_ns)
         self._due_ns = {node: self._due_ns.get(node, due_ns) for node in self.ids} | dict.fromkeys(voters.restarted, 0)
         self._set_learners()
 
     def _set_learners(self) -> None:
         self._state.learners = self.present()[: self._state.voters_max] if self._placement.domains else ()
 
-    def _forget(self) -> None:
-        """Drop what is known of members that neither vote nor are to vote."""
+    def _forget(self, now_ns: int) -> None:
+        """Drop what is known of members that neither vote nor are to vote.
+
+        While unseen voters are kept, a departure is remembered: the member may vote in a configuration that this node
+        has yet to learn.
+        """
         concerned = {*self.ids, *self._state.voter_set.ids}
         if not concerned:  # a new engine learns the members first
             return
-        self._seen -= self.gone - concerned
         self._state.voter_set.older -= self.gone - concerned
         self._state.pings.older -= self.gone - concerned
         self._state.voter_set.cannot_compact -= self.gone - {*self.ids}
-        self.gone &= concerned
-        self._gone_ns = {node: since_ns for node, since_ns in self._gone_ns.items() if node in concerned}
+        if now_ns >= self._unseen_until_ns:
+            self._seen -= self.gone - concerned
+            self.gone &= concerned
+            self._gone_ns = {node: since_ns for node, since_ns in self._gone_ns.items() if node in concerned}
         self.leavers &= concerned
         self._caught_up_ns = {node: until_ns for node, until_ns in self._caught_up_ns.items() if node in concerned}
         self.boots = {node: boot for node, boot in self.boots.items() if node in concerned}
@@ -181,10 +186,13 @@ class DesiredVoters:
         is_same = set(target) == ids and not state.voter_set.forgot & ids and is_last and not state.wants_compaction
         return None if is_same or not target else self.voter_config(target)
 
-    def loses_quorum(self, ids: Sequence[NodeId]) -> bool:
-        """True for other voters than the current ones, if too few of them are up even to readmit one that left."""
-        voter_set = self._state.voter_set
-        return set(ids) != voter_set.ids and len(set(ids) - self.gone) < voter_set.needed_of(len(ids))
+    def loses_quorum(self, ids: Sequence[NodeId], proposer: NodeId = "") -> bool:
+        """True for other voters than the current ones, if too few of them are up even to readmit one that left.
+
+        Their `proposer` is up. If it is leaving, it must complete what it has accepted, and stays for the next change.
+        """
+        voter_set, down = self._state.voter_set, self.gone - {proposer}
+        return set(ids) != voter_set.ids and len(set(ids) - down) < voter_set.needed_of(len(ids))
 
     def disputed(self, now_ns: int, voter_config: VoterConfig) -> list[NodeId]:
         """Return the members that a configuration removes or lists with another run, against this node's view.

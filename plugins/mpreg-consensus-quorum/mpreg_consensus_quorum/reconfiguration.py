@@ -177,7 +177,7 @@ class Reconfiguration:
     def on_desired(self, now_ns: int, voters: Voters) -> None:
         """Set the desired voters."""
         is_forming = self._changed_ns is None or now_ns - self._changed_ns < FORMING_NS
-        self._desired.change(voters, now_ns if is_forming else now_ns + PROMOTION_DELAY_NS)
+        self._desired.change(now_ns, voters, now_ns if is_forming else now_ns + PROMOTION_DELAY_NS)
         if self._state.voter_set.config_id == NO_CONFIG_ID:
             self.bootstrap.begin(now_ns)
         else:
@@ -458,7 +458,7 @@ class Reconfiguration:
     def _accepts(self, now_ns: int, voter_config: VoterConfig, sender: NodeId) -> bool:
         """True if this node votes for a configuration. Queries the members about which it disagrees."""
         self._query_some([node for node in self._desired.disputed(now_ns, voter_config) if node != sender])
-        if self._desired.loses_quorum(voter_config.ids):  # its proposer has missed a failure, or is of 0.2.0
+        if self._desired.loses_quorum(voter_config.ids, sender):  # it has missed a failure, or is of 0.2.0
             return False
         return self._desired.accepts_config(now_ns, voter_config, sender)
 

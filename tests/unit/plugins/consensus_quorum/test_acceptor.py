@@ -571,3 +571,10 @@ def test_a_decision_without_its_value_takes_it_only_from_the_vote_of_its_ballot(
         assert (solo.engine.decided(), solo.engine.snapshot().behind) == ([], 1)
     solo.hear("a", Chosen(CLUSTER, brief, ballot(1), 1))
     assert [each.value for each in solo.engine.decided()] == [X.value]
+
+
+def test_a_voter_that_has_left_may_complete_a_list_whose_quorum_needs_it(make_solo: Any) -> None:
+    """It accepted the list before it left. So no other list can be decided while the absent voters may have, too."""
+    solo = make_solo()
+    solo.call("on_members", [member("a", "left"), member("b", "failed"), member("c", "failed")])
+    assert set(votes_on_list(solo, 1, ("a", "b", "d", "me"))) == {True}
