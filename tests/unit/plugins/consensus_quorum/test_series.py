@@ -4,6 +4,7 @@ import pytest
 from msgspec import structs
 from quorum_story import member
 
+from mpreg_consensus_quorum.messages import BATCH_MAX, BATCHED_BYTES_MAX
 from mpreg_consensus_quorum.series import HEDGE_NS, HOLD_NS, SERIES_MIN
 from mpreg_core import Speaks, seconds
 
@@ -170,3 +171,59 @@ def test_a_learner_gets_the_commits_of_a_series(make_pool):
     name = write(pool)
     assert pool.committed_at(name) == ["n0"]
     assert pool.run(seconds(HOLD_NS) + HOP_S, until=lambda: "n3" in pool.committed_at(name))
+
+
+def is_held(pool, name, hop_s=HOP_S):
+    """True if a voter still lacks a proposal's commit one hop after its proposer has it."""
+    assert pool.run(0.1, until=lambda: "n0" in pool.committed_at(name))
+    pool.run(hop_s)
+    return "n2" not in pool.committed_at(name)
+
+
+def test_a_pause_ends_a_series_however_long_it_was(pool):
+    cost_of(pool, 60, rest_s=0.02)
+    assert not is_held(pool, pool.propose("n0"))
+
+
+def test_concurrent_proposals_are_a_series_also_after_a_pause(pool):
+    pool.run(0.2)
+    names = [pool.propose("n0", f"key-{number}") for number in range(SERIES_MIN + 4)]
+    assert is_held(pool, names[-1])
+
+
+def test_a_series_that_a_read_has_ended_begins_from_zero(pool):
+    read = pool.read("n1")
+    assert pool.run(0.002, until=lambda: pool.read_done(read))
+    assert not any(is_held(pool, pool.propose("n0")) for _ in range(SERIES_MIN - 1))
+
+
+def test_a_late_quorum_ends_the_series(pool):
+    pool.crash("n1")
+    assert not is_held(pool, pool.propose("n0"))
+
+
+def test_the_commit_of_a_large_value_is_not_held(pool):
+    assert is_held(pool, pool.propose("n0", value=bytes(BATCHED_BYTES_MAX)))
+    assert not is_held(pool, pool.propose("n0", value=bytes(BATCHED_BYTES_MAX + 1)))
+
+
+def test_a_full_batch_of_commits_is_not_held(pool):
+    pool.run(seconds(HOLD_NS))
+    names = [pool.propose("n0", f"key-{number}") for number in range(BATCH_MAX)]
+    assert not is_held(pool, names[-1])
+
+
+def test_a_pool_that_votes_by_hand_has_no_series(pool):
+    pool.nodes["n0"].machine._state.is_auto_voting = False
+    assert not is_held(pool, pool.propose("n0"))
+
+
+def test_the_preferred_quorum_gets_the_time_of_its_round_trips(make_pool):
+    pool = make_pool(3, delay=(0.006, 0.006))
+    for _ in range(2 * SERIES_MIN):
+        write(pool, 1)
+    senders, deliver = [], pool.deliver
+    pool.deliver = lambda source, to, frame: (senders.append(source), deliver(source, to, frame))
+    for _ in range(20):
+        write(pool, 0.02)
+    assert senders.count("n2") <= 4
