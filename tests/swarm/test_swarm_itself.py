@@ -1,5 +1,6 @@
 """The swarm repeats a run exactly, finds planted bugs by its seeds, and shrinks what it finds."""
 
+import json
 import os
 import shlex
 import socket
@@ -7,6 +8,7 @@ import subprocess
 import sys
 from contextlib import nullcontext
 from dataclasses import replace
+from datetime import datetime
 from math import inf
 from pathlib import Path
 
@@ -17,6 +19,7 @@ from msgspec import structs
 from swarm import command
 from swarm.federation import Violation
 from swarm.plan import LIMITS, SETTINGS, Step, calm, draw
+from swarm.restore import back_up
 from swarm.run import Run
 from swarm.trouble import Trouble
 from swarm.workloads.versions import POLICY, Versions
@@ -75,6 +78,23 @@ def test_a_seed_gives_the_same_run_in_another_process():
 
 
 @pytest.mark.slow
+def test_a_run_with_an_overview_does_not_depend_on_the_hash_seed():
+    program = (
+        "from dataclasses import replace; from swarm.plan import draw; from swarm.run import Run\n"
+        "run = Run(replace(draw(23).keeping(()), workloads=('requests',)))\n"
+        "assert run.play() is None\n"
+        "print(run.digest)"
+    )
+    digests = set()
+    for hash_seed in "12":
+        environment = os.environ | {"PYTHONPATH": str(Path(swarm.__file__).parents[1]), "PYTHONHASHSEED": hash_seed}
+        digests.add(
+            subprocess.run([sys.executable, "-c", program], env=environment, capture_output=True, check=True).stdout
+        )
+    assert len(digests) == 1
+
+
+@pytest.mark.slow
 def test_a_run_does_not_depend_on_the_host_or_the_process_id(monkeypatch):
     """A client's default name has both."""
     digests = set()
@@ -85,6 +105,14 @@ def test_a_run_does_not_depend_on_the_host_or_the_process_id(monkeypatch):
         assert run.play() is None
         digests.add(run.digest)
     assert len(digests) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("engine", "layout"), [("quorum", "hubs:1")])
+def test_a_backup_has_the_simulated_time(federation, tmp_path):
+    back_up(federation.hubs[0], tmp_path / "backup")
+    header = json.loads((tmp_path / "backup").read_bytes().splitlines()[0])
+    assert abs(datetime.fromisoformat(header["taken"]).timestamp() - federation.hubs[0].process.wall_ns() / 1e9) < 1
 
 
 def test_each_setting_is_in_the_manual_and_each_limit_in_the_code():
