@@ -53,6 +53,23 @@ async def test_a_client_gives_up_at_once_only_if_all_hubs_refuse_it_for_good(mon
     assert finder.refused_for_good is isinstance(other, ForbiddenError)
 
 
+@pytest.mark.slow
+async def test_a_silent_hub_does_not_keep_a_client_from_one_that_has_restarted(monkeypatch):
+    tries = []
+
+    async def connect(host, port, *more):
+        tries.append(host)
+        if host == "silent":
+            await anyio.sleep_forever()
+        if tries.count(host) < 3:
+            raise BrokenLinkError("connection refused")
+        return host
+
+    monkeypatch.setattr(Link, "open", connect)
+    assert await HubSelector(["silent:1", "restarting:1"], "me", "", lambda: "", None).nearest(2) == "restarting"
+    assert tries.count("silent") == 1
+
+
 async def test_a_client_that_has_just_lost_its_hub_blames_neither_tls_nor_a_long_wait(monkeypatch):
     async def connect(*hub):
         raise BrokenLinkError("connection reset by peer" + MAYBE_TLS)

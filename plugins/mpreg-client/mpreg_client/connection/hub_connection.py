@@ -19,7 +19,7 @@ import anyio
 from anyio.abc import TaskGroup
 from msgspec import Struct, structs
 
-from mpreg_client.connection.hub_selection import HubSelector
+from mpreg_client.connection.hub_selection import RECONNECT_S, HubSelector
 from mpreg_client.connection.link import BrokenLinkError, Link
 from mpreg_client.connection.other_hubs import OtherHubs
 from mpreg_client.connection.pending_calls import PendingCalls
@@ -51,7 +51,6 @@ from mpreg_client.wire.outcomes import HUB_LOST, TIME_SPENT, error_at, error_of,
 from mpreg_client.wire.parts import GO_AWAY
 from mpreg_core.api.messages import Message
 from mpreg_core.api.state import Scope
-from mpreg_core.backoff import Backoff
 from mpreg_core.errors import UnavailableError
 from mpreg_core.names import PARTS
 
@@ -75,8 +74,6 @@ WITHDRAW_S = 5.0
 
 REPORT_S = 0.05
 """Least interval between two reports of load."""
-
-RECONNECT_S = Backoff(0.05, 5.0)
 
 
 class HubConnection:

@@ -1,7 +1,9 @@
 """Hub selection: the client dials all its hubs at once, and takes the first one that welcomes it."""
 
+import random
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from itertools import count
 from ssl import SSLContext
 
 import anyio
@@ -10,8 +12,11 @@ from anyio.abc import TaskGroup
 from mpreg_client.connection.link import MAYBE_REVOKED, MAYBE_TLS, BrokenLinkError, Link
 from mpreg_client.connection.reloading import files_of
 from mpreg_client.connection.remedies import invalid_period
+from mpreg_core.backoff import Backoff
 from mpreg_core.errors import ConfigError, MpregError, UnauthenticatedError, UnavailableError, in_words
 from mpreg_core.names import Endpoint, is_id
+
+RECONNECT_S = Backoff(0.05, 5.0)
 
 
 class HubSelector:
@@ -59,20 +64,37 @@ class HubSelector:
         return UnavailableError(f"no hub answers in {timeout_s:g} s: {trouble}", where=hubs)
 
     async def nearest(self, timeout_s: float) -> Link | None:
-        """Return the link to the first hub that welcomes the client, or None if none does in time."""
+        """Return the link to the first hub that welcomes the client, or None if all fail, or the time is up.
+
+        While one hub is silent, those that have failed are dialed again.
+        """
         found: list[Link] = []
-        refusals: list[MpregError] = []
+        refused: dict[int, MpregError] = {}  # by the position of the hub, the latest last
+        silent = set(range(len(self._addresses)))
         try:
             token = self._fresh_token()
         except UnauthenticatedError as error:
             self.refusal = error
             return None
 
-        async def attempt(host: str, port: int, tasks: TaskGroup) -> None:
+        async def dial(hub: int, tasks: TaskGroup) -> None:
+            for failures in count(1):
+                await attempt(hub)
+                silent.discard(hub)
+                if found or not silent:
+                    tasks.cancel_scope.cancel()
+                    return
+                if hub in refused and not refused[hub].retryable:
+                    return
+                await anyio.sleep(RECONNECT_S.delay(failures) * random.uniform(0.5, 1.0))
+
+        async def attempt(hub: int) -> None:
+            host, port = self._addresses[hub]
             try:
                 link = await Link.open(host, port, self._name, self._federation, token, self._tls)
             except MpregError as refusal:
-                refusals.append(refusal)
+                refused.pop(hub, None)
+                refused[hub] = refusal
                 return
             except BrokenLinkError as broken:
                 self.trouble = str(broken) if len(self._addresses) == 1 else f"{Endpoint(host, port)}: {broken}"
@@ -81,17 +103,17 @@ class HubSelector:
                 await link.close()
             else:
                 found.append(link)
-                tasks.cancel_scope.cancel()
 
         try:
             with anyio.move_on_after(timeout_s):
                 async with anyio.create_task_group() as tasks:
-                    for host, port in self._addresses:
-                        tasks.start_soon(attempt, host, port, tasks)
+                    for hub in range(len(self._addresses)):
+                        tasks.start_soon(dial, hub, tasks)
         except BaseException:  # cancelled, perhaps just when a hub had welcomed it
             for link in found:
                 await link.close()
             raise
+        refusals = list(refused.values())
         self.refusal = None if found else refusals[-1] if refusals else self.refusal
         is_locked_out = isinstance(self.refusal, UnauthenticatedError) and not refusals
         files = files_of(self._tls)
