@@ -406,7 +406,7 @@ class Client(Federation):
             answer = await self._by_shortcut(request, flow, upstream, begun_ns, path)
         elif self._selector.has_choice and (hedge := hub_hedge.get()) and attached.link is not None:
             send = partial(self._outcome, timeout_s=it.timeout_s + SPARE_S, again=it.idempotent)
-            answer = await attached.other_hubs.hedged(request, hedge, attached.link, send)
+            answer = await attached.other_hubs.hedged(request, it.timeout_s, hedge, attached.link, send)
         else:
             answer = await self._outcome(request, it.timeout_s + SPARE_S, again=it.idempotent, path=path)
         if len(answer.path) > 1 and service not in attached.shortcuts.flows and _may_cut_short(request):

@@ -28,7 +28,7 @@ STAGGER_S = 0.5
 """Time that one of the other hubs has before the next one is asked, too."""
 
 GRACE_S = 2.0
-"""Time that the other hubs have together, even if the client's own hub fails earlier."""
+"""Time that the other hubs have together within the call's timeout, even if the client's own hub fails earlier."""
 
 IDLE_S = 5.0
 """Time for a connection to open, and the interval at which it is closed if it has no call."""
@@ -65,9 +65,9 @@ class OtherHubs:
         finally:
             self._tasks = None
 
-    async def hedged(self, request: ClientRequest, hedge: Hedge, home: Link, send: Send) -> Answer:
+    async def hedged(self, request: ClientRequest, timeout_s: float, hedge: Hedge, home: Link, send: Send) -> Answer:
         """Return the first success of a request, or raise the error of the client's own hub."""
-        end, is_sent = anyio.current_time() + hedge.after_s + GRACE_S, False
+        end, is_sent = anyio.current_time() + min(timeout_s, hedge.after_s + GRACE_S), False
 
         async def send_at(link: Link) -> Answer | None:
             nonlocal is_sent
