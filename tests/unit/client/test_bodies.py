@@ -343,6 +343,8 @@ async def copier(request, node, monkeypatch):
             async for part in body:
                 yield part.upper()
 
+        if request.payload == "nested":
+            return (part * 2 async for part in upper(b""))
         return body if request.payload == "itself" else upper(await anext(body) if request.payload == "begun" else b"")
 
     async with (
@@ -359,6 +361,7 @@ async def test_a_reply_may_read_the_body_of_its_request(copier):
     assert await fetched(copier, "convert", None, [b"ab", BIG]) == b"AB" + BIG.upper()
     assert await fetched(copier, "convert", "begun", [b"ab", b"cd"]) == b"abCD"
     assert await fetched(copier, "convert", "itself", [b"ab", b"cd"]) == b"abcd"
+    assert await fetched(copier, "convert", "nested", [b"ab"]) == b"ABAB"
     assert await fetched(copier, "convert", None, []) == b""
 
 
@@ -370,16 +373,25 @@ async def test_a_reply_that_reads_a_body_over_the_limit_fails(copier, monkeypatc
         await fetched(copier, "convert", None, [b"ab", b"cd"])
 
 
-async def test_a_reply_that_cannot_read_the_body_does_not_wait_for_it():
+async def test_a_reply_that_is_no_generator_over_the_body_begins_at_once_and_cannot_read_it():
     async def endless():
         await anyio.sleep_forever()
         yield b""
 
-    async def download(request, body):
-        return reply
+    class Import:
+        async def begin(self, request, body):
+            self.body = body
+            return self.report()
 
-    async with aclosing(endless()) as reply:
-        assert await run_handler(download, None, endless()) is reply
+        async def report(self):
+            yield b"bad header"
+            async for part in self.body:
+                yield part
+
+    reply = await run_handler(Import().begin, None, endless())
+    assert await anext(reply) == b"bad header"
+    with pytest.raises(HandlerError, match="read it before the handler returns"):
+        await anext(reply)
 
 
 @pytest.mark.slow

@@ -147,7 +147,7 @@ async def serving_body(
     :param service: the name of the service.
     :param handler: an async function that takes the `Request` and an async iterator over the parts of its body. It
         returns the reply's payload, or an iterator over the parts of a reply body, which is closed if the caller goes
-        away. If that iterator holds the request's body, the rest of the body is read into memory before it starts.
+        away. If that is a generator over the request's body, the rest of the body is read into memory first.
     :param concurrency: the most bodies that are open at once. Further ones wait, or go to another instance.
     :param drain_timeout: seconds to wait for open bodies when the context ends. After an exception, it does not wait.
     :returns: a context manager.
