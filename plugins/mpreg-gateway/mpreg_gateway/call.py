@@ -1,6 +1,5 @@
 """An HTTP request as a request of the node: its options on the way in, and its response as a result on the way out."""
 
-import re
 import time
 
 from msgspec import Struct
@@ -26,9 +25,6 @@ PROGRESS_NS = ns(2)
 
 STALLED_NS = ns(0.5)
 """A body of a known length has stalled if its instance was silent for this time, and for most of the attempt."""
-
-EVENT_STREAM = re.compile(r"stream|ndjson|jsonl|json-seq|mixed-replace|grpc", re.IGNORECASE)
-"""Part of the `Content-Type` of a response that may wait for an event."""
 
 SERVICE_ERRORS = {
     "bad_gateway": "unavailable",
@@ -135,21 +131,17 @@ class Call(Struct, eq=False):
         elif not self.moved_ns:
             self.at_node.on_response(has_body=False)
             self.at_node.end("abandoned" if self._awaits_body() else None)
-        elif self._has_stalled():
+        elif self._awaits_body() and self._has_stalled():
             self.at_node.end("error", "its response stalled", code="timeout")
         else:
             self.on_body(is_last=True)
 
     def _awaits_body(self) -> bool:
-        """Return True if the instance owes bytes. It does not before it has the whole request, or an event."""
-        if self.response is None or not (self.silent_ns and self.body.is_complete):
-            return False
-        return self.response.length > 0 or not EVENT_STREAM.search(self.response.header("content-type") or "")
+        """Return True if the instance owes bytes. A body without a length may be a stream or a long poll."""
+        has_length = self.response is not None and self.response.length > 0
+        return has_length and bool(self.silent_ns) and self.body.is_complete
 
     def _has_stalled(self) -> bool:
-        """A body without a length may be a stream of any type, once it has had bytes."""
-        if self.response is None or self.response.length < 0 or not self._awaits_body():
-            return False
         return time.monotonic_ns() - self.silent_ns >= max(STALLED_NS, self.silent_ns - self.sent_ns)
 
 

@@ -34,14 +34,15 @@ _TAIL_BYTES = 32
 class Relay:
     """Two connections, with the bytes that each has already sent. `is_broken` if one has failed.
 
-    `fault` is the error of the instance's connection, unless the client had ended its direction before.
+    `fault` is the error of the instance's connection, if the client's last bytes had no response. A server that has
+    said its last word, such as a WebSocket's Close, also resets if it closes with a ping unread.
     """
 
     def __init__(self, client: Reader, instance: Reader, idle_s: float) -> None:
         self._client = client
         self._instance = instance
         self._idle_s = idle_s
-        self.is_broken = self._has_client_ended = False
+        self.is_broken = self._awaits_response = False
         self.fault: OSError | None = None
 
     async def run(self) -> None:
@@ -59,8 +60,8 @@ class Relay:
         try:
             data = data or await source.stream.receive(self._idle_s)
             while self._passes(source, data):
+                self._awaits_response = bool(data) and source is self._client
                 if not data:
-                    self._has_client_ended |= source is self._client
                     await target.send_eof()
                     return
                 try:
@@ -73,7 +74,7 @@ class Relay:
         except OSError as error:
             self.is_broken = not isinstance(error, TimeoutError)
             is_of_instance = source is self._instance or isinstance(error, RelayError)
-            if self.is_broken and is_of_instance and not self._has_client_ended:
+            if self.is_broken and is_of_instance and self._awaits_response:
                 self.fault = error
         both.cancel()
 

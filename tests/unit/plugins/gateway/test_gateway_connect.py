@@ -91,14 +91,17 @@ async def test_bytes_pass_with_early_data_half_close_and_reset_whoever_speaks_fi
 @pytest.mark.slow
 @PATHS
 @pytest.mark.parametrize("kind", ["connect", "upgrade"])
-@pytest.mark.parametrize("by", ["the instance", "the client"])
-async def test_a_reset_tunnel_is_a_failure_only_if_its_instance_has_reset_it(site, path, kind, by, monkeypatch):
+@pytest.mark.parametrize("by", ["the instance", "the client", "the instance after its response"])
+async def test_a_reset_tunnel_is_a_failure_only_if_its_instance_has_not_responded(site, path, kind, by, monkeypatch):
     async def serve(app, stream):
         with suppress(*BROKEN):
             async with stream:
                 await stream.receive()
                 await stream.send(b"HTTP/1.1 101 X\r\nConnection: Upgrade\r\nUpgrade: chat\r\n\r\n")
                 if await stream.receive() and app.name == "web-1":
+                    if "response" in by:
+                        await stream.send(b"bye")
+                        await anyio.sleep(0.02)  # a reset may overtake it
                     reset(stream)
 
     async def use_tunnel():
@@ -122,7 +125,7 @@ async def test_a_reset_tunnel_is_a_failure_only_if_its_instance_has_reset_it(sit
     monkeypatch.setattr(Application, "on_connection", serve)
     async with site(path) as it:
         await it.application("web-2", it.hub)
-        for _ in range(30 if by == "the client" else 300):
+        for _ in range(300 if by == "the instance" else 30):
             if not it.ejections():
                 await use_tunnel()
         assert bool(it.ejections()) == (by == "the instance")

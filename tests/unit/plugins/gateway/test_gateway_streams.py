@@ -75,9 +75,7 @@ async def stall(it, begun, responses):
 
 
 @PATHS
-@pytest.mark.parametrize(
-    "begun", [b"Content-Length: 9\r\n\r\n", b"Content-Length: 9\r\n\r\nhalf", b"Transfer-Encoding: chunked\r\n\r\n"]
-)
+@pytest.mark.parametrize("begun", [b"Content-Length: 9\r\n\r\n", b"Content-Length: 9\r\n\r\nhalf"])
 async def test_an_application_that_hangs_after_its_head_is_ejected(site, path, begun):
     async with site(path) as it:
         await stall(it, begun, responses=30)
@@ -90,6 +88,7 @@ async def test_an_application_that_hangs_after_its_head_is_ejected(site, path, b
     [
         b"Content-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n",
         b"Content-Type: application/x-ndjson\r\n\r\n",
+        b"Content-Type: application/json\r\nTransfer-Encoding: chunked\r\n\r\n",
         b"Transfer-Encoding: chunked\r\n\r\n1\r\nx\r\n",
     ],
 )
