@@ -119,7 +119,7 @@ class HttpServer:
         for address in addresses:
             if not activated_sockets() and await is_open(address):
                 raise ExistsError(f"{address} is in use: stop that server, or choose another --port")
-        ignored = [it for it in FORWARDED if signal.getsignal(it) is signal.SIG_IGN]
+        ignored = [signal.SIGHUP] if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN else []
         with anyio.open_signal_receiver(*STOPPING, *FORWARDED) as signals, closing(NotifyRelay()) as relay:
             env = {"MPREG_HUBS": ",".join(self.hubs), **relay.env, "PORT": str(self.port)}
             async with supervised(self.program, env, ignored) as child:
