@@ -204,9 +204,9 @@ class Operator:
         """The host of the first invitation loses its disk before it starts."""
         if free := [region for region in REGIONS if f"{region}-regional" not in self.address]:
             self.address[hub := f"{free[0]}-regional"] = next(self._addresses)
-            for _ in range(2):
+            for place in (f"--region {free[0]} --hub-tier regional", f"--replace {hub}"):
                 shutil.rmtree(self.hosts / hub, ignore_errors=True)
-                self.join(self.mpreg(f"invite --region {free[0]} --hub-tier regional"), hub)
+                self.join(self.mpreg(f"invite {place}"), hub)
                 node = yaml.safe_load((self.hosts / hub / "node.yaml").read_text())["node"]
                 assert (node["id"], node.get("stands_by_for")) == (hub, None)
             self.start(hub)

@@ -85,7 +85,8 @@ def test_no_host_gets_the_name_of_another(invitation, host, error):
 
 
 @pytest.mark.anyio
-async def test_a_used_token_works_for_the_same_attempt_until_its_hub_is_revoked_or_an_hour_is_over(hub):
+async def test_a_used_token_works_for_the_same_attempt_until_its_hub_is_revoked_or_an_hour_is_over(tmp_path):
+    hub = NodeSection(id="hub", data_dir=str(tmp_path))
     token = await (tokens := Invitations(hub)).create(LOCAL, 0)
     await tokens.spend(token, "secret", "eu-local-1", 5)
     before, since = (SecurityRecord(revoked_owners={"node eu-local-1": at_ms}) for at_ms in (4, 5))

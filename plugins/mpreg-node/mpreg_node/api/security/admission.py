@@ -13,7 +13,6 @@ from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
-from msgspec.structs import replace
 
 from mpreg_core.api.identity import node_uri
 from mpreg_core.errors import ConfigError, InvalidInputError, NotFoundError, UnauthenticatedError, did_you_mean
@@ -98,8 +97,6 @@ class Admission:
             if not is_host(host := canonical_host(host)):
                 raise InvalidInputError(f"expected one machine's name or IP address, got {host!r:.80}", where="host")
             nodes = await self._nodes(invitation.replaces)
-            if unstarted := placement.unstarted(invitation, host, nodes, self._replica.record):
-                invitation = replace(invitation, replaces=unstarted)
             new = placement.place(invitation, host, nodes)
             change = self._entry(new, invitation)
             admitted = Admitted(

@@ -14,20 +14,11 @@ from mpreg_core.names import Endpoint
 from mpreg_node.api.security.invitations import Invitation
 from mpreg_node.api.security.messages import KnownNode
 from mpreg_node.config.model import SECTION_OF, Choice, NodeConfig, Peer, Section
-from mpreg_node.security.record import SecurityRecord
 
 
 def default_address(host: str) -> Address:
     it = Peer()
     return Address(host, it.gossip_port, it.membership_port, it.consensus_port, it.routing_port, it.listen_port)
-
-
-def unstarted(invitation: Invitation, host: str, nodes: Mapping[NodeId, KnownNode], record: SecurityRecord) -> NodeId:
-    """Return the hub of the invited kind that this host has joined as before, if no pool has seen it. Else nothing."""
-    kind = invitation.tier, invitation.region, host
-    earlier = (nodes.get(name) for name, it in record.joined.items() if (it.tier, it.region, it.host) == kind)
-    unseen = (it.id for it in earlier if it is not None and not it.is_present and not it.started_ms)
-    return "" if invitation.replaces else next(unseen, "")
 
 
 def place(invitation: Invitation, host: str, nodes: Mapping[NodeId, KnownNode]) -> KnownNode:
@@ -37,7 +28,8 @@ def place(invitation: Invitation, host: str, nodes: Mapping[NodeId, KnownNode]) 
         raise ConflictError(f"expected a hub that is gone, but {name} runs: stop it first")
     for other in nodes.values():
         if host and other.id != name and host in (other.id.lower(), other.address.host.lower()):
-            raise ConflictError(f"{host} is the host of {other.id}: give another --host, or replace that hub")
+            advice = f"give another --host, or replace that hub with `mpreg invite --replace {other.id}`"
+            raise ConflictError(f"{host} is the host of {other.id}: {advice}")
     regional = _hubs(nodes, region, "regional")
     if tier == "local" and not regional:
         regions = ", ".join(sorted({it.region for it in nodes.values() if it.tier == "regional"})) or "none"
