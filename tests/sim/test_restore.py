@@ -234,3 +234,22 @@ def test_keys_from_a_clock_that_was_far_ahead_are_restored(target: str) -> None:
     restore(fleet, "a", copy)
     restart()
     assert {*fleet.values("key").values()} == {"old"}
+
+
+@pytest.mark.parametrize("engine", ["quorum", "raft"])
+@pytest.mark.parametrize("key", ["in the backup", "new"])
+def test_a_swap_follows_a_decision_that_was_made_during_a_restore(engine: str, key: str) -> None:
+    """The restore removes that decision from the stores, but the engine keeps its index."""
+    fleet, epochs = VotingPool(engine, "ab").fleet, []
+    world, backup = fleet.world, fleet.world.nodes["a"].core.plugin_features["backup"]
+    assert decide(fleet, "a", "in the backup", "old").applied
+    (part,) = copied(fleet, "a")
+    world.command("a", lambda core: epochs.append(backup.begin(POOL)))
+    world.run(1)
+    assert decide(fleet, "b", key, "meanwhile").applied
+    world.run(1)
+    world.command("a", lambda core: backup.put_back(POOL, epochs[0], part, print))
+    world.command("a", lambda core: backup.end(POOL, epochs[0], None, print))
+    world.run(2)
+    assert seen(fleet)["b"] == {"in the backup": "old"}
+    assert decide(fleet, "b", key, "after", exactly_next=True).applied

@@ -96,6 +96,8 @@ class StateStore:
         """Called when `leased` gets its first key."""
         self.on_tombstone: Callable[[], None] = lambda: None
         """Called when there is a new tombstone for `trim` or for `wake`."""
+        self.on_void: Callable[[FullKey, int], None] = lambda full, index: None
+        """Gets the index of a decision that a restore removes, although it is above the time of the restore."""
         self._epochs = Epochs()
         self.dropped: list[Change] = []  # by a restore; cleared by the caller that notifies watchers
 
@@ -410,6 +412,8 @@ class StateStore:
             return None
         if spare is not None and merged[0].state.alive():
             self.check_bytes(full, len(merged[1]), spare)
+        if version.epoch and not is_committed and (slot := self._slots.get(full)) is not None:
+            self._note_void(full, decode(slot.payload), merged[0].epoch)
         return self._keep(full, *merged)
 
     def _merged(
@@ -468,12 +472,17 @@ class StateStore:
             message = f"expected at most {limits.ITEM_BYTES_MAX} bytes including the key's metadata, got {len(payload)}"
             raise PayloadTooLargeError(message, where=full.key)
 
+    def _note_void(self, full: FullKey, held: Version, epoch: Stamp) -> None:
+        if held.epoch < epoch and isinstance(held.state, Decision) and held.state.newest > stamp_ms(epoch):
+            self.on_void(full, held.state.newest)
+
     def _drop_older(self, mark: FullKey) -> None:
         """Drop the versions of earlier epochs after a domain was restored."""
         older = []
         for full in [full for full in self._slots if (full.scope, full.domain) == (mark.scope, mark.domain)]:
             slot = self._slots[full]
-            if decode(slot.payload).epoch < self._epochs.since(full):
+            if (version := decode(slot.payload)).epoch < self._epochs.since(full):
+                self._note_void(full, version, self._epochs.since(full))
                 older.append(full)
                 del self._slots[full]
                 self.bytes -= _size(full, slot.payload) * slot.alive

@@ -180,9 +180,9 @@ class LinearizableAccess:
         end_ns, is_sure, newest = clock.now_ns() + ns(call.timeout), False, 0
         full, until = self._core.replication.scopes.full(call.scope, call.key), call.window.until if call.window else 0
         missing: NotFoundError | None = None
-        if call.if_version == ABSENT and self._restored.may_lack(full):  # the engine would not refuse the write
-            await self._confirm(full, call.timeout)
         while True:
+            if call.if_version == ABSENT and self._restored.may_lack(full):  # the engine would not refuse the write
+                await self._confirm(full, max(0.0, seconds(end_ns - clock.now_ns())))
             left_s = seconds(end_ns - clock.now_ns())
             if left_s <= 0:
                 message = "concurrent writes to the key won until the deadline: nothing was written"

@@ -9,6 +9,7 @@ from msgspec import Struct
 from mpreg_core import (
     NORMAL,
     ConflictError,
+    Decided,
     Delivered,
     InvalidInputError,
     Json,
@@ -26,6 +27,7 @@ from mpreg_node.crdt.copies import Copies, CopyEntry
 from mpreg_node.crdt.keys import FullKey, read_path
 from mpreg_node.crdt.restore import RESTORED, moved
 from mpreg_node.crdt.version import arrived
+from mpreg_node.features.backup.markers import Markers
 from mpreg_node.features.shared.notices import is_present
 from mpreg_node.features.spec import Answer, FeatureContext
 from mpreg_node.features.state.replication import item_key
@@ -67,6 +69,9 @@ class Backup(Feature):
         self._future_writes = context.future_writes
         self._bound = context.messages.fanout.bound
         self._copies = Copies(context.replication.store)
+        self._markers = Markers(context.state, context.replication)
+        self.events = {Decided: self._markers.on_decided}
+        self.timed = (self._markers.overdue,)
         self.frames = {CONTROL: {PutBack: lambda source, _, message: self._on_put_back(source, message)}}
 
     def stack(self, pool: PoolId) -> PoolStack:
@@ -152,11 +157,13 @@ class Backup(Feature):
             self._state.emit(stack, event)
 
     def end(self, pool: PoolId, epoch: int, source: Json, answer: Answer) -> None:
-        """From now on, nothing older than the restore counts. Answers when this is durable here."""
-        for full, change in self.copies(pool).end(pool, epoch, source, self._state.wall_ms, self._state.id):
+        """From now on, nothing older than the restore counts. Answers when this is durable, as `Markers` says."""
+        written = self.copies(pool).end(pool, epoch, source, self._state.wall_ms, self._state.id)
+        for full, change in written:
             self._replication.restores.note(full, epoch, "complete")
             self._replication.tell(full, change, None)
-        self._replication.journaled.when_durable(partial(answer, 0))
+        stack, marks = self.stack(pool), [full for full, _ in written]
+        self._replication.journaled.when_durable(partial(self._markers.commit, stack, epoch, marks, partial(answer, 0)))
 
     def restores(self, pool: PoolId) -> dict[FullKey, int]:
         """Return the marker keys of a pool's domains, with the epochs of their last restores."""

@@ -8,6 +8,10 @@ state, because each proposal gives a lower bound for its index (`Proposal.above`
 An engine refuses proposals beyond its limit, so they wait here. The next room goes to renewals, then to the ends of
 leases and the node's own writes, and then to other writes in the order in which they came. Before that, a large write
 waits for its turn in the pool's `ByteWindow`.
+
+A decision is void if its proposer did not know the last restore. A member may have missed one if it has restarted, was
+paused, or has lost sight of another member. It then acknowledges its next write only after a read barrier, which brings
+the restore (`features/backup/markers.py`). The writer repeats a void write as one that was overtaken.
 """
 
 from collections import Counter, defaultdict
@@ -24,7 +28,7 @@ from mpreg_client.flow_control.byte_window import NO_WINDOW, RESERVE_DIVISOR, SM
 from mpreg_core.api.messages import Json
 from mpreg_core.api.state import Scope, StateEntry
 from mpreg_core.contracts.consensus import Horizon, Proposal, ProposalView
-from mpreg_core.contracts.events import Decided, ReadDone, SnapshotInstalled
+from mpreg_core.contracts.events import Decided, MemberChanged, ReadDone, SnapshotInstalled
 from mpreg_core.errors import (
     ConflictError,
     InvalidInputError,
@@ -60,6 +64,9 @@ from mpreg_node.kernel.timers import TimerQueue
 GRACE_NS = NS_PER_S
 """An engine that does not end a proposal this long after its time-out has failed."""
 
+CONFIRM_NS = 2 * NS_PER_S
+"""Timeout of the read barrier after an absence. If it fails, gossip has had this time to bring a restore."""
+
 INDEXES_MAX = 100_000
 
 NO_ROOM = "the consensus engine has too many pending proposals"
@@ -88,21 +95,23 @@ class Decree(Struct, array_like=True):
 class DecisionMade(Struct, frozen=True):
     """The outcome of a proposal of this node. `entry` is the key as the decision left it, None if it is gone.
 
-    `applied` is true only if the proposal was committed and the store took the decision.
+    `applied` is true only if the proposal was committed and the store took the decision. `is_void` is true if it was
+    committed in an epoch that a restore has ended.
     """
 
     decided: Decided
     applied: bool
     entry: StateEntry | None = None
+    is_void: bool = False
 
     @property
     def overtaken(self) -> bool:
-        """True if another decision took the only place that the proposal was for. Nothing changed."""
-        return self.decided.status == "rejected" and self.decided.index > 0
+        """True if a restore came first, or another decision took the proposal's only place. Nothing changed."""
+        return self.is_void or (self.decided.status == "rejected" and self.decided.index > 0)
 
     def check_taken(self, where: str) -> None:
         """Raise `UnavailableError` if the proposal was committed, and the store did not take the decision."""
-        if self.decided.status == "committed" and not self.applied:
+        if self.decided.status == "committed" and not self.applied and not self.is_void:
             message = (
                 "the engine committed the write, but the store did not apply it: the store is full, or it holds a "
                 "later commit; read the key, and write it again if it does not hold your value"
@@ -181,11 +190,15 @@ class Decisions(Feature):
         self._held: dict[str, Deferrable] = {}  # by proposal id, while they wait in a window
         self._indexes: dict[FullKey, int] = {}
         self._deciders: dict[FullKey, NodeId] = {}
+        self._present: dict[PoolId, int] = {}  # pools in which no restore was missed, with the `woke_ns` of then
+        self._unconfirmed: dict[PoolId, list[tuple[Answer, DecisionMade]]] = {}  # while the read barrier is open
+        replication.store.on_void = self._note_index
         self.on_leased: Callable[[FullKey], None] = lambda full: None
         self.hand_on: Callable[[Answer, FullKey], bool] = lambda answer, full: False
         self.guard_read: Callable[[PoolId, Answer], Answer] = lambda pool, answer: answer
         self.events = {
             Decided: self.on_decided,
+            MemberChanged: self._on_member,
             ReadDone: lambda _, event: self.on_read_done(event),
             SnapshotInstalled: self.on_snapshot,
         }
@@ -482,8 +495,50 @@ class Decisions(Feature):
         if self._deferred and event.proposer == self._state.id:
             self._on_room(stack.pool, event, is_refused=is_refused)
         if event.proposal in self._waiting:
-            entry = self._replication.store.entry(applied) if applied is not None else None
-            self._answer(event.proposal, DecisionMade(event, applied is not None, entry))
+            if applied is None:
+                self._answer(event.proposal, DecisionMade(event, applied=False, is_void=self._is_void(event)))
+                return
+            if self._present.get(stack.pool) != self._state.woke_ns:
+                self._confirm_first(stack.pool, event.proposal)
+            self._answer(event.proposal, DecisionMade(event, True, self._replication.store.entry(applied)))
+
+    def _on_member(self, stack: PoolStack, event: MemberChanged) -> None:
+        if event.change in ("suspect", "failed"):
+            self._present.pop(stack.pool, None)
+
+    def _confirm_first(self, pool: PoolId, proposal: str) -> None:
+        """Put a read barrier before the answer to a user's write. Renewals and the node's own writes do not wait."""
+        if (it := self._deferrable.get(proposal)) is not None and it.term_ns == WRITE:
+            self._waiting[proposal] = partial(self._confirm, pool, it.end_ns, self._waiting[proposal])
+
+    def _confirm(self, pool: PoolId, end_ns: int, answer: Answer, made: Struct | MpregError) -> None:
+        assert isinstance(made, DecisionMade)
+        is_first = pool not in self._unconfirmed
+        self._unconfirmed.setdefault(pool, []).append((answer, made))
+        if is_first:
+            confirmed = partial(self._on_confirmed, pool, self._state.woke_ns)
+            try:
+                self.read(confirmed, "pool", max(1, min(CONFIRM_NS, (end_ns - self._state.now_ns) // 2)), pool)
+            except MpregError as error:
+                confirmed(error)
+
+    def _on_confirmed(self, pool: PoolId, woke_ns: int, _: Struct | MpregError) -> None:
+        """The writes are committed, so a barrier that fails does not fail them."""
+        self._present[pool] = woke_ns
+        for answer, made in self._unconfirmed.pop(pool):
+            answer(DecisionMade(made.decided, applied=False, is_void=True) if self._is_void(made.decided) else made)
+
+    def _is_void(self, own: Decided) -> bool:
+        if own.status == "committed":
+            with suppress(*DECODE_ERRORS, ValueError):  # `_apply` has counted it
+                decree = _decrees.decode(own.value)
+                return decree.epoch < self._replication.store.epoch(read_path(decree.scope, own.key))
+        return False
+
+    def _note_index(self, full: FullKey, index: int) -> None:
+        """The engine keeps a void decision, so the next compare-and-swap has to name its index."""
+        if len(self._indexes) < INDEXES_MAX or full in self._indexes:
+            self._indexes[full] = max(index, self._indexes.get(full, 0))
 
     def _on_room(self, pool: PoolId, ended: Decided, *, is_refused: bool) -> None:
         """Give the room of an ended proposal to the next one. After a rejection, the next may end at once, too."""
@@ -531,8 +586,10 @@ class Decisions(Feature):
             self._answer(event.read, NoQuorumError(event.reason or "no quorum", where=self._state.id, definite=True))
 
     def on_pool(self, stack: PoolStack) -> None:
-        """A checkpoint of the pool's engine covers what the pool decided."""
+        """A checkpoint of the pool's engine covers what the pool decided. A new member has missed no restore."""
         store = self._replication.store
+        if not stack.counted():
+            self._present[stack.pool] = self._state.woke_ns
 
         def capture() -> bytes:
             mine = [full for full in store.held_keys() if full.pool == stack.pool]
