@@ -1,5 +1,6 @@
 """A hub joins a restored pool over a thin link. Its engine does not bring the restored keys."""
 
+from functools import partial
 from itertools import cycle, product
 from random import Random
 
@@ -26,6 +27,11 @@ def layout(request):
 def ask(hub, verb, *arguments, **how):
     how |= {"scope": "federation", "consistency": "linearizable"}
     return hub.federation.call(hub, lambda node: getattr(node.state, verb)(*arguments, **how))
+
+
+async def lock(node, timeout):
+    async with node.lock("lock", timeout=timeout, scope="federation"):
+        pass
 
 
 @pytest.fixture
@@ -192,6 +198,9 @@ def test_two_newcomers_call_no_key_absent_while_the_hub_that_has_it_is_down(late
     with pytest.raises(NoQuorumError, match="may lack restored keys"):
         ask(late, "put", "kept/199", "again", if_absent=True)
     assert is_incomplete(late) == "critical"
+    for timeout in (0, 3):
+        with pytest.raises(NoQuorumError, match="may lack restored keys"):
+            federation.call(late, partial(lock, timeout=timeout))
     if end == "stop":
         first.start()
         assert ask(late, "get", "kept/199", timeout=30).value == VALUES["kept/199"]

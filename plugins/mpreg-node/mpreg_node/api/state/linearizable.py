@@ -137,7 +137,7 @@ class LinearizableAccess:
         if call.verb == "take":
             if self._restored.may_lack(full := self._core.replication.scopes.full(call.scope, call.key)):
                 end_ns = clock.now_ns() + ns(call.timeout)
-                await self._confirm(full, call.timeout + TAKE_CONFIRM_S)
+                await self._confirm(full, call.timeout + TAKE_CONFIRM_S, TAKE_CONFIRM_S)
                 call.timeout = max(0.0, seconds(end_ns - clock.now_ns()))
             place_in(call.window, 0, self._core.state.wall_ms)  # its caller may have given up long ago
         if call.verb in ("take", "renew"):
@@ -169,12 +169,12 @@ class LinearizableAccess:
                 self._echoes_until_ns = clock.now_ns() + OLDER_HUB_NS
         return await forward(call, ask)
 
-    async def _confirm(self, full: FullKey, timeout_s: float) -> None:
+    async def _confirm(self, full: FullKey, timeout_s: float, grace_s: float = 0.0) -> None:
         """Read barrier: wait until all earlier writes of a key are applied here. Raises `NoQuorumError`."""
         end_ns = clock.now_ns() + ns(timeout_s)
         await self._driver.perform(lambda core, answer: core.decisions.read(answer, full.scope, ns(timeout_s)))
         if self._restored.may_lack(full):
-            await self._restored.fetch(full, seconds(end_ns - clock.now_ns()))
+            await self._restored.fetch(full, seconds(end_ns - clock.now_ns()), grace_s)
 
     async def _decide(self, call: StateCall, caller: NodeId) -> DecisionMade:
         end_ns, is_sure, newest = clock.now_ns() + ns(call.timeout), False, 0

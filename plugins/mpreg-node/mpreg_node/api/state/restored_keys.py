@@ -43,13 +43,19 @@ class RestoredKeys:
         store = self._replication.store
         return bool(store.epoch(full)) and not store.payload(full) and self._restores.is_incomplete(full)
 
-    async def fetch(self, full: FullKey, timeout_s: float) -> None:
-        """Merge other members' versions of a key. Raises `NoQuorumError`."""
+    async def fetch(self, full: FullKey, timeout_s: float, grace_s: float = 0.0) -> None:
+        """Merge other members' versions of a key. Raises `NoQuorumError`.
+
+        The last `grace_s` of the timeout are not spent on a member that is known to be away.
+        """
+        end_s = anyio.current_time() + timeout_s - grace_s
         span = Span(full.scope, full.domain, full.key, is_prefix=False)
         with anyio.move_on_after(timeout_s):
             while self.may_lack(full):
                 if (await self._catch_ups.shared_round(span)).has_restored:
                     return
+                if anyio.current_time() + RETRY_S.first >= end_s and self._restores.is_source_away(full):
+                    break
                 await anyio.sleep(RETRY_S.first)
         if self.may_lack(full):
             message = (

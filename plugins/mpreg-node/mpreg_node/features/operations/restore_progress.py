@@ -12,8 +12,7 @@ def incomplete_replicas(context: FeatureContext) -> Iterator[Finding]:
     """Yield a finding for each such pool of this node. It is critical if it waits for a hub that is away."""
     state, replication = context.state, context.replication
     marks = replication.scopes.everywhere(RESTORED)
-    for pool, stack in state.deciding.items():
-        progress = {replication.restores.progress(mark) for mark in marks if mark.pool == pool}
-        if progress - {"complete"}:
-            is_critical = "no_source" in progress and stack.roster.is_any_away(stack.table.present())
+    for pool in state.deciding:
+        if incomplete := [mark for mark in marks if mark.pool == pool and replication.restores.is_incomplete(mark)]:
+            is_critical = any(map(replication.restores.is_source_away, incomplete))
             yield finding_of("incomplete_replica", state.id, state.wall_ms, is_critical=is_critical, pool=pool)

@@ -59,6 +59,12 @@ class Restores:
         """True if this node may lack restored keys of a domain."""
         return self.progress(full) != "complete"
 
+    def is_source_away(self, full: FullKey) -> bool:
+        """True if no member that responds has all restored keys, and a hub is away."""
+        stack = self._state.deciding.get(full.pool)
+        is_stuck = self.progress(full) == "no_source"
+        return is_stuck and stack is not None and stack.roster.is_any_away(stack.table.present())
+
     def on_pushed(self, size: int) -> None:
         """Note a part of a restore from the member that makes it. Another of this size may be on its way."""
         self._pushed_until_ns = self._state.now_ns + silence_ns_max(size)
