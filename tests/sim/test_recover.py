@@ -177,3 +177,28 @@ def test_a_pool_whose_only_voter_died_is_recovered_at_another_member() -> None:
     assert decide(fleet, "us-east", "key", "after")
     world.run(5)
     assert set(fleet.values("key").values()) == {"after"}
+
+
+@pytest.mark.slow
+@ENGINES
+def test_an_old_disk_replaces_no_write_that_followed_the_recovery(engine: tuple[str, ...]) -> None:
+    fleet = grown(engine)
+    world, lost = fleet.world, ("us-east", "eu-west")
+    world.network.partition([node for node in fleet.alive() if node != "global-1"])
+    world.run(20)
+    for key in ("given up", "written since"):
+        assert decide(fleet, "eu-west", key, "lost")
+    world.run(3)
+    for node in fleet.alive():
+        if node != "global-1":
+            world.crash(node)
+    world.network.heal()
+    recover(fleet, "global-1")
+    world.run(5)
+    assert decide(fleet, "global-1", "written since", "new")
+    for hub in lost:
+        world.start(hub)
+    assert world.run_until(lambda: all(voters(fleet, hub) == sorted(HUBS) for hub in HUBS), 200) < 200
+    world.run(20)
+    assert set(fleet.values("written since").values()) == {"new"}
+    assert len(set(fleet.values("given up").values())) == 1, "it may return, but then at all hubs"
