@@ -1,12 +1,14 @@
 """Voters go away while a newcomer catches up over a thin link. The hubs are whole nodes, as in the swarm."""
 
+from contextlib import nullcontext
 from random import Random
 
 import pytest
 from swarm.newcomers import MBIT_S, newcomer, noise
 from swarm.plan import ENGINES
+from swarm.restore import back_up, restore
 
-from mpreg_core import ConflictError, NoQuorumError
+from mpreg_core import ConflictError, NoQuorumError, UnavailableError
 from mpreg_testkit.sim.network import Link
 
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("engine", ENGINES)]
@@ -100,6 +102,7 @@ def test_a_recovery_there_is_refused_while_the_pool_decides(federation, late, mo
         monkeypatch.setattr("mpreg_node.builtin.backup.api.DECIDES", "mpreg.backup.later")
     with pytest.raises(ConflictError, match="nothing to recover" if voters_tell else "cannot tell"):
         federation.call(late, lambda node: node.feature("backup").recover("global"))
+    assert federation.call(late, lambda node: node.feature("backup").losses("global"))["can_tell"] == voters_tell
 
 
 @pytest.mark.parametrize("layout", ["hubs:1"])
@@ -163,3 +166,65 @@ def test_the_failing_reads_of_another_newcomer_prove_no_lost_quorum(federation, 
     assert other.stack().catch_up()
     with pytest.raises(ConflictError, match="cannot tell"):
         federation.call(late, lambda node: node.feature("backup").recover("global"))
+
+
+def recover(hub):
+    return hub.federation.call(hub, lambda node: node.feature("backup").recover("global"))
+
+
+@pytest.mark.parametrize("layout", ["hubs:1"])
+@pytest.mark.parametrize("settings", ["snapshot"], indirect=True)
+@pytest.mark.parametrize("has_restarted", [False, True])
+def test_two_newcomers_are_recovered_as_the_errors_say(federation, late, engine, has_restarted):
+    lost, other = federation.hubs[0], newcomer(federation, "other")
+    federation.limit(other, 2 * MBIT_S)
+    other.start()
+    federation.world.run(4)
+    lost.kill()
+    if has_restarted:
+        late.kill()
+        late.start()
+    federation.world.run(15)
+    if engine == "raft":
+        with pytest.raises(ConflictError, match="force-leave"):
+            recover(late)
+        federation.call(late, lambda node: node.feature("operations").force_leave(lost.name))
+        federation.world.run(3)
+        if has_restarted:
+            with pytest.raises(ConflictError, match="recover` at other"):
+                recover(late)
+    assert recover(other)["decides"]
+    assert federation.wait(lambda: late.voters() == {late.name, other.name}, 120)
+    federation.call(late, lambda node: node.state.put("new", 2, consistency="linearizable"))
+    assert read(other, "new") == 2
+
+
+@pytest.mark.parametrize("layout", ["hubs:1"])
+@pytest.mark.parametrize("settings", ["snapshot"], indirect=True)
+@pytest.mark.parametrize("late", ["global"], indirect=True)
+def test_a_restarted_newcomer_without_any_decision_is_told_to_restore(federation, late, engine, tmp_path):
+    lost = federation.hubs[0]
+    late.kill()
+    back_up(lost, tmp_path / "backup")
+    lost.kill()
+    late.start()
+    federation.world.run(10)
+    if engine == "raft":
+        with pytest.raises(ConflictError, match=r"start them with an empty `node\.data_dir`, and restore a backup"):
+            recover(late)
+    federation.limit(late, 100 * MBIT_S)
+    for hub in (lost, late):
+        hub.kill()
+        hub.wipe()
+        hub.start()
+    federation.world.run(15)
+    assert not restore(late, tmp_path / "backup")
+    assert read(late, "key") == 1
+
+
+@pytest.mark.parametrize("layout", ["hubs:1"])
+@pytest.mark.parametrize("settings", ["snapshot"], indirect=True)
+def test_a_backup_there_does_not_blame_the_quorum(late, engine, tmp_path):
+    """With `quorum`, it has some keys already."""
+    with pytest.raises(UnavailableError, match="this node is catching up") if engine == "raft" else nullcontext():
+        back_up(late, tmp_path / "backup")

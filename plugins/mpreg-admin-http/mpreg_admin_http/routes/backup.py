@@ -78,6 +78,7 @@ class QuorumAnswer(Struct, frozen=True):
     `catch_up` is how far this node has come, if it is known to lack a part of the pool's state.
     `lacks_restored_keys` is true while it may not have all keys of the last restore.
     `has_vote` is false at a learner, which may lack decisions without knowing it, as after a restart.
+    `can_tell` is false if this node catches up, and no other member has said whether the pool decides.
     """
 
     pool: str
@@ -87,6 +88,7 @@ class QuorumAnswer(Struct, frozen=True):
     catch_up: CatchUp | None = None
     lacks_restored_keys: bool = False
     has_vote: bool = True
+    can_tell: bool = True
 
 
 def _backup(call: Call[Any, Any]) -> Any:

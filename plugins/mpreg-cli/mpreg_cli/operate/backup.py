@@ -43,7 +43,8 @@ def command(
         with waiting(f"backing up {pool}"):
             copy = save(Path(file), _lines(node, pool))
     if not copy.complete:
-        say(f"mpreg: {pool} has no quorum, or a member did not respond, so the backup may lack commits and keys")
+        why = f"this node is catching up, {pool} has no quorum, or a member did not respond"
+        say(f"mpreg: {why}, so the backup may lack commits and keys")
     write(copy._asdict(), draw, Asked(api, token, output))
 
 

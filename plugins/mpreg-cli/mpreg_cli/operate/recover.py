@@ -3,7 +3,7 @@
 import time
 
 from mpreg_cli.common.confirmation import sure
-from mpreg_cli.common.http import Answer, reaching
+from mpreg_cli.common.http import Answer, Refused, reaching
 from mpreg_cli.common.options import API_URL, ApiOption, TokenOption, YesOption
 from mpreg_cli.common.output import print_drawn
 from mpreg_cli.common.render import Rows
@@ -33,6 +33,9 @@ def command(
         if found["decides"]:
             say(f"mpreg: {pool} has a quorum, so there is nothing to recover")
             raise SystemExit(DONE)
+        if not found.get("can_tell", True):
+            do = "run `mpreg recover` at a hub that has caught up"
+            raise Refused(f"this node catches up, and cannot tell whether {pool} has a quorum; {do}")
         say(_losses(found))
         sure(f"Continue without the voters that {pool} has lost?", yes=yes)
         found = node.call("POST", "/admin/recover", pool=pool)

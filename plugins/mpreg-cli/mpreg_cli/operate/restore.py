@@ -68,7 +68,8 @@ def _check_members(node: NodeHttp, pool: str) -> None:
     if unable := [name for name, why in others.items() if why == "unable"]:
         names = ", ".join(unable)
         fail(f"{names} would keep newer data: update mpreg there, or unblock its backup plugin; nothing changed", NO)
-    if not node.get("/api/quorum", pool=pool, also=(CONFLICT,)).get("decides"):
+    quorum = node.get("/api/quorum", pool=pool, also=(CONFLICT,))
+    if not quorum.get("decides") and quorum.get("can_tell", True):
         say(f"mpreg: {pool} has no quorum: a majority of its voters is unreachable")
     if away := [name for name, why in others.items() if why == "failed"]:
         say(

@@ -205,6 +205,14 @@ def test_an_unfinished_catch_up_is_among_the_losses(cli, canned, lack, text):
     assert text in " ".join(cli("recover", "--pool", "global", "--api", url).stderr.split())
 
 
+def test_a_node_that_cannot_tell_reports_no_lost_quorum(cli, canned):
+    url, asked = canned(200, {"pool": "global", "decides": False, "voters": {}, "newest_ms": 0, "can_tell": False})
+    refused = cli("recover", "--pool", "global", "--yes", "--api", url)
+    assert (refused.exit_code, len(asked)) == (1, 1)
+    assert "cannot tell" in refused.stderr
+    assert "has no quorum" not in refused.stderr
+
+
 def test_losses_are_told_before_anything_happens(cli, canned):
     found = {"pool": "global", "decides": False, "voters": {"a": "alive", "b": "lost its disk"}, "newest_ms": 0}
     url, asked = canned(200, found)

@@ -35,6 +35,9 @@ COMPLETE = "mpreg.backup.complete"
 DECIDES = "mpreg.backup.decides"
 """Internal service that tells whether a pool decides; None if this node cannot tell, because it catches up."""
 
+STATELESS = "mpreg.backup.stateless"
+"""Internal service: None if this node's engine has a pool's state, or else whether it has received a part of that."""
+
 UNABLE = "unable"
 """Instead of a reason, if a member has no part in restores, because it runs an older version or lacks this plugin."""
 
@@ -67,6 +70,7 @@ class BackupApi:
         access.serve(CONTENT, self._on_digest_request)
         access.serve(COMPLETE, self._on_complete_digest_request)
         access.serve(DECIDES, lambda request: self._decides(str(request.payload)))
+        access.serve(STATELESS, self._on_stateless_request)
 
     # backup
 
@@ -77,8 +81,11 @@ class BackupApi:
         """
         is_current = await self._can_read(pool)
         if not is_current and self._is_empty(pool):
-            do = "back up at another member, or when the pool has a quorum"
-            raise UnavailableError(f"the pool has no quorum, and this node has none of its keys; {do}", where=pool)
+            with self._access.step():
+                is_behind = self._backup.stack(pool).catch_up() is not None
+            why = "this node is catching up, and" if is_behind else "the pool has no quorum, and this node"
+            do = f"back up at another member, or when {'it has caught up' if is_behind else 'the pool has a quorum'}"
+            raise UnavailableError(f"{why} has none of its keys; {do}", where=pool)
         await on_begin()
         is_complete = await self._catch_up(pool) and is_current
         memory, jobs = await self._jobs(pool)
@@ -134,7 +141,8 @@ class BackupApi:
     async def _has_quorum(self, pool: PoolId) -> bool | None:
         """True if a pool decides. A node that catches up cannot read yet, so it asks some other members.
 
-        None if they cannot tell, most voters are present, and no other is known to have lost its disk.
+        None if they cannot tell, most voters are present, no other is known to have lost its disk, and one may have
+        the pool's state.
         """
         if (decides := await self._decides(pool)) is not None:
             return decides
@@ -152,7 +160,32 @@ class BackupApi:
                 tasks.start_soon(ask, member)
         with self._access.step():
             is_possible = bool(others) and stack.has_majority() and others.isdisjoint(stack.forgetful())
-        return None if is_possible and not answers else any(answers)
+        if answers or not is_possible:
+            return any(answers)
+        return False if others <= (await self._without_state(pool)).keys() else None
+
+    async def _without_state(self, pool: PoolId) -> dict[NodeId, bool]:
+        """If this node's engine has no state, return the other members that say the same. See `STATELESS`."""
+        with self._access.step():
+            stack, found = self._backup.stack(pool), dict[NodeId, bool]()
+            others = [] if stack.counted() else [it.id for it in stack.table.present() if it.id != stack.state.id]
+
+        async def ask(member: NodeId) -> None:
+            with suppress(MpregError):
+                if (answer := await self._ask(member, STATELESS, pool)) is not None:
+                    found[member] = bool(answer)
+
+        async with anyio.create_task_group() as tasks:
+            for member in others:
+                tasks.start_soon(ask, member)
+        return found
+
+    async def _on_stateless_request(self, request: Request) -> Json:
+        with self._access.step():
+            stack = self._backup.stack(str(request.payload))
+            if stack.consensus.stopped or stack.counted():
+                return None
+            return getattr(stack.consensus.machine, "catch_up", lambda: None)() is not None
 
     async def _decides(self, pool: PoolId) -> bool | None:
         if await self._can_read(pool):
@@ -287,7 +320,7 @@ class BackupApi:
     async def losses(self, pool: PoolId) -> dict[str, Any]:
         """Report a pool's voters and this node's newest decision, for an operator who considers `recover`."""
         self._refuse_outside(pool)
-        decides = bool(await self._has_quorum(pool))
+        decides = await self._has_quorum(pool)
         with self._access.step():
             stack, newest_ms = self._backup.stack(pool), self._backup.copies(pool).newest_ms(pool)
             if not stack.consensus.stopped:  # an engine may hold more than it has applied
@@ -297,8 +330,8 @@ class BackupApi:
             has_vote = stack.state.id in {*stack.counted()}.difference(forgetful)
             status = {node: getattr(stack.table.member(node), "status", "unknown") for node in stack.counted()}
         voters = {node: "lost its disk" if node in forgetful else word for node, word in status.items()}
-        found = {"pool": pool, "decides": decides, "voters": voters, "newest_ms": newest_ms}
-        return {**found, **lacks, "has_vote": has_vote}
+        found = {"pool": pool, "decides": bool(decides), "voters": voters, "newest_ms": newest_ms}
+        return {**found, **lacks, "has_vote": has_vote, "can_tell": decides is not None}
 
     async def recover(self, pool: PoolId) -> dict[str, Any]:
         """Force a new quorum in a pool that has lost its own for good. Raises `ConflictError` if it may have one."""
@@ -308,8 +341,9 @@ class BackupApi:
             raise ConflictError(f"this node catches up, and cannot tell whether {pool} has a quorum; {do}", where=pool)
         if decides:
             raise ConflictError(f"pool {pool} has a quorum, so there is nothing to recover", where=pool)
+        without_state = await self._without_state(pool)
         with self._access.step():
-            self._backup.recover(pool)
+            self._backup.recover(pool, without_state)
         with suppress(NotFoundError):
             queues: Any = self._access.node.feature("queues")
             await queues.rename(pool)

@@ -179,9 +179,10 @@ class Backup(Feature):
         for mark, epoch in restores.items():
             self._replication.restores.note(mark, epoch, "complete")
 
-    def recover(self, pool: PoolId) -> None:
+    def recover(self, pool: PoolId, without_state: Mapping[NodeId, bool] | None = None) -> None:
         """Make this node the only voter of a pool, and give up the restored keys that it lacks. The others rejoin it.
 
+        `without_state` are other members whose engines have no state, with True for those that were receiving it.
         Raises `InvalidInputError`, and `ConflictError` if the engine has lost its memory here.
         """
         stack = self.stack(pool)
@@ -189,13 +190,21 @@ class Backup(Feature):
         if getattr(engine.machine, "on_recover", None) is None:
             raise InvalidInputError(f"the engine {engine.part.strategy} cannot recover without its voters", where=pool)
         me, present = self._state.id, {member.id for member in stack.table.present()}
-        others = sorted(present.intersection(stack.counted() or present).difference(stack.forgetful(), {me}))
+        lacking = without_state or {}
+        others = sorted(present.intersection(stack.counted() or present).difference(stack.forgetful(), {me}, lacking))
         if me not in stack.forgetful() or not others:
             engine.call("on_recover")
             if me in stack.counted():
                 self.complete(self.restores(pool))
                 return
-        where = f"run `mpreg recover` at {' or '.join(others[:NAMED])}" if others else "restart all its hubs"
-        if not stack.counted() and not stack.has_majority() and (gone := sorted({*stack.voters.ids} - present)):
+        gone = sorted({*stack.voters.ids} - present)
+        if gone and not stack.counted() and not (others and stack.has_majority()):
             where = f"start {', '.join(gone[:NAMED])} again, or first give up their decisions with `mpreg force-leave`"
+        elif able := others or sorted(node for node, was_receiving in lacking.items() if was_receiving):
+            where = f"run `mpreg recover` at {' or '.join(able[:NAMED])}"
+        else:
+            where = (
+                "restart all its hubs. If no voter has its disk any more, stop them all, start them with an empty "
+                "`node.data_dir`, and restore a backup"
+            )
         raise ConflictError(f"this node has lost the consensus state of {pool}; {where}", where=me)
