@@ -244,14 +244,12 @@ def test_sighup_reloads_the_server_and_a_crash_leaves_no_worker(site):
 def test_under_nohup_a_server_ignores_a_hangup_unless_it_has_a_handler(site):
     (port,) = free_ports(1)
     program = """
-import http.server, os, signal
-signal.signal(signal.SIGUSR1, lambda *_: (signal.signal(signal.SIGHUP, lambda *_: os._exit(7)), os.write(2, b"lives")))
+import http.server, os, signal, sys
+print("began with", signal.signal(signal.SIGHUP, lambda *_: os._exit(7)).name, flush=True, file=sys.stderr)
 http.server.HTTPServer(("127.0.0.1", int(os.environ["PORT"])), http.server.SimpleHTTPRequestHandler).serve_forever()
 """
     wrapper = site.serve(program=(sys.executable, "-c", program), port=port, under=("nohup",), stdin=subprocess.DEVNULL)
-    wrapper.send_signal(signal.SIGHUP)
-    wrapper.send_signal(signal.SIGUSR1)  # the lower number arrives first
-    site.says(wrapper, "lives")
+    assert "began with SIG_IGN" in wrapper.log()
     wrapper.send_signal(signal.SIGHUP)
     assert wrapper.wait(20) == 7
 
