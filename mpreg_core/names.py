@@ -1,6 +1,8 @@
 """Names as frames carry them: their bound, endpoints, topics, and the services that mpreg keeps for itself."""
 
 import re
+from functools import lru_cache
+from ipaddress import ip_address
 from typing import Annotated, Literal, NamedTuple, TypeAlias, get_args
 
 from msgspec import Meta
@@ -63,6 +65,16 @@ def is_topic(text: str) -> bool:
 def is_pattern(text: str) -> bool:
     """True if `text` can match topics. `a.>` is refused, too: other systems mean `a.#` by it."""
     return _PATTERN.fullmatch(text) is not None and ">" not in text.split(".")
+
+
+@lru_cache(maxsize=1024)
+def is_address(host: str) -> bool:
+    """True for an IP address, and false for a host name."""
+    try:
+        ip_address(host.partition("%")[0])
+    except ValueError:
+        return False
+    return True
 
 
 class Endpoint(NamedTuple):

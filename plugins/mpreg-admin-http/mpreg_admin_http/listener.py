@@ -26,7 +26,7 @@ from mpreg_admin_http.asgi.reverse_proxy import ReverseProxy
 from mpreg_admin_http.bounds import requests_max
 from mpreg_admin_http.metrics.zeros import OF_HTTP
 from mpreg_admin_http.options import AdminHttpOptions
-from mpreg_admin_http.server.server import bind, endpoint_of, is_address, serve, server_for
+from mpreg_admin_http.server.server import bind, endpoint_of, serve, server_for
 from mpreg_client.runtime.teardown import only
 from mpreg_core import (
     ANYBODY,
@@ -40,6 +40,7 @@ from mpreg_core import (
     ServicePlan,
     Tls,
 )
+from mpreg_core.names import is_address
 from mpreg_node import Access, Authentication, CounterKey, Listener, listening
 
 _ACCESS, _ROLE = "mpreg.access", "mpreg.role"

@@ -4,12 +4,12 @@ Time is in seconds of any monotonic clock; randomness comes from a generator.
 """
 
 from collections.abc import Callable
-from ipaddress import ip_address
 from math import inf
 from random import Random
 from typing import Literal, NamedTuple
 
 from mpreg_core import Backoff, Endpoint, Trouble
+from mpreg_core.names import is_address
 
 RECONNECT_S = Backoff(0.05, 5.0)
 ENDPOINTS_MAX = 4096  # endpoints that a table below remembers; the oldest entry goes first
@@ -46,7 +46,7 @@ class ReconnectDelays:
         if len(self._failures) >= ENDPOINTS_MAX:
             del self._failures[next(iter(self._failures))]
         wait = RECONNECT_S.delay(attempts) * self._rng.uniform(0.5, 1.0)
-        self._failures[to] = _Failures(attempts + 1, now + wait, _is_name(to.host))
+        self._failures[to] = _Failures(attempts + 1, now + wait, not is_address(to.host))
 
     def succeeded(self, to: Endpoint) -> None:
         """An attempt succeeded: the next failure begins anew."""
@@ -57,14 +57,6 @@ class ReconnectDelays:
         for to, failures in self._failures.items():
             if to.host == host or failures.is_name:
                 self._failures[to] = failures._replace(retry_at=-inf)
-
-
-def _is_name(host: str) -> bool:
-    try:
-        ip_address(host)
-    except ValueError:
-        return True
-    return False
 
 
 class EvidenceLimiter:

@@ -58,15 +58,6 @@ def endpoint_of(sock: socket.socket) -> Endpoint:
     return Endpoint(host, port)
 
 
-def is_address(host: str) -> bool:
-    """True if a host is given by its address, not by a name."""
-    try:
-        ip_address(host.partition("%")[0])
-    except ValueError:
-        return False
-    return True
-
-
 def is_loopback(endpoint: Endpoint) -> bool:
     """True if only this machine can reach a bound endpoint."""
     return ip_address(endpoint.host.partition("%")[0]).is_loopback

@@ -4,14 +4,13 @@ A name may stand for several nodes, as that of a headless service in Kubernetes 
 """
 
 from collections.abc import Iterable
-from functools import lru_cache
-from ipaddress import IPv4Address, IPv6Address, ip_address
+from ipaddress import ip_address
 
 from msgspec import structs
 
 from mpreg_core.contracts.members import Address
 from mpreg_core.limits import ADDRESSES_PER_NAME_MAX
-from mpreg_core.names import Endpoint
+from mpreg_core.names import Endpoint, is_address
 from mpreg_core.units import NS_PER_S
 from mpreg_node.kernel.actions import Resolve
 from mpreg_node.kernel.state import NodeState
@@ -20,23 +19,9 @@ RESOLVE_NS = NS_PER_S
 """A node resolves the names again for each join attempt, but no more often than this."""
 
 
-@lru_cache(maxsize=1024)
-def _parsed(host: str) -> IPv4Address | IPv6Address | None:
-    try:
-        return ip_address(host)
-    except ValueError:
-        return None
-
-
-def is_address(host: str) -> bool:
-    """True for an IP address, false for a name."""
-    return _parsed(host) is not None
-
-
 def is_loopback(host: str) -> bool:
     """True for `localhost` and loopback addresses."""
-    address = _parsed(host)
-    return host == "localhost" if address is None else address.is_loopback
+    return ip_address(host.partition("%")[0]).is_loopback if is_address(host) else host == "localhost"
 
 
 class HostNames:
