@@ -18,7 +18,7 @@ from mpreg_core.contracts.members import Member
 from mpreg_core.contracts.strategy import GossipContext
 from mpreg_core.ids import NodeId
 from mpreg_core.toolbox.item_offers import CHUNK_BYTES_MAX, ENTRIES_MAX, OFFERED_MAX, Fetch, Fetched, Offer, Offered
-from mpreg_core.toolbox.send_window import SendWindow
+from mpreg_core.toolbox.send_window import SendWindow, pop_lost
 from mpreg_core.toolbox.silence import PROBE_NS, silence_ns_max
 from mpreg_core.toolbox.timers import Timers
 from mpreg_core.units import NS_PER_MS, NS_PER_S
@@ -153,7 +153,7 @@ class ItemFetcher:
         source = self._sources.get(sender)
         if source is None or fetched.number not in source.requests:
             return []
-        lost = [it for number in [*source.requests] if number < fetched.number for it in source.requests.pop(number)[1]]
+        lost = [it for _, items in pop_lost(source.requests, fetched.number) for it in items]
         sent_ns, asked = source.requests.pop(fetched.number)
         if lost:
             source.window.on_lost()

@@ -13,6 +13,7 @@ from typing import Generic, TypeVar
 from mpreg_core.units import NS_PER_MS
 
 Chunk = TypeVar("Chunk", bound=Hashable)
+Content = TypeVar("Content")
 
 WINDOW_BYTES_MIN = 64 * 1024
 WINDOW_BYTES_MAX = 4 * 1024 * 1024
@@ -22,6 +23,11 @@ DELAY_NS = 200 * NS_PER_MS
 """The delay that the chunks in flight may add to the quickest one."""
 
 CHUNKS_PER_WINDOW = 4
+
+
+def pop_lost(unanswered: dict[int, Content], answered: int) -> list[Content]:
+    """Remove and return the chunks with a lower number than one whose response has come."""
+    return [unanswered.pop(number) for number in [*unanswered] if number < answered]
 
 
 class SendWindow(Generic[Chunk]):

@@ -15,7 +15,7 @@ from mpreg_core.contracts.events import MemberChanged
 from mpreg_core.contracts.members import Member
 from mpreg_core.ids import NodeId, Plane
 from mpreg_core.names import Endpoint
-from mpreg_core.toolbox.send_window import SendWindow
+from mpreg_core.toolbox.send_window import SendWindow, pop_lost
 from mpreg_core.toolbox.silence import PROBE_NS, silence_ns_max
 from mpreg_core.units import NEVER_NS
 from mpreg_node.kernel.frames import Mark, MarkEcho
@@ -104,9 +104,9 @@ class Pacer(Timer):
         connection = self._connections.get((source, echo.plane))
         if connection is None or connection.chunks.pop(echo.number, None) is None:
             return
-        connection.heard_ns, chunks = self._state.now_ns, connection.chunks
-        if earlier := [number for number in chunks if number < echo.number]:
-            lost = [it for number in earlier for it in chunks.pop(number).items()]
+        connection.heard_ns = self._state.now_ns
+        if earlier := pop_lost(connection.chunks, echo.number):
+            lost = [it for chunk in earlier for it in chunk.items()]
             connection.waiting = OrderedDict((*lost, *connection.waiting.items()))
             connection.window.on_lost()
         elif echo.number in connection.window:

@@ -33,7 +33,7 @@ from mpreg_core.frames.numbers import Natural
 from mpreg_core.ids import NodeId, PoolTier
 from mpreg_core.limits import TABLE_BYTES_MAX, TABLES_BYTES_MAX
 from mpreg_core.names import Endpoint, Name
-from mpreg_core.toolbox.send_window import SendWindow
+from mpreg_core.toolbox.send_window import SendWindow, pop_lost
 from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.compat.peers import has_tables
 from mpreg_node.kernel.feature import Channel, Feature
@@ -355,7 +355,7 @@ class Table:
             return
         if pages.pop(number):
             subscriber.backoff_ns = PROBE_NS
-        if lost := [key for earlier in [*pages] if earlier < number for key in pages.pop(earlier)]:
+        if lost := [key for page in pop_lost(pages, number) for key in page]:
             transfer.unsent += lost
             transfer.window.on_lost()
         elif number in transfer.window:
