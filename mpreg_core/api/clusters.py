@@ -81,7 +81,7 @@ class ProxyOptions(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     - `rewrite_host`: it gets the address of its endpoint as `Host`.
     - `response_timeout`: the seconds within which its response must begin, instead of the gateway's `timeout`. A
-      response may pause for as long.
+      response may pause for as long. One that ends in a longer pause is a fault, unless it is an event stream.
     - `busy_on_503`: its 503 says that it is full, as 429 does, also without `Retry-After`.
     """
 

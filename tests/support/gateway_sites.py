@@ -62,7 +62,7 @@ def site(node):
     """
 
     @asynccontextmanager
-    async def make(path=None, gateway=None, **sections):
+    async def make(path=None, gateway=None, proxy=None, **sections):
         with anyio.fail_after(60):
             async with anyio.create_task_group() as tasks:
                 async with AsyncExitStack() as stack:
@@ -74,7 +74,7 @@ def site(node):
                         hubs = ELSEWHERE if path == "hubs" else {}
                         await it.node("us", "regional", "us", above=it.hub, gateway=gateway or {}, hubs=hubs)
                     if path is not None:
-                        it.app = await it.application("web-1", it.hub)
+                        it.app = await it.application("web-1", it.hub, proxy=proxy)
                     yield it
                 tasks.cancel_scope.cancel()
 

@@ -24,7 +24,7 @@ PROGRESS_NS = ns(2)
 """Interval at which the node learns that a body still moves."""
 
 STALLED_NS = ns(0.5)
-"""A body of a known length has stalled if its instance was silent for this time, and for most of the attempt."""
+"""A body that is owed has stalled if its instance was silent for this time, and for most of the attempt."""
 
 SERVICE_ERRORS = {
     "bad_gateway": "unavailable",
@@ -137,9 +137,17 @@ class Call(Struct, eq=False):
             self.on_body(is_last=True)
 
     def _awaits_body(self) -> bool:
-        """Return True if the instance owes bytes. A body without a length may be a stream or a long poll."""
-        has_length = self.response is not None and self.response.length > 0
-        return has_length and bool(self.silent_ns) and self.body.is_complete
+        """Return True if the instance owes bytes.
+
+        A body without a length may be a stream or a long poll, so only the instance can say how long it may pause.
+        """
+        if self.response is None or not (self.silent_ns and self.body.is_complete):
+            return False
+        if self.response.length > 0:
+            return True
+        is_event_stream = (self.response.header("content-type") or "").lower().startswith("text/event-stream")
+        pause_s = self.proxy.response_timeout
+        return pause_s is not None and not is_event_stream and time.monotonic_ns() - self.silent_ns >= ns(pause_s)
 
     def _has_stalled(self) -> bool:
         return time.monotonic_ns() - self.silent_ns >= max(STALLED_NS, self.silent_ns - self.sent_ns)

@@ -6,7 +6,7 @@ from http_peers import connected
 from real_nodes import until
 from swarm.slots import gauge, miscounts
 
-from mpreg_core import RequestDone
+from mpreg_core import ProxyOptions, RequestDone
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 
@@ -96,6 +96,22 @@ async def test_a_quiet_event_stream_ejects_nobody(site, begun):
     async with site("own") as it:
         await stall(it, begun, responses=12)
         assert not it.ejections()
+
+
+@PATHS
+@pytest.mark.parametrize(
+    ("begun", "pause_s", "is_ejected"),
+    [
+        (b"Transfer-Encoding: chunked\r\n\r\n", 0.4, True),
+        (b"Transfer-Encoding: chunked\r\n\r\n1\r\nx\r\n", 0.4, True),
+        (b"Transfer-Encoding: chunked\r\n\r\n", 30, False),
+        (b"Content-Type: text/event-stream; charset=utf-8\r\n\r\n", 0.4, False),
+    ],
+)
+async def test_a_body_without_a_length_may_pause_as_long_as_its_instance_says(site, path, begun, pause_s, is_ejected):
+    async with site(path, proxy=ProxyOptions(response_timeout=pause_s)) as it:
+        await stall(it, begun, responses=30 if is_ejected else 12)
+        assert bool(it.ejections()) == is_ejected
 
 
 async def test_a_client_that_stops_reading_a_download_ejects_nobody(site):
