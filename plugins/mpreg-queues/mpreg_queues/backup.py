@@ -23,9 +23,6 @@ from mpreg_queues.waiters import Reply
 
 PART_BYTES = 256 * 1024
 
-OVERCOMMIT = 2
-"""A restore may fill this multiple of the limits, because concurrent puts take a full queue beyond them."""
-
 
 class QueueBackup:
     """Backup and restore for one pool. `name` is its history id, empty until one is decided."""
@@ -70,10 +67,10 @@ class QueueBackup:
 
         def measure(missing: Sequence[CopiedJob]) -> None:
             index, options = self._broker.job_index, self._limits()
-            size = total_size(missing)
-            found = {f"bytes of jobs ({OVERCOMMIT} times `max_bytes`)": (size, options.max_bytes - index.bytes)}
+            size, times = total_size(missing), self._overcommit
+            found = {f"bytes of jobs ({times} times `max_bytes`)": (size, options.max_bytes - index.bytes)}
             for queue, count in Counter(job.queue for job in missing).items():
-                limit = f"jobs in the queue {queue} ({OVERCOMMIT} times `max_jobs`)"
+                limit = f"jobs in the queue {queue} ({times} times `max_jobs`)"
                 found[limit] = count, options.max_jobs - index.queue(queue).count
             reply(found)
 
@@ -124,9 +121,14 @@ class QueueBackup:
         except MpregError as error:
             reply(error)
 
+    @property
+    def _overcommit(self) -> int:
+        """The multiple of the limits that a restore may fill: all members may have filled the same room at once."""
+        return max(2, self._broker.consensus.member_count)
+
     def _limits(self) -> QueueOptions:
-        options = self._broker.options()
-        return QueueOptions(max_jobs=OVERCOMMIT * options.max_jobs, max_bytes=OVERCOMMIT * options.max_bytes)
+        options, times = self._broker.options(), self._overcommit
+        return QueueOptions(max_jobs=times * options.max_jobs, max_bytes=times * options.max_bytes)
 
     def _is_done(self, at: JobId) -> bool:
         slot = self._broker.job_index.slot(at.place)

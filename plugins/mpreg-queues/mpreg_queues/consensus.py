@@ -42,6 +42,11 @@ class ConsensusClient:
         return self._stack.consensus.stopped
 
     @property
+    def member_count(self) -> int:
+        """The members that have not left, alive or not."""
+        return sum(entry.member.status != "left" for entry in self._stack.table)
+
+    @property
     def is_busy(self) -> bool:
         return len(self.open) >= OPEN_MAX
 

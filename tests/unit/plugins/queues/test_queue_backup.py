@@ -4,6 +4,7 @@ from base64 import b64decode
 
 import msgspec
 import pytest
+from real_nodes import until
 
 from mpreg_core.errors import NotFoundError, OverloadedError
 from mpreg_queues import backup
@@ -122,3 +123,18 @@ async def test_a_queue_that_was_over_its_limits_is_restored_with_the_same_settin
         with pytest.raises(OverloadedError):
             await hub.feature("backup").put_jobs_back("local:hub", "", jobs_of(["mail"] * 7))
         assert len(await done(hub, "mail")) == 6
+
+
+@pytest.mark.slow
+async def test_a_queue_that_each_member_filled_at_once_is_restored_with_the_same_settings(node):
+    options = {"queues": {"max_jobs": 3}}
+    async with (
+        (above := node("hub", "local", "us", options=options)) as hub,
+        node("a", "cluster", "us", above, options=options),
+        node("b", "cluster", "us", above, options=options),
+    ):
+        await until(lambda: len(hub.members()) == 3)
+        needs = await hub.feature("backup").check("local:hub", (), "", jobs_of(["mail"] * 9))
+        assert needs["jobs in the queue mail (3 times `max_jobs`)"] == (9, 9)
+        await hub.feature("backup").put_jobs_back("local:hub", "", jobs_of(["mail"] * 9))
+        assert len(await done(hub, "mail")) == 9
