@@ -5,6 +5,7 @@ import json
 import pytest
 from swarm.http_api import served
 
+from mpreg_core import Cluster
 from mpreg_node.builtin.operations import calls
 from mpreg_node.builtin.operations.query_budget import BURST_BYTES, BYTES_PER_S
 
@@ -51,6 +52,24 @@ def test_many_pages_share_a_budget_and_take_turns(federation):
     for page in pages:
         assert any(it["delayed"] for it in page)
         assert len({it["end"] for it in page if it["total"]["requests"]}) >= 2
+
+
+@pytest.mark.parametrize("query", ["limit=11", "status=unhealthy", "name=pay"])
+def test_reading_the_catalog_again_takes_from_that_budget(federation, query):
+    async def register(hub):
+        for number in range(10):
+            await hub.register(Cluster(id=f"pay-{number}", services=["pay"], tags={"large": "x" * 100_000}))
+
+    top, far = federation.hubs[0], federation.hubs[-1]
+    federation.call(far, register)
+    federation.world.run(5)
+    before, answers = bytes_in(top), []
+    for _ in range(20):
+        answers.append(json.loads(federation.get(top, f"/api/services?bounded=true&{query}")))
+        federation.world.run(1)
+    assert 2 <= sum("delayed" not in it for it in answers[5:]) < 10
+    assert bytes_in(top) - before < BURST_BYTES + 30 * BYTES_PER_S + 1_100_000
+    assert json.loads(federation.get(top, "/api/services"))["services"][0]["total"] == 10
 
 
 def test_the_pages_of_a_quiet_federation_are_never_delayed(federation):

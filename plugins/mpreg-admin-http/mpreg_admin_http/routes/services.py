@@ -1,9 +1,10 @@
 """The catalog: the services of the whole federation, with their instances."""
 
+import time
 from collections.abc import Sequence
 from typing import Annotated
 
-from msgspec import Meta, Struct, json
+from msgspec import UNSET, Meta, Struct, UnsetType, json
 
 from mpreg_admin_http.asgi.call import Call
 from mpreg_admin_http.asgi.route import AnyRoute, Route
@@ -22,6 +23,8 @@ from mpreg_core import (
     sum_traffic,
 )
 from mpreg_node.api.access.visibility import Visible
+from mpreg_node.api.catalog.instance_fetch import fetched_sizes
+from mpreg_node.builtin.operations.query_budget import QueryBudget
 
 PAGE = 500
 """Services that are read from the node at once."""
@@ -44,21 +47,27 @@ class NamedQuery(InstancesQuery, frozen=True):
 
 
 class ServicesQuery(NamedQuery, frozen=True):
-    """At most `limit` services, after the name `after`."""
+    """At most `limit` services, after the name `after`.
+
+    The dashboard sets `bounded` when it reads again. The node then limits what it fetches for all such readers.
+    """
 
     after: Annotated[str, Meta(max_length=256)] = ""
     limit: Annotated[int, Meta(ge=1, le=LIMIT_MAX)] = LIMIT_MAX
+    bounded: bool = False
 
 
 class ServicesAnswer(Struct, frozen=True):
     """By name. `next` is what to pass as `after` for more, null at the end.
 
     `unreachable` are the nodes that did not answer. Instances behind them are missing, or have the status `unknown`.
+    A `bounded` response may be `delayed`: it then has no services, and the reader keeps those that it has.
     """
 
     services: list[Service]
     next: str | None
     unreachable: list[str]
+    delayed: bool | UnsetType = UNSET
 
 
 class ServiceAnswer(Struct, frozen=True):
@@ -74,6 +83,19 @@ class ServiceAnswer(Struct, frozen=True):
 
 
 async def services(call: Call[ServicesQuery, Nothing]) -> ServicesAnswer:
+    if not call.query.bounded:
+        return await _listed(call)
+    budget: QueryBudget = call.node.feature("operations").calls.budget
+    if not budget.admits(call.query, time.monotonic()):
+        return ServicesAnswer([], None, [], delayed=True)
+    with fetched_sizes() as sizes:
+        try:
+            return await _listed(call)
+        finally:
+            budget.spend(sum(sizes), time.monotonic())
+
+
+async def _listed(call: Call[ServicesQuery, Nothing]) -> ServicesAnswer:
     """List services. Filters may empty a page of the node, so read on until `limit` have passed, or none is left."""
     query, after = call.query, call.query.after
     found: list[Service] = []

@@ -61,3 +61,5 @@ export function drawTable(id, columns, rows, first = ROWS) {
     drawTable(id, columns, rows, first);
   };
 }
+
+export const DELAYED = "The instances are refreshed less often: this node limits what its open pages fetch from the others.";

@@ -3,7 +3,7 @@
 import { errorsOf } from "./address.js";
 import { Chart } from "./charts.js";
 import { byId, count, el, listed } from "./dom.js";
-import { badge, drawTable, figureColumns, latency, NO_CALLS, number, percent, quiet, rate, statusWith, update } from "./figures.js";
+import { badge, DELAYED, drawTable, figureColumns, latency, NO_CALLS, number, percent, quiet, rate, statusWith, update } from "./figures.js";
 import { SUMMED_UP } from "./model.js";
 
 const MEANINGS = {
@@ -29,7 +29,7 @@ export function drawService(name, traffic, catalog) {
   const balancer = traffic.balancers.length ? ` · balancer ${listed(traffic.balancers)}` : "";
   update(byId("service-status"), ...(service ? [badge(statusWith(service.status, traffic.total)), ` ${service.available} of ${count(service.total, "instance")} available`, balancer] : []));
   const silent = catalog.unreachable?.length ? `${listed(catalog.unreachable)} did not respond, so instances may be missing.` : "";
-  byId("instances-note").textContent = catalog.error ? `No instances are listed: ${catalog.error}` : silent;
+  byId("instances-note").textContent = catalog.error ? `No instances are listed: ${catalog.error}` : [silent, catalog.delayed && DELAYED].filter(Boolean).join(" ");
   drawCharts(traffic);
   drawErrors(traffic, instances);
   drawInstances(instances, traffic, figures);

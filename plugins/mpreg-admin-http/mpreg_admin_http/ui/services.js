@@ -2,7 +2,7 @@
 
 import { errorsOf, urlOf } from "./address.js";
 import { byId, el, listed } from "./dom.js";
-import { badge, drawTable, figureColumns, NO_CALLS, quiet, statusWith } from "./figures.js";
+import { badge, DELAYED, drawTable, figureColumns, NO_CALLS, quiet, statusWith } from "./figures.js";
 import { isOfService, SUMMED_UP } from "./model.js";
 
 const PAGE = 10;
@@ -80,11 +80,12 @@ export class Services {
     }
   }
 
-  #show({ error, unreachable = [] }, isNarrowed) {
+  #show({ error, delayed, unreachable = [] }, isNarrowed) {
     const notes = [
       error && `The services cannot be read: ${error}.`,
       !error && !this.#rows.length && (isNarrowed ? "No service matches." : "There are no services yet. They appear here once a program serves one, or an application is registered."),
       unreachable.length && `${listed(unreachable)} did not respond, so instances may be missing.`,
+      delayed && DELAYED,
       (this.#next || this.#afters.length) && `Page ${this.#afters.length + 1}.`,
     ];
     byId("services-note").textContent = notes.filter(Boolean).join(" ");

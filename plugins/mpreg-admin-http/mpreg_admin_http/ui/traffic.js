@@ -8,6 +8,7 @@ import { drawService } from "./service.js";
 import { Services } from "./services.js";
 
 const WINDOWS = [...byId("window").options].map(({ value }) => value);
+const CATALOGS_MAX = 32;
 const UNKNOWN = { total: NO_CALLS, services: {}, flows: [], instances: [], versions: {}, callers: [], errors: [], history: [], balancers: [], unreachable: [], older: [] };
 
 export class Traffic {
@@ -17,6 +18,7 @@ export class Traffic {
   #isWindowChosen = false;
   #model;
   #read = null;
+  #catalogs = new Map(); // the last response to each recent query
   #name = null;
   #asked = 0;
   #isReading = false;
@@ -60,13 +62,25 @@ export class Traffic {
     return longest.total?.requests ? longest : recent;
   }
 
+  /** What the reader has just asked for comes at once. If the node delays a repetition, the last response stands. */
+  async #readCatalog(query) {
+    const key = JSON.stringify(query);
+    const last = this.#catalogs.get(key);
+    const answer = await this.#read("/api/services", last ? { ...query, bounded: true } : query);
+    const shown = answer.delayed ? { ...last, delayed: true } : answer;
+    this.#catalogs.delete(key);
+    this.#catalogs.set(key, shown);
+    if (this.#catalogs.size > CATALOGS_MAX) this.#catalogs.delete(this.#catalogs.keys().next().value);
+    return shown;
+  }
+
   async #load() {
     const [asked, name] = [++this.#asked, linkedService()];
     if (name !== this.#name) this.#open(name);
     this.#isReading = true;
     const [traffic, catalog] = await Promise.all([
       this.#readTraffic(name),
-      name && this.#read("/api/services", { name }),
+      name && this.#readCatalog({ name }),
     ]);
     if (asked !== this.#asked) return;
     this.#isReading = false;
@@ -91,7 +105,7 @@ export class Traffic {
     drawFlows(traffic);
     this.#map.drawFlows(traffic);
     if (name) drawService(name, traffic, catalog);
-    else this.#services.draw(this.#model, traffic, (query) => this.#read("/api/services", query));
+    else this.#services.draw(this.#model, traffic, (query) => this.#readCatalog(query));
   }
 }
 

@@ -252,7 +252,8 @@ class FakeNode:
     def feature(self, name: str) -> Any:
         if name == "operations":
             others = SimpleNamespace(fetch=self._no_member)
-            calls = SimpleNamespace(collect=self._calls, collect_within_budget=self._calls_within_budget)
+            budget = SimpleNamespace(admits=lambda *_: not self.is_over_budget, spend=lambda *_: None)
+            calls = SimpleNamespace(collect=self._calls, collect_within_budget=self._calls_within_budget, budget=budget)
             return SimpleNamespace(
                 tolerance=self._tolerance, calls=calls, force_leave=self._no_member, registrations=others
             )

@@ -472,10 +472,12 @@ def test_it_says_that_a_bound_has_delayed_or_cut_the_traffic(node, served, page,
     monkeypatch.setattr("mpreg_admin_http.routes.traffic.ROWS_MAX", 2)
     show(node)
     called(node, "chat")
-    node.is_over_budget = True
+    node.instances, node.is_over_budget = [instance("chat", "chat-1")], True
     with served() as running:
         page.open(running.url)
         note = page.wait("document.getElementById('lead-note').innerText")
+        page.wait("document.getElementById('services-note').innerText.includes('refreshed less often')")
+        assert rows(page, "services")[0][2] == "1/1"
     assert "refreshed less often" in note
     assert "leave out 1 row " in note
 

@@ -7,7 +7,9 @@ directory changes.
 
 import logging
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import Awaitable, Callable, Hashable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from functools import partial
 from secrets import token_hex
 from typing import Annotated, TypeVar
@@ -60,6 +62,19 @@ SERVICES_MAX = 2_000
 PART_BYTES = 400 * 1024
 PARTS_NS, PARTS_BYTES_MAX = 10 * NS_PER_S, 64 * MIB
 """Retention and total size of large responses whose parts are being fetched. Over the size, callers must retry."""
+
+
+_fetched: ContextVar[list[int] | None] = ContextVar("fetched", default=None)
+
+
+@contextmanager
+def fetched_sizes() -> Iterator[list[int]]:
+    """Collect the size of each response that this task's queries get from other nodes, before any filter."""
+    token = _fetched.set(sizes := list[int]())
+    try:
+        yield sizes
+    finally:
+        _fetched.reset(token)
 
 
 class GatherCall(Struct, frozen=True, omit_defaults=True):
@@ -314,6 +329,8 @@ class InstanceFetcher:
 
     async def _request(self, node: NodeId, timeout_s: float, service: str, call: Struct) -> object:
         reply = await self._commands.request(service, to_json(call), target=node, timeout_s=timeout_s, idempotent=True)
+        if (sizes := _fetched.get()) is not None and isinstance(reply.payload, bytes):
+            sizes.append(len(reply.payload))
         return reply.payload
 
     # paged responses

@@ -113,7 +113,7 @@ class CallCollector:
         self._results: dict[CallsQuery, _Shared] = {}
         self._older: dict[NodeId, int] = {}
         self._turns = anyio.Semaphore(QUERIES_AT_ONCE)
-        self._budget = QueryBudget()
+        self.budget = QueryBudget()
         self._views: dict[tuple[str, int], _Shared] = {}
 
     async def collect(self, service: str, window_s: int) -> FederationCalls:
@@ -142,10 +142,10 @@ class CallCollector:
             query = CallsQuery(service, window_s // STEP_S, self._current_step())
             if shared.calls is None or shared.calls.end != query.end * STEP_S:
                 async with self._turns:
-                    if not self._budget.admits(view, time.monotonic()):
+                    if not self.budget.admits(view, time.monotonic()):
                         return shared.calls or FederationCalls(0), True
                     shared.calls = await self._gather(query, GATHERED_BYTES_MAX)
-                    self._budget.spend(shared.calls.size, time.monotonic())
+                    self.budget.spend(shared.calls.size, time.monotonic())
             return shared.calls, False
 
     def _current_step(self) -> int:
