@@ -50,6 +50,12 @@ def test_roles_that_cannot_mean_what_was_written_are_not_sent(cli, text, error):
     assert (refused.exit_code, error in refused.stderr) == (78, True), refused.stderr
 
 
+def test_a_join_into_a_mount_point_is_refused_before_its_token_is_spent(cli, monkeypatch):
+    monkeypatch.setattr("os.path.ismount", lambda path: Path(path).name == "volume")
+    refused = cli("join", "https://hub.invalid", "--token", "a", "--root", PIN, "--out", "volume")
+    assert (refused.exit_code, "is a mount point" in refused.stderr) == (1, True), refused.stderr
+
+
 def test_a_rotation_creates_a_private_file_and_later_keeps_its_comments():
     file, first, second = Path("secrets.yaml"), new_key(), new_key()
     save_secret(file, read_secrets(file, "planet"), "token_secrets", first, {"issuer": "us"})

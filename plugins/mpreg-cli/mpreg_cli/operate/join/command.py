@@ -56,6 +56,8 @@ def command(
             done = "This host has joined"
         elif out.exists() and any(out.iterdir()):
             fail(f"expected a new or empty directory, but {out} has files: move it away, or choose another --out")
+        elif os.path.ismount(directory):  # nothing can be renamed to it
+            fail(f"expected a directory that can be replaced, but {out} is a mount point: choose an --out below it")
         else:
             with new_directory(directory) as part:
                 admitted = hub.join(token, key.public_key(), host, _idempotency_key(attempt))

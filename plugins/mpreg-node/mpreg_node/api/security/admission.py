@@ -13,6 +13,7 @@ from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from msgspec.structs import replace
 
 from mpreg_core.api.identity import node_uri
 from mpreg_core.errors import ConfigError, InvalidInputError, NotFoundError, UnauthenticatedError, did_you_mean
@@ -96,6 +97,7 @@ class Admission:
                 raise
             if not is_host(host := canonical_host(host)):
                 raise InvalidInputError(f"expected one machine's name or IP address, got {host!r:.80}", where="host")
+            invitation = replace(invitation, replaces=invitation.used_by or invitation.replaces)
             nodes = await self._nodes(invitation.replaces)
             new = placement.place(invitation, host, nodes)
             change = self._entry(new, invitation)
