@@ -8,7 +8,7 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.serialization import Encoding
-from real_nodes import port_of
+from real_nodes import port_of, until
 
 from mpreg_cli.operate.security.keys import new_key
 from mpreg_client import Client, tls_context
@@ -131,6 +131,14 @@ async def test_a_connected_program_is_named_before_its_lasting_credential_ends(
         async with Client(port_of(runner), token=token, tls=tls):
             found = [what.partition(" that expires on ")[0] for what in warned(hub).values()]
     assert found == ([f"'bill' calls g with a {shown}"] if shown else [])
+
+
+async def test_a_program_that_has_left_before_the_next_review_is_named_too(node, secured, tmp_path):
+    async with (runner := node("g", "global", "us", security=secured())) as hub:
+        async with Client(port_of(runner), tls=tls_context(str(tmp_path / "ca.pem"), str(tmp_path / "bill.pem"))):
+            pass
+        await until(lambda: not hub._core.clients.sessions)
+        assert "'bill' calls g with a certificate" in warned(hub)["caller_expires"]
 
 
 @pytest.mark.slow

@@ -51,6 +51,7 @@ class SecurityWarnings:
         self._core = core
         self._replica = replica
         self._found: Sequence[Problem] = ()
+        self._reviewed_ns = 0
 
     def review(self) -> Sequence[Problem]:
         """Return the warnings as of now, and log the new ones."""
@@ -82,7 +83,9 @@ class SecurityWarnings:
     def _of_callers(self, now_ms: int) -> Iterator[Problem]:
         ring = self._replica.record.token_secrets.values()
         retired = {secret_id(it.value): it.ends_ms for it in ring if it.ends_ms and it.is_valid(now_ms)}
-        connected = (session.identity for session in self._core.clients.sessions.values())
+        clients, since_ns, self._reviewed_ns = self._core.clients, self._reviewed_ns, self._core.state.now_ns
+        connected = [identity for at_ns, identity in clients.arrivals if at_ns >= since_ns]  # some have left again
+        connected += (session.identity for session in clients.sessions.values())
         if ending := self._node.callers.review(connected, retired, now_ms):
             first, me = ending[0], self._node.name
             expiry = _expiry(first.ends_ms / MS_PER_S, now_ms / MS_PER_S)

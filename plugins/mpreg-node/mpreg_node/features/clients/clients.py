@@ -4,6 +4,7 @@ A session begins with a hello. It ends with its connection, after an idle time-o
 serves whatever its clients serve.
 """
 
+from collections import deque
 from collections.abc import Callable
 from functools import lru_cache
 from typing import Any
@@ -34,6 +35,7 @@ from mpreg_client.wire.frames import (
     Took,
 )
 from mpreg_client.wire.outcomes import FULL, INSTANCE_LOST, Ending
+from mpreg_core.api.identity import Identity
 from mpreg_core.contracts.access import ANYBODY
 from mpreg_core.contracts.events import AccessRefused, Actor, NodeStateChanged, Published, ServingChanged
 from mpreg_core.errors import (
@@ -88,6 +90,9 @@ RENEW_MS = 5 * MS_PER_S
 REAUTHENTICATE_MS = 3 * MS_PER_S
 """Time that a client has to reconnect after the node's authentication has changed."""
 
+ARRIVALS_MAX = 256
+"""The latest clients whose credentials are remembered, so that a program of a few seconds gets its warning too."""
+
 CHECK_NS = NS_PER_S
 """Interval between checks for new revocations, and between those of a session that drains."""
 
@@ -113,6 +118,7 @@ class Clients(Feature):
         self._registry = registry
         self._services = services
         self.sessions: dict[Endpoint, ClientSession] = {}
+        self.arrivals: deque[tuple[int, Identity]] = deque(maxlen=ARRIVALS_MAX)
         self.subscriptions = ClientMessages(state, messages, self.sessions)
         self.offers = ShortcutOffers(state, requests.shortcuts)
         self._round = Round(state, lambda: CHECK_NS, self._check_changes)
@@ -227,6 +233,7 @@ class Clients(Feature):
         self.on_closed(source)  # an earlier one from there is gone
         to_renew = identity.expires_ms - state.wall_ms <= RENEW_MS
         session = self.sessions[source] = ClientSession(source, name, identity, state.now_ns, to_renew, access=access)
+        self.arrivals.append((state.now_ns, identity))
         session.has_metadata, session.caller = hello.has_metadata, (hello.home, name)
         apply_roles(session)
         self._round.hurry(state.now_ns + CHECK_NS)
