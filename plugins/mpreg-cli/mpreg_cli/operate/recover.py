@@ -72,5 +72,6 @@ def _losses(found: Answer) -> str:
     return clean(state) + (
         "\nA running voter may still have lost its disk: then it may not vote.\nA commit is lost if only lost voters "
         f"had it: {known}.\nA held lock may get a second holder.\nIf a voter still runs where this node cannot reach "
-        "it, stop that voter first, or you risk a split brain."
+        "it, stop that voter first, or you risk a split brain.\nAfterwards, prefer empty disks for the other hubs. "
+        "An old one can bring back lost commits, or a missed restore that erases all later writes."
     )
