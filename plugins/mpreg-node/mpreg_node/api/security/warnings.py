@@ -84,7 +84,7 @@ class SecurityWarnings:
         ring = self._replica.record.token_secrets.values()
         retired = {secret_id(it.value): it.ends_ms for it in ring if it.ends_ms and it.is_valid(now_ms)}
         clients, since_ns, self._reviewed_ns = self._core.clients, self._reviewed_ns, self._core.state.now_ns
-        connected = [identity for at_ns, identity in clients.arrivals if at_ns >= since_ns]  # some have left again
+        connected = [it for at_ns, it in clients.arrivals.values() if at_ns >= since_ns]  # some have left again
         connected += (session.identity for session in clients.sessions.values())
         if ending := self._node.callers.review(connected, retired, now_ms):
             first, me = ending[0], self._node.name

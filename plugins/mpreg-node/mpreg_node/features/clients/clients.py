@@ -4,7 +4,6 @@ A session begins with a hello. It ends with its connection, after an idle time-o
 serves whatever its clients serve.
 """
 
-from collections import deque
 from collections.abc import Callable
 from functools import lru_cache
 from typing import Any
@@ -91,7 +90,7 @@ REAUTHENTICATE_MS = 3 * MS_PER_S
 """Time that a client has to reconnect after the node's authentication has changed."""
 
 ARRIVALS_MAX = 256
-"""The latest clients whose credentials are remembered, so that a program of a few seconds gets its warning too."""
+"""The latest credentials that are remembered, so that a program of a few seconds gets its warning too."""
 
 CHECK_NS = NS_PER_S
 """Interval between checks for new revocations, and between those of a session that drains."""
@@ -118,7 +117,7 @@ class Clients(Feature):
         self._registry = registry
         self._services = services
         self.sessions: dict[Endpoint, ClientSession] = {}
-        self.arrivals: deque[tuple[int, Identity]] = deque(maxlen=ARRIVALS_MAX)
+        self.arrivals: dict[tuple[str, int], tuple[int, Identity]] = {}  # by subject and expiry, the latest last
         self.subscriptions = ClientMessages(state, messages, self.sessions)
         self.offers = ShortcutOffers(state, requests.shortcuts)
         self._round = Round(state, lambda: CHECK_NS, self._check_changes)
@@ -233,7 +232,10 @@ class Clients(Feature):
         self.on_closed(source)  # an earlier one from there is gone
         to_renew = identity.expires_ms - state.wall_ms <= RENEW_MS
         session = self.sessions[source] = ClientSession(source, name, identity, state.now_ns, to_renew, access=access)
-        self.arrivals.append((state.now_ns, identity))
+        self.arrivals.pop(credential := (identity.subject, identity.expires_ms), None)
+        self.arrivals[credential] = state.now_ns, identity
+        if len(self.arrivals) > ARRIVALS_MAX:
+            del self.arrivals[next(iter(self.arrivals))]
         session.has_metadata, session.caller = hello.has_metadata, (hello.home, name)
         apply_roles(session)
         self._round.hurry(state.now_ns + CHECK_NS)
