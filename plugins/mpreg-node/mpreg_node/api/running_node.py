@@ -93,6 +93,7 @@ from mpreg_core.errors import (
     InvalidInputError,
     MpregError,
     NotFoundError,
+    UnavailableError,
 )
 from mpreg_core.limits import NAME_CHARACTERS_MAX, STREAMS_OPEN_MAX
 from mpreg_core.units import ns
@@ -579,6 +580,9 @@ class RunningNode(Federation, NodeApi):
             return self._views.proposal(name)
         created_ms = clock.wall_ms()
         made = await self.commands.decide(key, value, scope, timeout_s)
+        if made.is_void:
+            message = "the voters accepted the value, but a restore has replaced the keys meanwhile; propose it again"
+            raise UnavailableError(message, where=key, definite=False)
         try:
             return ended(self._views.proposal(made.decided.proposal))
         except NotFoundError:  # the engine has evicted this proposal, because many ended at once

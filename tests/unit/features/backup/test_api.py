@@ -3,6 +3,7 @@
 import json
 from hashlib import sha256
 
+import anyio
 import pytest
 from real_nodes import until
 
@@ -139,3 +140,20 @@ async def test_a_pool_of_others_is_not_found(node):
         for call in (copied(g, "local:x"), backup.begin("local:x"), backup.others("local:x"), backup.losses("local:x")):
             with pytest.raises(NotFoundError, match="this node is not in pool local:x, but in global"):
                 await call
+
+
+@pytest.mark.slow
+async def test_a_proposal_that_a_restore_has_overtaken_is_not_called_committed(node):
+    async def propose():
+        with pytest.raises(UnavailableError, match="a restore has replaced"):
+            await g.propose("k", 1, timeout=30)
+
+    manual = {"consensus": {"voting": "manual"}}
+    async with (top := node("g", "global", "world", **manual)) as g, node("r", "regional", "us", top, **manual) as r:
+        await until(lambda: r.ready() and all(it._state.stacks["global"].counted() == ["g", "r"] for it in (g, r)))
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(propose)
+            await until(r.proposals)
+            (proposal,), backup = r.proposals(), g.feature("backup")
+            await backup.end("global", await backup.begin("global"), {})
+            await r.vote(proposal.id, True)
