@@ -6,6 +6,7 @@
 | `w<service>` | the dimensions that requests need: names of tags, and `IDENTITY` for keys |
 | `b<service>` | its breakdown: as `s`, with one group for each combination of values in these dimensions |
 | `i<instance id>` | the instance's `Holder` |
+| `m<key>` | empty: the row with this key was withdrawn by a node that moves to another hub |
 | `#` | how many instances there are |
 | `#<hub>` | the same of another region's hub, in what a regional hub advertises downwards |
 
@@ -26,7 +27,7 @@ from mpreg_core.limits import LOAD_NAMES_MAX, LOAD_VALUE_MAX
 from mpreg_core.names import Name
 from mpreg_node.wire.hub_summary import COUNT_MAX, Count
 
-SERVICE, WANTED, BREAKDOWN, INSTANCE, COUNT = "s", "w", "b", "i", "#"
+SERVICE, WANTED, BREAKDOWN, INSTANCE, MOVING, COUNT = "s", "w", "b", "i", "m", "#"
 
 IDENTITY = ""
 """The dimension that tells instances apart, by values from `identity`. No tag has this name."""

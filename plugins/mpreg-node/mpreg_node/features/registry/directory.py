@@ -10,6 +10,9 @@ Each hub advertises a table (`wire/directory_rows.py`) to the other hubs of its 
 So a change costs one small row at each hub. The rows of a member without a table are derived from what it gossips:
 from its record if it is a node of a local pool (`registry.py`), from its summary if it is a hub of an older release.
 
+A node that moves leaves its old hub before the new one advertises its rows. The old hub marks those rows as moving, and
+the marks go up the tree with the withdrawal. Each hub drops a mark when it sees the row again, or after `MOVING_NS`.
+
 The dimensions that a hub wants of a service spread along the same tree, and each hub then advertises a breakdown too.
 
 Reported load changes all the time. So it is passed on at a bounded rate, and no observer hears of it.
@@ -43,6 +46,7 @@ from mpreg_node.wire.directory_rows import (
     COUNT,
     IDENTITY,
     INSTANCE,
+    MOVING,
     SERVICE,
     WANTED,
     Dimensions,
@@ -119,6 +123,7 @@ class Directory(Feature, Timer):
         self._stale: dict[str, None] = {}  # the keys whose rows are to be computed again
         self._ejected: dict[str, set[str]] = {}
         self._withdrawn: BoundedCache[str, int] = BoundedCache(WITHDRAWN_MAX)
+        self._moving: BoundedCache[str, bool] = BoundedCache(WITHDRAWN_MAX)  # true for a row from the pool below
         self.observers: list[Callable[[str | None], None]] = []
         self.on_local: Callable[[], None] = lambda: None
         self.count_own: Callable[[], int] = lambda: 0
@@ -195,6 +200,10 @@ class Directory(Feature, Timer):
         """True if a member has just withdrawn the row with this key, or has left with it."""
         at_ns = self._withdrawn.get(self._state.now_ns, key)
         return at_ns is not None and self._state.now_ns < at_ns + within_ns
+
+    def is_moving(self, key: str) -> bool:
+        """True if the row with this key has left with a node whose next hub has not advertised it yet."""
+        return self._moving.get(self._state.now_ns, key) is not None
 
     def local_groups(self, service: str, dimensions: Dimensions = ()) -> Groups:
         """The instances at this node."""
@@ -287,6 +296,19 @@ class Directory(Feature, Timer):
             elif self._state.settings.tier != "cluster":
                 self._on_load(key[1:])
         self._on_rows(stack, node, changed)
+        if moving := [key[1:] for key in changed if key.startswith(MOVING) and key in rows]:
+            self._mark_moving(stack, moving)
+
+    def _mark_moving(self, stack: PoolStack, keys: Iterable[str]) -> None:
+        """Mark the keys whose rows no present member advertises. Only the hubs above the move see its end."""
+        state, now_ns = self._state, self._state.now_ns
+        if stack.tier not in (state.lower, "global"):
+            return
+        tables = [rows for it in state.lowest_first() for member, rows in self.tables(it) if member.status != "failed"]
+        for key in keys:
+            if key.startswith((SERVICE, INSTANCE)) and not any(key in rows for rows in tables):
+                self._moving.keep(now_ns, key, stack.tier == state.lower, now_ns + MOVING_NS)
+                self._touch((MOVING + key,))
 
     def eject(self, service: str, key: str, *, is_ejected: bool) -> None:
         """Record that the circuit breaker of a local instance or member has opened, or is no longer open."""
@@ -309,6 +331,9 @@ class Directory(Feature, Timer):
         for key in keys:
             if key not in rows:
                 self._withdrawn.keep(now_ns, key, now_ns, now_ns + MOVING_NS)
+            elif key in self._moving:
+                self._moving.discard(key)
+                self._touch((MOVING + key,))
         self._touch(COUNT + node if key == COUNT and stack.tier == "global" else key for key in keys)
 
     def _on_member(self, stack: PoolStack, event: MemberChanged) -> None:
@@ -319,6 +344,9 @@ class Directory(Feature, Timer):
             replica = self._table.replicas(stack).get(event.member.id)
             derived = stack.told[DERIVED].get(event.member.id, ())
             self._on_rows(stack, event.member.id, (*(replica.rows if replica is not None else ()), *derived))
+        member = event.member
+        if member.status == "left" and not member.draining and event.previous in ("alive", "suspect"):  # it only moves
+            self._mark_moving(stack, self.rows_of(stack, member))
 
     def _on_role(self, *_: object) -> None:
         """Recompute all rows after this node began to drain, or its pools or roles changed."""
@@ -333,6 +361,7 @@ class Directory(Feature, Timer):
     def clean(self) -> None:
         """Recompute all rows, because reaped members take their rows with them."""
         self._withdrawn.expire(self._state.now_ns)
+        self._moving.expire(self._state.now_ns)
         self.dimensions.expire()
         self._on_role()
 
@@ -446,6 +475,8 @@ class Directory(Feature, Timer):
                 holder = self.instances.holder(key[1:])
                 held = (rows[key] for member, rows in below if key in rows and member.status != "failed")
                 row = encode(holder) if holder is not None else next(held, None)
+            elif key.startswith(MOVING):
+                row = b"" if self._moving.get(self._state.now_ns, key[1:]) else None
             elif key == COUNT:
                 counted = (rows[key] for member, rows in below if key in rows and member.status != "failed")
                 count = min(COUNT_MAX, self.count_own() + sum(map(decode_count, counted)))

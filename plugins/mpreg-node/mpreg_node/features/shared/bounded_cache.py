@@ -44,6 +44,11 @@ class BoundedCache(Generic[KeyT, T]):
         held = self._things.get(key)
         return held[2] if held is not None and held[0] > now_ns else None
 
+    def discard(self, key: KeyT) -> None:
+        """Remove the entry of a key, if it has one."""
+        if (held := self._things.pop(key, None)) is not None:
+            self._bytes -= held[1]
+
     def things(self, now_ns: int) -> Sequence[T]:
         """Return the unexpired values, oldest first."""
         return [value for until_ns, _, value in self._things.values() if until_ns > now_ns]

@@ -102,7 +102,7 @@ class Requests(Feature):
         self._breakers = locator.planner.breakers
         self.admission = AdmissionControl(self.on_deadline)
         self._pending = self.admission.pending
-        self._hold_policy = hold_policy
+        self.hold_policy = hold_policy
         self._suggestions = suggestions
         self._id_prefix = f"{state.id}/{state.settings.started_ms:x}/"
         self._number = 0
@@ -434,7 +434,7 @@ class Requests(Feature):
         if pending.waiter is not None:
             self._breakers.queues.cancel(pending.waiter)
         if was_served:
-            self._hold_policy.on_served(pending.flow)
+            self.hold_policy.on_served(pending.flow)
 
     # failures
 
@@ -478,7 +478,7 @@ class Requests(Feature):
 
     def on_gone(self, node: NodeId) -> None:
         """Retry the idempotent requests sent to a member that failed or left. The others may still get a reply."""
-        self._hold_policy.on_gone(node)
+        self.hold_policy.on_gone(node)
         for pending, attempt in self._remote_attempts():
             if attempt.to == node and (pending.idempotent or attempt.is_accepted):
                 self._lose(pending, attempt, "is gone")
@@ -533,7 +533,7 @@ class Requests(Feature):
         if not pending.close(attempt, error):
             return True  # the other attempt decides
         if pending.previous is None and (error.delivered or error.reason is Reason.DRAINING):
-            self._hold_policy.expect(pending.flow, LOST_NS)
+            self.hold_policy.expect(pending.flow, LOST_NS)
         is_full = error.code == outcomes.FULL.code
         if is_full and health is not None and error.shed != "busy":
             self.scheduler.on_spill(pending)
@@ -625,13 +625,13 @@ class Requests(Feature):
             )
             reply = self._count_shed(pending, reply)
             if reply.code not in ROUTE_ERRORS:
-                self._hold_policy.on_served(flow)
+                self.hold_policy.on_served(flow)
             is_logged = not (pending.bounces(reply) or reply.code == INTERRUPTED.code or reply.shed == "busy")
             is_logged = is_logged and bool(reply.effective_code or trace[-1:] in SAMPLED)
         else:
             if reply.spilled or pending.search.spillover is not None:
                 reply = self._count_shed(pending, reply)
-            self._hold_policy.on_served(flow)
+            self.hold_policy.on_served(flow)
             is_slow = state.now_ns - pending.started_ns >= SLOW_NS and flow.service not in WAITS
             is_logged = is_slow or (trace != "" and trace[-1] in SAMPLED)
         if is_logged:
@@ -654,7 +654,7 @@ class Requests(Feature):
             error = structs.replace(error, was_retried=True)
         if pending.errors.old_peer and error.code == outcomes.NO_WAY.code and not (error.delivered or error.reason):
             error = pending.refusal(self._state.id, outcomes.TOO_OLD, pending.errors.old_peer)
-        if error.code == outcomes.NO_WAY.code and pending.previous and self._hold_policy.is_transient(pending):
+        if error.code == outcomes.NO_WAY.code and pending.previous and self.hold_policy.is_transient(pending):
             error = structs.replace(error, is_transient=True)
         is_unknown = error.code == outcomes.NO_WAY.code and not (error.delivered or error.is_transient)
         if is_unknown and (hint := self._suggestions.for_request(pending)):

@@ -95,6 +95,7 @@ class Carrier:
         elif full is None:
             self.avoid += (self.pick.key,)
             error = request.refusal(hub, outcomes.NO_WAY, picked.reason)
+            error = structs.replace(error, is_transient=picked.is_transient)
         else:
             error = request.refusal(hub, outcomes.FULL, full.message, full.retry_after_ms)
             error = structs.replace(error, shed="busy" if full.is_busy else "full")

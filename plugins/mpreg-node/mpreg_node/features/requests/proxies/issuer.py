@@ -102,6 +102,7 @@ class Claim(Carrier):
     def finish(self, error: ReplyFrame) -> None:
         full = NoRoom(error.message, error.retry_after_ms, error.shed == "busy") if error.code == FULL.code else None
         picked = Picked([], error.message, no_room=full)
+        picked.is_transient = self.parts.requests.hold_policy.is_transient(self.request)
         if error.is_refused:
             picked.refusal = "final" if error.code == REFUSED.code else "temporary"
         _answer(self.parts, self.asked, picked)
@@ -150,7 +151,7 @@ class Batch(Struct, eq=False):
             parts.hubs.timers.set(self.pick, now_ns + BREAKDOWN_POLL_NS.delay(1))
             return
         if isinstance(picks := parts.picks.ahead(call.route, self.avoid, call.count), str):
-            _answer(parts, self.asked, Picked([], self.reason or picks))
+            self._refuse(self.reason or picks)
             return
         self.picks, self.tickets, self.tries = picks, {}, self.tries + 1
         for pick, count in Counter(picks).items():
@@ -168,14 +169,21 @@ class Batch(Struct, eq=False):
             breakers.record(hub, (parts.state.id, LISTENER), sent_ns, "timeout")
         passed = {it: parts.picks.passed(it, pick) for it in set(picked.tickets)}
         self.tickets[pick], self.reason = deque(map(passed.__getitem__, picked.tickets)), picked.reason or self.reason
+        self.request.search.is_transient |= picked.is_transient
         if any(it not in self.tickets for it in self.picks):
             return
         tickets = [self.tickets[it].popleft() for it in self.picks if self.tickets[it]]
-        if tickets or self.tries >= HUBS_TRIED_MAX:
+        if tickets:
             _answer(parts, self.asked, Picked(tickets, self.reason))
+        elif self.tries >= HUBS_TRIED_MAX:
+            self._refuse(self.reason)
         else:
             self.avoid += tuple(dict.fromkeys(it.key for it in self.picks))
             self.pick()
+
+    def _refuse(self, reason: str) -> None:
+        is_transient = self.parts.requests.hold_policy.is_transient(self.request)
+        _answer(self.parts, self.asked, Picked([], reason, is_transient=is_transient))
 
 
 def _answer(parts: Parts, asked: str, picked: Picked | None) -> None:

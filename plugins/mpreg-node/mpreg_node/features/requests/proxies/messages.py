@@ -101,7 +101,7 @@ class NoRoom(Struct, frozen=True, array_like=True):
 class Picked(Struct, array_like=True):
     """The tickets in the order of their picks, or the `reason` why there is none.
 
-    `is_timeout`: the hub was silent. `refusal`: a balancer has refused the request.
+    `is_timeout`: the hub was silent. `refusal`: a balancer has refused the request. `is_transient`: as in a reply.
     """
 
     tickets: list[Ticket]
@@ -109,6 +109,7 @@ class Picked(Struct, array_like=True):
     is_timeout: bool = False
     no_room: NoRoom | None = None
     refusal: Literal["", "temporary", "final"] = ""
+    is_transient: bool = False
 
 
 class Report(Struct, array_like=True):

@@ -6,9 +6,9 @@ held in these cases:
 - This node is moving between two hubs.
 - Its routers have not yet seen a change of a pool.
 - The service was available a moment ago: it replied, or a node or program that served it was lost or is draining.
-- A node on the path has just seen the service withdrawn. A node that moves leaves its old hub before the new one
-  advertises its services, and only the hubs in between see that. They mark their refusal `is_transient` for as long as
-  the move can take, because they also know the round trips.
+- A node on the path has just seen the service withdrawn. Only the hubs between the old and the new place of a service
+  see that, so they mark their refusal `is_transient`. If a node has moved, they do so until its services are back.
+  Any other withdrawal may be final. It gets the time that the move of a client or an application takes on these links.
 
 A request for a service that was not served recently fails at once, unless a hub has just joined or left. So does a
 request whose target another node chose, because that node may have a second candidate, and any forwarded request at a
@@ -110,7 +110,7 @@ class HoldPolicy:
             return False
         is_stale = flow.hub == self._state.id  # the previous hop still has this hub's row
         key = SERVICE + flow.service if flow.instance is None else INSTANCE + flow.instance
-        if not (is_stale or directory.was_withdrawn(key, self._move_ns())):
+        if not (is_stale or directory.is_moving(key) or directory.was_withdrawn(key, self._move_ns())):
             return False
         return not (directory.groups(flow.service) if flow.instance is None else directory.holders(flow.instance))
 
@@ -133,7 +133,7 @@ class HoldPolicy:
             if (is_early or seen is not None) and self._is_hub_draining():
                 return True  # its clients are moving, and this node may never have called them
             if is_early and (self._has_hub_changed(GONE_NS) or (seen is not None and flow.is_proxied)):
-                return True  # the hubs do not tell a proxy whether their refusal is transient
+                return True  # older hubs do not tell a proxy whether their refusal is transient
             if now_ns < pending.started_ns + MOVING_NS and self.is_transient(pending):
                 return True
         lost = self._gone.things(now_ns)
