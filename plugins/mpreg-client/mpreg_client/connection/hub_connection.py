@@ -320,7 +320,10 @@ class HubConnection:
         await self._linked.wait()
         for pattern, queue in self._subscriptions.wanted:
             link.put(Subscribe(0, pattern, False, queue))
-        for service in self._serving.for_new_work:
+        services = self._serving.for_new_work
+        if services and self.link is not None:
+            await self._heard(self.link)  # else no hub has them while the next one is slow
+        for service in services:
             link.put(Offer(0, service, False))
         number = self.pending.new_number()
         try:
