@@ -2,11 +2,11 @@
 
 import socket
 import ssl
+import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
-from time import perf_counter
 
 import anyio
 from anyio.abc import TaskGroup
@@ -50,6 +50,7 @@ from mpreg_transport_tcp.reports import Reports
 from mpreg_transport_tcp.sockets import tune
 
 LONG_S = 0.05  # if handling one read takes longer, the connection pauses as long, for fairness
+REST_S_MAX = 0.5  # a longer read is rather a stall of the process, which the pause would double
 RECONNECT_S_MIN = 1.0  # no peer replaces a connection after less silence
 
 
@@ -214,13 +215,13 @@ class Connection:
         held = framer.pending_bytes
         if frames := framer.feed(chunk):
             self._frames_in += len(frames)
-            begun = perf_counter()
+            begun = time.monotonic()
             if framer.records or self._may_be_subflow:
                 self._unwrap(frames)
             else:
                 reports.frames(self.plane, self.remote, frames, "stream", self._identity)
-            taken_s = perf_counter() - begun
-            self._rest_s = taken_s if taken_s > LONG_S and not framer.fault else 0.0
+            taken_s = time.monotonic() - begun
+            self._rest_s = min(taken_s, REST_S_MAX) if taken_s > LONG_S and not framer.fault else 0.0
         elif self._joined:
             self._joined[1].silent_ticks = 0
         reports.counts["bytes_in"] += len(chunk)

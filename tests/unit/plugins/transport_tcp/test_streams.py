@@ -1,6 +1,8 @@
 """Frames over TCP: order, batches, back-pressure, reuse, reconnection, and what broken connections tell."""
 
 import socket
+import time
+from types import SimpleNamespace
 from typing import Any
 
 import anyio
@@ -139,6 +141,25 @@ async def test_a_connection_whose_frames_take_long_rests_and_loses_nothing(
         assert rests
         await one.transport.close()
         await two.sink.until(lambda: bool(two.sink.closed))
+
+
+@pytest.mark.slow
+async def test_a_stall_of_the_process_within_a_read_does_not_silence_the_connection_for_as_long_again(
+    serve: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = SimpleNamespace(monotonic=time.monotonic)
+    monkeypatch.setattr("mpreg_transport_tcp.connection.time", clock)
+    async with serve() as one, serve() as two:
+        tell = two.sink.tell
+
+        def stall() -> None:
+            clock.monotonic = lambda: time.monotonic() + 3600
+            tell()
+
+        two.sink.tell = stall
+        for count in (1, 2):
+            await one.send(two.gossip, b"frame")
+            await two.sink.until(lambda count=count: len(two.sink.frames) == count)
 
 
 async def test_both_ends_count_the_same_traffic(serve: Any) -> None:
