@@ -125,7 +125,10 @@ FAILED_WITH_DISTANCE = (
     (472819565, "raft"),  # a deregistration removed the mirror of a live owner, which came while it searched
     (472819572, "quorum"),  # a newcomer gets the decisions from before a restore, too: a limit in the manual
 )
-"""These run without `interrupted_join`. The other lists leave out `DISTANCE` and thin links, or all else."""
+"""These run without `interrupted_join` and `missed_restore`.
+
+The other lists leave out `DISTANCE` and thin links, or all else.
+"""
 
 FAILED_IN_A_JOIN = ((472819544, "quorum"),)  # repeated reads of restored keys starved the catch-up
 
@@ -193,7 +196,7 @@ def test_a_seed_that_failed_at_a_distance(plan):
 @pytest.mark.slow
 @pytest.mark.parametrize("plan", [draw(*each) for each in FAILED_WITH_DISTANCE], ids=name_of)
 def test_a_whole_seed_that_failed_with_distance(plan):
-    check(plan.keeping(set(plan.parts) - {"interrupted_join"}))
+    check(plan.keeping(set(plan.parts) - {"interrupted_join", "missed_restore"}))
 
 
 @pytest.mark.slow

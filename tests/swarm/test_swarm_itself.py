@@ -46,6 +46,7 @@ from mpreg_node.api.security.anti_entropy import AntiEntropy
 from mpreg_node.api.state.restored_keys import RestoredKeys
 from mpreg_node.builtin.backup.api import BackupApi
 from mpreg_node.features.backup.feature import Backup
+from mpreg_node.features.backup.markers import Markers
 from mpreg_node.features.messages.bound_queues import BoundQueues
 from mpreg_node.features.operations.findings import Findings
 from mpreg_node.features.requests.capacity.service_queue import ServiceQueue
@@ -231,6 +232,18 @@ PLANTED_AT_A_DISTANCE = {
     "duel": (PaxosState, "patience_ns", PaxosState.backoff_ns, "quorum", ("contention",), "contention"),
     "no aging": (Slot, "losses", property(lambda _: 0, lambda *_: None), "quorum", ("contention",), "contention"),
 }
+
+
+@pytest.mark.planted
+@pytest.mark.slow
+def test_a_restore_that_only_gossip_spreads_is_found(monkeypatch):
+    plans = (replace(calm(seed, "raft", "hubs:3", {}), distance=("missed_restore",)) for seed in range(20))
+    plans = (replace(it, strategies=it.strategies | {"gossip": "plumtree"}) for it in plans)
+    with monkeypatch.context() as planted:
+        planted.setattr(Markers, "on_decided", lambda *_: None)
+        failed = next((plan for plan in plans if "missed a restore" in str(Run(plan).play())), None)
+    assert failed is not None
+    assert Run(failed).play() is None
 
 
 @pytest.mark.planted

@@ -82,6 +82,7 @@ DISTANCE = {
     "late_hub": 0.4,  # it ends with a hub that joins over a thin link
     "small_keys": 0.4,  # that hub gets thousands of small keys, and not a few large ones
     "interrupted_join": 0.4,  # without a late hub, it ends with the check of `interrupted_join.py`
+    "missed_restore": 0.6,  # without either, it ends with the check of `missed_restore.py`
     "order": 0.4,  # the check of `order.py`
     "contention": 0.4,  # the check of `contention.py`
 }
@@ -185,7 +186,8 @@ def draw(seed: int, engine: str = "") -> Plan:
         # Operations change the voters. A fault that waits for that, but begins at a random time, mostly misses it.
         steps.append(Step("pause_at_change", "slow_machines", rng.randrange(rounds), 0, log_uniform(rng, 1, 4)))
     has_slow_pool = stream("slow pool").random() < 0.3
-    shares = DISTANCE | dict.fromkeys(("late_hub", "interrupted_join") * has_slow_pool, 0)  # the import takes minutes
+    copies = ("late_hub", "interrupted_join", "missed_restore")
+    shares = DISTANCE | dict.fromkeys(copies * has_slow_pool, 0)  # a copy of the import takes minutes
     return Plan(
         seed=seed,
         engine=engine,

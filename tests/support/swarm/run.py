@@ -17,7 +17,7 @@ import anyio
 
 from mpreg_core import MpregError, ns
 from mpreg_node.features.operations.kinds import KINDS
-from swarm import contention, goodput, liveness, newcomers, order, slow_pool, system, tables, traffic
+from swarm import contention, goodput, liveness, missed_restore, newcomers, order, slow_pool, system, tables, traffic
 from swarm.faults import FAULTS, shorten
 from swarm.federation import CLEANUP_S, Federation, Host, NodeHost, Violation
 from swarm.interrupted_join import InterruptedJoin
@@ -213,6 +213,10 @@ class Run:
             newcomers.check_late_hub(federation, Random(f"{self.plan.seed}/late hub"), self._note)
         elif "interrupted_join" in self.plan.distance:
             self._check_interrupted_join()
+        elif "missed_restore" in self.plan.distance and len(federation.deciders) >= 3:
+            missed_restore.check(federation, Random(f"{self.plan.seed}/missed restore"), self._note)
+            self._await_whole()
+            self._check_replicas()
         elif len(federation.hubs) == 1:
             self._check_lone_disk(federation.hubs[0])
 
