@@ -4,7 +4,7 @@ import re
 import shutil
 
 import pytest
-from reader import MODEL_PAGE, PAGES, ROOT, Reader
+from reader import MODEL_PAGE, PAGES, ROOT, Reader, same
 
 pytestmark = pytest.mark.slow
 
@@ -16,6 +16,23 @@ SIMULATION = "## Simulate your own trace"
 @pytest.mark.parametrize("page", PAGES)
 def test_a_newcomer_gets_what_the_page_shows(page, tmp_path):
     Reader(tmp_path).follow((ROOT / page).read_text(encoding="utf-8"))
+
+
+@pytest.mark.integration
+def test_the_bar_of_a_slow_command_is_no_part_of_what_it_prints(tmp_path):
+    (tmp_path / "slow.py").write_text(
+        "from threading import Event\n"
+        "from mpreg_cli.program import progress_bar\n"
+        "shown, line_of = Event(), progress_bar.line_of\n"
+        "progress_bar.AFTER_S, progress_bar.line_of = 0, lambda *given: shown.set() or line_of(*given)\n"
+        "print('before')\n"
+        "with progress_bar.waiting('restoring'):\n"
+        "    shown.wait()\n"
+        "print('after')\n"
+    )
+    _, printed = Reader(tmp_path).run("python slow.py")
+    assert "restoring" in printed
+    assert same(printed, "before after")
 
 
 @pytest.mark.integration

@@ -46,6 +46,7 @@ STEP = re.compile(
     re.DOTALL | re.MULTILINE,
 )
 VARYING = (
+    (r"[^\n]*\r\x1b\[K", ""),  # an erased line, such as the bar of a command that took over a second
     (r"\x1b\[[0-9;?]*[a-zA-Z]", ""),  # colours
     (r"\b\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\b", "DATE"),
     (r"\b\d+(\.\d+)? ?(ms|s|km)\b", "AMOUNT"),

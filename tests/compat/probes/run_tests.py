@@ -13,6 +13,9 @@ import pytest
 EXCLUSIVE = {"test_ansible_merges_settings_and_restarts_a_node_only_for_a_change_that_needs_it"}
 """Tests that use a fixed data directory, so that their copies of two releases cannot run at once."""
 
+ERASED = (r"[^\n]*\r\x1b\[K", "")
+"""The `reader` of 0.3.0 and 0.4.0 takes the erased bar of a slow command for its output, also with their own code."""
+
 
 class Reporter:
     def __init__(self, tests, must_fail):
@@ -28,6 +31,8 @@ class Reporter:
     @pytest.hookimpl(trylast=True)
     def pytest_collection_modifyitems(self, items):
         items[:] = [item for item in items if function_of(item.nodeid) in self._tests]
+        if reader := sys.modules.get("reader"):
+            reader.VARYING = (ERASED, *reader.VARYING)
         for item in items:
             if not self._must_fail.isdisjoint((item.nodeid, function_of(item.nodeid))):
                 item.add_marker(pytest.mark.xfail(reason="listed", strict=False), append=False)
