@@ -89,6 +89,6 @@ def test_only_the_listed_tests_fail(
     record_property(f"{commit}, {mode}, cases", dict(result.counts(listed)))
     for name, case in result.cases.items():
         if case["outcome"] == "flaky":
-            record_property(f"FLAKY {commit} {name}", {"failure, then two passes": 1})
+            record_property(f"FLAKY {commit} {name}", {f"failure, then two passes\n{case['text'][-3000:]}": 1})
     if problems := [*old_tests.gaps(result, suite, mode, tests), *old_tests.surprises(result, listed)]:
         pytest.fail("\n\n".join([*problems, f"pytest's output is in {folder / 'pytest.log'}"]), pytrace=False)
