@@ -12,7 +12,8 @@ import yaml
 
 FOLDER = Path(__file__).resolve().parents[2] / "contrib" / "deploy" / "prometheus"
 INTERVAL_S = int(yaml.safe_load((FOLDER / "prometheus.yml").read_text())["global"]["scrape_interval"].rstrip("s"))
-FIRING = 'ALERTS{alertstate="firing"}'
+FIRING, RAISED = 'ALERTS{alertstate="firing"}', "ALERTS"
+"""An alert is raised as soon as its condition holds, and fires if that lasts."""
 
 needs_promtool = pytest.mark.skipif(
     shutil.which("promtool") is None, reason="promtool is not installed (Debian: prometheus)"
@@ -66,6 +67,6 @@ class Scrapes:
         ]
 
     def alerts(self, *spans):
-        """Return the names of the alerts that fired in each pair of a begin and an end."""
-        queries = ((f"max_over_time({FIRING}[{end - begin + 1}s])", end) for begin, end in spans)
+        """Return the names of the alerts in each span: `FIRING` or `RAISED`, a begin and an end."""
+        queries = ((f"max_over_time({state}[{end - begin + 1}s])", end) for state, begin, end in spans)
         return [{labels["alertname"] for labels, _ in found} for found in self.query(*queries)]

@@ -17,7 +17,7 @@ import pytest
 import yaml
 from certificates import Files, files, others
 from real_nodes import node, plugins
-from scrapes import FOLDER, INTERVAL_S, Scrapes, needs_promtool
+from scrapes import FIRING, FOLDER, INTERVAL_S, RAISED, Scrapes, needs_promtool
 from swarm.http_api import METRICS_PORT, served
 
 from mpreg_admin_http.metrics.metrics import NodeMetrics
@@ -29,6 +29,10 @@ __all__ = ["files", "node", "others", "plugins"]
 pytestmark = pytest.mark.timeout(300)
 
 ROOT = Path(__file__).resolve().parents[2]
+
+RULES = {
+    it["alert"]: it for group in yaml.safe_load((FOLDER / "alerts.yml").read_text())["groups"] for it in group["rules"]
+}
 
 
 class Watched:
@@ -70,6 +74,10 @@ class Watched:
 
     def call(self, service, every_s=2.0, at_once=1, **options):
         return self.repeat(lambda api: api.request(service, None, **options), every_s, at_once)
+
+    def discover(self):
+        """The first round only finds the targets, so `MpregNoTargets` is raised in it."""
+        self.run(INTERVAL_S / 60)
 
     def run(self, minutes, meanwhile=None):
         """Scrape for so long, and return the begin and the end. `meanwhile` lets a second pass."""
@@ -329,6 +337,11 @@ def nobody_works_on_a_queue(it):
     it.program(work)
 
 
+def minutes_to_clear(alerts):
+    """Return a minute more than the longest range in their rules. Most other rules have two minutes."""
+    return 1 + max([2, *(int(found) for it in alerts for found in re.findall(r"\[(\d+)m\]", RULES[it]["expr"]))])
+
+
 @needs_promtool
 @pytest.mark.slow
 @pytest.mark.parametrize("name", FAULTS)
@@ -337,12 +350,13 @@ def test_a_fault_fires_its_alerts_and_no_others_until_it_is_mended(name, tmp_pat
     monkeypatch.chdir(tmp_path)
     with watched(tmp_path, fault.layout, fault.settings) as it:
         it.call("render")
-        before, script = it.run(2), fault.script(it)
+        it.discover()
+        before, script = it.run(1), fault.script(it)
         during = it.run(fault.minutes, next(script))
         next(script, None)
-        it.run(11)
+        it.run(minutes_to_clear(fault.alerts))
         after = it.run(1)
-    assert it.scrapes.alerts(before, during, after) == [set(), fault.alerts, set()]
+    assert it.scrapes.alerts((RAISED, *before), (FIRING, *during), (RAISED, *after)) == [set(), fault.alerts, set()]
 
 
 # what is no fault
@@ -395,7 +409,7 @@ USES = (
 @needs_promtool
 @pytest.mark.slow
 @pytest.mark.parametrize("use", USES)
-def test_ordinary_use_fires_nothing(use, tmp_path):
+def test_ordinary_use_raises_no_alert(use, tmp_path):
     async def tokens(request):
         for number in range(6):
             yield number
@@ -406,8 +420,9 @@ def test_ordinary_use_fires_nothing(use, tmp_path):
         it.program(lambda api: api.serve("tokens", tokens))
         it.call("render")
         it.repeat(use, 6), it.repeat(use, 6)
-        span = it.run(12)
-    assert it.scrapes.alerts(span) == [set()]
+        it.discover()
+        span = it.run(4)
+    assert it.scrapes.alerts((RAISED, *span)) == [set()]
 
 
 # keys and certificates, which the swarm's sockets do not have
@@ -478,12 +493,11 @@ async def test_a_fault_of_keys_or_certificates_fires_its_alert(name, node, files
             if number == 0:
                 tasks.start_soon(run, node("b", "regional", "us", above=hub, security=of_node))
         tasks.cancel_scope.cancel()
-    assert scrapes.alerts((0, scrapes.now_s))[0] & OF_SECURITY == alerts
+    assert scrapes.alerts((FIRING, 0, scrapes.now_s))[0] & OF_SECURITY == alerts
 
 
 def test_each_alert_has_a_fault():
-    rules = [rule for group in yaml.safe_load((FOLDER / "alerts.yml").read_text())["groups"] for rule in group["rules"]]
-    assert {rule["alert"] for rule in rules} == OF_SECURITY.union(*(fault.alerts for fault in FAULTS.values()))
+    assert RULES.keys() == OF_SECURITY.union(*(fault.alerts for fault in FAULTS.values()))
 
 
 # the queries of the manual
