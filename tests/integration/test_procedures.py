@@ -4,9 +4,11 @@
 """
 
 import sys
+from contextlib import closing
 from random import Random
 
 import pytest
+from forked_commands import ForkedCommands
 from procedures import PROCEDURES, Operator
 from releases import RELEASES, install
 from seeds import seeds
@@ -24,9 +26,15 @@ def releases(tmp_path_factory):
     return [install(commit, tmp_path_factory.mktemp(commit)) for commit in RELEASES[-2:]]
 
 
+@pytest.fixture(scope="module")
+def commands():
+    with closing(ForkedCommands()) as made:
+        yield made
+
+
 @pytest.mark.parametrize("seed", seeds(1, 5))
-def test_each_procedure_works_after_the_others(tmp_path, releases, seed):
-    operator = Operator(tmp_path, rng := Random(seed), releases)
+def test_each_procedure_works_after_the_others(tmp_path, releases, commands, seed):
+    operator = Operator(tmp_path, rng := Random(seed), releases, commands)
     try:
         operator.begin()
         for name in rng.sample(PROCEDURES, len(PROCEDURES)):

@@ -40,8 +40,8 @@ def until(condition, what):
 class Operator:
     """`accepted` and `refused` are tokens. `revoked` are the names that must stay locked out."""
 
-    def __init__(self, folder, rng, releases):
-        self.folder, self.rng, self.releases = folder, rng, releases
+    def __init__(self, folder, rng, releases, commands):
+        self.folder, self.rng, self.releases, self.commands = folder, rng, releases, commands
         self.out, self.hosts = folder / "federation", folder / "hosts"
         network = f"127.{100 + os.getpid() % 100}.{os.getpid() // 100 % 250}"
         self._addresses = (f"{network}.{number}" for number in count(1))
@@ -51,20 +51,16 @@ class Operator:
 
     # the means
 
-    def mpreg(self, words, codes=(0,), program=(HEAD.mpreg,), at="us-global"):
-        script = f'[ -f federation/operator/env ] && . federation/operator/env; MPREG_API={self.url(at)} exec "$@"'
-        pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
-        with HEAD.start("bash", "-c", script, "bash", *program, *shlex.split(words), cwd=self.folder, **pipes) as it:
-            try:
-                output, errors = it.communicate(timeout=300)
-            finally:
-                it.kill()
-        assert codes is None or it.returncode in codes, f"mpreg {words}: {it.returncode}\n{output}\n{errors}"
-        return subprocess.CompletedProcess(words, it.returncode, output, errors)
+    def mpreg(self, words, codes=(0,), killed_at=0, at="us-global"):
+        script = f"[ -f federation/operator/env ] && . federation/operator/env; MPREG_API={self.url(at)} env -0"
+        env = dict(it.split("=", 1) for it in HEAD.run("bash", "-c", script, cwd=self.folder).split("\0") if it)
+        it = self.commands.run(shlex.split(words), self.folder, env, killed_at)
+        assert codes is None or it.returncode in codes, f"mpreg {words}: {it.returncode}\n{it.stdout}\n{it.stderr}"
+        return it
 
     def interrupted(self, words, steps):
         """Run a command that is killed at a random step, and then again."""
-        first = self.mpreg(words, (0, killed.KILLED), (HEAD.python, killed.__file__, self.rng.randint(1, steps)))
+        first = self.mpreg(words, (0, killed.KILLED), self.rng.randint(1, steps))
         return self.mpreg(words) if first.returncode else first
 
     def url(self, hub):
