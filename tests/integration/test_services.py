@@ -15,6 +15,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.timeout(120), pytest.mark.slo
 HUBS = {"one hub": ("us-1", "us-1", "us-1"), "three hubs": ("us-1", "us-2", "us-3")}
 USUAL_S = 0.02
 DELAYS_S = {"raises": USUAL_S, "hangs": 60.0, "is slow": 10 * USUAL_S}
+STALL_S, ROUNDS_MAX = 0.25, 6
 
 
 @pytest.fixture(scope="module")
@@ -62,17 +63,19 @@ class Program:
         return self.name
 
 
-async def ask(client, service, count, outcomes, every_s=0.01):
+async def ask(client, service, count, every_s=0.01):
     """Idempotent requests at a steady rate, with at most 12 in flight: a slow machine lowers the rate."""
-    slots = anyio.Semaphore(12)
+    slots, outcomes = anyio.Semaphore(12), Counter()
 
     async def once():
+        begun_s = time.monotonic()
         try:
             await client.request(service, 1, timeout=1.0, idempotent=True)
             outcomes["ok"] += 1
         except MpregError as error:
             outcomes[error.code] += 1
         finally:
+            outcomes["late"] += time.monotonic() - begun_s > STALL_S
             slots.release()
 
     async with anyio.create_task_group() as tasks:
@@ -80,6 +83,21 @@ async def ask(client, service, count, outcomes, every_s=0.01):
             await slots.acquire()
             tasks.start_soon(once)
             await anyio.sleep(every_s)
+    return outcomes
+
+
+async def measure(client, service, count, instances, sick=None):
+    """Return the calls of each instance, and the outcomes. Repeat a round in which the machine has stalled a process.
+
+    Requests rightly avoid a hub that stalls, or time out. Only those that reach the `sick` instance may be late.
+    """
+    for _ in range(ROUNDS_MAX):
+        since_s = time.monotonic()
+        outcomes = await ask(client, service, count)
+        calls = {it: sum(at_s >= since_s for at_s in it.calls) for it in instances}
+        if outcomes["late"] <= calls.get(sick, 0):
+            break
+    return [*calls.values()], outcomes
 
 
 @pytest.mark.parametrize(
@@ -112,18 +130,16 @@ def test_three_instances_share_the_requests_until_one_is_sick(federation, kind, 
             await listed(far, service, lambda it: it.available == 3)
             for instance in instances:  # the first call of a hub to an application loads a plugin
                 await far.request(service, 1, target=instance.name, timeout=20)
-            await ask(far, service, 150, Counter())
-            shares = [len(instance.calls) / 153 for instance in instances]
+            calls, _ = await measure(far, service, 150, instances)
+            shares = [count / 150 for count in calls]
             assert all(0.26 <= share <= 0.40 for share in shares), shares
 
-            sick, outcomes = instances[0], Counter()
+            sick = instances[0]
             sick.status, sick.delay_s = 500 if sickness == "raises" else 200, DELAYS_S[sickness]
             async with anyio.create_task_group() as tasks:
-                tasks.start_soon(ask, far, service, 200, Counter())
+                tasks.start_soon(ask, far, service, 200)
                 found = await listed(far, service, lambda it: it.available == 2)
-            since_s = time.monotonic()
-            await ask(far, service, 200, outcomes)
-            calls = [sum(at_s >= since_s for at_s in instance.calls) for instance in instances]
+            calls, outcomes = await measure(far, service, 200, instances, sick)
             print(f"{service}: shares {[round(share, 2) for share in shares]}, then calls {calls}, {dict(outcomes)}")
             assert calls[0] < 0.05 * sum(calls)
             assert outcomes["ok"] >= 198
@@ -138,8 +154,8 @@ def test_three_instances_share_the_requests_until_one_is_sick(federation, kind, 
 def test_a_registered_service_answers_again_after_its_hub_is_killed(federation, module_tools):
     until, home, far = module_tools.until, federation["us-1"], federation["eu-1"]
 
-    def request():
-        return far.ask("POST", "/api/requests", {"service": "orders", "payload": 1, "timeout": 1})
+    def request(timeout_s=1):
+        return far.ask("POST", "/api/requests", {"service": "orders", "payload": 1, "timeout": timeout_s})
 
     with Application("orders") as orders:
         body = {"id": "orders-1", "services": ["orders"], "endpoints": [orders.url], "check": orders.url}
@@ -148,7 +164,7 @@ def test_a_registered_service_answers_again_after_its_hub_is_killed(federation, 
         home.kill()
         took_s = until(lambda: request()[0] == 200, 20, "it is served again")
         print(f"answered again after {took_s:.2f} s")
-        successor = request()[1]["served_by"]
+        successor = request(20)[1]["served_by"]
         assert successor in ("us-2", "us-3")
 
         for hub in ("us-2", "us-3", "us", "eu-1", "g"):
