@@ -36,7 +36,12 @@ from mutations import ROOT, Change, Code, Finder, give
 TOOLS = ("mpreg-cli", "mpreg-testkit")
 NODE = "plugins/mpreg-node/mpreg_node"
 WHOLE_NODES = "tests/unit/[fk]*"  # `kernel` and `features`: the tests of both run whole nodes
-# Folder or file -> its tests. Only these and `SWARM` count. The first match holds.
+# Proxies, shortcuts and shared limits are tested from outside the node.
+REQUESTS = (
+    f"{WHOLE_NODES} tests/unit/api/test_proxies.py tests/sim/test_proxied_requests.py tests/sim/test_shortcuts.py"
+    " tests/swarm/test_listener_searches.py tests/swarm/test_shared_limits.py"
+)
+# Folder or file -> patterns of its tests. Only these and `SWARM` count. The first match holds.
 PARTS = {
     **{f"{NODE}/{half}/swap": "tests/sim/test_swap.py" for half in ("features", "builtin")},
     **{
@@ -52,6 +57,7 @@ PARTS = {
     f"{NODE}/kernel/journal.py": "tests/unit/[fkrs]*",
     f"{NODE}/features/shared/journaled_store.py": "tests/unit/[fkrs]*",
     f"{NODE}/kernel": WHOLE_NODES,
+    f"{NODE}/features/requests": REQUESTS,
     f"{NODE}/features": WHOLE_NODES,
     f"{NODE}/security/jwt.py": "tests/unit/tokens",
     f"{NODE}/security/token_files.py": "tests/unit/tokens",
@@ -293,9 +299,12 @@ class Mutants:
 
 def own(test: Path) -> tuple[str, ...]:
     """The parts that the tests of a file concern."""
-    return tuple(
-        part for part, tests in PARTS.items() if test == SWARM or set(ROOT.glob(tests)) & {test, *test.parents}
-    )
+    return tuple(part for part in PARTS if test == SWARM or tests_of(part) & {test, *test.parents})
+
+
+def tests_of(part: str) -> set[Path]:
+    """The folders and files of a part's tests."""
+    return {path for pattern in PARTS[part].split() for path in ROOT.glob(pattern)}
 
 
 def wanted(path: str, only: Sequence[str]) -> bool:
@@ -322,7 +331,7 @@ def main() -> int:
     parts = [part for part in PARTS if any(wanted(str(path.relative_to(ROOT)), args.only) for path in python(part))]
     if not parts:
         parser.error(f"--only: expected a piece of a path in {', '.join(PARTS)}; got {', '.join(args.only)}")
-    tests = sorted({str(path) for part in parts for path in (*ROOT.glob(PARTS[part]), SWARM)})
+    tests = sorted({str(path) for part in parts for path in (*tests_of(part), SWARM)})
     os.environ.pop("RETRY_FLAKY", None)  # a test that fails once has noticed the mistake
     usual = [word for word in PROJECT["tool"]["pytest"]["ini_options"]["addopts"] if word != "-ra"]  # of the terminal
     options = [

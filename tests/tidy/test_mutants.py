@@ -81,4 +81,4 @@ def test_a_mistake_survives_if_no_test_gets_there():
 def test_each_part_has_its_tests():
     for part, tests in import_module("mutants").PARTS.items():
         assert (ROOT / part).exists(), part
-        assert list(ROOT.glob(tests)), tests
+        assert all(list(ROOT.glob(pattern)) for pattern in tests.split()), tests
