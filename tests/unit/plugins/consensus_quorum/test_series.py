@@ -4,7 +4,7 @@ import pytest
 from msgspec import structs
 from quorum_story import member
 
-from mpreg_consensus_quorum.messages import BATCH_MAX, BATCHED_BYTES_MAX
+from mpreg_consensus_quorum.messages import BATCH_MAX, BATCHED_BYTES_MAX, Commit, Prepare
 from mpreg_consensus_quorum.series import HEDGE_NS, HOLD_NS, SERIES_MIN
 from mpreg_core import Speaks, seconds
 
@@ -182,7 +182,7 @@ def is_held(pool, name, hop_s=HOP_S):
 
 def test_a_pause_ends_a_series_however_long_it_was(pool):
     cost_of(pool, 60, rest_s=0.02)
-    assert not is_held(pool, pool.propose("n0"))
+    assert [is_held(pool, pool.propose("n0")) for _ in range(SERIES_MIN + 1)] == [False] * SERIES_MIN + [True]
 
 
 def test_concurrent_proposals_are_a_series_also_after_a_pause(pool):
@@ -194,7 +194,55 @@ def test_concurrent_proposals_are_a_series_also_after_a_pause(pool):
 def test_a_series_that_a_read_has_ended_begins_from_zero(pool):
     read = pool.read("n1")
     assert pool.run(0.002, until=lambda: pool.read_done(read))
-    assert not any(is_held(pool, pool.propose("n0")) for _ in range(SERIES_MIN - 1))
+    assert not any(is_held(pool, pool.propose("n0")) for _ in range(SERIES_MIN))
+    assert cost_of(pool, 1)[1] == [1, 1, 1], "its first write finds the fastest quorum"
+    assert cost_of(pool, 1)[1] == [1, 1, 0]
+
+
+def test_a_write_of_an_ended_series_is_not_held_by_the_next_series(pool):
+    name = pool.propose("n0")
+    pool.read("n1")
+    pool.run(1.5 * HOP_S)
+    for number in range(SERIES_MIN + 1):
+        pool.propose("n0", f"key-{number}")
+    assert not is_held(pool, name)
+
+
+def test_held_commits_are_sent_before_another_quorum_is_preferred(me):
+    for number in range(SERIES_MIN + 1):
+        me.propose(f"p{number}", key=f"k{number}").promise("a", "b", key=f"k{number}")
+    assert me.vote("a", "b", key="k0").sent(Commit) == []
+    sent = me.vote("a", "c", key="k1").sent(Commit)
+    assert sorted((node, it.decision.proposal.id) for to, it in sent for node in to) == [(it, "p0") for it in "abcd"]
+
+
+def test_a_change_of_the_voters_ends_the_series(make_pool):
+    pool = make_pool(4, voters=3, delay=(HOP_S, HOP_S))
+    pool.run(0.01)
+    cost_of(pool, SERIES_MIN + 4)
+    pool.set_voters(pool.nodes, 2)
+    while "n3" not in pool.nodes["n0"].machine.voters():
+        write(pool, 0.1)
+    assert not is_held(pool, pool.propose("n0"))
+
+
+def test_a_write_that_the_preferred_voter_rejects_takes_a_higher_ballot_when_that_quorum_is_late(pool):
+    cost_of(pool, SERIES_MIN, rest_s=seconds(HOLD_NS) + HOP_S)
+    pool.cut = {("n2", "n0")}
+    pool.propose("n2")
+    pool.crash("n2")
+    pool.run(HOP_S)
+    write(pool, seconds(HEDGE_NS) + 0.006)
+
+
+def test_a_late_vote_does_not_end_a_series_if_no_other_voter_could_be_asked(make_pool):
+    pool = make_pool(2, delay=(HOP_S, HOP_S))
+    pool.run(0.01)
+    cost_of(pool, SERIES_MIN + 4)
+    pool.disk = (2 * seconds(HEDGE_NS),) * 2
+    name = write(pool, 0.1)
+    pool.run(HOP_S)
+    assert pool.committed_at(name) == ["n0"]
 
 
 def test_a_late_quorum_ends_the_series(pool):
@@ -205,6 +253,20 @@ def test_a_late_quorum_ends_the_series(pool):
 def test_the_commit_of_a_large_value_is_not_held(pool):
     assert is_held(pool, pool.propose("n0", value=bytes(BATCHED_BYTES_MAX)))
     assert not is_held(pool, pool.propose("n0", value=bytes(BATCHED_BYTES_MAX + 1)))
+
+
+def test_the_commit_of_a_write_that_has_timed_out_is_not_held(pool):
+    name = pool.propose("n0", timeout=HOP_S)
+    assert not is_held(pool, name)
+    assert pool.status(name, "n0") == ["timeout", "committed"]
+
+
+def test_a_held_commit_and_an_unwritten_decision_delay_no_earlier_timer(pool):
+    pool.lost = (Prepare,)
+    name = pool.propose("n0", "stuck", timeout=0.002)
+    write(pool)
+    pool.run(0.002)
+    assert pool.status(name, "n0") == ["timeout"]
 
 
 def test_a_full_batch_of_commits_is_not_held(pool):
