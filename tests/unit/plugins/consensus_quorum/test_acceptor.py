@@ -34,6 +34,7 @@ from mpreg_consensus_quorum.messages import (
     Vote,
     VoterConfig,
     VoterStatus,
+    noop,
 )
 from mpreg_consensus_quorum.options import QuorumOptions
 from mpreg_consensus_quorum.records import ManualVote, Promised, RecordBatch, Refused, Voted, decode_all
@@ -578,3 +579,32 @@ def test_a_voter_that_has_left_may_complete_a_list_whose_quorum_needs_it(make_so
     solo = make_solo()
     solo.call("on_members", [member("a", "left"), member("b", "failed"), member("c", "failed")])
     assert set(votes_on_list(solo, 1, ("a", "b", "d", "me"))) == {True}
+
+
+def test_a_list_of_voters_that_differs_from_the_held_one_is_not_refused_at_first(make_solo: Any) -> None:
+    solo, votes = make_solo(), []
+    for round, ids in enumerate([("a", "b", "c"), ("a", "b", "d"), ("a", "b", "d")], 1):
+        value = msgspec.msgpack.encode(VoterConfig(ids, (0,) * 3, ALL))
+        accept = Accept(STAMP, VOTERS_KEY, 2, ballot(round), Proposal("".join(ids), VOTERS_KEY, value, "a", 0, 1))
+        votes.append([each.yes for each in solo.hear("a", accept) if isinstance(each, Vote)])
+    assert votes == [[], [], [False]]
+
+
+@pytest.mark.parametrize(("sender", "yes"), [("d", True), ("e", False)])
+def test_only_a_voter_that_lost_its_memory_lets_a_refused_list_be_finished(
+    make_solo: Any, sender: str, yes: bool
+) -> None:
+    solo = make_solo()
+    assert votes_on_list(solo, 1, ALL, life_of_d=5) == [False]
+    solo.hear(sender, VoterStatus(STAMP, 9, forgot=True))
+    assert votes_on_list(solo, 50, ALL, life_of_d=5) == [yes, yes]
+
+
+@pytest.mark.parametrize(("accepted", "recovers"), [(X, True), (noop("k", "a"), False)], ids=["proposal", "no-op"])
+def test_after_a_restart_it_recovers_a_key_unless_it_has_accepted_the_no_op(
+    make_solo: Any, accepted: Proposal, recovers: bool
+) -> None:
+    me = Story(make_solo())
+    me.hear("a", Accept(STAMP, "k", 1, ballot(1), accepted)).sent()
+    me.effects += me.solo.start()
+    assert bool(me.wait(0.1).sent(Prepare)) == recovers

@@ -80,3 +80,12 @@ def test_an_answer_with_the_highest_number_does_not_count(me: Story) -> None:
     me.promise("b", accepted=Accepted(Ballot(1, "a", 1), false("k", END), 2))
     assert me.solo.drops() == {"malformed": 3}
     assert me.promise("c", "d").vote("c", "d").ends() == [("p", "committed")]
+
+
+@pytest.mark.parametrize(("beyond", "drops"), [(0, {}), (1, {"malformed": 2})])
+def test_the_highest_number_that_is_allowed_counts_in_a_promise(me: Story, beyond: int, drops: dict[str, int]) -> None:
+    me.propose("p")
+    highest = me.promise("c").solo.engine._state.number_max + beyond
+    me.promise("a", accepted=Accepted(Ballot(highest, "a", 1), false("k"), 2))
+    me.promise("b", accepted=Accepted(Ballot(1, "a", 1), false("k", highest), 2))
+    assert me.solo.drops() == drops

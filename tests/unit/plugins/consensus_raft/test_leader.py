@@ -137,6 +137,13 @@ def test_a_follower_responds_to_a_commit_notice_only_if_the_response_has_news() 
     assert responses(5, round_=1) == 1, "check quorum needs a response in each heartbeat interval"
 
 
+def test_a_follower_responds_to_repeated_entries_also_if_they_raise_the_commit_index() -> None:
+    lone = Lone(election_timeout=60, heartbeat_interval=1)
+    first = lone.follow(1, 1)
+    again = lone.hear("n1", AppendEntries(LOG, 1, 1, 1, 2, 0, (entry(1, 1),)))
+    assert (again, lone.machine.snapshot().commit) == (first[-1:], 2), "the leader may have lost the first response"
+
+
 def test_a_decision_is_ordered_only_after_all_earlier_ones_were_reported() -> None:
     entries = [Entry(1, Proposal(f"p{number}", f"k{number}", b"v", "n1", 0, 1_000)) for number in range(4)]
 
