@@ -132,6 +132,14 @@ def test_in_an_older_cluster_all_begins_anew_but_what_waits_is_asked_for_there(m
     assert to_whom(me.sent(InventoryRequest, Fetch)) == []
 
 
+def test_a_proposal_that_has_timed_out_does_not_come_along_to_an_older_cluster(me: Story) -> None:
+    assert me.propose("late", seconds=0.1).wait(0.2).ends() == [("late", "timeout")]
+    older = ConfigId(1, ClusterId(0, "a"))
+    me.hear("a", VoterStatus(older, 1)).hear("b", VoterStatus(older, 1)).wait(1)
+    assert me.solo.engine.snapshot().campaigns == 0
+    assert me.propose("p").promise("a").vote("a").ends() == [("p", "committed")]
+
+
 # the next list
 
 

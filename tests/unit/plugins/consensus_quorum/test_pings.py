@@ -4,7 +4,16 @@ import pytest
 from msgspec import structs
 from quorum_story import OTHERS, S, Story, member
 
-from mpreg_consensus_quorum.messages import Accept, Inventory, InventoryEntry, InventoryRequest, Ping, Pong, Prepare
+from mpreg_consensus_quorum.messages import (
+    Accept,
+    Fetch,
+    Inventory,
+    InventoryEntry,
+    InventoryRequest,
+    Ping,
+    Pong,
+    Prepare,
+)
 from mpreg_core import DATAGRAM_BYTES_MAX, Proposal, Speaks
 
 
@@ -89,3 +98,24 @@ def test_a_page_is_requested_again_only_when_a_pong_shows_that_it_is_lost(me: St
 def test_no_page_is_awaited_from_a_member_that_has_failed_since(me: Story) -> None:
     asked_for_a_page(me).do("on_members", [member("a", "failed")]).do("on_members", [member("a")])
     assert "a" in receivers(me.wait(3), InventoryRequest)
+
+
+def test_a_member_that_answers_pings_stays_the_source_of_its_decisions(me: Story) -> None:
+    entries = tuple(InventoryEntry(f"k{number}", 1, None, 1) for number in range(2))
+    me.hear("a", Inventory(0, 1, 0, 2, False, entries))
+    assert receivers(me, Fetch) == ["a"]
+    for _ in range(40):
+        me.wait(0.1).hear("a", Pong(0))  # it was sent before the request, which is still on its way
+    assert receivers(me, Fetch) == []
+    assert {*receivers(me.wait(10), Fetch)} - {"a"}
+
+
+def test_a_key_that_a_member_did_not_send_is_requested_at_once_only_after_news_of_it(me: Story) -> None:
+    def reports(voter: str, since: int) -> list[str]:
+        return receivers(
+            me.hear(voter, Inventory(0, 1, since, since + 1, False, (InventoryEntry("k", 1, None, 1),))), Fetch
+        )
+
+    assert reports("a", 0) == ["a"]
+    me.hear("a", Pong(99))
+    assert (reports("a", 1), reports("b", 0)) == ([], ["b"])

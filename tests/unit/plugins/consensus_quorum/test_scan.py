@@ -41,7 +41,8 @@ def behind(me: Story) -> Story:
     for key in ("kept", "also", "removed"):
         commit(me, key)
     me.hear("a", Commit(me.solo.config_id.cluster, imposed(3, HORIZON, "a"), 0))
-    assert me.next_sent(Scan)[1].since == 0
+    first = me.next_sent(Scan)[1]
+    assert (first.since, first.page_bytes) == (0, 0), "the first page has the default size"
     return me
 
 

@@ -1,5 +1,6 @@
 """What a node asks for itself: proposals and reads go to whoever leads, until they are answered or out of time."""
 
+from collections.abc import Sized
 from functools import partial
 from typing import Any
 from unittest.mock import patch
@@ -224,3 +225,15 @@ def test_ended_proposals_with_large_values_are_forgotten_sooner() -> None:
         propose(lone, *(proposal(f"p{number}", 10, value=b"v" * 300) for number in range(8)))
         lone.wait(400)
     assert [view.proposal.id for view in lone.machine.proposals()] == ["p5", "p6", "p7"]
+
+
+def test_a_follower_keeps_no_more_after_many_forwarded_proposals_than_after_a_few() -> None:
+    lone, sizes = Lone(max_proposals=2), []
+    lone.follow(1)
+    for number in range(10):
+        forwarded = proposal(f"p{number:02}", ms=1)
+        assert propose(lone, forwarded) == [ForwardProposal(forwarded)]
+        lone.wait(2)
+        assert ended(lone) == [(forwarded.id, "timeout", 0)]
+        sizes.append(sum(len(it) for it in vars(lone.machine._requests).values() if isinstance(it, Sized)))
+    assert sizes[-1] == sizes[2]
