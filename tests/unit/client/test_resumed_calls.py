@@ -9,6 +9,7 @@ from mpreg_client.middleware.chain import MiddlewareChain
 from mpreg_client.parts.messages import LAST_SEGMENT, End, Segment, segment_of
 from mpreg_client.parts.server import AFTER_CANCEL_S, AFTER_HUB_S, STOPPED, CallServer
 from mpreg_client.runtime.call_path import ServedPath
+from mpreg_client.runtime.slots import Slots
 from mpreg_client.wire.parts import GO_AWAY, IDLE_S, INTERRUPTED
 from mpreg_core.api.messages import Request
 from mpreg_core.errors import MpregError
@@ -52,9 +53,9 @@ class Path:
 class Instance:
     """Its handler sends one item, and a last one after `go_on`. `running` counts the handlers."""
 
-    def __init__(self, tasks):
+    def __init__(self, tasks, shared=None):
         self.tasks, self.go_on, self.running = tasks, anyio.Event(), 0
-        self.server = CallServer("feed", self.handle, MiddlewareChain(), 1, None, is_set=True)
+        self.server = CallServer("feed", self.handle, MiddlewareChain(), 1, shared, is_set=True)
 
     async def handle(self, request, call):
         self.running += 1
@@ -198,3 +199,14 @@ async def test_an_instance_that_stops_ends_its_calls_and_declines_the_queued_one
         await anyio.sleep(0.2)
         assert (first.segments[-1].reset, instance.running) == (STOPPED, 0)
         assert (queued.outcome, queued.sent) == ("overloaded", [])
+
+
+@pytest.mark.slow
+async def test_services_that_share_a_limit_take_the_same_slots():
+    async with anyio.create_task_group() as tasks:
+        slots = Slots()
+        one, other = Instance(tasks, slots), Instance(tasks, slots)
+        assert ((await one.opens()).items[:1], (await other.opens()).outcome) == ([b"1"], "overloaded")
+        await one.server.close()
+        assert (await other.opens()).items[:1] == [b"1"]
+        await other.server.close()
