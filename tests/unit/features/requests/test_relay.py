@@ -250,3 +250,36 @@ def test_a_hub_tells_a_node_that_it_has_refused_of_free_slots_once_and_then_that
     hub.ends(server, call)
     notices = [it for it in hub.passes(500) if isinstance(it[1], RoomFrame)]
     assert notices == [(ABOVE, RoomFrame("one", slots)) for slots in (1, 0, 0)]
+
+
+def test_a_node_whose_request_is_refused_for_good_gets_no_notices(hub):
+    hub.says(SERVERS[0], Offer(2, "one", concurrency=1))
+    server, call = hub.opens("one", "first", credit=0)
+    done = hub.is_asked(ABOVE, RequestFrame("second", "one", b"1", (ABOVE,), 6, 200)) + hub.passes(300)
+    assert [(it.id, it.shed) for _, it in done] == [("second", "full")]
+    hub.ends(server, call)
+    assert hub.passes(500) == []
+
+
+def test_a_late_first_item_gives_no_latency_if_a_later_call_has_overtaken_it(hub):
+    hub.says(SERVERS[1], Offer(2, "own", False))
+    server, call = hub.accepted(has_items=False)
+    hub.passes(900)
+    hub.says(server, Part(call.call, b"x", True))
+    _, later = hub.accepted(has_items=True, request_id="later")
+    hub.passes(300)
+    hub.ends(server, later), hub.ends(server, call)
+    assert max(hub.backend(server).latency_ns, *hub.backend(server).latencies_ns) < NS_PER_MS
+
+
+@pytest.mark.parametrize(("wanted", "stays"), [("one", True), ("two", False)])
+def test_a_request_competes_for_a_slot_only_if_another_node_waits_for_the_same_service(hub, wanted, stays):
+    def is_refused(sender, request_id, service, **more):
+        frame = RequestFrame(request_id, service, b"1", (sender,), 6, 2000, may_spill=True, **more)
+        return any(isinstance(it, ReplyFrame) for _, it in hub.is_asked(sender, frame) + hub.passes(100))
+
+    for service in ("one", "two"):
+        hub.says(SERVERS[0], Offer(2, service, concurrency=1))
+        hub.opens(service, service, credit=0)
+    assert is_refused("a", "other", wanted)
+    assert is_refused(ABOVE, "old", "one", queued_ms=200) != stays

@@ -210,3 +210,23 @@ def test_the_surplus_of_one_share_spares_the_others(pay):
 def test_an_invalid_split_is_refused(split, words):
     with pytest.raises(InvalidInputError, match=words):
         check_policy("mpreg.policy/pay", {"split": split}, "federation")
+
+
+@pytest.mark.slow
+def test_a_split_gives_no_share_to_a_request_with_a_target(pay):
+    pay.place("c-1", tags=V1), pay.place("c-2", tags=V2)
+    pay.split((V1, 100))
+    splits = pay.core("l-us-1").requests.locator.splits
+    assert splits.assign(FlowKey("pay")).selection is not None
+    assert splits.assign(FlowKey("pay", node="c-2")).selection is None
+    assert pay.stream("l-us-1", 0.05, node="c-2") == {"c-2": 1}
+
+
+@pytest.mark.slow
+def test_the_tags_of_a_split_leave_the_directory_with_it(pay):
+    pay.place("l-eu-1", tags=V1), pay.place("l-eu-1", tags=V2)
+    before = rows(pay)
+    pay.split((V1, 90), (V2, 10))
+    assert rows(pay) != before
+    pay.put("mpreg.policy/pay", {})
+    assert rows(pay) == before

@@ -1,0 +1,112 @@
+"""What a hub tells its callers and its neighbours about single attempts, with both played by the test."""
+
+import pytest
+from msgspec import structs
+from played import HELLO, ME
+from played_requests import SERVERS, RequestHub, attempts_in
+
+from mpreg_client.wire.error_details import ErrorDetails
+from mpreg_client.wire.frames import Answer, ClientRequest, Done, Handled, Offer
+from mpreg_core.api.identity import Identity
+from mpreg_core.units import NS_PER_MS
+from mpreg_node.access.authorization import BUILT_IN
+from mpreg_node.access.enforcement import Access
+from mpreg_node.features.operations.services.overloaded_services import overload_metrics
+from mpreg_node.features.requests.capacity.limiter import RETRY_AFTER_MS_MIN
+from mpreg_node.features.requests.health.breakers import SKIPPED_TURNS
+from mpreg_node.features.requests.lifecycle.frames import Hop, ReplyFrame
+
+
+@pytest.fixture
+def hub(federation):
+    return RequestHub(federation)
+
+
+def asks(hub, service, number=1, budget_ms=1000, **more):
+    return hub.says(ME, ClientRequest(number, service, b"1", budget_ms, **more))
+
+
+def answer_in(done):
+    (answer,) = [it for to, it in done if to == ME and isinstance(it, Answer)]
+    return answer
+
+
+@pytest.mark.parametrize(("given_ms", "told_ms"), [(0, RETRY_AFTER_MS_MIN), (700, 700)])
+def test_a_caller_gets_the_retry_after_of_an_instance_that_declines_or_else_an_estimate(hub, given_ms, told_ms):
+    hub.says(SERVERS[0], Offer(2, "one"))
+    ((server, call),) = asks(hub, "one")
+    details = ErrorDetails(retry_after_ms=given_ms).encode()
+    answer = answer_in(hub.says(server, Handled(call.call, "overloaded", details, "full", False)))
+    assert (answer.code, answer.retry_after_ms) == ("overloaded", told_ms)
+
+
+@pytest.mark.parametrize(("has_metadata", "told"), [(True, ("overloaded", 700)), (False, ("handler_failed", 0))])
+def test_an_older_client_gets_the_status_429_of_an_application_as_a_handlers_error(hub, has_metadata, told):
+    hub.says(ME, structs.replace(HELLO, has_metadata=has_metadata))
+    ((node, frame),) = asks(hub, "pay", target="a")
+    details = ErrorDetails(status=429).encode()
+    reply = ReplyFrame(frame.id, "overloaded", details, node.host, frame.path, "429", True, 700)
+    answer = answer_in(hub.is_asked(node.host, reply))
+    assert (answer.code, answer.retry_after_ms) == told
+
+
+def test_the_error_of_a_handler_gets_no_suggestion_of_another_name(hub):
+    hub.says(SERVERS[0], Offer(2, "owns"))
+    ((server, call),) = asks(hub, "owns")
+    hub.says(server, Offer(3, "owns", False))
+    assert answer_in(hub.ends(server, call, "no_route", message="of a nested call")).message == "of a nested call"
+
+
+def test_a_trace_follows_the_attempt_that_has_answered_and_not_the_hedged_one(hub):
+    request_id, first, _ = hub.asks(idempotent=True, hedge_ns=5 * NS_PER_MS, trace=f"00-{1:032x}-{2:016x}-01")
+    assert len(attempts_in(hub.passes(10))) == 1
+    reply = ReplyFrame(request_id, "", b"2", first.host, (), hops=(Hop(first.host, 1, 0, 0, 0, ""),))
+    (answer,) = [it for to, it in hub.is_asked(first.host, reply) if to == "caller"]
+    assert [(it.node, it.to) for it in answer.hops] == [(first.host, ""), ("l-us-1", first.host)]
+
+
+def test_a_client_that_has_its_grant_again_serves_again(hub):
+    server = SERVERS[0]
+    hub.says(server, Offer(2, "one"))
+
+    def becomes(role):
+        session = hub.core.clients.sessions[server]
+        session.identity = Identity("bill", role)
+        session.access = Access(session.identity, "client", "", lambda: BUILT_IN, lambda _: None)
+        return hub.does(lambda _: hub.core.clients.reauthorize())
+
+    assert {it.code for _, it in becomes("viewer") if isinstance(it, Done)} == {"forbidden"}
+    assert server not in dict(attempts_in(asks(hub, "one")))
+    becomes("operator")
+    assert [to for to, _ in attempts_in(asks(hub, "one", 2))] == [server]
+
+
+def test_the_metrics_name_a_service_as_it_is_offered_unless_it_takes_bodies(hub):
+    hub.says(SERVERS[0], Offer(2, "body.shop", concurrency=1))
+    asks(hub, "body.shop")
+    metrics = overload_metrics(hub.now_ns, hub.core.requests.locator.planner.breakers)
+    assert {dict(labels).get("service") for (_, labels), _ in metrics} & {"shop", "body.shop"} == {"body.shop"}
+
+
+def test_the_queue_of_a_service_lasts_as_long_as_one_of_its_instances(hub):
+    for server in SERVERS:
+        hub.says(server, Offer(2, "two", concurrency=1))
+    for server, call in [*asks(hub, "two", 1), *asks(hub, "two", 2)]:
+        hub.ends(server, call)
+    queues = []
+    for server in SERVERS:
+        hub.says(server, Offer(3, "two", False))
+        hub.passes(1000)
+        queues.append("two" in hub.core.requests.locator.planner.breakers.queues.services)
+    assert queues == [True, False]
+
+
+def test_a_silent_instance_loses_some_turns_and_then_gets_them_again(hub):
+    ((silent, _),) = asks(hub, "own")
+    assert answer_in(hub.passes(1100)).code == "timeout"
+    turns = []
+    for number in range(2, 4 * SKIPPED_TURNS):
+        ((server, call),) = attempts_in(asks(hub, "own", number))
+        turns.append(server == silent)
+        hub.ends(server, call)
+    assert (sum(turns[:SKIPPED_TURNS]), 4 < sum(turns[-SKIPPED_TURNS:]) < 12) == (0, True)
