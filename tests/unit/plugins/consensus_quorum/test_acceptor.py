@@ -597,6 +597,7 @@ def test_only_a_voter_that_lost_its_memory_lets_a_refused_list_be_finished(
     solo = make_solo()
     assert votes_on_list(solo, 1, ALL, life_of_d=5) == [False]
     solo.hear(sender, VoterStatus(STAMP, 9, forgot=True))
+    assert solo.engine.forgetful() == [sender] * yes
     assert votes_on_list(solo, 50, ALL, life_of_d=5) == [yes, yes]
 
 

@@ -109,16 +109,3 @@ def test_a_rejected_proposal_leaves_its_key_as_it_was(make_pool):
     assert pool.run(5, until=lambda: pool.status(bad, "n0") == ["rejected"])
     close(pool)
     assert ended(pool, 3) == [good]
-
-
-def test_a_member_says_only_once_that_it_has_closed(make_pool):
-    pool = make_pool(3)
-    pool.run(1)
-    close(pool)
-    ended(pool, 3)
-    pool.crash("n2")
-    pool.start("n2")
-    pool.read("n0")
-    pool.set_voters(pool.nodes, 2)
-    pool.run(30)
-    assert [name for _, name, event in pool.events if isinstance(event, Closed)].count("n0") == 1

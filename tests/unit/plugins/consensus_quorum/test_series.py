@@ -4,7 +4,7 @@ import pytest
 from msgspec import structs
 from quorum_story import member
 
-from mpreg_consensus_quorum.messages import BATCH_MAX, BATCHED_BYTES_MAX, Commit, Prepare
+from mpreg_consensus_quorum.messages import BATCH_MAX, BATCHED_BYTES_MAX, Commit
 from mpreg_consensus_quorum.series import HEDGE_NS, HOLD_NS, SERIES_MIN
 from mpreg_core import Speaks, seconds
 
@@ -261,12 +261,12 @@ def test_the_commit_of_a_write_that_has_timed_out_is_not_held(pool):
     assert pool.status(name, "n0") == ["timeout", "committed"]
 
 
-def test_a_held_commit_and_an_unwritten_decision_delay_no_earlier_timer(pool):
-    pool.lost = (Prepare,)
-    name = pool.propose("n0", "stuck", timeout=0.002)
-    write(pool)
-    pool.run(0.002)
-    assert pool.status(name, "n0") == ["timeout"]
+def test_a_held_commit_and_an_unwritten_decision_delay_no_earlier_timer(me):
+    for number in range(SERIES_MIN + 1):
+        me.propose(f"p{number}", key=f"k{number}").promise("a", "b", key=f"k{number}")
+    me.propose("short", seconds=seconds(HOLD_NS) / 2)
+    assert me.vote("a", "b", key="k0").sent(Commit) == []
+    assert me.wait(seconds(HOLD_NS) / 2).ends() == [("p0", "committed"), ("short", "timeout")]
 
 
 def test_a_full_batch_of_commits_is_not_held(pool):
