@@ -6,8 +6,9 @@ from played import HELLO, ME
 from played_requests import SERVERS, RequestHub, attempts_in
 
 from mpreg_client.wire.error_details import ErrorDetails
-from mpreg_client.wire.frames import Answer, ClientRequest, Done, Handled, Offer
+from mpreg_client.wire.frames import Answer, CancelRequest, ClientRequest, Done, Handled, Offer
 from mpreg_core.api.identity import Identity
+from mpreg_core.contracts.events import BreakerChanged
 from mpreg_core.units import NS_PER_MS
 from mpreg_node.access.authorization import BUILT_IN
 from mpreg_node.access.enforcement import Access
@@ -109,4 +110,27 @@ def test_a_silent_instance_loses_some_turns_and_then_gets_them_again(hub):
         ((server, call),) = attempts_in(asks(hub, "own", number))
         turns.append(server == silent)
         hub.ends(server, call)
-    assert (sum(turns[:SKIPPED_TURNS]), 4 < sum(turns[-SKIPPED_TURNS:]) < 12) == (0, True)
+    assert (any(turns[:SKIPPED_TURNS]), 4 < sum(turns[-SKIPPED_TURNS:]) < 12) == (False, True)
+
+
+@pytest.mark.slow
+def test_an_instance_whose_callers_give_up_is_ejected_for_its_timeouts(hub):
+    hanging, told = SERVERS[0], []
+    for number in range(1, 200):
+        ((server, call),) = attempts_in(asks(hub, "own", number, 5000))
+        if server == hanging:
+            told += hub.passes(600) + hub.says(ME, CancelRequest(number))
+        else:
+            told += hub.passes(1) + hub.ends(server, call)
+        if changes := [it for _, it in told if isinstance(it, BreakerChanged)]:
+            break
+    assert [(it.state, it.reason) for it in changes] == [("open", "timeouts: no reply within 600 ms")]
+
+
+def test_a_hub_keeps_no_breaker_for_a_service_that_only_one_node_below_it_has(hub):
+    hub.fed.world.command("a", lambda core: core.registry.serve("single"))
+    hub.fed.world.run(1)
+    hub.now_ns = hub.fed.world.now_ns
+    for service in ("single", "pay"):
+        assert answer_in(hub.ends(*attempts_in(asks(hub, service))[0])).code == ""
+    assert list(hub.core.requests.locator.planner.breakers.services) == ["pay"]

@@ -1,11 +1,14 @@
 """The tickets and slots that a node keeps for its proxies, with the test as the hub that has the instance."""
 
 import pytest
+from played import ME
 from played_requests import RequestHub
 
-from mpreg_client.wire.frames import RequestEnvelope
+from mpreg_client.wire.frames import ClientRequest, RequestEnvelope
 from mpreg_core.units import NS_PER_MS
+from mpreg_node.features.requests.lifecycle.attempt import Attempt
 from mpreg_node.features.requests.lifecycle.frames import FlowKey, RequestFrame
+from mpreg_node.features.requests.proxies.attempts import ProxyAttempt
 from mpreg_node.features.requests.proxies.loans import TRUSTED_NS
 from mpreg_node.features.requests.proxies.messages import FAR_MS, Picked, Report, Ticket
 from mpreg_node.features.requests.proxies.picks import Pick
@@ -22,7 +25,11 @@ class Borrower(RequestHub):
         super().__init__(federation)
         parts, self.reports, self.picks, self.is_heard = self.core.proxies.parts, [], [], True
         self.loans, self.tickets = parts.loans, parts.tickets
-        parts.hubs.report, parts.hubs.pick = self._report, lambda hub, call, then: self.picks.append((call, then))
+        parts.hubs.report, parts.hubs.pick = self._report, self._pick
+
+    def _pick(self, hub, call, then):
+        self.picks.append((call, then))
+        return ""
 
     def _report(self, node, report, then=None):
         self.reports.append(report)
@@ -119,3 +126,25 @@ def test_only_from_a_far_hub_it_fetches_tickets_for_the_next_request_and_not_for
         node.now(lambda then=then: then(Picked([ticket(rtt_ms=rtt_ms)])))
     node.passes(5000)
     assert len(node.picks) == len(counts)
+
+
+def test_the_head_of_a_response_frees_a_slot_at_its_instance_and_not_at_the_hub_between(node):
+    breakers = node.core.requests.locator.planner.breakers
+    node.ends(*node.says(ME, ClientRequest(1, "pay", b"1", 1000))[0])
+    hub = breakers.find("pay", "a")
+    instance = node.now(lambda: node.core.proxies.parts.instances.use("pay", "app", 4, 0))
+    attempt = ProxyAttempt(node.core.requests.parts.attempts, Attempt("id", node.now_ns, hub, to="a"), None)
+    node.now(lambda: (attempt.near.begin(), attempt.reach(instance, breakers, 1000), attempt.on_head()))
+    assert (instance.active, hub.active) == (0, 1)
+    node.now(attempt.on_body)
+    assert (instance.streaming, hub.streaming) == (1, 1)
+
+
+def test_a_slot_that_comes_after_its_request_has_ended_is_returned(node):
+    given = ("gateway", "elsewhere", "caller", 5000, 5000, 0, b"", None, False, False, False, 0)
+    call = node.now(lambda: node.core.proxies.open(*given))
+    node.now(lambda: node.picks[0][1](Picked([ticket(needs_lease=True)])))
+    (answer,) = [then for claim, then in node.picks if claim.wants_lease]
+    node.now(lambda: node.core.proxies.end(call.request.id, None, "", None, 0))
+    node.now(lambda: answer(Picked([ticket(leases=(("far", "slot"),))])))
+    assert (call.outcome, node.has_returned()) == (None, True)
