@@ -288,6 +288,7 @@ from mpreg_core.names import TIERS as TIERS
 from mpreg_core.names import Endpoint as Endpoint
 from mpreg_core.names import Plane as Plane
 from mpreg_core.names import Tier as Tier
+from mpreg_core.names import is_address as is_address
 from mpreg_core.names import is_id as is_id
 from mpreg_core.text_files import read_text_file as read_text_file
 from mpreg_core.toolbox.outliers import Outliers as Outliers

@@ -39,8 +39,8 @@ from mpreg_core import (
     ServiceContext,
     ServicePlan,
     Tls,
+    is_address,
 )
-from mpreg_core.names import is_address
 from mpreg_node import Access, Authentication, CounterKey, Listener, listening
 
 _ACCESS, _ROLE = "mpreg.access", "mpreg.role"

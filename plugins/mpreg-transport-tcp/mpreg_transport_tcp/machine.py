@@ -8,8 +8,7 @@ from math import inf
 from random import Random
 from typing import Literal, NamedTuple
 
-from mpreg_core import Backoff, Endpoint, Trouble
-from mpreg_core.names import is_address
+from mpreg_core import Backoff, Endpoint, Trouble, is_address
 
 RECONNECT_S = Backoff(0.05, 5.0)
 ENDPOINTS_MAX = 4096  # endpoints that a table below remembers; the oldest entry goes first

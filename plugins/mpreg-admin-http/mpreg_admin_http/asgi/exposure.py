@@ -5,8 +5,7 @@ from collections.abc import Mapping
 from mpreg_admin_http.asgi.reverse_proxy import ReverseProxy
 from mpreg_admin_http.options import AdminHttpOptions
 from mpreg_admin_http.server.server import is_loopback
-from mpreg_core import ConfigError, Endpoint, Json, ServicePlan
-from mpreg_core.names import is_address
+from mpreg_core import ConfigError, Endpoint, Json, ServicePlan, is_address
 
 SETTINGS = {"http": "network.listen_port", "metrics": "monitoring.metrics_port"}
 """Port name -> the configuration key that sets it."""
