@@ -1,14 +1,15 @@
 """`mpreg join` at a real hub: however far a run has come, the same line works again."""
 
 import sys
+from contextlib import closing
 from itertools import count
 from random import Random
 
 import killed
 import pytest
 import yaml
+from forked_commands import ForkedCommands
 from procedures import Operator
-from releases import HEAD
 
 pytestmark = [
     pytest.mark.integration,
@@ -17,16 +18,21 @@ pytestmark = [
 ]
 
 
-def test_a_join_that_is_killed_ever_later_is_repeated_with_its_token(tmp_path):
-    operator = Operator(tmp_path, Random(1), {})
+@pytest.fixture
+def operator(tmp_path):
+    with closing(ForkedCommands()) as commands:
+        yield Operator(tmp_path, Random(1), {}, commands)
+
+
+def test_a_join_that_is_killed_ever_later_is_repeated_with_its_token(tmp_path, operator):
     operator.init()
     operator.deploy("us-global")
     try:
         operator.start("us-global")
         line = operator.mpreg("invite --region eu --hub-tier regional").stdout.removeprefix("mpreg ")
         line += f" --host {operator.address['us-global']}00 --out hosts/new"
-        for step in count(1, 4):
-            if not operator.mpreg(line, (0, killed.KILLED), (HEAD.python, killed.__file__, step)).returncode:
+        for step in count(1):
+            if not operator.mpreg(line, (0, killed.KILLED), step).returncode:
                 break
     finally:
         operator.stop(*operator.processes)
