@@ -88,7 +88,7 @@ def _advice(fleet: Fleet) -> Iterator[Text]:
         "In another terminal, stop a region, and start it again:": [
             *preparation,
             f"mpreg request demo.stop {region}",
-            f"mpreg request demo.start {region}",
+            f"mpreg request demo.start {region} --timeout 30",
         ],
         "Or swap the balancer for one that never spills, and swap back:": [
             f"""mpreg state put {POLICY} '{{"balancer":"{name}"}}' --scope federation""" for name in ("home", "nearest")
