@@ -85,7 +85,8 @@ def move(broker: Broker, queue: str, given: Sequence[GivenJob], reply: Reply) ->
         else:
             reply(outcome)
 
-    limits = replace(broker.options(), max_bytes=sys.maxsize)  # the ack frees as much as the put takes
+    most = max(broker.options().max_jobs, len(jobs))  # a restore, or an earlier limit, may have made a larger page
+    limits = replace(broker.options(), max_jobs=most, max_bytes=sys.maxsize)  # the ack frees as much as the put takes
     try:
         broker.put(Put(target, "pool", tuple(jobs)), on_put, limits, origins)
     except MpregError as error:

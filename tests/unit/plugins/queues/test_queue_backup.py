@@ -138,3 +138,17 @@ async def test_a_queue_that_each_member_filled_at_once_is_restored_with_the_same
         assert needs["jobs in the queue mail (3 times `max_jobs`)"] == (9, 9)
         await hub.feature("backup").put_jobs_back("local:hub", "", jobs_of(["mail"] * 9))
         assert len(await done(hub, "mail")) == 9
+
+
+@pytest.mark.slow
+async def test_more_restored_jobs_than_a_queue_takes_become_dead_letters(node):
+    async with node("hub", "local", "us", options={"queues": {"max_jobs": 3, "max_age": 0.001}}) as hub:
+        await hub.feature("backup").put_jobs_back("local:hub", "", jobs_of(["mail"] * 6))
+        index = hub.feature("queues")._queues.brokers["local:hub"].job_index
+
+        def has_moved_them():
+            with hub._driver.step() as core:
+                core.plugin_features["queues"].clean()
+            return "mail" not in index.queues or not index.queue("mail").count
+
+        await until(has_moved_them)
