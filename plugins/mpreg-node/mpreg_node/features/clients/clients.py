@@ -206,6 +206,12 @@ class Clients(Feature):
             refusal = ShortcutOffer(message.service, reason=f"its hub refuses the client: {error.code}")
         send_to_client(self._state, session.source, refusal)
 
+    def _note_arrival(self, identity: Identity) -> None:
+        self.arrivals.pop(credential := (identity.subject, identity.expires_ms), None)
+        self.arrivals[credential] = self._state.now_ns, identity
+        if len(self.arrivals) > ARRIVALS_MAX:
+            del self.arrivals[next(iter(self.arrivals))]
+
     def _on_hello(self, source: Endpoint, name: str, hello: ClientHello, ticket: str = "") -> None:
         state = self._state
         self._forget_hello(source)
@@ -232,10 +238,8 @@ class Clients(Feature):
         self.on_closed(source)  # an earlier one from there is gone
         to_renew = identity.expires_ms - state.wall_ms <= RENEW_MS
         session = self.sessions[source] = ClientSession(source, name, identity, state.now_ns, to_renew, access=access)
-        self.arrivals.pop(credential := (identity.subject, identity.expires_ms), None)
-        self.arrivals[credential] = state.now_ns, identity
-        if len(self.arrivals) > ARRIVALS_MAX:
-            del self.arrivals[next(iter(self.arrivals))]
+        if identity.expires_ms:
+            self._note_arrival(identity)
         session.has_metadata, session.caller = hello.has_metadata, (hello.home, name)
         apply_roles(session)
         self._round.hurry(state.now_ns + CHECK_NS)
