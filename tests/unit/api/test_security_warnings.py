@@ -17,6 +17,7 @@ from mpreg_core import ConfigError, Identity, MpregError, client_uri, node_uri
 from mpreg_node import tokens_of
 from mpreg_node.api.security import callers, warnings
 from mpreg_node.api.security.callers import ExpiringCallers
+from mpreg_node.features.clients import clients
 from mpreg_node.runtime import clock
 from mpreg_node.security.authority import (
     Authority,
@@ -133,9 +134,13 @@ async def test_a_connected_program_is_named_before_its_lasting_credential_ends(
     assert found == ([f"'bill' calls g with a {shown}"] if shown else [])
 
 
-async def test_a_program_that_has_left_before_the_next_review_is_named_too(node, secured, tmp_path):
+async def test_a_program_that_has_left_before_the_next_review_is_named_too(node, secured, tmp_path, monkeypatch):
+    monkeypatch.setattr(clients, "ARRIVALS_MAX", 1)
     async with (runner := node("g", "global", "us", security=secured())) as hub:
-        async with Client(port_of(runner), tls=tls_context(str(tmp_path / "ca.pem"), str(tmp_path / "bill.pem"))):
+        ca, token = str(tmp_path / "ca.pem"), tokens_of(hub.plan.config).issue("ann", "viewer", int(time.time()), 600)
+        async with Client(port_of(runner), tls=tls_context(ca, str(tmp_path / "bill.pem"))):
+            pass
+        async with Client(port_of(runner), token=token, tls=tls_context(ca)):
             pass
         await until(lambda: not hub._core.clients.sessions)
         assert "'bill' calls g with a certificate" in warned(hub)["caller_expires"]

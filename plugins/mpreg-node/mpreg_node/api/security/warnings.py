@@ -83,10 +83,8 @@ class SecurityWarnings:
     def _of_callers(self, now_ms: int) -> Iterator[Problem]:
         ring = self._replica.record.token_secrets.values()
         retired = {secret_id(it.value): it.ends_ms for it in ring if it.ends_ms and it.is_valid(now_ms)}
-        clients, since_ns, self._reviewed_ns = self._core.clients, self._reviewed_ns, self._core.state.now_ns
-        connected = [it for at_ns, it in clients.arrivals.values() if at_ns >= since_ns]  # some have left again
-        connected += (session.identity for session in clients.sessions.values())
-        if ending := self._node.callers.review(connected, retired, now_ms):
+        since_ns, self._reviewed_ns = self._reviewed_ns, self._core.state.now_ns
+        if ending := self._node.callers.review(self._core.clients.callers_since(since_ns), retired, now_ms):
             first, me = ending[0], self._node.name
             expiry = _expiry(first.ends_ms / MS_PER_S, now_ms / MS_PER_S)
             what = f"{first.subject[:100]!r} calls {me} with a {first.credential} that {expiry}"

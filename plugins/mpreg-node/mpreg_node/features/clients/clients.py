@@ -6,6 +6,7 @@ serves whatever its clients serve.
 
 from collections.abc import Callable
 from functools import lru_cache
+from operator import itemgetter
 from typing import Any
 
 from msgspec import Struct, structs
@@ -90,7 +91,10 @@ REAUTHENTICATE_MS = 3 * MS_PER_S
 """Time that a client has to reconnect after the node's authentication has changed."""
 
 ARRIVALS_MAX = 256
-"""The latest credentials that are remembered, so that a program of a few seconds gets its warning too."""
+"""The latest credentials of each kind that are remembered, so that a program of a few seconds gets its warning too.
+
+A kind is whether they are overdue, and their secret. Those alone decide on a warning, so other callers displace none.
+"""
 
 CHECK_NS = NS_PER_S
 """Interval between checks for new revocations, and between those of a session that drains."""
@@ -117,7 +121,7 @@ class Clients(Feature):
         self._registry = registry
         self._services = services
         self.sessions: dict[Endpoint, ClientSession] = {}
-        self.arrivals: dict[tuple[str, int], tuple[int, Identity]] = {}  # by subject and expiry, the latest last
+        self._arrivals: dict[tuple[bool, str], dict[tuple[str, bool], tuple[int, Identity]]] = {}  # by kind and caller
         self.subscriptions = ClientMessages(state, messages, self.sessions)
         self.offers = ShortcutOffers(state, requests.shortcuts)
         self._round = Round(state, lambda: CHECK_NS, self._check_changes)
@@ -207,10 +211,16 @@ class Clients(Feature):
         send_to_client(self._state, session.source, refusal)
 
     def _note_arrival(self, identity: Identity) -> None:
-        self.arrivals.pop(credential := (identity.subject, identity.expires_ms), None)
-        self.arrivals[credential] = self._state.now_ns, identity
-        if len(self.arrivals) > ARRIVALS_MAX:
-            del self.arrivals[next(iter(self.arrivals))]
+        latest = self._arrivals.setdefault((0 < identity.overdue_ms <= self._state.wall_ms, identity.secret_id), {})
+        latest.pop(caller := (identity.subject, identity.is_token), None)
+        latest[caller] = self._state.now_ns, identity
+        if len(latest) > ARRIVALS_MAX:
+            del latest[next(iter(latest))]
+
+    def callers_since(self, since_ns: int) -> list[Identity]:
+        """Return those who have come since then with a credential that expires, and all that are connected."""
+        came = [it for latest in self._arrivals.values() for it in latest.values() if it[0] >= since_ns]
+        return [it for _, it in sorted(came, key=itemgetter(0))] + [it.identity for it in self.sessions.values()]
 
     def _on_hello(self, source: Endpoint, name: str, hello: ClientHello, ticket: str = "") -> None:
         state = self._state
