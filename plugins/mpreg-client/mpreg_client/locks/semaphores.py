@@ -2,6 +2,10 @@
 
 The wait queue is a lock, too. Its holder is next: it takes a free permit or waits for one, and then releases the queue.
 The value of each key has the semaphore's size. A hub refuses a request while a permit with another size is held.
+
+A free permit takes three decisions: two grants and the queue's release. A holder counts its lease from its latest
+request, so a grant that outlasts one long poll is renewed before it is used. A pool that is so slow needs five
+decisions, and about nine if each takes nearly a third of the TTL, because requests then time out and are repeated.
 """
 
 from collections.abc import AsyncIterator, Callable
