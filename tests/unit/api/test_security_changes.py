@@ -1,6 +1,7 @@
 """Replicated security changes and renewals between real nodes. `integration/test_a_year.py` has the commands."""
 
 import base64
+import os
 import shutil
 import ssl
 import time
@@ -302,6 +303,22 @@ async def test_the_certificates_of_0_3_are_renewed_and_those_of_other_tools_are_
             await tree.api["r"].feature("security")._tunnel.call("g", lambda _: Renew(), str)
         assert tree.api["r"].health().checks["credentials"].status == "healthy"
     assert tree.chain("ca")[0].extensions.get_extension_for_class(x509.BasicConstraints).value.path_length == 1
+
+
+async def test_an_obstacle_to_renewal_is_reported_only_until_it_is_removed(tree, monkeypatch):
+    def reasons():
+        check = tree.api["g"].health().checks.get("credentials")
+        return check.details.get("reasons") if check else None
+
+    access = os.access
+    monkeypatch.setattr(os, "access", lambda path, mode, **how: path != tree.folder and access(path, mode, **how))
+    async with tree:
+        await tree.start("g")
+        await tree.enable_renewal()
+        await until(reasons)
+        assert reasons() == [f"the certificate cannot be renewed: let the node's user write to {tree.folder}"]
+        monkeypatch.setattr(os, "access", access)
+        await until(lambda: not reasons())
 
 
 async def test_a_revoked_node_gets_neither_a_certificate_nor_a_new_secret(tree):

@@ -61,15 +61,22 @@ def renewed_chain(issuer: Issuer, peer: Peer) -> str:
 
 
 class Renewal:
-    """Renews this node's `cert_file`. `problem` says why that fails, or is going to."""
+    """Renews this node's `cert_file`."""
 
     def __init__(self, node: RunningNode, tls: Certificates, replica: Replica, tunnel: Tunnel) -> None:
-        self.problem = ""
         self._node = node
         self._tls = tls
         self._replica = replica
         self._tunnel = tunnel
-        self._failures = 0
+        self._obstacle: str | None = None
+        self._failure, self._failures = "", 0
+
+    @property
+    def problem(self) -> str:
+        """Why a renewal fails, or is going to. An operator who has removed an obstacle sees that at once."""
+        if self._obstacle:
+            self._obstacle = self._find_obstacle()
+        return self._obstacle or self._failure
 
     @property
     def interval_s(self) -> float:
@@ -77,29 +84,34 @@ class Renewal:
 
     async def review(self) -> None:
         """Renew the certificate if that is due."""
+        tls, self._obstacle = self._tls, self._find_obstacle()
+        if self._obstacle is None and clock.wall_ms() >= tls.begins_ms + DUE * (tls.ends_ms - tls.begins_ms):
+            await self._attempt()
+        else:
+            self._failure, self._failures = "", 0
+
+    def _find_obstacle(self) -> str | None:
+        """Return why no attempt can succeed, or None. It is empty for a certificate that another CA renews."""
         tls, issuer, config = self._tls, self._replica.record.issuer, self._node.plan.config
         certificates.renew(tls, config)  # an operator may have replaced the file
         folder = Path(os.path.realpath(str(config.security.cert_file))).parent
         if not issuers.renews(issuer, tls.own["chain"]):
             why = f"the certificate is not renewed, because the hubs' CA is under another root: {issuers.ENABLE}"
-            self.problem = why if stated_lineage(tls.own) else ""
-        elif not os.access(folder, os.W_OK):
-            self.problem = f"the certificate cannot be renewed: let the node's user write to {folder}"
-        elif clock.wall_ms() < tls.begins_ms + DUE * (tls.ends_ms - tls.begins_ms):
-            self.problem, self._failures = "", 0
-        else:
-            await self._attempt()
+            return why if stated_lineage(tls.own) else ""
+        if not os.access(folder, os.W_OK):
+            return f"the certificate cannot be renewed: let the node's user write to {folder}"
+        return None
 
     async def _attempt(self) -> None:
         try:
             await self._renew()
-            self.problem, self._failures = "", 0
+            self._failure, self._failures = "", 0
         except (MpregError, msgspec.ValidationError) as error:
             self._failures += 1
             if self._failures == 1:
                 logger.warning("cannot renew the certificate, retrying: %s", error, extra={"event": "RenewalFailed"})
             if self._failures >= PATIENCE:
-                self.problem = f"the certificate cannot be renewed: {error}"
+                self._failure = f"the certificate cannot be renewed: {error}"
 
     async def _renew(self) -> None:
         node, errors = self._node, []
