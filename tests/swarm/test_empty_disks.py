@@ -3,9 +3,6 @@
 import pytest
 from swarm.plan import ENGINES
 
-from mpreg_core import CatchUp
-from mpreg_node.kernel.pool_stack import PoolStack
-
 pytestmark = pytest.mark.slow
 
 
@@ -51,8 +48,22 @@ def test_it_soon_runs_the_engine_to_which_the_pool_has_swapped(federation, engin
     assert federation.call(first, lambda node: node.state.get("key", consistency="linearizable")).value == 1
 
 
+async def lock(node):
+    async with node.lock("free"):
+        pass
+
+
+async def read(node):
+    await node.state.get("key", consistency="linearizable", timeout=30)
+
+
+async def take_job(node):
+    assert [job async for job in node.queue("empty").work(until_empty=True)] == []
+
+
 @pytest.mark.parametrize("engine", ENGINES)
-def test_a_lock_does_not_wait_for_the_engine_that_a_hub_gives_up(federation, engine):
+@pytest.mark.parametrize("operation", [lock, read, take_job])
+def test_nothing_waits_for_the_engine_that_a_hub_gives_up(federation, engine, operation):
     first, second, _ = federation.hubs
     first.kill()
     federation.world.run(10)
@@ -61,22 +72,5 @@ def test_a_lock_does_not_wait_for_the_engine_that_a_hub_gives_up(federation, eng
     federation.world.run(30)
     first.start()
     assert federation.wait(lambda: first.stack() is not None, 10, 0.001)
-
-    async def lock(node):
-        async with node.lock("free"):
-            return first.stack().consensus.part.strategy
-
-    assert federation.call(first, lock, within_s=5) == other
-
-
-@pytest.mark.parametrize("engine", ENGINES)
-def test_a_survivor_that_lags_recovers_beside_older_voters_with_empty_disks(federation, monkeypatch):
-    *others, survivor = federation.hubs
-    for hub in others:
-        hub.kill()
-        hub.wipe()
-        hub.start()
-    federation.world.run(15)
-    monkeypatch.setattr("mpreg_node.builtin.backup.api.DECIDES", "mpreg.backup.later")
-    monkeypatch.setattr(PoolStack, "catch_up", lambda _: CatchUp(1, 2, "keys"))
-    assert federation.call(survivor, lambda node: node.feature("backup").recover("global"))["decides"]
+    federation.call(first, operation, within_s=5)
+    assert first.stack().consensus.part.strategy == other

@@ -124,7 +124,7 @@ class ConsensusClient:
         if self._next and not self._read:
             self._read = f"jobs-{self._state.new_id()}"
             self._read_ns, self._reading, self._next = self._state.now_ns, self._next, []
-            self._stack.consensus.call("on_read", self._read, DECISION_TIMEOUT_NS)
+            self._stack.consensus.read(self._read, DECISION_TIMEOUT_NS)
 
     def on_read(self, event: ReadDone) -> None:
         """Finish the running read barrier. Reads of other features are ignored."""

@@ -80,8 +80,8 @@ class StrategyMigration:
                 new.call("on_proposal", it)
             else:
                 self._state.emit(stack, Decided(it.id, it.key, it.value, me, "timeout", {}))
-        for read in closed.reads:
-            new.call("on_read", read, READ_NS)
+        for read in old.reads | dict.fromkeys(closed.reads):
+            new.read(read, READ_NS)
 
     def end(self, stack: PoolStack, family: Family) -> None:
         """Stop the strategy that does not lead."""

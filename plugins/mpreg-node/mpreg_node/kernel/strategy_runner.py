@@ -8,7 +8,7 @@ from typing import Any, Protocol
 from msgspec import Raw, Struct
 
 from mpreg_core.contracts.effects import Ask, Effect, Effects, Emit, Persist, Send
-from mpreg_core.contracts.events import Closed, Decided, Event, StrategyFailed
+from mpreg_core.contracts.events import Closed, Decided, Event, ReadDone, StrategyFailed
 from mpreg_core.contracts.members import Member
 from mpreg_core.contracts.strategy import ConsensusContext, GossipContext, StrategyContext
 from mpreg_core.errors import in_words, place_of
@@ -75,6 +75,7 @@ class StrategyRunner:
       still be closing the previous one.
     - `beside`: the second runner of the family during a migration (`kernel/migration.py`).
     - `muted`: if set, it gets this machine's events instead of the node.
+    - `reads`: the open reads of an engine. The next engine gets them, also if this one is abandoned before it closes.
 
     For an engine that `is_numbered` (`kernel/witness.py`):
 
@@ -87,7 +88,7 @@ class StrategyRunner:
 
     __slots__ = (
         "_breaks", "_state", "beside", "channel", "decoder", "due_ns", "first_seen", "follows", "has_news",
-        "heard_ns", "held", "is_numbered", "journal", "machine", "muted", "part", "plane", "position",
+        "heard_ns", "held", "is_numbered", "journal", "machine", "muted", "part", "plane", "position", "reads",
         "sealer", "seen", "sent_bytes", "shown_from", "stack", "stopped", "streamed",
     )  # fmt: skip
 
@@ -113,6 +114,7 @@ class StrategyRunner:
         self.heard_ns = self.sent_bytes = 0
         self.beside: StrategyRunner | None = None
         self.muted: Callable[[Event], object] | None = None
+        self.reads: dict[str, None] = {}
         self._breaks: list[int] = []
         self.build(decided)
         self.is_numbered = part.family == "consensus" and hasattr(self.machine, "on_loss")
@@ -172,6 +174,11 @@ class StrategyRunner:
         if effects:
             self.apply(effects)
 
+    def read(self, read: str, timeout_ns: int) -> None:
+        """Begin a linearizable read in an engine."""
+        self.reads[read] = None
+        self.call("on_read", read, timeout_ns)
+
     def receive(self, source: NodeId, body: Raw) -> None:
         """Decode a frame's body, and pass it to the machine. Raises `FrameError` if it does not decode."""
         if (source, self.part.family) in self.stack.refused:
@@ -228,6 +235,8 @@ class StrategyRunner:
             if kind is Send:
                 self._send(effect)  # type: ignore[arg-type]
             elif kind is Emit:
+                if self.reads and type(effect.event) is ReadDone:  # type: ignore[union-attr]
+                    self.reads.pop(effect.event.read, None)  # type: ignore[union-attr]
                 if self.muted is None:
                     self._state.events.append((self.stack, effect.event))  # type: ignore[union-attr]
                 else:

@@ -56,7 +56,7 @@ class EngineProbe:
             self._read_failure, stack.engine_failure = None, ""
             return
         self._read = PREFIX + self._state.new_id()
-        stack.consensus.call("on_read", self._read, READ_NS)
+        stack.consensus.read(self._read, READ_NS)
 
     def _watch_proposals(self) -> None:
         """Mark a proposal of this node as stalled if it is open in two consecutive rounds."""

@@ -448,7 +448,7 @@ class Decisions(Feature):
         stack = self._engine(full_key("pool", pool, "") if pool else self._replication.scopes.full(scope))
         read = f"read-{self._state.new_id()}"
         self._wait(read, self.guard_read(stack.pool, answer), timeout_ns)
-        stack.consensus.call("on_read", read, timeout_ns)
+        stack.consensus.read(read, timeout_ns)
 
     def vote(self, proposal: str, yes: bool) -> None:
         """This node's operator votes. Raises `NotFoundError`."""

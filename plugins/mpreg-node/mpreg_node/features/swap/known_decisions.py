@@ -69,7 +69,7 @@ class VerifiedStrategies:
             return True
         read_id = f"strategies-{self._state.new_id()}"
         self._pending[pool] = PendingVerification(entry.version, now_ns, read_id)
-        stack.consensus.call("on_read", read_id, READ_NS)
+        stack.consensus.read(read_id, READ_NS)
         return False
 
     def _has_decided(self, pool: PoolId, entry: StateEntry) -> bool:
