@@ -26,6 +26,9 @@ SERVER = """
 import http.server, json, os, time
 
 class Handler(http.server.BaseHTTPRequestHandler):
+    def log_message(self, *arguments):
+        pass
+
     def respond(self, status, body):
         self.send_response(status)
         self.end_headers()
@@ -77,10 +80,10 @@ class Site:
     def renew(self, seconds, role="operator"):
         (self.folder / "token").write_text(token(seconds, role))
 
-    def start(self, *options):
+    def start(self, *options, stderr=None):
         command = ("serve", "llm", "--port", str(self.port), *options, "--", sys.executable, "-c", SERVER)
         with (self.folder / "log").open("w") as log:
-            self.wrapper = subprocess.Popen((*MPREG, *command), cwd=self.folder, env=self.env, stderr=log)
+            self.wrapper = subprocess.Popen((*MPREG, *command), cwd=self.folder, env=self.env, stderr=stderr or log)
 
     def says(self, text):
         log = (self.folder / "log").read_text
@@ -136,6 +139,21 @@ def test_a_running_response_ends_before_the_server_gets_sigterm_within_the_drain
 
 
 @pytest.mark.timeout(120)
+def test_a_response_ends_although_the_reader_of_the_log_has_gone(site):
+    site.start("--drain-timeout", "50", stderr=subprocess.PIPE)
+    site.until_served("/llm/")
+    (site.folder / "began").unlink()
+    (site.folder / "held").touch()
+    with ThreadPoolExecutor() as threads:
+        running = threads.submit(site.post, "/llm/")
+        site.until((site.folder / "began").exists, 30, "the response runs")
+        site.wrapper.stderr.close()  # as `tee` does at Ctrl-C
+        site.wrapper.terminate()
+        site.until(lambda: os.readlink(f"/proc/{site.wrapper.pid}/fd/2") == os.devnull, 30, "it has begun to drain")
+        (site.folder / "held").unlink()
+        assert (running.result().status_code, site.wrapper.wait(30)) == (200, 0)
+
+
 def test_a_model_server_outlasts_its_token_and_deregisters_with_a_renewed_one(site):
     site.renew(8 - LEEWAY_S)
     site.start("--openai")

@@ -1,5 +1,7 @@
 """Exit codes, and the one way in which a verb ends with an error."""
 
+import errno
+import os
 import sys
 from typing import NoReturn
 
@@ -8,8 +10,18 @@ DONE, NO, USAGE, UNREACHABLE, REFUSED = 0, 1, 2, 3, 78
 
 
 def say(text: str) -> None:
-    """Words go to stderr; stdout is for data."""
-    print(text, file=sys.stderr)
+    """Words go to stderr; stdout is for data. A command goes on if they cannot be written."""
+    try:
+        print(text, file=sys.stderr)
+    except OSError as error:
+        if error.errno in (errno.EPIPE, errno.EIO):
+            discard_stderr()
+
+
+def discard_stderr() -> None:
+    """The reader or the terminal has gone. Later output needs a valid descriptor, or Python exits with 120."""
+    with open(os.devnull, "wb") as null:
+        os.dup2(null.fileno(), sys.stderr.fileno())
 
 
 def fail(text: str, code: int = NO) -> NoReturn:

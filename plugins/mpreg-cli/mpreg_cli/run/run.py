@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from mpreg_cli.program.exits import DONE, NO, REFUSED, say
+from mpreg_cli.program.exits import DONE, NO, REFUSED, discard_stderr, say
 from mpreg_cli.program.main import GARBAGE_MIN
 from mpreg_cli.program.options import BackendOption, check_backend
 from mpreg_cli.run.systemd import live, notify, reloading
@@ -173,8 +173,7 @@ async def _main(
                             if sys.stderr.isatty() or not has_terminal:
                                 tasks.start_soon(reload)
                                 continue
-                            # later output needs a valid descriptor, or Python exits with 120
-                            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stderr.fileno())
+                            discard_stderr()
                         _on_signal(_at_once)
                         log.info("got %s: draining", signal.Signals(number).name, extra={"event": "Signalled"})
                         tasks.cancel_scope.cancel()
