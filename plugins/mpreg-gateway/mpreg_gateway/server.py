@@ -128,7 +128,7 @@ class Server:
         self._proxy = Proxy(api, self.streams, port.tasks, options, self._counts)
         self._busy: dict[Client, str] = {}  # with the service of the request
         self._idle: dict[anyio.CancelScope, None] = {}  # those without a request, the longest first
-        self._tunnels: dict[anyio.CancelScope, tuple[Identity, Mapping[str, object] | None]] = {}  # with credentials
+        self._tunnels: dict[Client, Identity] = {}  # with their callers
         self._clients: dict[Client, anyio.CancelScope] = {}
 
     async def sweep(self) -> None:
@@ -145,10 +145,10 @@ class Server:
             self._proxy.sweep(now)
             if self._authentication is not None and now >= check_at:
                 check_at = now + CREDENTIALS_S
-                for scope, (caller, certificate) in self._tunnels.items():
+                for client, caller in self._tunnels.items():
                     has_expired = 0 < caller.expires_ms <= time.time() * 1000
-                    if has_expired or self._authentication.is_revoked(caller, certificate):
-                        scope.cancel()
+                    if has_expired or self._authentication.is_revoked(caller, client.certificate):
+                        self._clients[client].cancel()
                 self._renew_permits(self._authentication)
 
     def _renew_permits(self, authentication: Authentication) -> None:
@@ -156,8 +156,9 @@ class Server:
         for client, scope in self._clients.items():
             try:
                 if client.permit is not None and not scope.cancel_called:
-                    if client in self._busy and authentication.is_revoked(client.permit.access.identity):
-                        raise RefusalError("unauthenticated", "the token was revoked")
+                    caller = client.permit.access.identity
+                    if client in self._busy and authentication.is_revoked(caller, client.certificate):
+                        raise RefusalError("unauthenticated", "the credential was revoked")
                     client.permit.renew()
             except RefusalError as refusal:
                 self._counts[_errors(refusal.code)] += 1
@@ -213,15 +214,14 @@ class Server:
                     with anyio.fail_after(HEAD_S):
                         connected = await secure(connected, self._tls.incoming("routing"), server_side=True)
                     certificate = certificate_of(stack.enter_context(connected))
-                client = Client(
-                    SocketStream(connected, self.streams), peer, Origin.of(peer[0], self._scheme, self._trusted)
-                )
+                origin = Origin.of(peer[0], self._scheme, self._trusted)
+                client = Client(SocketStream(connected, self.streams), peer, origin, certificate)
                 stack.callback(self._proxy.release, client)
                 stack.callback(client.stream.close)
                 self._clients[client] = scope
                 stack.callback(self._clients.pop, client)
                 wait_s = HEAD_S
-                while await self._next(client, certificate, scope, wait_s):
+                while await self._next(client, scope, wait_s):
                     wait_s = KEEP_ALIVE_S
                 await self._linger(client)
             except ssl.SSLError:
@@ -231,9 +231,7 @@ class Server:
             except Exception:  # one connection must not end the others
                 _log.exception("the gateway failed to handle a request", extra={"event": "HttpFailed"})
 
-    async def _next(
-        self, client: Client, certificate: Mapping[str, object] | None, scope: anyio.CancelScope, wait_s: float
-    ) -> bool:
+    async def _next(self, client: Client, scope: anyio.CancelScope, wait_s: float) -> bool:
         """Handle the next request of a connection. Return True if another one may follow."""
         api, stream, client.status = self._api, client.stream, 0
         tunnel = client.tunnel
@@ -260,7 +258,8 @@ class Server:
             if self._authentication is None:
                 caller, access = ANYBODY, None
             else:
-                caller = await authenticate(self._authentication, head, certificate, tunnel.head if tunnel else None)
+                connect = tunnel.head if tunnel else None
+                caller = await authenticate(self._authentication, head, client.certificate, connect)
                 access = self._authentication.access(caller, "gateway", str(Endpoint(*client.peer)))
             if route is not None:
                 if access is not None:
@@ -281,7 +280,7 @@ class Server:
             self._check_share(client, request.service)
             self._busy[client] = request.service
             if request.is_connect:
-                self._tunnels[scope] = caller, certificate
+                self._tunnels[client] = caller
             else:
                 stream.on_end = scope.cancel  # a client that leaves cancels its request
             api.in_flight += 1
@@ -292,7 +291,7 @@ class Server:
                 del self._busy[client]
                 stream.on_end = None
                 if request.is_connect:
-                    del self._tunnels[scope]
+                    del self._tunnels[client]
         except RefusalError as refusal:
             self._counts[_errors(refusal.code)] += 1
             if client.status:

@@ -1,5 +1,6 @@
 """One request and its response on one connection to an instance. Both bodies stream concurrently."""
 
+from collections.abc import Mapping
 from functools import partial
 from typing import Protocol
 
@@ -29,11 +30,14 @@ class Client:
     follow, if any. With authentication, `permit` is that of the current request, or of the last one in a tunnel.
     """
 
-    def __init__(self, stream: SocketStream, peer: tuple[str, int], origin: Origin) -> None:
+    def __init__(
+        self, stream: SocketStream, peer: tuple[str, int], origin: Origin, certificate: Mapping[str, object] | None
+    ) -> None:
         self.stream = stream
         self.reader = Reader(stream)
         self.peer = peer
         self.origin = origin
+        self.certificate = certificate
         self.tunnel: Routed | None = None
         self.permit: Permit | None = None
         self.caller = peer[0]  # whose turn and whose timeout its current request counts as

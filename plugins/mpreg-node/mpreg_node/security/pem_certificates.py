@@ -39,6 +39,10 @@ class ExpiringCa(NamedTuple):
     ends_s: float
 
 
+class RevokedError(ForbiddenError):
+    """A certificate that was accepted is not any more. One that has none of mpreg's names is not revoked."""
+
+
 class Certificates:
     """Implements `Tls` from PEM files. Raises `ConfigError`, naming the file that is no good.
 
@@ -92,15 +96,15 @@ class Certificates:
     def identify(self, certificate: Mapping[str, object] | None) -> Identity | None:
         """See `Tls`."""
         if certificate and self._revoked is not None and self._revoked.has(certificate):
-            raise ForbiddenError("its certificate was revoked")
+            raise RevokedError("its certificate was revoked")
         authority = certificate.get("authority") if certificate else None
         if authority is not None and authority not in self._authorities:
-            raise ForbiddenError("the CA of its certificate is not trusted any more")
+            raise RevokedError("the CA of its certificate is not trusted any more")
         shown = identify(certificate, self._federation)
         if certificate and shown is not None and self.revoked_owners:
             revoked_ms = self.revoked_owners.get(shown.subject if shown.is_node else f"client {shown.subject}")
             if revoked_ms is not None and first_issued_ms(certificate) <= revoked_ms:
-                raise ForbiddenError("its certificate was revoked")
+                raise RevokedError("its certificate was revoked")
         return shown
 
     @property

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import time
 from base64 import b64encode
+from contextlib import AsyncExitStack
 from functools import partial
 from random import Random
 from types import SimpleNamespace
@@ -159,6 +160,34 @@ async def test_mpregs_token_never_passes_and_the_applications_own_does(site, tmp
         *[(401, "")] * 3, (403, "viewer"), *[(200, "operator")] * 4, (407, ""),
     ]  # fmt: skip
     assert lines[4]["path"] == "http://web.service.mpreg/pay"
+
+
+@pytest.mark.slow
+async def test_a_revoked_certificate_ends_its_open_response_and_one_of_other_software_does_not(site, tmp_path):
+    async def hold(peer, request):
+        await peer.send(b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\n")
+        await goes_on.wait()
+        await peer.send(b"rest")
+
+    async def begin(certificate, fields=""):
+        context = ssl.create_default_context(cafile=files.ca)
+        context.load_cert_chain(*certificate)
+        stream = await anyio.connect_tcp("127.0.0.1", it.port, ssl_context=context, tls_standard_compatible=False)
+        peer = Peer(await stack.enter_async_context(stream), h11.CLIENT)
+        await peer.send(b"GET / HTTP/1.1\r\n" + HOST + fields.encode() + b"\r\n")
+        assert (await peer.head()).status == 200
+        return peer
+
+    files, goes_on = Files(tmp_path / "certificates"), anyio.Event()
+    security = files.security("g", authentication={"secret_key": SECRET})
+    async with site("own", security=security, options={"admin-http": {"tls": True}}) as it, AsyncExitStack() as stack:
+        it.app.handle, token = hold, it.hub.api.plan.authenticator.issue("ann", "operator", int(time.time()), 600)
+        other = await begin(files.named("mesh", "spiffe://mesh/web"), f"Authorization: Bearer {token}\r\n")
+        bill = await begin(files.client("bill", "operator"))
+        it.hub.api.plan.tls.revoked_owners = {"client bill": int(time.time() * 1000)}
+        assert await bill.is_closed()
+        goes_on.set()
+        assert await other.part() == b"rest"
 
 
 async def test_tls_on_the_port_and_to_the_application(site, tmp_path, monkeypatch):

@@ -16,6 +16,7 @@ from mpreg_node.access.authorization import BUILT_IN
 from mpreg_node.access.enforcement import Access
 from mpreg_node.access.pending import VerificationPendingError
 from mpreg_node.api.running_node import RunningNode
+from mpreg_node.security.pem_certificates import RevokedError
 from mpreg_node.security.plugin_authenticator import PluginAuthenticator
 from mpreg_node.security.tokens import FileAuthenticator
 
@@ -91,8 +92,9 @@ class Authentication:
         if certificate and self._tls is not None:
             try:
                 self._tls.identify(certificate)
-            except ForbiddenError:
-                return True
+            except ForbiddenError as error:  # a caller with a token may show a certificate of other software
+                if isinstance(error, RevokedError) or not identity.is_token:
+                    return True
         return self._authenticator is not None and self._authenticator.is_revoked(identity, _wall_ms())
 
     def raise_if_unverified(self, identity: Identity) -> None:
