@@ -58,6 +58,14 @@ def test_without_keep_alive_no_slot_stays_idle_at_a_far_node(models):
     assert (models.calls[0].code, in_flight(models, "l-eu-1")) == ("", [(0, 0)])
 
 
+def test_a_hub_between_a_proxy_and_the_instance_lends_nothing(models):
+    models.place("l-eu-1", streams=2)
+    models.ask("c-1", 5, 2)
+    leases = {name: node.core.proxies.leases._leases.values() for name, node in models.world.nodes.items()}
+    lends = {name: any(it.lending for it in held) for name, held in leases.items() if held}
+    assert lends == {"l-us-1": False, "r-us": False, "r-eu": False, "l-eu-1": True}
+
+
 def test_a_near_hub_lends_nothing(models):
     models.place("l-us-2", streams=1)
     models.ask("l-us-1", 0.01, 1)

@@ -9,6 +9,7 @@ from msgspec import structs
 from services import Services
 
 from mpreg_core.contracts.members import Speaks
+from mpreg_node.features.requests.routing.route_queries import RouteQueries
 from mpreg_node.kernel.state import CORE_PROTOCOL
 from mpreg_testkit import World, installed_parts
 from mpreg_testkit.sim.network import Link
@@ -133,6 +134,27 @@ def test_the_breakers_of_the_tree_eject_an_outlier(planet, trouble):
     assert [(it.backend, it.state) for it in planet.breakers()][:1] == [("l-eu-1", "open")]
     more(planet, 5, idempotent=True)
     assert planet.shares()[bad] < 0.02
+
+
+def test_a_clients_report_of_an_outlier_leaves_only_that_service_to_the_breakers(planet):
+    planet.place("l-eu-1")
+    planet.world.command("l-ap-1", lambda core: core.registry.serve("rare"))
+    assert paths(steady(planet)) == {DIRECT}
+    planet.fed.request("l-us-1", "rare")
+    for service, path in (("rare", DIRECT), ("pay", TREE)):
+        planet.world.command("l-us-1", lambda core, it=service: core.requests.shortcuts.suspend(it, "an outlier"))
+        assert paths(more(planet, 0.5)) == {path}
+
+
+def test_a_hop_without_a_measured_round_trip_counts_with_its_routes_cost(planet, monkeypatch):
+    def unmeasured(self, number, hop, *more):
+        monkeypatch.setattr(hop.stack.table.get(hop.member.id), "rtt_ns", None)
+        send(self, number, hop, *more)
+
+    send = RouteQueries.send
+    monkeypatch.setattr(RouteQueries, "send", unmeasured)
+    planet.place("l-eu-1")
+    assert paths(steady(planet)) == {DIRECT}
 
 
 def test_an_only_instance_that_fails_runs_each_request_once_and_keeps_its_shortcut(planet):

@@ -5,9 +5,11 @@ import time
 import anyio
 import pytest
 
+from mpreg_client.flow_control.call_windows import CallWindows
 from mpreg_client.parts.channel import Channel
-from mpreg_client.parts.duplex import Duplex
-from mpreg_client.parts.messages import Segment
+from mpreg_client.parts.duplex import LARGE_BYTES, Duplex
+from mpreg_client.parts.messages import Segment, segment_of
+from mpreg_client.runtime.call_path import CallPath
 
 pytestmark = pytest.mark.anyio
 
@@ -40,3 +42,14 @@ async def test_after_a_long_pause_a_sender_waits_until_its_item_has_arrived(
         end.on_segment(Segment("call", received=1))
         with anyio.fail_after(1):
             await sent.wait()
+
+
+async def test_calls_that_share_a_congestion_window_ask_for_the_acknowledgement_of_each_large_segment():
+    windows, sent = CallWindows(), []
+    for _ in range(2):
+        end, path = Duplex(Channel("call", 0, 1_000_000, time.monotonic())), CallPath()
+        end.path, path.windows, path.send = path, windows, lambda payload, _: sent.append(segment_of(payload))
+        await end.flush()
+        end.channel.sender.put(bytes(LARGE_BYTES + 1))
+        await end.flush()
+    assert [it.is_probe for it in sent if it.items] == [False, True]

@@ -239,6 +239,20 @@ async def test_a_caller_waits_longer_for_an_instance_that_was_only_silent():
 
 
 @pytest.mark.slow
+async def test_the_conflict_of_a_former_path_does_not_end_a_call_that_is_being_resumed():
+    async with opened() as (call, hub, first):
+        first.path.receive(GO_AWAY, False)
+        second = await hub.request(1)
+        second.says()
+        await second.ends(interrupted())
+        third = await hub.request(2)
+        await first.ends(ConflictError("the call has another path"))
+        await third.ends(UnavailableError("no route yet"))
+        (await hub.request(3)).says(items=[b"1"])
+        assert await call.receive(1) == b"1"
+
+
+@pytest.mark.slow
 async def test_a_call_leaves_a_draining_hub_before_its_path_ends():
     async with opened() as (call, hub, first):
         first.path.receive(GO_AWAY, False)

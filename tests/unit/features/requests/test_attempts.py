@@ -6,7 +6,8 @@ from played import HELLO, ME
 from played_requests import SERVERS, RequestHub, attempts_in
 
 from mpreg_client.wire.error_details import ErrorDetails
-from mpreg_client.wire.frames import Answer, CancelRequest, ClientRequest, Done, Handled, Offer
+from mpreg_client.wire.frames import Answer, Call, CancelRequest, ClientRequest, Done, Handled, InstanceScope, Offer
+from mpreg_core.api.headers import encode_headers
 from mpreg_core.api.identity import Identity
 from mpreg_core.contracts.events import BreakerChanged
 from mpreg_core.units import NS_PER_MS
@@ -15,7 +16,9 @@ from mpreg_node.access.enforcement import Access
 from mpreg_node.features.operations.services.overloaded_services import overload_metrics
 from mpreg_node.features.requests.capacity.limiter import RETRY_AFTER_MS_MIN
 from mpreg_node.features.requests.health.breakers import SKIPPED_TURNS
-from mpreg_node.features.requests.lifecycle.frames import Hop, ReplyFrame
+from mpreg_node.features.requests.lifecycle import dispatcher
+from mpreg_node.features.requests.lifecycle.frames import Hop, ReplyFrame, RequestFrame
+from mpreg_node.kernel.actions import Invoke
 
 
 @pytest.fixture
@@ -134,3 +137,32 @@ def test_a_hub_keeps_no_breaker_for_a_service_that_only_one_node_below_it_has(hu
     for service in ("single", "pay"):
         assert answer_in(hub.ends(*attempts_in(asks(hub, service))[0])).code == ""
     assert list(hub.core.requests.locator.planner.breakers.services) == ["pay"]
+
+
+def test_a_program_that_withdraws_a_service_gets_the_requests_that_wait_for_it(hub):
+    hub.says(SERVERS[0], Offer(2, "one", concurrency=1, is_adaptive=False))
+    assert [len(attempts_in(asks(hub, "one", number))) for number in (1, 2, 3)] == [1, 0, 0]
+    done = hub.says(SERVERS[0], Offer(3, "one", False))
+    assert [(to, type(it)) for to, it in done] == [(SERVERS[0], Call), (SERVERS[0], Call), (SERVERS[0], Done)]
+
+
+@pytest.mark.parametrize(("hub_of_scope", "attempt"), [("l-us-1", Invoke), ("l-us-2", RequestFrame)])
+def test_the_scope_of_a_shortcut_holds_only_at_its_own_hub(hub, hub_of_scope, attempt):
+    done = asks(hub, "pay", scope=InstanceScope(hub_of_scope, is_here=True))
+    assert [type(it) for _, it in attempts_in(done)] == [attempt]
+
+
+@pytest.mark.parametrize(("name", "is_sent"), [("tenant", False), ("baggage", True)])
+def test_only_the_headers_of_a_trace_may_be_lost_at_an_older_node(hub, monkeypatch, name, is_sent):
+    monkeypatch.setattr(dispatcher, "has_metadata", lambda member: False)
+    done = asks(hub, "pay", target="a", headers=encode_headers({name: "x=1"}))
+    assert bool(attempts_in(done)) == is_sent
+    assert is_sent or "has no headers" in answer_in(done).message
+
+
+def test_a_hub_measures_the_traffic_of_its_own_instances_only(hub):
+    for service in ("own", "pay"):
+        hub.ends(*attempts_in(asks(hub, service))[0])
+    services = hub.core.requests.locator.planner.breakers.services
+    measured = {name: {it.windows is not None for it in each.backends.values()} for name, each in services.items()}
+    assert measured == {"own": {True}, "pay": {False}}

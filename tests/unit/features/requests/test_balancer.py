@@ -177,6 +177,17 @@ def test_what_a_node_remembers_of_services_is_bounded_and_ends(pay, monkeypatch)
 
 
 @pytest.mark.slow
+def test_the_plans_of_one_service_are_bounded_whatever_tags_its_callers_ask_for(pay, monkeypatch):
+    monkeypatch.setattr(planner, "PLANS_MAX", 4)
+    pay.place("l-us-1")
+    made = pay.core("l-us-1").requests.locator.planner
+    for number in range(10):
+        pay.start("l-us-1", 0.01, selector=selector_of({"version": f"v{number}"}, None, None))
+    pay.world.run(0.01)
+    assert 0 < len(made._plans["pay"]) <= 4
+
+
+@pytest.mark.slow
 def test_the_plans_of_services_that_are_no_longer_called_are_freed_at_once(pay):
     pay.place("l-us-1")
     made = pay.core("l-us-1").requests.locator.planner

@@ -1,6 +1,7 @@
 """A balancer may refuse a request, and one that is required fails closed."""
 
 import pytest
+import trial_balancers
 from custom_balancers import Balanced
 from msgspec import structs
 
@@ -216,3 +217,29 @@ def test_a_temporary_refusal_does_not_wait_long_while_others_are_served(fed, at)
     began_ns, reply = fed.world.now_ns, fed.request(at, {"region": "ap"})
     assert (reply.code, reply.is_refused) == ("no_route", True)
     assert 1e9 <= fed.world.now_ns - began_ns < 1.5e9
+
+
+@pytest.mark.slow
+def test_a_named_instance_is_shown_as_the_nearest_one(fed, monkeypatch):
+    def choose(self, now_ns, request, candidates):
+        shown.extend((it.level, it.region, it.state) for it in candidates)
+        return candidates[0]
+
+    shown = []
+    monkeypatch.setattr(trial_balancers.Strict, "choose", choose)
+    assert fed.request("l-us-1", cluster=fed.us).instance == fed.us
+    assert shown == [(0, "us", "free")]
+
+
+@pytest.mark.slow
+def test_the_watchdog_sees_which_call_of_a_balancer_runs(fed, monkeypatch):
+    def choose(self, now_ns, request, candidates):
+        running.append(calls.running)
+        return candidates[0]
+
+    fed.request("l-us-1")
+    running, calls = [], fed.core("l-us-1").balancers.of("pay")._calls
+    monkeypatch.setattr(trial_balancers.Strict, "choose", choose)
+    for _ in range(2):
+        fed.request("l-us-1")
+    assert 0 == calls.running < running[0] < running[-1]

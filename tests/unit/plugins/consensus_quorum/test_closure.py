@@ -71,6 +71,30 @@ def test_what_nobody_voted_for_is_for_the_next_engine(make_pool):
     assert not [event for _, _, event in pool.events if isinstance(event, Decided)]
 
 
+def test_a_proposal_whose_condition_no_longer_holds_is_rejected_at_the_end(make_pool):
+    pool = make_pool(3)
+    pool.run(1)
+    first = pool.propose("n0", "k")
+    assert pool.run(1, until=lambda: len(pool.committed_at(first)) == 3)
+    close(pool)
+    stale = pool.propose("n1", "k", after=0)
+    ended(pool, 3)
+    assert pool.status(stale, "n1") == ["rejected"]
+
+
+def test_the_end_is_durable_before_the_next_engine_begins(make_pool):
+    pool = make_pool(3)
+    pool.run(1)
+    close(pool)
+    assert pool.run(5, until=lambda: "n1" in closed(pool))
+    for name in pool.nodes:
+        pool.crash(name)
+    pool.events.clear()
+    pool.start("n1")
+    close(pool, "n1")
+    ended(pool, 1)
+
+
 @pytest.mark.slow
 def test_a_minority_does_not_end_the_engine(make_pool):
     pool = make_pool(5)

@@ -690,3 +690,11 @@ def test_a_member_of_a_younger_log_votes_at_once_in_the_older_one_if_it_cannot_h
     assert answer == RequestVoteResponse(oldest, 0, False, False, forgot=True), "that log is older than this run"
     assert lone.machine.forgetful() == ["n0", "n1"], "the asker knows of others"
     assert lone.machine.snapshot().drops["without_memory"] == 1
+
+
+def test_the_remembered_cluster_queries_are_bounded_and_the_oldest_goes():
+    lone = Lone()
+    with patch("mpreg_consensus_raft.machine.MEMBERS_PER_POOL_MAX", 1):
+        for node in ("n1", "n2"):
+            lone.hear(node, ClusterQuery(7))
+    assert list(lone.machine._state.cluster_queries) == ["n2"]
