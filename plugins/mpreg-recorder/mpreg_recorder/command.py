@@ -201,7 +201,8 @@ def _not_replayed(recording: "Recording", file: str, requested: Requested) -> di
     from mpreg_recorder.compat import contents_of
     from mpreg_recorder.recording import BadRecordingError
 
-    say(f"mpreg: {file}: this release shows what it holds, but cannot run it: {recording.head.install_hint}")
+    ran, hint = f"the node ran release {recording.head.exact_release}", recording.head.install_hint
+    say(f"mpreg: {file}: {ran}; this release shows what it holds, but cannot run it: {hint}")
     flags = ("--until", "--route", "--plugins", "--redact", "--report", "--to-test")
     if ignored := [flag for flag, is_given in zip(flags, requested, strict=True) if is_given]:
         say(f"mpreg: {file}: without a replay, these options are ignored: {', '.join(ignored)}")

@@ -98,6 +98,7 @@ async def test_a_recording_of_another_minor_release_is_shown_and_not_run(node, t
     other.write_text("\n".join((json.dumps(json.loads(head) | {"release": "0.4.0", "build": "ab12"}), *rest, "")))
     ended = replay(other)
     assert (ended.returncode, json.loads(ended.stdout)["same"], ended.stderr.count("\n")) == (1, None, 1)
+    assert "the node ran release 0.4.0 (build ab12)" in ended.stderr
     assert "replay it with mpreg 0.4.0 (build ab12)" in ended.stderr
 
 
