@@ -6,6 +6,7 @@ import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 
 import httpx2
 import pytest
@@ -95,6 +96,17 @@ class Site:
     def until_served(self, *path):
         self.until(lambda: self.post(*path).is_success, 30, "the gateway reaches the server")
 
+    @contextmanager
+    def held_response(self):
+        """Yield the future of a response that runs until the file `held` is removed."""
+        self.until_served("/llm/")
+        (self.folder / "began").unlink()
+        (self.folder / "held").touch()
+        with ThreadPoolExecutor() as threads:
+            running = threads.submit(self.post, "/llm/")
+            self.until((self.folder / "began").exists, 30, "the response runs")
+            yield running
+
 
 def token(seconds, role="operator"):
     return Tokens("mpreg-federation", secret=SECRET).issue("gpu", role, int(time.time()), seconds)
@@ -125,12 +137,7 @@ def test_a_server_is_registered_once_it_has_loaded_and_its_response_is_shown_mea
 )
 def test_a_running_response_ends_before_the_server_gets_sigterm_within_the_drain_timeout(site, options, ends):
     site.start(*options)
-    site.until_served("/llm/")
-    (site.folder / "began").unlink()
-    (site.folder / "held").touch()
-    with ThreadPoolExecutor() as threads:
-        running = threads.submit(site.post, "/llm/")
-        site.until((site.folder / "began").exists, 30, "the response runs")
+    with site.held_response() as running:
         site.wrapper.terminate()
         site.says("open connections: 1 (from 127.0.0.1:")
         if ends:
@@ -141,12 +148,7 @@ def test_a_running_response_ends_before_the_server_gets_sigterm_within_the_drain
 @pytest.mark.timeout(120)
 def test_a_response_ends_although_the_reader_of_the_log_has_gone(site):
     site.start("--drain-timeout", "50", stderr=subprocess.PIPE)
-    site.until_served("/llm/")
-    (site.folder / "began").unlink()
-    (site.folder / "held").touch()
-    with ThreadPoolExecutor() as threads:
-        running = threads.submit(site.post, "/llm/")
-        site.until((site.folder / "began").exists, 30, "the response runs")
+    with site.held_response() as running:
         site.wrapper.stderr.close()  # as `tee` does at Ctrl-C
         site.wrapper.terminate()
         site.until(lambda: os.readlink(f"/proc/{site.wrapper.pid}/fd/2") == os.devnull, 30, "it has begun to drain")
