@@ -78,7 +78,7 @@ class DesiredVoters:
                 member.id
             )
         if any(member.status == "left" and member.id not in self._due_ns for member in members):
-            self._forget(now_ns)  # a guest was never desired, so no `change` follows
+            self.forget(now_ns)  # a guest was never desired, so no `change` follows
         self._set_learners()
         return is_news
 
@@ -86,14 +86,14 @@ class DesiredVoters:
         """Set the desired voters. New ones can be promoted from `due_ns` on."""
         self.ids = tuple(sorted(set(voters.ids)))
         self._placement.domains = dict(voters.domains if self._state.is_auto_voting else ())
-        self._forget(now_ns)
+        self.forget(now_ns)
         self._due_ns = {node: self._due_ns.get(node, due_ns) for node in self.ids} | dict.fromkeys(voters.restarted, 0)
         self._set_learners()
 
     def _set_learners(self) -> None:
         self._state.learners = self.present()[: self._state.voters_max] if self._placement.domains else ()
 
-    def _forget(self, now_ns: int) -> None:
+    def forget(self, now_ns: int) -> None:
         """Drop what is known of members that neither vote nor are to vote.
 
         While unseen voters are kept, a departure is remembered: the member may vote in a configuration that this node
@@ -109,6 +109,8 @@ class DesiredVoters:
             self._seen -= self.gone - concerned
             self.gone &= concerned
             self._gone_ns = {node: since_ns for node, since_ns in self._gone_ns.items() if node in concerned}
+        elif self.gone - concerned:
+            self._state.timers.set(("forget", ""), self._unseen_until_ns)
         self.leavers &= concerned
         self._caught_up_ns = {node: until_ns for node, until_ns in self._caught_up_ns.items() if node in concerned}
         self.boots = {node: boot for node, boot in self.boots.items() if node in concerned}

@@ -308,6 +308,8 @@ class Quorum:
                     self._reconfiguration.try_activate(now_ns)
                 case "leave":
                     self._reconfiguration.on_leave_timer(now_ns)
+                case "forget":
+                    self._reconfiguration.on_forget_timer(now_ns)
                 case "end":
                     self._closure.advance(now_ns)
                     self._acceptor.reconsider_held(now_ns)

@@ -362,6 +362,10 @@ class Reconfiguration:
             return
         self._transfer.request_pages()
 
+    def on_forget_timer(self, now_ns: int) -> None:
+        """Forget the members that left soon after this node's start."""
+        self._desired.forget(now_ns)
+
     def on_sync(self) -> None:
         """Query one random non-voter, because all voters known here may be gone."""
         state = self._state
