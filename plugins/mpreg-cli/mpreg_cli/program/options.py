@@ -33,7 +33,7 @@ def wants_json(output: Output | None) -> bool:
 class AsGiven(NamedTuple):
     """Converts a parameter's value only if it needs a conversion. `convert` gives typer's own converter.
 
-    Typer 0.29 leaves every value to pydantic, even an option that was not given. The import of pydantic takes longer
+    Typer leaves every value to pydantic, even an option that was not given. The import of pydantic takes longer
     than all other work of most verbs.
     """
 
@@ -41,17 +41,17 @@ class AsGiven(NamedTuple):
 
     def coerce(self, value: Any, param: Any, ctx: "Context") -> Any:
         """The value as the command takes it. Raises `typer.BadParameter`."""
-        if value is None:
-            return () if param.multiple or param.nargs == -1 else None
-        if param.type_descriptor.annotation in (str, list[str]):
+        if value is None or param.type_descriptor.annotation is str:
             return value
+        if param.type_descriptor.annotation == list[str]:
+            return list(value)
         return self.convert().coerce(value, param=param, ctx=ctx)
 
 
 def convert_little(params: "list[Parameter]") -> "list[Parameter]":
     """Patch the parameters to convert only the values that need it, and return them."""
     for param in params:
-        convert = getattr(param, "get_runtime_param", None)  # typer 0.28 has none and needs no pydantic
+        convert = getattr(param, "get_runtime_param", None)  # it is not public
         if convert and not isinstance(convert, partial):
             vars(param)["get_runtime_param"] = partial(AsGiven, convert)
     return params
