@@ -386,6 +386,7 @@ async def test_no_write_begins_while_a_node_stops_and_closing_writes_what_came_t
 
 
 @pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:.*is multi-threaded:DeprecationWarning")
 async def test_a_forked_child_neither_frees_nor_keeps_the_data_directory(tmp_path):
     first = JournalWriter(tmp_path / "n")
     first.load()

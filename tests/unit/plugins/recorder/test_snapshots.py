@@ -23,7 +23,8 @@ from mpreg_recorder.snapshots import Snapshot
 def other_child():
     """A process that has nothing to do with mpreg. It ends when the test does."""
     end, own = os.pipe()
-    child = os.fork()
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # other tests have left threads
+        child = os.fork()
     if not child:
         os.close(own)
         os.read(end, 1)
