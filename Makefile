@@ -1,8 +1,8 @@
 # Two commands for a fresh clone: `make demo` and `make test`. Developers go through tox: CONTRIBUTING.md.
 
-# The newest Python that runs and is 3.11 or newer (a shim may be found and yet be dead); PYTHON=... overrides.
-PYTHON ?= $(shell for python in python3.14 python3.13 python3.12 python3.11 python3; do \
-    $$python -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo $$python && break; done)
+# The newest Python that runs and is 3.14 or newer (a shim may be found and yet be dead); PYTHON=... overrides.
+PYTHON ?= $(shell for python in python3.15 python3.14 python3; do \
+    $$python -c 'import sys; sys.exit(sys.version_info < (3, 14))' 2>/dev/null && echo $$python && break; done)
 
 TOX := .venv/bin/tox
 STAMP := .venv/installed.stamp
@@ -17,7 +17,7 @@ help: ## Show this list
 install: $(STAMP) ## Create .venv with the core, every plugin and the tools
 
 $(STAMP): $(PROJECTS) contrib/constraints.txt contrib/tools/bootstrap.py
-	@test -n "$(PYTHON)" || { echo "make: no Python 3.11 or newer found; name one with PYTHON=/path/to/python3" >&2; exit 1; }
+	@test -n "$(PYTHON)" || { echo "make: no Python 3.14 or newer found; name one with PYTHON=/path/to/python3" >&2; exit 1; }
 	$(PYTHON) contrib/tools/bootstrap.py
 	@touch $@
 

@@ -19,6 +19,9 @@ jobs:
     outputs:
       runs: ${{ steps.list.outputs.runs }}
     steps:
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.15"
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
@@ -49,15 +52,15 @@ jobs:
       fail-fast: false
       matrix:
         options: ${{ fromJSON(needs.plan.outputs.runs) }}
-    # The tests need Debian's packages, its Python 3.11 for the cost guard, and root for network namespaces.
+    # The tests need Debian's packages, and root for network namespaces.
     container:
       image: debian:12
       options: --privileged --init --shm-size 2g
     steps:
-      - name: Install Python, make and git
+      - name: Install make and git
         run: |
           apt-get update
-          apt-get install -y --no-install-recommends bzip2 ca-certificates curl git make procps python3-pip python3-venv
+          apt-get install -y --no-install-recommends bzip2 ca-certificates curl git make procps
           git config --global --add safe.directory '*'
       - uses: actions/checkout@v4
         with:
@@ -66,12 +69,15 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - name: Install the other Pythons
+      - name: Install Python and Node.js
         run: |
-          for version in 3.12 3.13 3.14; do
-            micromamba create -y -q -p "/opt/python$version" -c conda-forge "python=$version"
+          for version in 3.14 3.15; do
+            micromamba create -y -q -p "/opt/python$version" -c conda-forge "python=$version" pip
             ln -s "/opt/python$version/bin/python$version" /usr/local/bin/
           done
+          ln -s python3.15 /usr/local/bin/python3
+          micromamba create -y -q -p /opt/node -c conda-forge nodejs=26
+          ln -s /opt/node/bin/node /opt/node/bin/npm /usr/local/bin/
       - run: .ci/run ${{ matrix.options }}
 
   tox-matrix:
@@ -84,8 +90,6 @@ jobs:
         with:
           python-version: |
             3.14
-            3.13
-            3.12
-            3.11
+            3.15
       - run: make install
       - run: .venv/bin/tox -m matrix --skip-missing-interpreters false

@@ -15,9 +15,9 @@ import venv
 from importlib.util import find_spec
 from pathlib import Path
 
-if sys.version_info < (3, 11):  # noqa: UP036 - here, because an older Python stumbles over the annotations below
+if sys.version_info < (3, 14):  # noqa: UP036 - here, because an older Python stumbles over the annotations below
     sys.exit(
-        "bootstrap: expected Python 3.11 or newer, got {}.{}.{} ({})".format(*sys.version_info[:3], sys.executable)
+        "bootstrap: expected Python 3.14 or newer, got {}.{}.{} ({})".format(*sys.version_info[:3], sys.executable)
     )
 
 from distributions import PATHS, PROJECT, RANGES, ROOT, lower_bounds
@@ -61,7 +61,7 @@ def main() -> None:
 
 def make_venv() -> None:
     """Keep an environment whose Python runs and is new enough; else start afresh."""
-    new_enough = "import sys; sys.exit(sys.version_info < (3, 11))"
+    new_enough = "import sys; sys.exit(sys.version_info < (3, 14))"
     if Path(PYTHON).exists() and works([PYTHON, "-c", new_enough]):
         return
     if VENV.exists():

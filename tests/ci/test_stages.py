@@ -56,7 +56,7 @@ def test_each_commit_has_time_for_its_change_and_each_part_takes_under_30_minute
 def test_a_stage_counts_on_the_workers_that_tox_starts(stages):
     (tox := ConfigParser(interpolation=None)).read(ROOT / "tox.ini")
     commands = {"compat": tox["testenv:compat"]["commands"]}
-    commands |= re.findall(r"^(\w+): (.*)", tox["testenv:{tests,slow,py311,py312,py313,py314}"]["commands"], re.M)
+    commands |= re.findall(r"^(\w+): (.*)", tox["testenv:{tests,slow,py314,py315}"]["commands"], re.M)
     for stage in (it for it in stages if it.files):
         assert f"--numprocesses {stage.workers} " in commands[stage.command.split()[-1]], stage.name
 

@@ -15,7 +15,7 @@ HOW = "make it cheaper, or run `.venv/bin/python tests/support/cost.py` and comm
 
 on_recorded_python = pytest.mark.skipif(
     sys.version_info[:2] != cost.PYTHON and not os.environ.get("REQUIRE_COST_GUARD"),  # .ci/run sets it
-    reason="the counts are of Python 3.11",
+    reason="the counts are of Python 3.15",
 )
 
 

@@ -195,7 +195,7 @@ def test_additions_to_a_counter_at_all_nodes_count(hubs, client, module_tools):
     module_tools.until(lambda: hubs["g"].get("/api/counters/hits/today") == {"value": 8}, 20, "all have merged")
 
 
-needs_node = pytest.mark.skipif(shutil.which("node") is None, reason="needs Node.js: apt-get install nodejs")
+needs_node = pytest.mark.skipif(shutil.which("node") is None, reason="needs Node.js 26")
 
 
 def example(name, hubs, log):

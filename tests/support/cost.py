@@ -26,7 +26,7 @@ from swarm.processes import Process
 import mpreg_testkit
 
 RECORD = Path(__file__).parents[1] / "cost" / "counts.json"
-PYTHON = (3, 11)
+PYTHON = (3, 15)
 """The version whose counts are recorded. Each version has other bytecodes."""
 
 SIMULATOR = (str(Path(__file__).parent), str(Path(mpreg_testkit.__file__).parent))

@@ -88,7 +88,7 @@ resource "hcloud_server" "hub" {
   for_each = local.hubs
 
   name         = each.key
-  image        = "debian-12"
+  image        = "ubuntu-26.04"
   server_type  = "cx23"
   location     = var.location
   ssh_keys     = [var.ssh_key]
@@ -102,7 +102,7 @@ resource "hcloud_server" "hub" {
   depends_on = [hcloud_network_subnet.hubs]
 
   lifecycle {
-    ignore_changes = [user_data] # else a new version replaces all machines at once; see mpreg rolling-update
+    ignore_changes = [image, user_data] # else a new version replaces all machines at once; see mpreg rolling-update
   }
 }
 

@@ -1,5 +1,5 @@
-# What cloud-init does on a new machine with Debian: it installs mpreg, and starts one node as a systemd unit.
-# This module needs no provider. So it also serves machines elsewhere.
+# What cloud-init does on a new machine with apt: it installs mpreg, and starts one node as a systemd unit.
+# The system's Python must be 3.14 or newer. This module needs no provider. So it also serves machines elsewhere.
 variable "id" {
   type = string
 }

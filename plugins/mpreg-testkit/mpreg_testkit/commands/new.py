@@ -363,7 +363,7 @@ name = "{dist}"
 version = "0.1.0"
 description = "mpreg plugin: the {family} strategy {name}."
 readme = "README.md"
-requires-python = ">=3.11"
+requires-python = ">=3.14"
 dependencies = ["mpreg-core"]
 
 [project.optional-dependencies]
@@ -400,7 +400,7 @@ The {family} strategy `{name}` for mpreg.
 TOX = """# `tox` tests with each Python that is installed; `tox -e py` with one.
 [tox]
 requires = tox-uv
-env_list = py311, py312, py313, py314
+env_list = py314, py315
 skip_missing_interpreters = true
 
 [testenv]

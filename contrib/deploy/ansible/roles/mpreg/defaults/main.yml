@@ -13,3 +13,5 @@ mpreg_peers: {}
 mpreg_settings: {}
 # The directory with the wheels from `make build`.
 mpreg_packages: "{{ playbook_dir }}/../../../dist"
+# The host's Python for /opt/mpreg, 3.14 or newer. An environment of an older one is replaced.
+mpreg_python: python3

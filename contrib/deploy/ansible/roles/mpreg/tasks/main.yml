@@ -5,6 +5,12 @@
     update_cache: true
     cache_valid_time: 86400
 
+- name: Check that mpreg_python is Python 3.14 or newer
+  ansible.builtin.command:
+    argv: ["{{ mpreg_python }}", -c, "{{ mpreg_python_check }}"]
+  changed_when: false
+  check_mode: false
+
 - name: Create the user
   ansible.builtin.user:
     name: mpreg
@@ -42,15 +48,31 @@
   register: mpreg_copied
   notify: Restart the node
 
+- name: Check the Python of the environment
+  ansible.builtin.command:
+    argv: [/opt/mpreg/bin/python, -c, "import pip; {{ mpreg_python_check }}"]
+  register: mpreg_environment_check
+  changed_when: false
+  failed_when: false
+  check_mode: false
+
+- name: Stop a node whose environment is replaced
+  ansible.builtin.systemd:
+    name: "mpreg@{{ mpreg_node_id }}"
+    state: stopped
+  when: mpreg_environment_check.rc != 0
+  failed_when: false # a new host has no such unit
+
 - name: Create the environment
   ansible.builtin.command:
-    cmd: python3 -m venv /opt/mpreg
-    creates: /opt/mpreg/bin/pip
+    argv: ["{{ mpreg_python }}", -m, venv, --clear, /opt/mpreg]
+  when: mpreg_environment_check.rc != 0
+  changed_when: true
 
 - name: Install the packages
   ansible.builtin.shell:
     cmd: /opt/mpreg/bin/pip install --force-reinstall /opt/mpreg-dist/*.whl
-  when: mpreg_copied is changed # noqa: no-handler
+  when: mpreg_copied is changed or mpreg_environment_check.rc != 0 # noqa: no-handler
   changed_when: true
 
 - name: Write the secrets

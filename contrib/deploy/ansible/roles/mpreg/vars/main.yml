@@ -22,3 +22,6 @@ mpreg_api_scheme: "{{ 'https' if mpreg_config.plugins.options['admin-http'].tls 
 mpreg_api: >-
   {{ mpreg_api_scheme }}://{{ '[%s]' % mpreg_api_host if ':' in mpreg_api_host else mpreg_api_host
   }}:{{ mpreg_config.network.listen_port | default(8080) }}
+mpreg_python_check: >-
+  import sys; sys.version_info >= (3, 14)
+  or sys.exit(f"expected Python 3.14 or newer, got {sys.version.split()[0]}: install it, and set mpreg_python")
