@@ -266,4 +266,4 @@ def _parameters(args: ast.arguments) -> Iterator[str]:
     yield from (declared(arg, default) for arg, default in zip(args.args, defaults, strict=True) if arg.arg != "self")
     if args.vararg or args.kwonlyargs:
         yield "*" + (declared(args.vararg) if args.vararg else "")
-    yield from map(declared, args.kwonlyargs, args.kw_defaults)
+    yield from map(declared, args.kwonlyargs, args.kw_defaults, strict=True)

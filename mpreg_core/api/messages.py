@@ -3,7 +3,19 @@
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from math import inf
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, Protocol, TypeAlias, TypedDict, Unpack, cast, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    ClassVar,
+    Generic,
+    Protocol,
+    TypeAlias,
+    TypedDict,
+    TypeVar,
+    Unpack,
+    cast,
+    overload,
+)
 
 from msgspec import Struct
 
@@ -13,15 +25,12 @@ from mpreg_core.api.identity import Principal
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm as TypeForm
-    from typing_extensions import TypeVar
 
-    T = TypeVar("T", default=Any)
     Json: TypeAlias = bool | int | float | str | Sequence[Any] | Mapping[str, Any] | None
 else:
-    from typing import TypeVar
-
-    T, TypeForm = TypeVar("T"), type
+    TypeForm = type
     Json = Any  # msgspec decodes no such union; what it decodes from JSON is this by itself
+T = TypeVar("T", default=Any)
 ANYTHING: Any = Any
 """The default of a parameter that takes a type."""
 Body: TypeAlias = Json | bytes

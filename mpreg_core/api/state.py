@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Iterator, Sequence
 from enum import Enum
-from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeAlias, cast
+from typing import Any, Generic, Literal, Never, Protocol, TypeAlias, TypeVar, cast
 
 from msgspec import Struct
 
@@ -11,12 +11,7 @@ from mpreg_core.api.messages import Json, T, TypeForm, Value
 from mpreg_core.errors import NoQuorumError
 from mpreg_core.ids import PoolId
 
-if TYPE_CHECKING:
-    from typing import Never
-
-    from typing_extensions import TypeVar
-
-    D = TypeVar("D", default=Never)
+D = TypeVar("D", default=Never)
 
 Scope = Literal["pool", "region", "federation"]
 Consistency = Literal["eventual", "linearizable"]
@@ -27,7 +22,7 @@ PolicyName: TypeAlias = str
 """A `StatePolicy`. For a plugin's policy it is `custom:<name>`, with the name of its `MergePolicySpec`."""
 
 
-NOTHING: "Never" = cast("Never", object())
+NOTHING: "Never" = cast(Never, object())
 """No `default`."""
 
 

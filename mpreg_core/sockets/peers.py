@@ -2,7 +2,7 @@
 
 import socket
 from collections.abc import Mapping
-from ssl import PEM_cert_to_DER_cert, SSLObject, SSLSocket
+from ssl import SSLObject, SSLSocket
 
 import anyio
 
@@ -59,8 +59,7 @@ def certificate_of(secured: SSLSocket | SSLObject) -> Mapping[str, object] | Non
     certificate = secured.getpeercert()
     if not certificate:
         return None
-    verified = secured._sslobj.get_verified_chain()  # type: ignore[union-attr]  # it has a public name from 3.13 on
-    chain = tuple(PEM_cert_to_DER_cert(each.public_bytes()) for each in verified or ())
+    chain = tuple(secured.get_verified_chain())
     return {**certificate, "authority": chain[-1] if chain else b"", "chain": chain}
 
 

@@ -166,7 +166,7 @@ def imported_by(folder: str) -> set[str]:
                 names |= {alias.name.partition(".")[0] for alias in node.names}
             elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
                 names.add(node.module.partition(".")[0])
-    return names - sys.stdlib_module_names - {"annotationlib"}  # new in Python 3.14
+    return names - sys.stdlib_module_names
 
 
 @pytest.mark.slow

@@ -20,7 +20,7 @@ class ModelServer:
         self._instance = instance
         self._slots = asyncio.Semaphore(instance.slots)
 
-    async def generate(self, payload: Any) -> AsyncGenerator[Any, None]:
+    async def generate(self, payload: Any) -> AsyncGenerator[Any]:
         """Yield the items of a request."""
         async with self._slots:
             began_s, cost_s = monotonic(), payload["cost_s"]
@@ -28,7 +28,7 @@ class ModelServer:
                 await asyncio.sleep(began_s + due_s / self._instance.speed - monotonic())
                 yield {"at": monotonic(), "by": self._instance.id}
 
-    async def stream(self, request: Any) -> AsyncGenerator[Any, None]:
+    async def stream(self, request: Any) -> AsyncGenerator[Any]:
         """The handler of a stream."""
         async with aclosing(self.generate(request.payload)) as items:
             async for item in items:

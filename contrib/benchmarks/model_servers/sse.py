@@ -18,7 +18,7 @@ class HttpError(Exception):
         self.code = CODES.get(status, status)
 
 
-async def serve(events: Callable[[Any], AsyncGenerator[Any, None]]) -> asyncio.Server:
+async def serve(events: Callable[[Any], AsyncGenerator[Any]]) -> asyncio.Server:
     """Serve `events(payload)` on a free port. As in FastAPI, the head goes first, and a disconnect cancels."""
 
     async def respond(payload: Any, writer: asyncio.StreamWriter) -> None:
@@ -47,7 +47,7 @@ def chunk(data: bytes) -> bytes:
     return b"%x\r\n%s\r\n" % (len(data), data)
 
 
-async def post(port: int, service: str, payload: Any, priority: int) -> AsyncGenerator[Any, None]:
+async def post(port: int, service: str, payload: Any, priority: int) -> AsyncGenerator[Any]:
     """POST to a proxy, and yield the events of the response. Raises `HttpError`, `OSError`."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     with closing(writer):

@@ -477,13 +477,13 @@ class Client(Federation):
             if others and is_of_handler:
                 other = min(others, key=lambda it: (it.score, it.active))
                 return await self._by_shortcut(structs.replace(request, scope=other.scope), flow, other, now_ns, path)
-            answer = await self._outcome(request, left_ms / 1000 + SPARE_S, again=request.idempotent, path=path)
+            second: Answer = await self._outcome(request, left_ms / 1000 + SPARE_S, again=request.idempotent, path=path)
         except MpregError as error:
             if is_of_handler and error.definite:
                 raise failure from None
             error.definite = error.definite and failure.definite
             raise
-        return answer
+        return second
 
     async def publish(
         self,

@@ -266,7 +266,7 @@ class Gateway:
         url = self._endpoints[at] + path
         return {"url": url, "headers": headers, "content": content, "extensions": {"timeout": time}}
 
-    async def watch(self, begin: bytes, end: bytes, revision: int) -> AsyncGenerator[WatchResponse, None]:
+    async def watch(self, begin: bytes, end: bytes, revision: int) -> AsyncGenerator[WatchResponse]:
         """Yield the changes of the keys from `begin` to `end`, from a revision on.
 
         Raises `EtcdError` when the watch ends. The next request then goes to the next endpoint.

@@ -33,7 +33,6 @@ ACCEPT_RETRY_S = 0.05
 BIND_ATTEMPTS = 20
 RECEIVE_BUFFER_BYTES = 1024 * 1024
 ANCILLARY_BYTES = 64
-LINUX_IP_PKTINFO = 8  # `socket` has it from Python 3.12 on
 
 Ancillary: TypeAlias = list[tuple[int, int, bytes]]
 
@@ -199,7 +198,7 @@ def _bind(host: str, port: int) -> tuple[socket.socket, socket.socket]:
                     if family == socket.AF_INET6:
                         udp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
                     else:
-                        udp.setsockopt(socket.IPPROTO_IP, LINUX_IP_PKTINFO, 1)
+                        udp.setsockopt(socket.IPPROTO_IP, socket.IP_PKTINFO, 1)
                 udp.bind((host, port))
                 tcp.bind((host, udp.getsockname()[1]))
                 tcp.listen(CONNECTIONS_MAX)

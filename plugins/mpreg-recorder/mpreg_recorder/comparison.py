@@ -95,7 +95,8 @@ def compare(core: Any, reachability: Reachability, name: str) -> Iterator[Compar
 def _active(detectors: Sequence[tuple[int, Any]], until_ns: int) -> Sequence[tuple[int, Any]]:
     """Return the strategies that were active for at least `MOMENT_NS`."""
     found: list[tuple[int, Any]] = []
-    for (at_ns, part), (end_ns, _) in pairwise([*detectors, (until_ns, None)]):
+    changes: list[tuple[int, Any]] = [*detectors, (until_ns, None)]
+    for (at_ns, part), (end_ns, _) in pairwise(changes):
         if end_ns - at_ns >= MOMENT_NS and (not found or found[-1][1].strategy != part.strategy):
             found.append((at_ns, part))
     return found or detectors[-1:]

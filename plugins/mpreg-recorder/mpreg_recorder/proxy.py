@@ -87,7 +87,8 @@ class PartProxy:
         return bool(self._target)
 
     def __iter__(self) -> Iterator[Any]:
-        return iter(self._target)
+        items: Iterator[Any] = iter(self._target)
+        return items
 
 
 class PartsProxy(Mapping[str, PartProxy]):
@@ -217,7 +218,7 @@ def _frames(log: InputLog, on_frames: Callable[..., list[Any]]) -> Callable[...,
         if size > LARGE and (plane != "routing" or size > 4 * LARGE or max(map(len, frames)) > LARGE):
             kept = [zero_chunks(frame, FRAME_HEAD_BYTES) for frame in frames]
             note(("on_frames", now_ns, plane, source, kept, lane, identity))
-            log.flush(repeats=plane == "gossip" or any(map(is_not, kept, frames)))
+            log.flush(repeats=plane == "gossip" or any(map(is_not, kept, frames, strict=True)))
         else:
             note(("on_frames", now_ns, plane, source, frames, lane, identity))
             if len(entries) >= log.entries_max:

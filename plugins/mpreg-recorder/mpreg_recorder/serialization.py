@@ -318,7 +318,7 @@ _OTHERS: dict[type, Callable[[Any], Any]] = {
     type({}.values()): lambda view: (dict.values, tuple(gc.get_referents(view))),
     Plugins: lambda plugins: (installed, ()),
     Sealer: lambda sealer: (make_sealer, (sealer._channel, sealer._source, sealer.keys)),
-    count: lambda numbers: (count, tuple(map(int, re.findall(r"-?\d+", repr(numbers))))),  # from Python 3.14 on
+    count: lambda numbers: (count, tuple(map(int, re.findall(r"-?\d+", repr(numbers))))),  # `pickle` refuses it
     msgspec.msgpack.Decoder: lambda decoder: (msgspec.msgpack.Decoder, (decoder.type,)),
     msgspec.msgpack.Encoder: lambda encoder: (msgspec.msgpack.Encoder, ()),
     msgspec.json.Decoder: lambda decoder: (msgspec.json.Decoder, (decoder.type,)),

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
+from typing import cast
 
 import anyio
 from anyio.abc import TaskGroup
@@ -84,7 +85,7 @@ class Connection:
         self.remote = remote
         self.to = to
         host, _, *scope = connected.getsockname()
-        self.local: SockAddr = (host, 0, *scope)  # this machine's address, without the port
+        self.local = cast(SockAddr, (host, 0, *scope))  # this machine's address, without the port
         self.open = True
         self.multiplexer: Multiplexer | None = None
         self.verdict: anyio.Event | None = None

@@ -4,6 +4,7 @@ import errno
 import socket
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from typing import cast
 
 from mpreg_core import Endpoint, Plane, TransportError
 from mpreg_core.sockets import (
@@ -91,7 +92,7 @@ def bind_pair(family: int, address: SockAddr) -> PlanePort:
         stream = bound_socket(family, socket.SOCK_STREAM, address)
         try:
             name = stream.getsockname()
-            datagram = bound_socket(family, socket.SOCK_DGRAM, (address[0], name[1], *address[2:]))
+            datagram = bound_socket(family, socket.SOCK_DGRAM, cast(SockAddr, (address[0], name[1], *address[2:])))
         except OSError as error:
             stream.close()
             if error.errno != errno.EADDRINUSE or not tries:

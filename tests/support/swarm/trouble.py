@@ -12,7 +12,7 @@ from swarm.federation import Federation, Host, NodeHost
 if TYPE_CHECKING:
     from swarm.plan import Step
 
-Script = Generator[float | Callable[[], object], None, None]
+Script = Generator[float | Callable[[], object]]
 """A step under way. It yields seconds to wait, or a condition to wait for."""
 
 LOOK_S = 0.002

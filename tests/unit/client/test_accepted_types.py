@@ -19,7 +19,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 import pydantic as p
 import pytest
-from typing_extensions import TypeAliasType
+from typing_extensions import TypeAliasType  # noqa: UP035  # libraries still use this one
 
 from mpreg_client import InvalidInputError, Request
 from mpreg_client.interfaces.server import handlers_of
@@ -224,8 +224,6 @@ class Notes:
 
 @pytest.fixture(params=["from __future__ import annotations", ""], ids=["strings", "deferred"])
 def program(request, monkeypatch):
-    if not request.param and sys.version_info < (3, 14):
-        pytest.skip("needs Python 3.14")
     monkeypatch.setitem(sys.modules, "program", module := ModuleType("program"))
     exec(request.param + PROGRAM, vars(module))
     return module

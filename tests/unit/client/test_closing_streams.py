@@ -20,7 +20,7 @@ class Chat:
     def __init__(self):
         self.running, self.go_on = 0, anyio.Event()
 
-    async def generate(self) -> AsyncGenerator[int, None]:
+    async def generate(self) -> AsyncGenerator[int]:
         self.running += 1
         try:
             yield 0

@@ -203,9 +203,6 @@ def test_a_task_that_is_cancelled_before_its_first_step_holds_up_no_other():
 @pytest.mark.slow
 @pytest.mark.parametrize("is_eager", [False, True])
 def test_the_task_factory_of_a_program_makes_the_task_of_each_call(node, is_eager):
-    if is_eager and sys.version_info < (3, 12):
-        pytest.skip("needs Python 3.12")
-
     def numbered(loop, coroutine):
         tenant.set(id(coroutine))
         return asyncio.Task(coroutine, loop=loop)

@@ -300,7 +300,7 @@ def test_of_whom_one_connection_told_only_so_many_are_held_until_they_are_heard(
 
 @pytest.mark.slow
 def test_the_names_of_a_member_go_with_its_record():
-    """Pods have a new name each time. Python 3.12.0 to 3.12.6 would keep them all, if they were interned."""
+    """Pods have a new name each time. Python must free them, although they are interned."""
     before = sys.getallocatedblocks()
     for number in range(10_000):
         module.compact(member(f"pod-{number}", host=f"host-{number}"))

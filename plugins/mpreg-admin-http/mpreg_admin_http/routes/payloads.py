@@ -156,7 +156,8 @@ def reply_response(reply: Reply) -> ReplyAnswer:
 
 def message_response(message: Message) -> MessageAnswer:
     """Convert a message to its JSON form."""
-    return MessageAnswer(**_fields(message) | {"identity": identity_response(message.identity)})
+    fields: dict[str, Any] = _fields(message) | {"identity": identity_response(message.identity)}
+    return MessageAnswer(**fields)
 
 
 def _fields(carrier: Reply | Message) -> dict[str, Any]:

@@ -8,7 +8,6 @@ is a task that ends with the server.
 import asyncio
 import logging
 import socket
-from contextlib import suppress
 from typing import Self
 
 import anyio
@@ -109,8 +108,7 @@ class _Server:
             try:
                 await connection.lost
             finally:
-                with suppress(AttributeError):  # Python 3.11.2 raises it if the transport was closed twice
-                    transport.abort()
+                transport.abort()
 
 
 async def serve_asyncio(

@@ -158,7 +158,7 @@ class HttpConnection(HttpToolsProtocol):
         self._asgi_state["certificate"] = certificate_of(secured) if secured is not None else None
         self._start_head_timer()
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes | memoryview) -> None:
         """Give the parser as much as it may have now, and keep the rest."""
         self.server_state.default_headers = _date_header(int(time()))
         data, start = self.buffer + data, 0

@@ -137,7 +137,7 @@ class NodeHttp:
         on_open: Callable[[], None] = lambda: None,
         last_id: str = "",
         quiet_s: float = QUIET_S,
-    ) -> "Generator[httpx2.ServerSentEvent, None, None]":
+    ) -> "Generator[httpx2.ServerSentEvent]":
         """The events of a stream after the one called `last_id`. Raises `Refused`, and `Unreachable` however it ends.
 
         `on_open` is called once the node streams; `quiet_s` is how long it may then send nothing.

@@ -66,5 +66,5 @@ def _laid_out(rows: Sequence[Sequence[object]], folding: Sequence[int]) -> str:
     for row in cells:
         folded = [wrap(text, width, break_on_hyphens=False) for text, width in zip(row, widths, strict=True)]
         for line in zip_longest(*folded, fillvalue=""):
-            lines.append("  ".join(map(str.ljust, line, widths)).rstrip())
+            lines.append("  ".join(map(str.ljust, line, widths, strict=True)).rstrip())
     return "\n".join(lines)

@@ -4,6 +4,7 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, asynccontextmanager, suppress
 from functools import partial
 from itertools import count
+from typing import Any
 
 import anyio
 import msgspec
@@ -58,7 +59,8 @@ class BodyServer:
         except msgspec.ValidationError as error:
             why = f"{request.service} takes a body in parts: call it with mpreg_client.request_body ({error})"
             raise InvalidInputError(why) from None
-        untimed = Request(**msgspec.structs.asdict(request) | {"payload": opened.whole})
+        fields: dict[str, Any] = msgspec.structs.asdict(request) | {"payload": opened.whole}
+        untimed = Request(**fields)
         if (path := served_path()) is None:
             return await self._open_polled(untimed)
         return await self.calls.open(untimed, path, 0.0 if self._polled else request.left_s)

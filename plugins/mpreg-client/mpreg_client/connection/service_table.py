@@ -1,7 +1,5 @@
 """The services that a client serves: handlers run concurrently, up to a limit, and their results go back to the hub."""
 
-from __future__ import annotations  # else `take` would evaluate those of its functions for each call
-
 import time
 from functools import partial
 from typing import Any

@@ -1,17 +1,14 @@
 """The part of the key-value API that clients and nodes implement alike: typed reads and watches."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from mpreg_client.keys.prefix_watch import PrefixWatch
 from mpreg_client.keys.watch import Watch
 from mpreg_client.values.typed import typed_entry
 from mpreg_client.wire.services import WatchAnswer, WatchCall
 from mpreg_core.api.messages import T, TypeForm
-from mpreg_core.api.state import ANYTHING, DEFAULT_SCOPE, NOTHING, Consistency, KeysApi, Scope, StateEntry
-
-if TYPE_CHECKING:
-    from mpreg_core.api.state import D
+from mpreg_core.api.state import ANYTHING, DEFAULT_SCOPE, NOTHING, Consistency, D, KeysApi, Scope, StateEntry
 
 
 class KeyValueBase(KeysApi, Protocol):

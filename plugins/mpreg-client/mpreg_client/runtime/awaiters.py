@@ -1,7 +1,7 @@
 """Finds out whether one task waits for another, which tells a handler's subtasks from its background work.
 
-Trio has a public tree of tasks. asyncio has no call graph before Python 3.14, and anyio's task groups are not in it, so
-this follows the done callbacks of futures. A callback of an unknown form counts as no awaiter.
+Trio has a public tree of tasks. asyncio's call graph lacks anyio's task groups, so this follows the done callbacks of
+futures. A callback of an unknown form counts as no awaiter.
 
 Those callbacks are private, so `self_test` tries each form when the first client or node starts.
 """

@@ -46,7 +46,7 @@ def check_nothing_sent(value: object) -> None:
         raise InvalidInputError(f"expected None, got {value!r:.80}: a stream carries items only to its caller")
 
 
-class Stream(AsyncGenerator[T, None], Generic[T]):
+class Stream(AsyncGenerator[T], Generic[T]):
     """The items of a handler with `yield`, from `Federation.stream`: an async generator, and a context manager.
 
     An async handler is cancelled by `aclose`, at the end of an `async with`, or when the stream is no longer

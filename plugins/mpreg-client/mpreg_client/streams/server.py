@@ -1,6 +1,7 @@
 """The server of streams: runs a handler with `yield` for each caller."""
 
 from contextlib import suppress
+from typing import Any
 
 import anyio
 from msgspec import structs
@@ -45,7 +46,8 @@ class StreamServer:
         if STREAM not in request.headers:
             raise RefusedPayloadError(f"{request.service} streams its reply: call it with `stream`, not `request`")
         headers = Headers({name: value for name, value in request.headers.items() if name != STREAM})
-        untimed = Request(**structs.asdict(request) | {"headers": headers})
+        fields: dict[str, Any] = structs.asdict(request) | {"headers": headers}
+        untimed = Request(**fields)
         keep_marks(untimed, marks_of(request))
         if (path := served_path()) is None:
             return await self._polled.open(untimed)

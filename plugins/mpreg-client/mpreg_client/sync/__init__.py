@@ -57,7 +57,7 @@ from mpreg_core.api.affinity import Affinity
 from mpreg_core.api.catalog import InstanceStatus, Service
 from mpreg_core.api.members import Happening
 from mpreg_core.api.messages import Message, Payload, Reply, Request, RequestOptions, T, TypeForm
-from mpreg_core.api.state import ANYTHING, DEFAULT_SCOPE, NOTHING, Scope, StateChange, StateEntry
+from mpreg_core.api.state import ANYTHING, DEFAULT_SCOPE, NOTHING, D, Scope, StateChange, StateEntry
 from mpreg_core.errors import LeaseLostError, UnavailableError
 
 P = ParamSpec("P")
@@ -65,9 +65,6 @@ R = TypeVar("R")
 S = TypeVar("S")
 V = TypeVar("V")
 _Outcome: TypeAlias = Payload | Iterator[Payload]
-
-if TYPE_CHECKING:
-    from mpreg_core.api.state import D
 
 
 def until_stopped(*, end_loops: EndLoops = "after_handlers") -> None:
@@ -577,7 +574,7 @@ class Jobs(Each[Any], Generic[T]):
             self._thread.post(self._items.close)
 
 
-class Stream(Each[V], Generator[V, None, None]):
+class Stream(Each[V], Generator[V]):
     """A generator of the items of a stream. It is closed by `close`, after a `with`, or when it is dropped."""
 
     _items: AsyncStream[V]

@@ -98,7 +98,7 @@ def is_alias(kind: Any) -> bool:
 def _aliased(alias: Any) -> Any:
     if (alias.__module__, alias.__name__) == ("pydantic.types", "JsonValue"):
         return Any
-    try:  # before Python 3.12, it names itself in a string
+    try:  # one of `TypeAliasType` may name itself in a string
         holder = SimpleNamespace(__annotations__={"it": alias.__value__})
         return get_type_hints(holder, scope_of(alias), {alias.__name__: alias}, include_extras=True)["it"]
     except NOT_EVALUATED:

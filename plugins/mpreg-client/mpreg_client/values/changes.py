@@ -111,7 +111,7 @@ def warn(change: str) -> None:
     try:
         warnings.warn(ChangedValueWarning(change), stacklevel=1)
     except ChangedValueWarning:
-        filters = getattr(warnings, "_get_filters", lambda: warnings.filters)()  # since Python 3.14, by context
+        filters = getattr(warnings, "_get_filters", lambda: warnings.filters)()  # they may differ by context
         for action, message, category, *_ in filters:
             if action == "error" and (message.match(change) if message else category is ChangedValueWarning):
                 raise

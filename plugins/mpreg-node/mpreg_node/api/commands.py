@@ -158,7 +158,8 @@ class Commands:
             journaled = (core.replication if journal == STATE_JOURNAL else core.registrations).journaled
             journaled.when_durable(partial(answer, result))
 
-        return await self.durable(self._driver.perform(write, is_local=True), timeout_s)
+        written: Awaitable[ResultT] = self._driver.perform(write, is_local=True)
+        return await self.durable(written, timeout_s)
 
     async def durable(self, written: Awaitable[ResultT], timeout_s: float = DURABLE_TIMEOUT_S) -> ResultT:
         """Wait for the disk. Raises `UnavailableError` if that takes too long."""

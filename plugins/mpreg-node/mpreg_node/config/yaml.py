@@ -65,7 +65,7 @@ class _Loader(yaml.SafeLoader):
         is_tab = at in self._tabs and (not self.flow_level or self._spaced[at - 1] == "\\")
         return "\t" if is_tab else self._spaced[at]
 
-    def compose_node(self, parent: yaml.Node | None, index: object) -> yaml.Node | None:
+    def compose_node(self, parent: yaml.Node | None, index: object) -> yaml.Node:
         """As the base class, but an error instead of a `RecursionError`."""
         if self.depth >= DEPTH_MAX:
             raise yaml.MarkedYAMLError(problem=_TOO_DEEP, problem_mark=self.get_mark())

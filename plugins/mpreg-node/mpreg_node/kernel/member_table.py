@@ -8,8 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Container, Iterator
 from functools import lru_cache
 from itertools import islice
-from sys import intern as _intern
-from sys import version_info
+from sys import intern
 from typing import TypeVar
 
 from msgspec import Struct, field, structs
@@ -69,7 +68,6 @@ def is_credible(member: Member) -> bool:
 
 ValueT = TypeVar("ValueT")
 _NO_TAGS: dict[str, str] = {}
-intern = str if (3, 12) <= version_info < (3, 12, 7) else _intern  # these never free an interned text
 
 
 @lru_cache(maxsize=1024, typed=True)

@@ -5,7 +5,7 @@ any. Hubs of 0.2.0 get only the first, so it has the tags of a registration that
 """
 
 from collections.abc import Collection, Mapping
-from typing import Annotated, TypeAlias
+from typing import Annotated, Any, TypeAlias
 from zlib import crc32
 
 from msgspec import Meta, Struct, msgpack
@@ -63,7 +63,8 @@ def encode_rows(instance: Cluster, version: int) -> tuple[bytes, bytes | None]:
     """Return both rows. What changes often is only sent by an owner: a hub that takes over finds it out."""
     omitted: Collection[str] = _LOCAL if instance.owner else _LOCAL + _FREQUENT
     values = ((name, getattr(instance, name)) for name in Cluster.__struct_fields__ if name not in omitted)
-    fields = {name: value for name, value in values if value != getattr(_UNSET, name)} | {"version": version}
+    fields: dict[str, Any] = {name: value for name, value in values if value != getattr(_UNSET, name)}
+    fields["version"] = version
     if not has_details(instance):
         return msgpack.encode(fields), None
     details = msgpack.encode(Details(fields.pop("tags", {}), tuple(it.definition() for it in instance.checks)))

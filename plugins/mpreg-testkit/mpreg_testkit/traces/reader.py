@@ -87,6 +87,7 @@ class _Reader:
                 self._prefixes,
                 (it if blocks else 0.0 for it, blocks in zip(prefills, self._prefixes, strict=True)),
                 self._optional(names.group, lambda cell: cell or MISSING, ""),
+                strict=False,
             )
         )
         if names.headers or names.tags:

@@ -6,7 +6,7 @@ The kernel lets a role with grants call only the services in `BY_GRANTS`, and on
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import anyio
 import msgspec
@@ -241,7 +241,7 @@ class ServiceAccess:
                 if not call.removes:
                     it.access.require("join", call.pattern)
             case jobs.Look():
-                seen = jobs.answers.decode(await it.unfiltered()).queues
+                seen = cast(jobs.Seen, jobs.answers.decode(await it.unfiltered())).queues
                 return jobs.encode(jobs.Seen(tuple(each for each in seen if it.access.may("inspect", each.name))))
             case jobs.Withdraw():  # only the worker knows the random id of its `Take`
                 pass

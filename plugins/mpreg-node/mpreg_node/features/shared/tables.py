@@ -22,6 +22,7 @@ the subscriber's digest, the snapshot has only those.
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import dropwhile
+from sys import intern
 from typing import Annotated, Literal, TypeAlias
 
 from msgspec import Meta, Struct, field
@@ -38,7 +39,6 @@ from mpreg_core.units import NEVER_NS, NS_PER_MS, NS_PER_S
 from mpreg_node.compat.peers import has_tables
 from mpreg_node.kernel.feature import Channel, Feature
 from mpreg_node.kernel.item_store import make_stamp
-from mpreg_node.kernel.member_table import intern
 from mpreg_node.kernel.pacer import PACING_PROTOCOL
 from mpreg_node.kernel.pool_stack import PoolStack
 from mpreg_node.kernel.state import NodeState, has_protocol
@@ -378,7 +378,9 @@ class Table:
         self._pages += 1
         transfer.pages[self._pages] = [*rows]
         if rows:
-            transfer.window.on_sent(self._state.now_ns, self._pages, sum(map(_wire_size, rows, rows.values())))
+            transfer.window.on_sent(
+                self._state.now_ns, self._pages, sum(map(_wire_size, rows, rows.values(), strict=True))
+            )
         started_ms, is_first, transfer.has_begun = self._state.settings.started_ms, not transfer.has_begun, True
         page = Page(self._topic, transfer.tier, started_ms, rows, is_first, is_last, self._pages, transfer.base)
         self._send((to,), page)
